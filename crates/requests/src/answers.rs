@@ -12,16 +12,17 @@ use replink_frame::{Command, GenericHeader};
 use replink_transport::mesh::LinkId;
 
 use crate::mark::{LAST, MORE, Mark, NEW_REQUEST, PART, REFUSED, STOP, WHOLE};
-use crate::{Commands, Route, Stray, Unsent};
+use crate::{Commands, Route, Unmatched, Unsent};
 use backlog::Backlog;
 use streams::Streams;
 
 pub use outcome::{
-    AnswerLimits, AnswerStats, Answered, Asked, PartError, Question, Unanswered, UnansweredCause,
+    AnswerLimits, AnswerStats, Answered, IncomingRequest, PartError, RequestFrame, Unanswered,
+    UnansweredCause,
 };
 pub use streams::StreamId;
 
-/// The number of renewed links whose successor is remembered. A question that stays unanswered for more
+/// The number of renewed links whose successor is remembered. A request that stays unanswered for more
 /// renewals than this is treated as if its link were down.
 const RENEWED_MAX: usize = 1024;
 
@@ -36,7 +37,7 @@ const RENEWED_MAX: usize = 1024;
 ///
 /// ```
 /// use bytes::Bytes;
-/// use replink_requests::{Answers, Asked, Route, Unsent};
+/// use replink_requests::{Answers, RequestFrame, Route, Unsent};
 /// use replink_transport::frame::{Command, GenericHeader};
 /// use replink_transport::node::{Event, Handle, To};
 ///
@@ -47,11 +48,11 @@ const RENEWED_MAX: usize = 1024;
 ///     };
 ///     match event {
 ///         Event::Frame { link, peer, lane, frame } if answers.commands().is_request(frame.header()) => {
-///             if let Ok(Asked::Question(question)) = answers.take(Route::new(link, peer, lane), frame.header()) {
+///             if let Ok(RequestFrame::Question(request)) = answers.take(Route::new(link, peer, lane), frame.header()) {
 ///                 let body = frame.into_body();
 ///                 let header = GenericHeader::new(handle.cluster(), Command::default(), body.len());
 ///                 // If the backlog is full, the requester times out.
-///                 let _ = answers.answer(question, header, body, send);
+///                 let _ = answers.answer(request, header, body, send);
 ///             }
 ///         }
 ///         Event::Drained { link, .. } => drop(answers.drained(link, send)),
@@ -98,59 +99,59 @@ impl Answers {
     ///
     /// # Errors
     ///
-    /// Returns and counts a [`Stray`] if the frame is malformed or refers to a stream that has ended.
-    pub fn take(&mut self, route: Route, header: &GenericHeader) -> Result<Asked, Stray> {
+    /// Returns and counts an [`Unmatched`] if the frame is malformed or refers to a stream that has ended.
+    pub fn take(&mut self, route: Route, header: &GenericHeader) -> Result<RequestFrame, Unmatched> {
         let mark = Mark::read(header).filter(|mark| mark.kind <= STOP && mark.key.number > 0);
         let Some(mark) = mark.filter(|_| self.commands.is_request(header)) else {
             self.stats.malformed += 1;
-            return Err(Stray::Malformed);
+            return Err(Unmatched::Malformed);
         };
         if mark.kind == NEW_REQUEST {
             self.stats.asked += 1;
             self.up.insert(route.link);
-            return Ok(Asked::Question(Question::new(route, mark, header.cluster)));
+            return Ok(RequestFrame::Question(IncomingRequest::new(route, mark, header.cluster)));
         }
         let Some(stream) = self.streams.find(route.link, mark.key) else {
             // The stream ended while this frame was in flight.
             self.stats.late += 1;
-            return Err(Stray::Late);
+            return Err(Unmatched::Late);
         };
         if mark.kind == MORE {
             if !self.streams.consumed(stream, mark.value) {
                 self.stats.malformed += 1;
-                return Err(Stray::Malformed);
+                return Err(Unmatched::Malformed);
             }
-            return Ok(Asked::More(stream));
+            return Ok(RequestFrame::More(stream));
         }
         self.streams.remove(stream);
         self.stats.streams_stopped += 1;
-        Ok(Asked::Stopped(stream))
+        Ok(RequestFrame::Stopped(stream))
     }
 
-    /// Answers a question with one frame. This sets the command and the mark in `header`, and leaves its
+    /// Answers a request with one frame. This sets the command and the mark in `header`, and leaves its
     /// other fields unchanged.
     ///
     /// If the link's send queue is full, the answer joins the link's backlog and is sent in order later.
     ///
     /// # Errors
     ///
-    /// Returns [`Unanswered`], with the question and the body, if the backlog is full or the frame is
+    /// Returns [`Unanswered`], with the request and the body, if the backlog is full or the frame is
     /// invalid.
     pub fn answer(
         &mut self,
-        question: Question,
+        request: IncomingRequest,
         mut header: GenericHeader,
         body: Bytes,
         send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Result<Answered, Unanswered> {
-        self.set_reply_mark(&mut header, question.mark(0, WHOLE));
-        let answered = self.send_or_backlog(question.route(), header, body, send);
+        self.set_reply_mark(&mut header, request.mark(0, WHOLE));
+        let answered = self.send_or_backlog(request.route(), header, body, send);
         match answered {
             Ok(answered) => {
                 self.count(answered);
                 Ok(answered)
             }
-            Err((cause, body)) => Err(Unanswered::new(question, body, cause)),
+            Err((cause, body)) => Err(Unanswered::new(request, body, cause)),
         }
     }
 
@@ -158,44 +159,50 @@ impl Answers {
     ///
     /// # Errors
     ///
-    /// Returns [`Unanswered`], with the question, if the backlog is full or the frame is invalid.
+    /// Returns [`Unanswered`], with the request, if the backlog is full or the frame is invalid.
     pub fn refuse(
         &mut self,
-        question: Question,
+        request: IncomingRequest,
         reason: u32,
         send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Result<Answered, Unanswered> {
-        let header = self.refusal(&question, reason);
-        match self.send_or_backlog(question.route(), header, Bytes::new(), send) {
+        let header = self.refusal(&request, reason);
+        match self.send_or_backlog(request.route(), header, Bytes::new(), send) {
             Ok(answered) => {
                 self.count(answered);
                 Ok(answered)
             }
-            Err((cause, body)) => Err(Unanswered::new(question, body, cause)),
+            Err((cause, body)) => Err(Unanswered::new(request, body, cause)),
         }
     }
 
-    /// Starts a stream that answers `question` in parts. This sends nothing. If the link is already down, the
+    /// Starts a stream that answers `request` in parts. This sends nothing. If the link is already down, the
     /// first call to [`Answers::part`] reports it.
     ///
     /// # Errors
     ///
-    /// Returns the question if the requester accepts no parts ([`Question::window`] is 0), if it already has
+    /// Returns the request if the requester accepts no parts ([`IncomingRequest::window`] is 0), if it already has
     /// a stream, or if the link is at its stream limit.
-    pub fn stream(&mut self, question: Question) -> Result<StreamId, Question> {
-        let link = self.current(question.route().link);
-        let taken = self.streams.find(link, question.key()).is_some();
-        if question.window() == 0 || taken || self.streams.len_on(link) >= self.limits.streams {
-            return Err(question);
+    pub fn stream(&mut self, request: IncomingRequest) -> Result<StreamId, IncomingRequest> {
+        let link = self.current(request.route().link);
+        let taken = self.streams.find(link, request.key()).is_some();
+        if request.window() == 0 || taken || self.streams.len_on(link) >= self.limits.streams {
+            return Err(request);
         }
         self.stats.streams += 1;
-        Ok(self.streams.begin(question, link))
+        Ok(self.streams.begin(request, link))
     }
 
     /// Returns whether it is worth producing the next part now: the requester's window is open, and the link
     /// is not known to be full.
+    pub fn has_capacity(&self, stream: StreamId) -> bool {
+        self.streams.get(stream).is_some_and(|active| active.has_capacity() && !self.is_full(active.link))
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `has_capacity`")]
     pub fn has_room(&self, stream: StreamId) -> bool {
-        self.streams.get(stream).is_some_and(|active| active.has_room() && !self.is_full(active.link))
+        self.has_capacity(stream)
     }
 
     /// Sends the next part of a stream, treating `header` as [`Answers::answer`] does. The last part ends the
@@ -204,7 +211,7 @@ impl Answers {
     /// # Errors
     ///
     /// - [`PartError::Wait`] returns the body if the window or the send queue is full. Retry after
-    ///   [`Asked::More`], or when [`Answers::drained`] or [`Answers::link_renewed`] returns the stream.
+    ///   [`RequestFrame::More`], or when [`Answers::drained`] or [`Answers::link_renewed`] returns the stream.
     /// - [`PartError::Over`] means that the stream has ended.
     /// - [`PartError::Unsendable`] means that the frame is invalid.
     pub fn part(
@@ -221,14 +228,11 @@ impl Answers {
             // the stream is unknown.
             return Err(self.lose(stream));
         }
-        if !active.has_room() || self.is_full(active.link) {
+        if !active.has_capacity() || self.is_full(active.link) {
             return Err(PartError::Wait(body));
         }
         let (route, link) = (active.route(), active.link);
-        self.set_reply_mark(
-            &mut header,
-            active.question.mark(active.sent, if is_last { LAST } else { PART }),
-        );
+        self.set_reply_mark(&mut header, active.request.mark(active.sent, if is_last { LAST } else { PART }));
         match send(route, &header, body) {
             Ok(()) => {
                 self.stats.parts += 1;
@@ -253,7 +257,7 @@ impl Answers {
     /// # Errors
     ///
     /// Returns the cause if the notification cannot be sent. The requester then waits until its deadline.
-    pub fn break_off(
+    pub fn abort(
         &mut self,
         stream: StreamId,
         reason: u32,
@@ -261,25 +265,44 @@ impl Answers {
     ) -> Result<(), UnansweredCause> {
         let Some(active) = self.streams.remove(stream) else { return Ok(()) };
         self.stats.streams_broken += 1;
-        let header = self.refusal(&active.question, reason);
+        let header = self.refusal(&active.request, reason);
         match self.send_or_backlog(active.route(), header, Bytes::new(), send) {
             Ok(_) => Ok(()),
             Err((cause, _)) => Err(cause),
         }
     }
 
-    /// Aborts every stream, as [`Answers::break_off`] does. Call this before a hand-off, because the next
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `abort`")]
+    pub fn break_off(
+        &mut self,
+        stream: StreamId,
+        reason: u32,
+        send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
+    ) -> Result<(), UnansweredCause> {
+        self.abort(stream, reason, send)
+    }
+
+    /// Aborts every stream, as [`Answers::abort`] does. Call this before a hand-off, because the next
     /// process does not know the streams. Returns the streams whose requester could not be notified, with the
     /// cause.
-    pub fn break_off_all(
+    pub fn abort_all(
         &mut self,
         reason: u32,
         mut send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Vec<(StreamId, UnansweredCause)> {
         let streams = self.streams.all().into_iter();
-        streams
-            .filter_map(|active| Some((active, self.break_off(active, reason, &mut send).err()?)))
-            .collect()
+        streams.filter_map(|active| Some((active, self.abort(active, reason, &mut send).err()?))).collect()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `abort_all`")]
+    pub fn break_off_all(
+        &mut self,
+        reason: u32,
+        send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
+    ) -> Vec<(StreamId, UnansweredCause)> {
+        self.abort_all(reason, send)
     }
 
     /// Handles a `Drained` event: sends as much of the link's backlog as fits. Returns the streams that can
@@ -407,9 +430,9 @@ impl Answers {
         self.renewed.get(&link).copied().unwrap_or(link)
     }
 
-    fn refusal(&self, question: &Question, reason: u32) -> GenericHeader {
-        let mut header = GenericHeader::new(question.cluster(), Command::default(), 0);
-        self.set_reply_mark(&mut header, question.mark(reason, REFUSED));
+    fn refusal(&self, request: &IncomingRequest, reason: u32) -> GenericHeader {
+        let mut header = GenericHeader::new(request.cluster(), Command::default(), 0);
+        self.set_reply_mark(&mut header, request.mark(reason, REFUSED));
         header
     }
 

@@ -8,12 +8,12 @@ use thiserror::Error;
 /// link.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Stray {
+pub enum Unmatched {
     /// The stream has ended, or the request was cancelled, has failed or was already answered.
     #[error("the frame refers to a request or stream that has ended")]
     Late,
     /// The frame is for another table. After a hot upgrade it may be for the previous process; pass it to
-    /// [`Requests::disown`](crate::Requests::disown) then.
+    /// [`Requests::cancel_foreign`](crate::Requests::cancel_foreign) then.
     #[error("the frame refers to no request of this process")]
     Foreign,
     /// The request was sent on another link.

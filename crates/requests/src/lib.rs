@@ -47,7 +47,7 @@
 //! use std::time::{Duration, Instant};
 //!
 //! use bytes::Bytes;
-//! use replink_requests::{Reply, Requests, Route, Terms};
+//! use replink_requests::{Reply, Requests, Route, RequestOptions};
 //! use replink_transport::OwnedFrame;
 //! use replink_transport::frame::{GenericHeader, ReplicaId};
 //! use replink_transport::node::{Event, Handle};
@@ -61,11 +61,11 @@
 //!     let sender = handle.sender(peer, 0)?;
 //!     let route = Route::new(sender.link(), peer, 0);
 //!     let deadline = Instant::now() + Duration::from_secs(1);
-//!     let terms = Terms::until(deadline);
+//!     let options = RequestOptions::until(deadline);
 //!     let (answer, waits) = oneshot::channel();
 //!     let mut header = GenericHeader::new(handle.cluster(), lock().commands().request(), body.len());
 //!     drop(lock().expire(Instant::now())); // frees the slots of timed-out requests
-//!     let request = lock().start(route, &mut header, terms, answer).ok()?;
+//!     let request = lock().start(route, &mut header, options, answer).ok()?;
 //!     if sender.queue(&header, body).is_err() {
 //!         lock().cancel(request);
 //!     }
@@ -93,7 +93,7 @@
 //! ## Large answers
 //!
 //! An answer that exceeds one frame, or would delay other traffic, is sent as a *stream* of parts. Request it
-//! on a separate lane (`handle.sender(peer, 1)`) with a window ([`Terms::parts`]). The responder keeps no
+//! on a separate lane (`handle.sender(peer, 1)`) with a window ([`RequestOptions::parts`]). The responder keeps no
 //! more parts in flight than the window and the link's send queue allow, so a stream neither delays other
 //! lanes nor overruns a slow requester.
 //!
@@ -111,8 +111,8 @@
 //!
 //! - As a requester, [cancel all requests](Requests::cancel_all), [flush](Requests::flush), and repeat them
 //!   in the new process. An answer that had not begun may still arrive there. If it is a stream,
-//!   [`Requests::disown`] stops it.
-//! - As a responder, refuse the open questions, [abort all streams](Answers::break_off_all), and wait until
+//!   [`Requests::cancel_foreign`] stops it.
+//! - As a responder, refuse the open requests, [abort all streams](Answers::abort_all), and wait until
 //!   [`Answers::kept`] is 0. Otherwise the peers wait until their deadlines.
 //!
 //! Hand the links off soon afterwards. If a whole window of parts reaches the old process in between, the new
@@ -140,11 +140,11 @@ mod requests;
 mod route;
 
 pub use answers::{
-    AnswerLimits, AnswerStats, Answered, Answers, Asked, PartError, Question, StreamId, Unanswered,
-    UnansweredCause,
+    AnswerLimits, AnswerStats, Answered, Answers, IncomingRequest, PartError, RequestFrame, StreamId,
+    Unanswered, UnansweredCause,
 };
 pub use commands::Commands;
-pub use error::{Stray, Unsent};
+pub use error::{Unmatched, Unsent};
 #[cfg(feature = "node")]
 #[doc(inline)]
 pub use internals::Class;
@@ -153,8 +153,21 @@ pub use mark::MARK_OFFSET;
 pub use messenger::{Messenger, OpenRequest, Received};
 #[cfg(feature = "node")]
 pub use peer_error::{ErrorKind, PeerError};
-pub use requests::{Reply, RequestId, RequestStats, Requests, Terms, TooMany};
+pub use requests::{Reply, RequestId, RequestOptions, RequestStats, Requests, TooMany};
 pub use route::Route;
+
+// Names from earlier releases. The enums are re-exports rather than type aliases, so that imports of their
+// variants keep compiling.
+#[doc(hidden)]
+pub use {answers::RequestFrame as Asked, error::Unmatched as Stray};
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `IncomingRequest`")]
+pub type Question = IncomingRequest;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `RequestOptions`")]
+pub type Terms = RequestOptions;
 
 /// Runs the README's examples as doctests.
 #[cfg(doctest)]

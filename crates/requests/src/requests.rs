@@ -12,10 +12,10 @@ use replink_frame::{ClusterId, GenericHeader};
 use replink_transport::mesh::LinkId;
 
 use crate::mark::{Key, LAST, Mark, NEW_REQUEST, PART, REFUSED, WHOLE};
-use crate::{Commands, Route, Stray, Unsent};
+use crate::{Commands, Route, Unmatched, Unsent};
 use flow_control::FlowControlQueue;
 
-pub use outcome::{Reply, RequestId, RequestStats, Terms, TooMany};
+pub use outcome::{Reply, RequestId, RequestOptions, RequestStats, TooMany};
 
 /// The table of outstanding requests. Each has a waiter `T`, which is returned when the request ends.
 ///
@@ -87,13 +87,13 @@ impl<T> Requests<T> {
         &mut self,
         route: Route,
         header: &mut GenericHeader,
-        terms: Terms,
+        options: RequestOptions,
         waiter: T,
     ) -> Result<RequestId, TooMany<T>> {
         if self.pending.len() + self.flow_control.stops() >= self.pending_max {
             return Err(TooMany(waiter));
         }
-        let (number, Terms { deadline, window }) = (self.next, terms);
+        let (number, RequestOptions { deadline, window }) = (self.next, options);
         self.next += 1;
         self.stats.started += 1;
         header.command = self.commands.request();
@@ -151,31 +151,31 @@ impl<T> Requests<T> {
     ///
     /// # Errors
     ///
-    /// Returns and counts a [`Stray`] if no request matches. Replies can be late, so this is no reason to
+    /// Returns and counts an [`Unmatched`] if no request matches. Replies can be late, so this is no reason to
     /// close the link.
-    pub fn take(&mut self, route: Route, header: &GenericHeader) -> Result<Reply<'_, T>, Stray> {
+    pub fn take(&mut self, route: Route, header: &GenericHeader) -> Result<Reply<'_, T>, Unmatched> {
         let mark = Mark::read(header).filter(|mark| mark.kind <= REFUSED);
         let Some(mark) = mark.filter(|_| self.commands.is_reply(header)) else {
             self.stats.malformed += 1;
-            return Err(Stray::Malformed);
+            return Err(Unmatched::Malformed);
         };
         let number = mark.key.number;
         if mark.key.life != self.life || number == 0 || number >= self.next {
             self.stats.foreign += 1;
-            return Err(Stray::Foreign);
+            return Err(Unmatched::Foreign);
         }
         match self.pending.get(&number) {
             Some(pending) if pending.route.link == route.link => {}
             Some(_) => {
                 self.stats.wrong_link += 1;
-                return Err(Stray::WrongLink);
+                return Err(Unmatched::WrongLink);
             }
             None => {
                 self.stats.late += 1;
                 if mark.kind == PART {
                     self.flow_control.stop_late(route, mark.key);
                 }
-                return Err(Stray::Late);
+                return Err(Unmatched::Late);
             }
         }
         let reply = match mark.kind {
@@ -183,19 +183,25 @@ impl<T> Requests<T> {
             REFUSED => self.refused(number, mark.value),
             kind => return self.part(number, mark.value, kind == LAST),
         };
-        reply.ok_or(Stray::Late)
+        reply.ok_or(Unmatched::Late)
     }
 
-    /// Handles a reply that is [`Foreign`](Stray::Foreign) to every table in this process, and so belongs to
+    /// Handles a reply that is [`Foreign`](Unmatched::Foreign) to every table in this process, and so belongs to
     /// the process before a hand-off.
     ///
     /// If it is a part, the next [`Requests::flush`] tells the responder to stop. Otherwise the responder
     /// would keep that stream until the link goes down.
-    pub fn disown(&mut self, route: Route, header: &GenericHeader) {
+    pub fn cancel_foreign(&mut self, route: Route, header: &GenericHeader) {
         let mark = Mark::read(header).filter(|mark| mark.kind == PART && mark.key.life != self.life);
         if let Some(mark) = mark.filter(|_| self.commands.is_reply(header)) {
             self.flow_control.stop_late(route, mark.key);
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `cancel_foreign`")]
+    pub fn disown(&mut self, route: Route, header: &GenericHeader) {
+        self.cancel_foreign(route, header);
     }
 
     fn refused(&mut self, number: u64, reason: u32) -> Option<Reply<'_, T>> {
@@ -210,7 +216,7 @@ impl<T> Requests<T> {
         Some(waiter)
     }
 
-    fn part(&mut self, number: u64, index: u32, last: bool) -> Result<Reply<'_, T>, Stray> {
+    fn part(&mut self, number: u64, index: u32, last: bool) -> Result<Reply<'_, T>, Unmatched> {
         let fits = self.pending.get_mut(&number).is_some_and(|pending| {
             let fits =
                 index == pending.received && pending.received.wrapping_sub(pending.consumed) < pending.window;
@@ -221,13 +227,13 @@ impl<T> Requests<T> {
         if !fits {
             let broken = self.abandon(number).map(|waiter| Reply::Broken { waiter });
             self.stats.broken += 1;
-            return broken.ok_or(Stray::Late);
+            return broken.ok_or(Unmatched::Late);
         }
         if last {
-            return self.end(number).map(|waiter| Reply::Last { index, waiter }).ok_or(Stray::Late);
+            return self.end(number).map(|waiter| Reply::Last { index, waiter }).ok_or(Unmatched::Late);
         }
         let waiter = self.pending.get_mut(&number).map(|pending| &mut pending.waiter);
-        waiter.map(|waiter| Reply::Part { request: RequestId(number), index, waiter }).ok_or(Stray::Late)
+        waiter.map(|waiter| Reply::Part { request: RequestId(number), index, waiter }).ok_or(Unmatched::Late)
     }
 
     /// Reports that the caller has processed one more part, which opens the window. Window updates are

@@ -266,10 +266,10 @@ fn hand_off_is_refused_after_shutdown() {
 fn dropped_shard_does_not_block_a_hand_off() {
     with_watchdog(|| {
         let (_fixture, mut replicas) = connected(2, "lanes = 2\n");
-        let surrender = replicas[0].handle().surrender().unwrap();
+        let export = replicas[0].handle().simulate_hand_off().unwrap();
         drop(replicas[0].shards.remove(1));
         poll_until(&mut replicas, "the node has stopped", |replicas| replicas[0].shards[0].is_stopped());
-        assert!(surrender.is_complete());
+        assert!(export.is_complete());
     });
 }
 
@@ -472,10 +472,10 @@ fn handshake_that_the_peer_has_finished_is_handed_off() {
         let hello = peer.hello();
         link.send(&hello);
         let challenge = poll_while(&mut node, || link.read());
-        let surrender = node[0].handle().surrender().unwrap();
+        let export = node[0].handle().simulate_hand_off().unwrap();
         node[0].poll(Duration::ZERO);
         link.send(&peer.finish(&hello, &challenge));
-        poll_until(&mut node, "the links are surrendered", |_| surrender.is_complete());
+        poll_until(&mut node, "the links are surrendered", |_| export.is_complete());
         assert_eq!(node[0].ups().count(), 1);
         assert_eq!(node[0].downs().next().unwrap().reason, DownReason::HandedOver);
         poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());

@@ -12,8 +12,21 @@ use replink_tests::packages::{root, run};
 const RELEASE: &str = "268c8e3b";
 
 /// The old and new names of renamed types. The old name must still be exported.
-const RENAMED: [(&str, &str); 3] =
-    [("Attention", "OwnerRequest"), ("Lack", "MissingProtection"), ("Loan", "NextWrite")];
+const RENAMED: [(&str, &str); 13] = [
+    ("Asked", "RequestFrame"),
+    ("Attention", "OwnerRequest"),
+    ("Course", "Run"),
+    ("Knock", "WakeAcceptor"),
+    ("Lack", "MissingProtection"),
+    ("Loan", "NextWrite"),
+    ("Pieces", "IoSizes"),
+    ("Question", "IncomingRequest"),
+    ("Relay", "SimulatedImport"),
+    ("Stray", "Unmatched"),
+    ("Surrender", "SimulatedExport"),
+    ("Terms", "RequestOptions"),
+    ("WhenRoom", "WhenDrained"),
+];
 
 /// Parts of lines that a program cannot depend on: the absence of an auto trait, an unstable one, and a destructor.
 const UNUSABLE: [&str; 5] = ["impl !", "> !", " Freeze for ", " Drop for ", "::drop(&mut self)"];

@@ -111,8 +111,8 @@ impl LoadedCluster {
         let before = frames(self);
         self.wait_until("each replica acknowledges", |all| {
             let now = frames(all);
-            let goes_on = |(link, &frames)| frames > before.get(link).unwrap_or(&0) + 100;
-            now.len() == usize::from(REPLICAS) - 1 && now.iter().all(goes_on)
+            let has_advanced = |(link, &frames)| frames > before.get(link).unwrap_or(&0) + 100;
+            now.len() == usize::from(REPLICAS) - 1 && now.iter().all(has_advanced)
         });
     }
 

@@ -44,9 +44,9 @@ impl AnswerLimits {
 /// The meaning of a frame from a requester.
 #[derive(PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Asked {
+pub enum RequestFrame {
     /// A new request.
-    Question(Question),
+    Question(IncomingRequest),
     /// The requester has consumed parts, so this stream may be able to continue.
     More(StreamId),
     /// The requester wants no more parts, so this stream has ended.
@@ -57,13 +57,13 @@ pub enum Asked {
 /// the requester waits until its deadline.
 #[derive(PartialEq, Eq, Debug)]
 #[must_use = "the requester is waiting for an answer"]
-pub struct Question {
+pub struct IncomingRequest {
     route: Route,
     mark: Mark,
     cluster: ClusterId,
 }
 
-impl Question {
+impl IncomingRequest {
     pub(super) fn new(route: Route, mark: Mark, cluster: ClusterId) -> Self {
         Self { route, mark, cluster }
     }
@@ -110,14 +110,14 @@ pub struct Unanswered(Box<UnansweredParts>);
 
 #[derive(PartialEq, Eq, Debug)]
 struct UnansweredParts {
-    question: Question,
+    request: IncomingRequest,
     body: Bytes,
     cause: UnansweredCause,
 }
 
 impl Unanswered {
-    pub(super) fn new(question: Question, body: Bytes, cause: UnansweredCause) -> Self {
-        Self(Box::new(UnansweredParts { question, body, cause }))
+    pub(super) fn new(request: IncomingRequest, body: Bytes, cause: UnansweredCause) -> Self {
+        Self(Box::new(UnansweredParts { request, body, cause }))
     }
 
     /// Returns the cause.
@@ -125,10 +125,10 @@ impl Unanswered {
         self.0.cause
     }
 
-    /// Returns the question and the answer's body. The body is empty if the cause is
+    /// Returns the request and the answer's body. The body is empty if the cause is
     /// [`UnansweredCause::Unsendable`], which consumes it.
-    pub fn into_parts(self) -> (Question, Bytes) {
-        (self.0.question, self.0.body)
+    pub fn into_parts(self) -> (IncomingRequest, Bytes) {
+        (self.0.request, self.0.body)
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 use replink_transport::mesh::LinkId;
 
-use super::Question;
+use super::IncomingRequest;
 use crate::Route;
 use crate::mark::Key;
 
@@ -23,12 +23,12 @@ impl fmt::Display for StreamId {
 pub(super) struct Streams {
     last_id: u64,
     active: BTreeMap<StreamId, Stream>,
-    by_question: BTreeMap<(LinkId, Key), StreamId>,
+    by_request: BTreeMap<(LinkId, Key), StreamId>,
 }
 
 /// One active stream. The counters `sent` and `consumed` wrap around.
 pub(super) struct Stream {
-    pub(super) question: Question,
+    pub(super) request: IncomingRequest,
     /// The link that currently carries the stream.
     pub(super) link: LinkId,
     pub(super) sent: u32,
@@ -36,12 +36,12 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn has_room(&self) -> bool {
-        self.sent.wrapping_sub(self.consumed) < self.question.window()
+    pub(super) fn has_capacity(&self) -> bool {
+        self.sent.wrapping_sub(self.consumed) < self.request.window()
     }
 
     pub(super) fn route(&self) -> Route {
-        Route { link: self.link, ..self.question.route() }
+        Route { link: self.link, ..self.request.route() }
     }
 }
 
@@ -58,16 +58,16 @@ impl Streams {
         self.on(link).count()
     }
 
-    pub(super) fn begin(&mut self, question: Question, link: LinkId) -> StreamId {
+    pub(super) fn begin(&mut self, request: IncomingRequest, link: LinkId) -> StreamId {
         self.last_id += 1;
         let id = StreamId(self.last_id);
-        self.by_question.insert((link, question.key()), id);
-        self.active.insert(id, Stream { question, link, sent: 0, consumed: 0 });
+        self.by_request.insert((link, request.key()), id);
+        self.active.insert(id, Stream { request, link, sent: 0, consumed: 0 });
         id
     }
 
     pub(super) fn find(&self, link: LinkId, key: Key) -> Option<StreamId> {
-        self.by_question.get(&(link, key)).copied()
+        self.by_request.get(&(link, key)).copied()
     }
 
     pub(super) fn get(&self, id: StreamId) -> Option<&Stream> {
@@ -76,7 +76,7 @@ impl Streams {
 
     pub(super) fn remove(&mut self, id: StreamId) -> Option<Stream> {
         let stream = self.active.remove(&id)?;
-        self.by_question.remove(&(stream.link, stream.question.key()));
+        self.by_request.remove(&(stream.link, stream.request.key()));
         Some(stream)
     }
 
@@ -99,7 +99,7 @@ impl Streams {
 
     /// Returns the streams on `link` whose window is open.
     pub(super) fn ready(&self, link: LinkId) -> Vec<StreamId> {
-        self.on(link).filter(|id| self.active.get(id).is_some_and(Stream::has_room)).collect()
+        self.on(link).filter(|id| self.active.get(id).is_some_and(Stream::has_capacity)).collect()
     }
 
     pub(super) fn link_down(&mut self, link: LinkId) -> Vec<StreamId> {
@@ -114,14 +114,14 @@ impl Streams {
         for id in self.on(link).collect::<Vec<_>>() {
             if let Some(stream) = self.active.get_mut(&id) {
                 stream.link = by;
-                let key = stream.question.key();
-                self.by_question.remove(&(link, key));
-                self.by_question.insert((by, key), id);
+                let key = stream.request.key();
+                self.by_request.remove(&(link, key));
+                self.by_request.insert((by, key), id);
             }
         }
     }
 
     fn on(&self, link: LinkId) -> impl Iterator<Item = StreamId> {
-        self.by_question.range((link, Key::FIRST)..=(link, Key::LAST)).map(|(_, &id)| id)
+        self.by_request.range((link, Key::FIRST)..=(link, Key::LAST)).map(|(_, &id)| id)
     }
 }

@@ -53,7 +53,7 @@ enum HandOffFlag {
     Clear,
 }
 
-/// What the peer has confirmed, in terms of `Outbox::items_sent` (M-9).
+/// What the peer has confirmed, in options of `Outbox::items_sent` (M-9).
 #[derive(Debug, Default)]
 struct Receipts {
     confirmed: u64,

@@ -17,12 +17,12 @@ impl fmt::Display for RequestId {
 
 /// The deadline and the flow-control window of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Terms {
+pub struct RequestOptions {
     pub(super) deadline: Instant,
     pub(super) window: u32,
 }
 
-impl Terms {
+impl RequestOptions {
     /// Requests a single-frame answer by `deadline`.
     pub const fn until(deadline: Instant) -> Self {
         Self { deadline, window: 0 }

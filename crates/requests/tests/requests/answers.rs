@@ -7,8 +7,8 @@ use crate::support::{CLUSTER, COMMANDS, plain, read, reply, request, route};
 use bytes::Bytes;
 use replink_frame::GenericHeader;
 use replink_requests::{
-    AnswerLimits, Answered, Answers, Asked, PartError, Question, Route, Stray, StreamId, UnansweredCause,
-    Unsent,
+    AnswerLimits, Answered, Answers, IncomingRequest, PartError, RequestFrame, Route, StreamId,
+    UnansweredCause, Unmatched, Unsent,
 };
 use replink_transport::SendCause;
 use replink_transport::mesh::LinkId;
@@ -55,8 +55,9 @@ impl World {
         Self { answers: Answers::new(COMMANDS, limits), queues: RefCell::default() }
     }
 
-    fn ask(&mut self, link: u64, number: u64, window: u32) -> Question {
-        let Ok(Asked::Question(question)) = self.answers.take(route(link), &request(3, number, ASKS, window))
+    fn ask(&mut self, link: u64, number: u64, window: u32) -> IncomingRequest {
+        let Ok(RequestFrame::Question(question)) =
+            self.answers.take(route(link), &request(3, number, ASKS, window))
         else {
             panic!("no question")
         };
@@ -64,7 +65,7 @@ impl World {
         question
     }
 
-    fn answer(&mut self, question: Question, body: &'static str) -> Result<Answered, UnansweredCause> {
+    fn answer(&mut self, question: IncomingRequest, body: &'static str) -> Result<Answered, UnansweredCause> {
         let send =
             |route: Route, header: &GenericHeader, body| self.queues.borrow_mut().send(route, header, body);
         let answered = self.answers.answer(question, plain(body.len()), Bytes::from(body), send);
@@ -86,7 +87,7 @@ impl World {
     }
 
     fn part(&mut self, stream: StreamId, is_last: bool) -> Result<(), PartError> {
-        let room = self.answers.has_room(stream);
+        let room = self.answers.has_capacity(stream);
         let send =
             |route: Route, header: &GenericHeader, body| self.queues.borrow_mut().send(route, header, body);
         let part = self.answers.part(stream, plain(3), Bytes::from("abc"), is_last, send);
@@ -137,20 +138,20 @@ fn answer_echoes_the_request_number() {
 }
 
 #[test]
-fn stray_frames_are_classified_and_counted() {
+fn unmatched_frames_are_classified_and_counted() {
     let mut world = World::new(AnswerLimits::default());
     let mut no_mark = request(3, 1, ASKS, 0);
     no_mark.reserved_command[125] = 1;
     let cases = [
-        (request(3, 0, ASKS, 0), Stray::Malformed),
-        (request(3, 1, 3, 0), Stray::Malformed),
-        (no_mark, Stray::Malformed),
-        (reply(3, 1, ASKS, 0), Stray::Malformed),
-        (request(3, 1, MORE, 0), Stray::Late),
-        (request(3, 1, STOP, 0), Stray::Late),
+        (request(3, 0, ASKS, 0), Unmatched::Malformed),
+        (request(3, 1, 3, 0), Unmatched::Malformed),
+        (no_mark, Unmatched::Malformed),
+        (reply(3, 1, ASKS, 0), Unmatched::Malformed),
+        (request(3, 1, MORE, 0), Unmatched::Late),
+        (request(3, 1, STOP, 0), Unmatched::Late),
     ];
-    for (header, stray) in cases {
-        assert_eq!(world.answers.take(route(1), &header), Err(stray));
+    for (header, unmatched) in cases {
+        assert_eq!(world.answers.take(route(1), &header), Err(unmatched));
     }
     let stats = world.answers.stats();
     assert_eq!((stats.asked, stats.malformed, stats.late), (0, 4, 2));
@@ -334,7 +335,7 @@ fn parts_respect_the_window_and_the_send_queue() {
     let stream = world.stream(1, 1, 2);
     assert_eq!([world.part(stream, false), world.part(stream, false)], [Ok(()), Ok(())]);
     assert_eq!(world.part(stream, false), Err(WAIT), "the window is full");
-    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 1)), Ok(Asked::More(stream)));
+    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 1)), Ok(RequestFrame::More(stream)));
     world.fill(1);
     assert_eq!(world.part(stream, false), Err(WAIT));
     // The backlog is sent before further parts.
@@ -344,7 +345,7 @@ fn parts_respect_the_window_and_the_send_queue() {
     assert_eq!(world.drained(1), [stream]);
     assert_eq!(world.part(stream, false), Ok(()));
     assert_eq!(world.drained(1), [], "it was not full");
-    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 3)), Ok(Asked::More(stream)));
+    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 3)), Ok(RequestFrame::More(stream)));
     assert_eq!(world.part(stream, true), Ok(()));
     assert_eq!(world.part(stream, true), Err(PartError::Over));
     let sent: Vec<_> = world.queues.borrow().sent.iter().map(|sent| (sent.1, sent.2, sent.3)).collect();
@@ -360,15 +361,15 @@ fn invalid_window_updates_are_refused() {
     world.part(stream, false).unwrap();
     for consumed in [2, u32::MAX] {
         let more = request(3, 1, MORE, consumed);
-        assert_eq!(world.answers.take(route(1), &more), Err(Stray::Malformed));
+        assert_eq!(world.answers.take(route(1), &more), Err(Unmatched::Malformed));
     }
-    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 1)), Ok(Asked::More(stream)));
-    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 0)), Err(Stray::Malformed));
+    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 1)), Ok(RequestFrame::More(stream)));
+    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 0)), Err(Unmatched::Malformed));
     // A stream is identified by link, life and number together.
     for (link, header) in
         [(2, request(3, 1, MORE, 1)), (1, request(4, 1, MORE, 1)), (1, request(3, 2, STOP, 0))]
     {
-        assert_eq!(world.answers.take(route(link), &header), Err(Stray::Late));
+        assert_eq!(world.answers.take(route(link), &header), Err(Unmatched::Late));
     }
 }
 
@@ -376,10 +377,10 @@ fn invalid_window_updates_are_refused() {
 fn stream_ends_on_stop_abort_or_link_failure() {
     let mut world = World::new(AnswerLimits::default());
     let [stopped, broken, lost, gone] = [1, 2, 3, 4].map(|link| world.stream(link, 7, 1));
-    assert_eq!(world.answers.take(route(1), &request(3, 7, STOP, 0)), Ok(Asked::Stopped(stopped)));
+    assert_eq!(world.answers.take(route(1), &request(3, 7, STOP, 0)), Ok(RequestFrame::Stopped(stopped)));
     let send =
         |route: Route, header: &GenericHeader, body| world.queues.borrow_mut().send(route, header, body);
-    assert_eq!(world.answers.break_off(broken, 500, send), Ok(()));
+    assert_eq!(world.answers.abort(broken, 500, send), Ok(()));
     assert_eq!(world.answers.link_down(LinkId(3)), [lost]);
     world.queues.borrow_mut().gone.insert(4);
     assert_eq!(world.part(gone, false), Err(PartError::Wait(Bytes::from("abc"))));
@@ -419,8 +420,8 @@ fn stream_continues_on_a_renewed_link() {
     assert_eq!(world.part(stream, false), Err(WAIT));
     assert_eq!(world.renewed(1, 2), [stream]);
     world.part(stream, false).unwrap();
-    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 2)), Err(Stray::Late));
-    assert_eq!(world.answers.take(route(2), &request(3, 1, MORE, 2)), Ok(Asked::More(stream)));
+    assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 2)), Err(Unmatched::Late));
+    assert_eq!(world.answers.take(route(2), &request(3, 1, MORE, 2)), Ok(RequestFrame::More(stream)));
     world.part(stream, true).unwrap();
     let sent: Vec<_> = world.queues.borrow().sent.iter().map(|sent| (sent.0, sent.2, sent.3)).collect();
     assert_eq!(sent, [(1, 1, 0), (2, 1, 1), (2, 2, 2)]);

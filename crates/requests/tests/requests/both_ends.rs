@@ -8,8 +8,8 @@ use crate::support::{CLUSTER, COMMANDS, at, plain, route};
 use bytes::Bytes;
 use replink_frame::GenericHeader;
 use replink_requests::{
-    AnswerLimits, Answered, Answers, Asked, PartError, Question, Reply, RequestId, Requests, Route, Stray,
-    StreamId, Terms, Unsent,
+    AnswerLimits, Answered, Answers, IncomingRequest, PartError, Reply, RequestFrame, RequestId,
+    RequestOptions, Requests, Route, StreamId, Unmatched, Unsent,
 };
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::mesh::LinkId;
@@ -78,7 +78,7 @@ struct World<'a> {
     /// One entry per part that has arrived and is not consumed yet.
     held: Vec<RequestId>,
     answers: Answers,
-    questions: Vec<(Question, u64)>,
+    questions: Vec<(IncomingRequest, u64)>,
     /// The request number and the bytes sent so far, for each stream.
     streams: BTreeMap<StreamId, (u64, usize)>,
     /// Disables random aborts, which would hide a stream that hangs.
@@ -153,9 +153,10 @@ impl World<'_> {
         self.asked += 1;
         let number = self.asked;
         let window = if self.random.once_in(2) { WINDOW } else { 0 };
-        let terms = Terms::until(at(self.epoch, self.now + 2 + self.random.below(60) as u64)).parts(window);
+        let options =
+            RequestOptions::until(at(self.epoch, self.now + 2 + self.random.below(60) as u64)).parts(window);
         let mut header = plain(8);
-        let started = self.requests.start(route(link), &mut header, terms, Waiter { number, received: 0 });
+        let started = self.requests.start(route(link), &mut header, options, Waiter { number, received: 0 });
         let Ok(request) = started else {
             self.ended.insert(number, "too many");
             return;
@@ -171,13 +172,13 @@ impl World<'_> {
         let Some(link) = self.link() else { return };
         let Some((header, body)) = self.arrive(link, 0) else { return };
         match self.answers.take(route(link), &header) {
-            Ok(Asked::Question(question)) => {
+            Ok(RequestFrame::Question(question)) => {
                 self.questions.push((question, u64::from_le_bytes(body[..].try_into().unwrap())));
             }
-            Ok(Asked::Stopped(stream)) => {
+            Ok(RequestFrame::Stopped(stream)) => {
                 self.streams.remove(&stream).expect("the stream is active");
             }
-            Ok(Asked::More(_)) | Err(_) => {}
+            Ok(RequestFrame::More(_)) | Err(_) => {}
             Ok(other) => panic!("{other:?}"),
         }
     }
@@ -227,7 +228,7 @@ impl World<'_> {
                 self.end(&waiter, "refused");
             }
             Ok(other) => panic!("{other:?}"),
-            Err(Stray::Foreign) => self.requests.disown(route(link), &header),
+            Err(Unmatched::Foreign) => self.requests.cancel_foreign(route(link), &header),
             Err(_) => {}
         }
     }
@@ -268,7 +269,7 @@ impl World<'_> {
     fn hand_over_answers(&mut self) {
         while !self.questions.is_empty() || self.answers.kept() > 0 || self.answers.streams() > 0 {
             let send = |route: Route, header: &GenericHeader, body| self.links.send(1, route, header, body);
-            let unnotified = self.answers.break_off_all(HANDED_OVER, send);
+            let unnotified = self.answers.abort_all(HANDED_OVER, send);
             assert!(unnotified.is_empty() || self.answers.kept() > 0, "{unnotified:?}");
             for (question, number) in std::mem::take(&mut self.questions) {
                 let send =
@@ -320,7 +321,7 @@ impl World<'_> {
                 let send =
                     |route: Route, header: &GenericHeader, body| self.links.send(1, route, header, body);
                 // If the abort cannot be sent, the requester waits until its deadline.
-                let _ = self.answers.break_off(stream, number.try_into().unwrap(), send);
+                let _ = self.answers.abort(stream, number.try_into().unwrap(), send);
                 self.streams.remove(&stream);
                 continue;
             }

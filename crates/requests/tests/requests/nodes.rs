@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_requests::{
-    AnswerLimits, Answers, Asked, Commands, PartError, Question, Reply, RequestId, Requests, Route, StreamId,
-    Terms, Unsent,
+    AnswerLimits, Answers, Commands, IncomingRequest, PartError, Reply, RequestFrame, RequestId,
+    RequestOptions, Requests, Route, StreamId, Unsent,
 };
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
@@ -48,7 +48,7 @@ struct Member {
     renewed: usize,
     ends: BTreeMap<u64, End>,
     /// Requests that are deliberately left unanswered.
-    held: Vec<Question>,
+    held: Vec<IncomingRequest>,
     /// How many bytes each stream still has to send.
     streams: BTreeMap<StreamId, usize>,
     /// The names of the requests, in the order in which their final replies arrived.
@@ -81,13 +81,14 @@ impl Member {
     /// Sends a request called `name` to the other replica.
     fn ask(&mut self, name: u64, lane: u16, body: &'static str, timeout: Duration) -> RequestId {
         let peer = ReplicaId(1 - self.handle.replica().0);
-        let terms = Terms::until(Instant::now() + timeout).parts(if lane == 0 { 0 } else { WINDOW });
+        let options =
+            RequestOptions::until(Instant::now() + timeout).parts(if lane == 0 { 0 } else { WINDOW });
         let mut header = GenericHeader::new(self.handle.cluster(), Command::PREPARE, body.len());
         loop {
             let sender = self.handle.sender(peer, lane).expect("the link is up");
             let route = Route::new(sender.link(), peer, lane);
             let waiter = Waiter { name, parts: 0 };
-            let request = self.requests.start(route, &mut header, terms, waiter).ok().unwrap();
+            let request = self.requests.start(route, &mut header, options, waiter).ok().unwrap();
             match sender.queue(&header, body) {
                 Ok(()) => return request,
                 // The link is being renewed; retry.
@@ -108,7 +109,7 @@ impl Member {
                 Event::Up(_) => self.ups += 1,
                 Event::Frame { link, peer, lane, frame } if COMMANDS.is_request(frame.header()) => {
                     match answers.take(Route::new(link, peer, lane), frame.header()) {
-                        Ok(Asked::Question(question)) => match frame.body() {
+                        Ok(RequestFrame::Question(question)) => match frame.body() {
                             b"hold" => held.push(question),
                             b"refuse" => drop(answers.refuse(question, 403, &mut send).unwrap()),
                             b"large" => {
@@ -121,7 +122,7 @@ impl Member {
                                 answers.answer(question, header, body, &mut send).unwrap();
                             }
                         },
-                        Ok(Asked::Stopped(stream)) => drop(streams.remove(&stream)),
+                        Ok(RequestFrame::Stopped(stream)) => drop(streams.remove(&stream)),
                         Ok(_) | Err(_) => {}
                     }
                 }
@@ -166,7 +167,7 @@ impl Member {
         // On every iteration, send the parts that fit and the pending flow-control frames.
         let cluster = handle.cluster();
         streams.retain(|&stream, left| {
-            while answers.has_room(stream) {
+            while answers.has_capacity(stream) {
                 let is_last = *left == PART;
                 let header = GenericHeader::new(cluster, Command::PREPARE, PART);
                 match answers.part(stream, header, vec![7; PART].into(), is_last, &mut send) {

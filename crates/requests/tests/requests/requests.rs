@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use crate::support::{CLUSTER, COMMANDS, at, plain, read, reply, route};
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader};
-use replink_requests::{Reply, RequestId, RequestStats, Requests, Stray, Terms, TooMany, Unsent};
+use replink_requests::{
+    Reply, RequestId, RequestOptions, RequestStats, Requests, TooMany, Unmatched, Unsent,
+};
 use replink_transport::mesh::LinkId;
 
 const LIFE: u64 = 0x1234_5678_9abc_def0;
@@ -25,8 +27,8 @@ fn table(pending_max: usize) -> Table {
     Requests::new(COMMANDS, CLUSTER, LIFE, pending_max)
 }
 
-fn start(table: &mut Table, link: u64, terms: Terms, waiter: &'static str) -> RequestId {
-    table.start(route(link), &mut plain(0), terms, waiter).unwrap()
+fn start(table: &mut Table, link: u64, options: RequestOptions, waiter: &'static str) -> RequestId {
+    table.start(route(link), &mut plain(0), options, waiter).unwrap()
 }
 
 /// Starts a request on `link` with a window of four, and delivers its first part.
@@ -38,8 +40,8 @@ fn begin(table: &mut Table, link: u64, waiter: &'static str) -> RequestId {
     request
 }
 
-fn later() -> Terms {
-    Terms::until(Instant::now() + Duration::from_secs(3600))
+fn later() -> RequestOptions {
+    RequestOptions::until(Instant::now() + Duration::from_secs(3600))
 }
 
 fn flushed(table: &mut Table) -> Vec<(u64, u64, u8, u32)> {
@@ -79,7 +81,7 @@ fn each_answer_reaches_its_waiter_once() {
     }
     assert_eq!(table.take(route(1), &reply(LIFE, 3, WHOLE, 0)), Ok(Reply::Whole("c")));
     assert_eq!(table.take(route(2), &reply(LIFE, 2, WHOLE, 0)), Ok(Reply::Whole("b")));
-    assert_eq!(table.take(route(2), &reply(LIFE, 2, WHOLE, 0)), Err(Stray::Late));
+    assert_eq!(table.take(route(2), &reply(LIFE, 2, WHOLE, 0)), Err(Unmatched::Late));
     assert_eq!(
         table.take(route(1), &reply(LIFE, 1, REFUSED, 404)),
         Ok(Reply::Refused { reason: 404, waiter: "a" })
@@ -90,25 +92,25 @@ fn each_answer_reaches_its_waiter_once() {
 }
 
 #[test]
-fn stray_replies_are_classified_and_change_nothing() {
+fn unmatched_replies_are_classified_and_change_nothing() {
     let mut table = table(9);
     start(&mut table, 1, later(), "a");
     let mut no_mark = reply(LIFE, 1, WHOLE, 0);
     no_mark.reserved_command[127] = 1;
     let mut another_command = reply(LIFE, 1, WHOLE, 0);
     another_command.command = Command::REPLY;
-    let cases: [(u64, GenericHeader, Stray, Count); 7] = [
-        (2, reply(LIFE, 1, WHOLE, 0), Stray::WrongLink, |stats| stats.wrong_link),
-        (1, reply(LIFE ^ 1, 1, WHOLE, 0), Stray::Foreign, |stats| stats.foreign),
-        (1, reply(LIFE, 2, WHOLE, 0), Stray::Foreign, |stats| stats.foreign - 1),
-        (1, reply(LIFE, 0, WHOLE, 0), Stray::Foreign, |stats| stats.foreign - 2),
-        (1, reply(LIFE, 1, 4, 0), Stray::Malformed, |stats| stats.malformed),
-        (1, no_mark, Stray::Malformed, |stats| stats.malformed - 1),
-        (1, another_command, Stray::Malformed, |stats| stats.malformed - 2),
+    let cases: [(u64, GenericHeader, Unmatched, Count); 7] = [
+        (2, reply(LIFE, 1, WHOLE, 0), Unmatched::WrongLink, |stats| stats.wrong_link),
+        (1, reply(LIFE ^ 1, 1, WHOLE, 0), Unmatched::Foreign, |stats| stats.foreign),
+        (1, reply(LIFE, 2, WHOLE, 0), Unmatched::Foreign, |stats| stats.foreign - 1),
+        (1, reply(LIFE, 0, WHOLE, 0), Unmatched::Foreign, |stats| stats.foreign - 2),
+        (1, reply(LIFE, 1, 4, 0), Unmatched::Malformed, |stats| stats.malformed),
+        (1, no_mark, Unmatched::Malformed, |stats| stats.malformed - 1),
+        (1, another_command, Unmatched::Malformed, |stats| stats.malformed - 2),
     ];
-    for (link, header, stray, count) in cases {
-        assert_eq!(table.take(route(link), &header), Err(stray));
-        assert_eq!(count(&table.stats()), 1, "{stray}");
+    for (link, header, unmatched, count) in cases {
+        assert_eq!(table.take(route(link), &header), Err(unmatched));
+        assert_eq!(count(&table.stats()), 1, "{unmatched}");
         assert_eq!(table.pending(), 1);
     }
     assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Ok(Reply::Whole("a")));
@@ -136,7 +138,7 @@ fn late_parts_do_not_block_new_requests() {
     for number in 1..=200 {
         let request = start(&mut table, 1, later(), "a");
         assert_eq!(table.cancel(request), Some("a"));
-        assert_eq!(table.take(route(1), &reply(LIFE, number, PART, 0)), Err(Stray::Late));
+        assert_eq!(table.take(route(1), &reply(LIFE, number, PART, 0)), Err(Unmatched::Late));
     }
     start(&mut table, 2, later(), "b");
     // The parts may be legitimate, so stops are sent, up to a limit.
@@ -168,7 +170,7 @@ fn late_stops_cover_the_whole_table() {
         table.cancel(request).unwrap();
     }
     for number in 1..=200 {
-        assert_eq!(table.take(route(1), &reply(LIFE, number, PART, 0)), Err(Stray::Late));
+        assert_eq!(table.take(route(1), &reply(LIFE, number, PART, 0)), Err(Unmatched::Late));
     }
     assert!(flushed(&mut table).into_iter().eq((1..=200).map(|number| (1, number, STOP, 0))));
 }
@@ -178,7 +180,7 @@ fn requests_expire_at_their_deadline() {
     let (mut table, epoch) = (table(9), Instant::now());
     assert_eq!(table.next_deadline(), None);
     let [a, b, c] = [("a", 30), ("b", 10), ("c", 20)].map(|(waiter, seconds)| {
-        table.start(route(1), &mut plain(0), Terms::until(at(epoch, seconds)), waiter).unwrap()
+        table.start(route(1), &mut plain(0), RequestOptions::until(at(epoch, seconds)), waiter).unwrap()
     });
     assert_eq!(table.next_deadline(), Some(at(epoch, 10)));
     assert_eq!(table.expire(at(epoch, 9)), []);
@@ -186,7 +188,7 @@ fn requests_expire_at_their_deadline() {
     assert_eq!(table.expire(at(epoch, 15)), [(b, "b"), (a, "a")]);
     assert!(!table.set_deadline(a, at(epoch, 99)));
     assert_eq!(table.next_deadline(), Some(at(epoch, 20)));
-    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::Late));
+    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Unmatched::Late));
     assert_eq!(table.take(route(1), &reply(LIFE, 3, WHOLE, 0)), Ok(Reply::Whole("c")));
     assert_eq!(table.cancel(c), None);
     assert_eq!((table.next_deadline(), table.expire(at(epoch, 999))), (None, vec![]));
@@ -202,7 +204,7 @@ fn link_down_fails_its_requests() {
     assert_eq!(table.link_down(LinkId(1)), []);
     assert_eq!(table.stats().lost, 2);
     // The peer's next link has a different id.
-    assert_eq!(table.take(route(3), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::Late));
+    assert_eq!(table.take(route(3), &reply(LIFE, 1, WHOLE, 0)), Err(Unmatched::Late));
     assert_eq!(table.take(route(2), &reply(LIFE, 2, WHOLE, 0)), Ok(Reply::Whole("b")));
 }
 
@@ -213,7 +215,7 @@ fn renewal_keeps_requests_outstanding() {
         start(&mut table, 1, later(), waiter);
     }
     table.link_renewed(LinkId(1), LinkId(2));
-    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::WrongLink));
+    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Unmatched::WrongLink));
     assert_eq!(table.take(route(2), &reply(LIFE, 1, WHOLE, 0)), Ok(Reply::Whole("a")));
     assert_eq!(table.link_down(LinkId(1)), []);
     table.link_renewed(LinkId(2), LinkId(3));
@@ -258,7 +260,7 @@ fn stop_moves_to_the_renewed_link() {
     let late = start(&mut table, 1, later().parts(1), "b");
     assert!(matches!(table.take(route(1), &reply(LIFE, 1, PART, 0)), Ok(Reply::Part { .. })));
     assert_eq!((table.cancel(cancelled), table.cancel(late)), (Some("a"), Some("b")));
-    assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, 0)), Err(Stray::Late));
+    assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, 0)), Err(Unmatched::Late));
     table.flush(|_, _, body| Err(Unsent::Gone(body)));
     table.link_renewed(LinkId(1), LinkId(2));
     assert_eq!(flushed(&mut table), [(2, 1, STOP, 0), (2, 2, STOP, 0)]);
@@ -300,11 +302,11 @@ fn cancel_sends_a_stop_and_late_parts_repeat_it() {
     assert_eq!(flushed(&mut table), [(1, 2, STOP, 0)]);
     assert_eq!(flushed(&mut table), []);
     for index in 1..3 {
-        assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, index)), Err(Stray::Late));
+        assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, index)), Err(Unmatched::Late));
     }
     assert_eq!(flushed(&mut table), [(1, 2, STOP, 0)]);
-    assert_eq!(table.take(route(1), &reply(LIFE, 2, LAST, 3)), Err(Stray::Late));
-    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::Late));
+    assert_eq!(table.take(route(1), &reply(LIFE, 2, LAST, 3)), Err(Unmatched::Late));
+    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Unmatched::Late));
     assert_eq!(flushed(&mut table), [], "a finished answer needs no stop");
     assert_eq!((table.stats().cancelled, table.stats().late), (2, 4));
 }
@@ -321,14 +323,14 @@ fn streams_for_the_previous_process_are_stopped() {
     let mut after: Table = Requests::new(COMMANDS, CLUSTER, LIFE + 1, 9);
     for kind in [WHOLE, LAST, REFUSED, PART] {
         let header = reply(LIFE, 3, kind, 0);
-        assert_eq!(after.take(route(1), &header), Err(Stray::Foreign));
+        assert_eq!(after.take(route(1), &header), Err(Unmatched::Foreign));
         assert_eq!(flushed(&mut after), [], "another table of this process may know it");
-        after.disown(route(1), &header);
+        after.cancel_foreign(route(1), &header);
         assert_eq!(flushed(&mut after), if kind == PART { vec![(1, 3, STOP, 0)] } else { vec![] });
     }
     start(&mut after, 1, later().parts(4), "c");
-    after.disown(route(1), &reply(LIFE + 1, 1, PART, 1));
-    assert_eq!(flushed(&mut after), [], "the table does not disown its own request");
+    after.cancel_foreign(route(1), &reply(LIFE + 1, 1, PART, 1));
+    assert_eq!(flushed(&mut after), [], "the table does not cancel_foreign its own request");
 }
 
 #[test]

@@ -55,7 +55,7 @@ enum Step {
 /// The links on their way to the successor.
 #[derive(Debug)]
 struct Export {
-    export: SimulatedExport<SimSocket>,
+    sender: SimulatedExport<SimSocket>,
     listener: SimListener,
     is_complete: bool,
     /// This node's end of the main lane to each peer.
@@ -123,7 +123,7 @@ impl HandOff {
                 (self.step, self.until) = (Step::Exporting(self.export(cx)), cx.now + EXPORT_MAX);
             }
             (Step::Exporting(export), _) => {
-                if !export.is_complete && export.export.is_complete() {
+                if !export.is_complete && export.sender.is_complete() {
                     export.is_complete = true;
                     self.until = cx.now + cx.random.below(TRANSFER_MAX) as u64 * MILLISECOND;
                 }
@@ -147,7 +147,7 @@ impl HandOff {
         Export {
             main_links: main_links.map(|(peer, _, end)| (peer, end)).collect(),
             listener: SimListener::share(&self.network, cx.shell.host).unwrap(),
-            export: cx.shell.handle.simulate_hand_off().unwrap(),
+            sender: cx.shell.handle.simulate_hand_off().unwrap(),
             is_complete: false,
         }
     }
@@ -164,7 +164,7 @@ impl HandOff {
         (id, config, options): (ProcessId, Config, Options),
         around: &mut Surroundings<'_>,
     ) -> Option<Shell> {
-        let Step::Exporting(Export { export, listener, main_links, .. }) = self.step else {
+        let Step::Exporting(Export { sender, listener, main_links, .. }) = self.step else {
             unreachable!("the hand-off is ready")
         };
         let (network, ledger) = (&self.network, &mut *around.ledger);
@@ -175,7 +175,7 @@ impl HandOff {
             SimulatedImport::new(config, NodeOptions::new(identity.replica), identity.incarnation, nonce)
                 .unwrap();
         let (nonce, mut taken, mut is_any_refused) = (*relay.nonce(), Vec::new(), false);
-        let (_, lost) = export.give(&nonce, SimSocket::name, |socket, parcel| {
+        let (_, lost) = sender.give(&nonce, SimSocket::name, |socket, parcel| {
             relay.take(socket.share(id), &socket.name(), parcel).inspect_err(|_| is_any_refused = true)?;
             taken.push(socket.end());
             Ok(())

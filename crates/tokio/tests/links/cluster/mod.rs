@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use replink_requests::{Answers, Asked, Commands, Route, Unsent};
+use replink_requests::{Answers, Commands, RequestFrame, Route, Unsent};
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT};
 use replink_tests::watchdog::with_watchdog;
@@ -624,7 +624,8 @@ fn spawn_plain_peer(node: Node) -> Arc<AtomicUsize> {
     );
     let on_event = move |event: Event<'_>| {
         let Event::Frame { link, peer, lane, frame } = event else { return };
-        let Ok(Asked::Question(question)) = answers.take(Route::new(link, peer, lane), frame.header()) else {
+        let Ok(RequestFrame::Question(question)) = answers.take(Route::new(link, peer, lane), frame.header())
+        else {
             counter.fetch_add(usize::from(!frame.body().is_empty()), Ordering::Relaxed);
             return;
         };

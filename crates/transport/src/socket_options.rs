@@ -47,6 +47,15 @@ impl SocketOptions {
         Ok(())
     }
 
+    /// Returns whether a connection that was opened with `previous` cannot use these options in full.
+    ///
+    /// TCP derives the window scale from the receive buffer when it connects (RFC 7323), and Linux does not
+    /// widen the window of a buffer whose size has been set. Every other change takes effect at once.
+    #[cfg(feature = "node")]
+    pub(crate) fn needs_new_connection(&self, previous: Self) -> bool {
+        self.receive_buffer_size.is_some_and(|size| previous.receive_buffer_size.is_none_or(|old| size > old))
+    }
+
     /// Applies the options to a node's listener, and logs each one that does not take full effect.
     #[cfg(feature = "node")]
     pub(crate) fn apply_to_listener(&self, listener: &impl AsFd) {

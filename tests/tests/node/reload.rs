@@ -231,6 +231,35 @@ fn links_are_sealed_by_two_reloads() {
     });
 }
 
+/// Replica 1 dials replica 2 and is dialed by replica 0, so its reload covers both ends.
+#[test]
+fn a_larger_receive_buffer_renews_the_links_without_loss() {
+    with_watchdog(|| {
+        let (fixture, mut replicas) = connected(1, "receive_buffer_size = \"64KiB\"\n");
+        let larger = format!("{FAST_RECONNECT}receive_buffer_size = \"128KiB\"\n");
+        replicas[1].handle().reload(fixture.config(AUTH, &larger)).unwrap();
+        let mut sent = BTreeMap::from([(0, 1), (1, 0), (1, 2), (2, 1)].map(|pair: (u8, u8)| (pair, 0)));
+        let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
+        poll_until(&mut replicas, "both links of replica 1 are renewed", |all| {
+            for (&(from, to), next) in &mut sent {
+                let handle = all[usize::from(from)].handle();
+                match handle.send(ReplicaId(to), &prepare(*next, 0), Bytes::new()) {
+                    Ok(_) => *next += 1,
+                    Err(error) if error.is_backpressure() => {}
+                    // The acceptor has no link between its goodbye and the dialer's next handshake.
+                    Err(error) => assert_eq!((from, to), (1, 0), "{error}"),
+                }
+            }
+            all.iter().map(renewed).eq([1, 2, 1])
+        });
+        poll_until(&mut replicas, "all frames have arrived", |all| {
+            sent.iter()
+                .all(|(&(from, to), &count)| views(&all[usize::from(to)], from).into_iter().eq(0..count))
+        });
+        assert!(replicas.iter().all(|one| one.downs().count() == 0), "{replicas:#?}");
+    });
+}
+
 fn views(replica: &Replica, from: u8) -> Vec<u32> {
     replica
         .frames()

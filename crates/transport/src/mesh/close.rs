@@ -1,14 +1,19 @@
-//! The deadline of a graceful close (C-3, D-14).
+//! Which links close gracefully, and how long that may take (C-3, D-14).
 
 use std::time::{Duration, Instant};
 
-use replink_frame::GoodbyeReason;
+use replink_frame::{GoodbyeReason, Version};
+use replink_handshake::{Authentication, Peer};
 
 use super::DownReason;
 
 /// The longest that a link may spend closing once the settings no longer accept it, even if it still carries
 /// traffic.
 const RETIRED_CLOSE_MAX: Duration = Duration::from_secs(60);
+
+/// The longest that an acceptor waits for the successor that its goodbye asked for, even if the old link still
+/// carries traffic.
+const SUCCESSOR_REQUEST_MAX: Duration = Duration::from_secs(60);
 
 /// A graceful close, from this end's goodbye until the link is removed.
 pub(super) struct GracefulClose {
@@ -18,7 +23,25 @@ pub(super) struct GracefulClose {
     deadline: Instant,
     /// The upper bound on `deadline`, set while the settings no longer accept this link (D-14).
     retired_until: Option<Instant>,
-    has_successor: bool,
+    successor: Successor,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Successor {
+    None,
+    /// This end's goodbye asks the dialer for one. Progress extends the deadline at most `until` then.
+    Requested {
+        until: Instant,
+    },
+    /// One has come up. It may have ended since.
+    Established,
+}
+
+/// Whether a link with `peer` can be closed gracefully. Version 1 has no goodbye (H-13). An unauthenticated
+/// link is always closed immediately, so that it cannot delay an authenticated one or use up its capacity
+/// (H-12).
+pub(crate) fn has_goodbye(peer: &Peer) -> bool {
+    peer.version == Version::V2 && peer.authentication != Authentication::Disabled
 }
 
 /// Returns the reason that `Down` carries for a link that this end closed with `goodbye`.
@@ -31,7 +54,9 @@ pub(super) fn down_reason(goodbye: GoodbyeReason) -> DownReason {
 
 impl GracefulClose {
     pub(super) fn new(goodbye: GoodbyeReason, deadline: Instant) -> Self {
-        Self { goodbye, deadline, retired_until: None, has_successor: goodbye == GoodbyeReason::SUPERSEDED }
+        let successor =
+            if goodbye == GoodbyeReason::SUPERSEDED { Successor::Established } else { Successor::None };
+        Self { goodbye, deadline, retired_until: None, successor }
     }
 
     pub(super) fn goodbye(&self) -> GoodbyeReason {
@@ -44,19 +69,33 @@ impl GracefulClose {
 
     /// Whether a successor has come up. It may have ended since.
     pub(super) fn has_successor(&self) -> bool {
-        self.has_successor
+        self.successor == Successor::Established
     }
 
     pub(super) fn handle_successor(&mut self) {
-        self.has_successor = true;
+        self.successor = Successor::Established;
+    }
+
+    /// Records that the only purpose of this end's goodbye is to get a successor.
+    pub(super) fn request_successor(&mut self, now: Instant) {
+        self.successor = Successor::Requested { until: now + SUCCESSOR_REQUEST_MAX };
+    }
+
+    /// Whether progress on the link can extend the deadline.
+    pub(super) fn is_extensible(&self) -> bool {
+        self.successor != Successor::None
     }
 
     pub(super) fn set_deadline(&mut self, deadline: Instant) {
         self.deadline = deadline;
     }
 
-    /// Postpones the deadline to `until`, as far as the bound for a retired link allows.
+    /// Postpones the deadline to `until`, as far as the bounds for a retired link and for a request allow.
     pub(super) fn extend(&mut self, until: Instant) {
+        let until = match self.successor {
+            Successor::Requested { until: at_most } => until.min(at_most),
+            Successor::None | Successor::Established => until,
+        };
         let until = self.retired_until.map_or(until, |at_most| until.min(at_most));
         self.deadline = self.deadline.max(until);
     }

@@ -25,10 +25,10 @@ use std::mem;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use replink_frame::{GoodbyeReason, ReplicaId, Version};
-use replink_handshake::{Authentication, Peer, Side};
+use replink_frame::{GoodbyeReason, ReplicaId};
+use replink_handshake::{Peer, Side};
 
-use super::close::{GracefulClose, down_reason};
+use super::close::{GracefulClose, down_reason, has_goodbye};
 use super::liveness::{Liveness, OtherProcesses};
 use super::pings::{Pings, RoundTrip};
 use super::redial::Jitter;
@@ -147,10 +147,9 @@ impl MeshLink {
         self.address
     }
 
-    /// Whether the link can be closed gracefully. Version 1 has no goodbye (H-13). An unauthenticated link is
-    /// always closed immediately, so that it cannot delay an authenticated one or use up its capacity (H-12).
+    /// See [`has_goodbye`].
     pub(super) fn has_goodbye(&self) -> bool {
-        self.peer.version == Version::V2 && self.peer.authentication != Authentication::Disabled
+        has_goodbye(&self.peer)
     }
 
     // The phase and its transitions.
@@ -185,7 +184,11 @@ impl MeshLink {
     pub(super) fn begin_close(&mut self, goodbye: GoodbyeReason, settings: &MeshSettings, now: Instant) {
         debug_assert!(self.is_up() && self.has_goodbye());
         let mut close = GracefulClose::new(goodbye, now + settings.leave_max());
-        close.set_retired(settings.close_reason(&self.peer).is_some(), now);
+        let is_retired = settings.close_reason(&self.peer).is_some();
+        close.set_retired(is_retired, now);
+        if goodbye == GoodbyeReason::KEY_RETIRED && self.peer.side == Side::Acceptor && !is_retired {
+            close.request_successor(now);
+        }
         self.phase = LinkPhase::Closing(close);
     }
 
@@ -245,6 +248,17 @@ impl MeshLink {
         is_first
     }
 
+    /// Restarts the close deadline if the link made progress at `at` while the dialer has yet to answer this
+    /// end's request for a successor. That goodbye is behind all queued frames, so it may take long to arrive.
+    pub(super) fn extend_request(&mut self, settings: &MeshSettings, at: Instant) {
+        if let LinkPhase::Closing(close) = &mut self.phase
+            && close.is_extensible()
+            && !close.has_successor()
+        {
+            close.extend(at + settings.leave_max());
+        }
+    }
+
     // Timers.
 
     /// Returns the link's earliest deadline.
@@ -256,8 +270,9 @@ impl MeshLink {
             LinkPhase::AwaitingSuccessor(LocalEnd::Sending { renewal, deadline, .. }) => {
                 [renewal.due(), Some(*deadline), None]
             }
-            // Silence still counts, because the successor's frames are held until this link ends (C-3).
-            LinkPhase::Closing(close) if close.has_successor() => [Some(close.deadline()), silent_at, None],
+            // Silence still counts: a peer that hangs must not hold up the lane while its host acknowledges
+            // data. A successor's frames are held until this link ends (C-3).
+            LinkPhase::Closing(close) if close.is_extensible() => [Some(close.deadline()), silent_at, None],
             other => [other.close().map(GracefulClose::deadline), None, None],
         };
         timers.into_iter().flatten().min()

@@ -52,6 +52,8 @@ use replink_frame::{Command, Flags, GoodbyeReason, KeyId, ReplicaId, Status, Ver
 use replink_handshake::{Authentication, DialError, Peer, Side};
 
 pub use action::{Action, LinkId, MeshWarning, Verdict};
+#[cfg(feature = "node")]
+pub(crate) use close::has_goodbye;
 #[cfg(feature = "blocking")]
 pub(crate) use down::owed_for;
 pub use down::{DownReason, Loss};
@@ -141,6 +143,10 @@ pub struct Mesh {
     stopping: bool,
     /// When a reload last enabled additional protection flags.
     offers_more_since: Option<Instant>,
+    /// When [`Mesh::renew_links`] was last called.
+    outdated_before: Option<Instant>,
+    /// When the handshake began that `handle_candidate` has just admitted.
+    admitted_began: Option<Instant>,
 }
 
 impl Mesh {
@@ -158,6 +164,8 @@ impl Mesh {
             actions: VecDeque::new(),
             stopping: false,
             offers_more_since: None,
+            outdated_before: None,
+            admitted_began: None,
         };
         mesh.add_redials(now);
         mesh.update_all_lane_counts(now);
@@ -325,6 +333,7 @@ impl Mesh {
         if closing.count() >= CLOSING_LINKS_MAX {
             return Verdict::Refuse { status: Status::BUSY, retry_after_ms: DRAINING_RETRY_MS };
         }
+        self.admitted_began = Some(began);
         match self.superseded_by(peer).first() {
             Some(&old) => Verdict::Supersede { old },
             None => Verdict::Admit,
@@ -411,8 +420,12 @@ impl Mesh {
         debug_assert!(!self.links.contains_key(&link), "{link} was already established");
         let mut jitter = Jitter::new(random);
         let (replica, lane) = (peer.replica, peer.lane);
-        let began = self.redials.get(&(replica, lane)).and_then(Redial::dialing_since).unwrap_or(now);
-        // `judge` has checked accepted links, but not dialed or imported ones.
+        let began = match peer.side {
+            Side::Dialer => self.redials.get(&(replica, lane)).and_then(Redial::dialing_since),
+            Side::Acceptor => self.admitted_began.take(),
+        };
+        let began = began.unwrap_or(now);
+        // `handle_candidate` has checked accepted links, but not dialed or imported ones.
         let has_rival = peer.side == Side::Dialer && self.has_live_rival(peer, address, began, now);
         if has_rival || self.is_outranked(peer) {
             self.actions.push_back(Action::Close { link });
@@ -463,13 +476,15 @@ impl Mesh {
             }
         }
         // A reload during the handshake applies to this link too.
-        let is_outdated = self.offers_more_since.is_some_and(|since| began <= since);
+        let began_before = |reload: Option<Instant>| reload.is_some_and(|reload| began <= reload);
         let mut renewal = self.links.get_mut(&link).and_then(MeshLink::renewal_mut);
-        if let Some(renewal) = &mut renewal
-            && is_outdated
-            && self.settings.lacks(peer) != Flags::NONE
-        {
-            renewal.schedule_upgrade(peer, now, &mut jitter);
+        if let Some(renewal) = &mut renewal {
+            if began_before(self.offers_more_since) && self.settings.lacks(peer) != Flags::NONE {
+                renewal.schedule_upgrade(peer, now, &mut jitter);
+            }
+            if began_before(self.outdated_before) {
+                renewal.schedule_replacement(peer, &self.settings, now, &mut jitter);
+            }
         }
         match (reason, renewal) {
             // A reload retired the key during this renewal. Renew again, and keep this link up until its own
@@ -748,6 +763,23 @@ impl Mesh {
         self.update_all_lane_counts(now);
     }
 
+    /// Renews every link, including those whose handshake has begun. Call it after changing a setting that
+    /// only a new connection gets, such as a larger receive buffer.
+    ///
+    /// Links that this end dialed are renewed within [`RETIRE_SPREAD`]. For the others, the dialer first gets
+    /// that long to do the same, counted from when the link has [stayed up](MeshSettings::stay_up_min). This
+    /// end then asks for a successor by closing the link with `key_retired` ([D-13](crate::protocol#d-13)),
+    /// and cannot send on that lane until the successor is up.
+    ///
+    /// Version 1 and unauthenticated links stay as they are, because closing them could lose frames.
+    pub fn renew_links(&mut self, now: Instant, random: u64) {
+        let mut jitter = Jitter::new(random);
+        self.outdated_before = Some(now);
+        for (peer, renewal) in renewals(&mut self.links) {
+            renewal.schedule_replacement(&peer, &self.settings, now, &mut jitter);
+        }
+    }
+
     /// Closes all links with `shutdown`, and stops dialing and admitting peers. The shutdown is complete when
     /// [`Mesh::is_finished`] returns true.
     pub fn shutdown(&mut self, now: Instant) {
@@ -875,12 +907,13 @@ impl Mesh {
 
     /// Restarts the close deadline of a link that made progress at `at`, provided that its successor is up,
     /// which shows that the peer is alive (D-14). Only the newest closing link of a lane is extended, so that
-    /// a peer cannot accumulate them.
+    /// a peer cannot accumulate them. See also [`MeshLink::extend_request`].
     fn extend_close_deadline(&mut self, id: LinkId, at: Instant) {
         if self.stopping {
             return; // at shutdown all links close at once, which would make the scan below quadratic
         }
         let Some(link) = self.links.get_mut(&id) else { return };
+        link.extend_request(&self.settings, at);
         // For the same reason, skip the scan for links without a successor.
         if !link.close_mut().is_some_and(|close| close.has_successor()) {
             return;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use replink_frame::{Flags, GoodbyeReason, Version};
 use replink_handshake::{Peer, Side};
 
+use super::close::has_goodbye;
 use super::redial::Jitter;
 use super::{LANES_WAIT_MAX, MeshSettings, RETIRE_SPREAD};
 
@@ -18,6 +19,8 @@ pub(super) struct Renewal {
     /// When to renew the link because this end now offers more protection, or because the peer's address
     /// changed.
     upgrade_at: Option<Instant>,
+    /// When to replace the link because a setting has changed that only a new connection gets.
+    outdated_at: Option<Instant>,
     /// When to act on a link whose key or terms are no longer accepted. The dialer renews the link; the
     /// acceptor closes it.
     retire_at: Option<Instant>,
@@ -31,7 +34,7 @@ pub(super) struct Renewal {
 pub(super) enum RenewalStep {
     /// Dial a successor.
     Dial,
-    /// Close the link, which the settings no longer accept, without waiting for a successor.
+    /// Close the link with `key_retired`, which makes the dialer open a new one (D-13).
     Retire,
 }
 
@@ -58,6 +61,7 @@ impl Renewal {
             imported: false,
             too_old_at: too_old_at(peer, settings, now, jitter),
             upgrade_at: None,
+            outdated_at: None,
             retire_at: None,
             retired_since: None,
             in_progress: false,
@@ -66,7 +70,7 @@ impl Renewal {
 
     /// Returns the earliest timer.
     pub(super) fn due(&self) -> Option<Instant> {
-        [self.too_old_at, self.upgrade_at, self.retire_at].into_iter().flatten().min()
+        [self.too_old_at, self.upgrade_at, self.outdated_at, self.retire_at].into_iter().flatten().min()
     }
 
     pub(super) fn is_imported(&self) -> bool {
@@ -90,7 +94,7 @@ impl Renewal {
     /// Stops the timers, because the peer's goodbye has shown that a successor is on its way.
     pub(super) fn handle_peer_goodbye(&mut self) {
         self.in_progress = true;
-        (self.too_old_at, self.upgrade_at, self.retire_at) = (None, None, None);
+        (self.too_old_at, self.upgrade_at, self.outdated_at, self.retire_at) = (None, None, None, None);
     }
 
     /// Returns the step for an expired timer.
@@ -105,8 +109,12 @@ impl Renewal {
             if !self.can_start(peer) {
                 return Some(RenewalStep::Retire);
             }
-        } else if is_due(self.too_old_at) || is_due(self.upgrade_at) {
-            (self.too_old_at, self.upgrade_at) = (None, None);
+        } else if is_due(self.outdated_at) && peer.side == Side::Acceptor {
+            // A retired link is closed anyway, and its dialer gets the full time to renew it first.
+            self.outdated_at = self.retire_at;
+            return self.retire_at.is_none().then_some(RenewalStep::Retire);
+        } else if [self.too_old_at, self.upgrade_at, self.outdated_at].into_iter().any(is_due) {
+            (self.too_old_at, self.upgrade_at, self.outdated_at) = (None, None, None);
         } else {
             return None;
         }
@@ -119,6 +127,25 @@ impl Renewal {
     pub(super) fn schedule_upgrade(&mut self, peer: &Peer, now: Instant, jitter: &mut Jitter) {
         if self.can_start(peer) {
             self.upgrade_at.get_or_insert_with(|| now + jitter.within(RETIRE_SPREAD));
+        }
+    }
+
+    /// Schedules the replacement of a link that lacks a new setting, unless one is scheduled or in progress.
+    pub(super) fn schedule_replacement(
+        &mut self,
+        peer: &Peer,
+        settings: &MeshSettings,
+        now: Instant,
+        jitter: &mut Jitter,
+    ) {
+        let earliest = match peer.side {
+            Side::Dialer => now,
+            // The dialer may get the same reload, and can renew the link without a gap. If asked, it renews
+            // only a link that has stayed up, and takes a younger one down.
+            Side::Acceptor => now.max(self.up_since + settings.stay_up_min()) + RETIRE_SPREAD,
+        };
+        if has_goodbye(peer) && !self.in_progress {
+            self.outdated_at.get_or_insert_with(|| earliest + jitter.within(RETIRE_SPREAD));
         }
     }
 

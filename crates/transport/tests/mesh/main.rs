@@ -9,6 +9,7 @@ mod harness;
 mod liveness;
 mod migration;
 mod network;
+mod outdated;
 mod random;
 mod reload;
 mod renewal;

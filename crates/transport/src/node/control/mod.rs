@@ -44,7 +44,7 @@ use super::shared::Shared;
 use crate::driver::{Completion, Driver, Socket};
 use crate::exchange::{AcceptFailure, DialFailure};
 use crate::gate::Terms;
-use crate::mesh::{Action, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict};
+use crate::mesh::{Action, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye};
 use departures::Departures;
 use diagnostics::{Diagnostics, Origin};
 use handshakes::{Connection, Handshakes, Outcome, PendingReject};
@@ -820,6 +820,9 @@ impl<D: Driver> Control<D> {
             (1..self.shared.mailboxes.shard_count()).for_each(|shard| self.shared.mailboxes.wake(shard));
         }
         self.mesh.reconfigure(self.departures.add_to(&settings.mesh), now, driver.random());
+        if options.needs_new_connection(previous.endpoint.socket_options()) {
+            self.renew_links_for_receive_buffer(driver);
+        }
         self.renew_links_to_stale_addresses(driver);
         // Heartbeats may have been turned off. Partial frames (C-2) and unacknowledged data then matter.
         self.sync_all_activity(now);
@@ -840,6 +843,30 @@ impl<D: Driver> Control<D> {
         self.diagnostics.set_peers(&settings.mesh);
         self.watch_own_address(now);
         self.run_mesh_actions(None, driver);
+    }
+
+    /// Renews all links for a larger receive buffer, and warns about those for which that has a cost.
+    fn renew_links_for_receive_buffer(&mut self, driver: &mut D) {
+        self.mesh.renew_links(driver.now(), driver.random());
+        let replica = self.shared.replica;
+        let peers = || self.mesh.links().map(|(_, peer)| peer);
+        let accepted = peers().filter(|peer| has_goodbye(peer) && peer.side == Side::Acceptor).count();
+        if accepted > 0 {
+            tracing::warn!(
+                %replica, links = accepted,
+                "the new receive_buffer_size needs new connections; unless their dialers renew them first, this \
+                 replica closes the links that it accepted in a few seconds, and cannot send on each until it \
+                 is redialed"
+            );
+        }
+        let kept = peers().filter(|peer| !has_goodbye(peer)).count();
+        if kept > 0 {
+            tracing::warn!(
+                %replica, links = kept,
+                "the new receive_buffer_size needs new connections, but version 1 and unauthenticated links \
+                 cannot be renewed without loss; restart this replica to apply it to them"
+            );
+        }
     }
 
     fn handle_resolution(&mut self, resolution: Resolution, driver: &mut D) {

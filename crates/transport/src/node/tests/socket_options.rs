@@ -106,6 +106,17 @@ fn a_reload_changes_the_options_of_live_links_but_cannot_unset_them() {
     }
 }
 
+#[test]
+fn only_a_first_or_larger_receive_buffer_needs_a_new_connection() {
+    let options = |sizes| tuned(config("auto"), sizes).link.socket_options();
+    let old = options([8192; 3]);
+    assert!(old.needs_new_connection(crate::SocketOptions::default()));
+    assert!(options([8192, 8192, 8193]).needs_new_connection(old));
+    for sizes in [[8192; 3], [4096; 3], [16_384, 16_384, 8192]] {
+        assert!(!options(sizes).needs_new_connection(old), "{sizes:?}");
+    }
+}
+
 #[cfg(feature = "hand-off")]
 #[test]
 fn a_successor_applies_its_own_options_to_inherited_links() {

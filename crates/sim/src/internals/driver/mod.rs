@@ -17,7 +17,7 @@ use replink_transport::driver::{
 use replink_transport::memory::{Block, ReceiveMemory, SendBatch};
 
 pub use self::socket::{SimListener, SimSocket};
-use super::network::{DriverId, HostId, Network, ProcessId, SocketParts, State};
+use super::network::{DriverId, Drivers, Environment, HostId, Network, ProcessId, SocketParts, Tcp};
 use crate::Random;
 
 /// Performs one shard's I/O on the simulated network. It never blocks: the scheduler polls a shard when it
@@ -46,7 +46,9 @@ pub struct SimDriver {
 impl SimDriver {
     pub fn new(network: &Network, host: HostId, process: ProcessId) -> Self {
         let mut state = network.lock();
-        let (id, random) = (state.add_driver(process), Random::new(state.random.number()));
+        let (mut env, _, drivers) = state.split();
+        let id = drivers.add_driver(&mut env, process);
+        let random = Random::new(state.random.number());
         drop(state);
         Self { network: network.clone(), host, process, id, random, departures: Arc::default() }
     }
@@ -56,11 +58,12 @@ impl SimDriver {
     }
 
     /// Unregisters dropped registrations, then runs `work` with the network locked.
-    fn with<T>(&self, work: impl FnOnce(&mut State, DriverId) -> T) -> T {
+    fn with<T>(&self, work: impl FnOnce(&mut Drivers, &mut Tcp, &mut Environment<'_>) -> T) -> T {
         let mut state = self.network.lock();
-        state.depart(self.id, self.departures.take());
-        state.unregister_departed(self.id);
-        work(&mut state, self.id)
+        let (env, tcp, drivers) = &mut state.split();
+        drivers.depart(self.id, self.departures.take());
+        drivers.unregister_departed(tcp, env, self.id);
+        work(drivers, tcp, env)
     }
 
     /// Builds the sockets in a completion. The network must be unlocked, because dropping a socket locks it.
@@ -86,7 +89,7 @@ impl Driver for SimDriver {
 
     fn waker(&self) -> Waker {
         let (network, id) = (self.network.clone(), self.id);
-        Arc::new(move || network.lock().wake(id))
+        Arc::new(move || network.lock().drivers.wake(id))
     }
 
     fn now(&self) -> Instant {
@@ -112,12 +115,12 @@ impl Driver for SimDriver {
     }
 
     fn listen(&mut self, token: Token, listener: &SimListener) -> io::Result<Registration> {
-        self.with(|state, id| state.register_listener(id, token, listener.id()));
+        self.with(|drivers, tcp, _| drivers.register_listener(tcp, self.id, token, listener.id()));
         Ok(Registration::new(token, &self.departures))
     }
 
     fn accept(&mut self, token: Token, at_most: usize) {
-        self.with(|state, id| state.begin_accept(id, token, at_most));
+        self.with(|drivers, tcp, env| drivers.begin_accept(tcp, env, self.id, token, at_most));
     }
 
     fn connect(
@@ -128,59 +131,63 @@ impl Driver for SimDriver {
     ) -> io::Result<Registration> {
         let host = self.host;
         let address = self.network.lock().hooks.redirect(address);
-        self.with(|state, id| state.register_connect(id, token, (host, source), address))?;
+        self.with(|drivers, tcp, env| {
+            drivers.register_connect(tcp, env, self.id, token, (host, source), address)
+        })?;
         Ok(Registration::new(token, &self.departures))
     }
 
     fn register(&mut self, token: Token, socket: &SimSocket) -> io::Result<Registration> {
-        self.with(|state, id| state.register_connection(id, token, socket.end()))?;
+        self.with(|drivers, tcp, env| drivers.register_connection(tcp, env, self.id, token, socket.end()))?;
         Ok(Registration::new(token, &self.departures))
     }
 
     fn receive(&mut self, token: Token, memory: Option<ReceiveMemory>, at_most: usize) {
-        self.with(|state, id| state.begin_receive(id, token, memory, at_most));
+        self.with(|drivers, tcp, env| drivers.begin_receive(tcp, env, self.id, token, memory, at_most));
     }
 
     fn send(&mut self, token: Token, batch: SendBatch) {
-        self.with(|state, id| state.begin_send(id, token, batch));
+        self.with(|drivers, tcp, env| drivers.begin_send(tcp, env, self.id, token, batch));
     }
 
     fn recycle(&mut self, block: Block) {
         if !self.network.lock().hooks.leaks_blocks() {
-            self.with(|state, id| state.recycle(id, block));
+            self.with(|drivers, _, env| drivers.recycle(env, self.id, block));
         }
     }
 
     fn wait(&mut self, _: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
-        self.with(|state, id| state.wait(id, arrived));
+        self.with(|drivers, tcp, env| drivers.wait(tcp, env, self.id, arrived));
         Ok(())
     }
 
     fn next(&mut self) -> Option<Completion<SimSocket>> {
-        let found = self.with(State::next_completion)?;
+        let found = self.with(|drivers, tcp, env| drivers.next_completion(tcp, env, self.id))?;
         Some(self.with_socket(found))
     }
 
     fn next_received(&mut self) -> Option<Completion<SimSocket>> {
-        let found = self.with(State::next_received)?;
+        let found = self.with(|drivers, tcp, env| drivers.next_received(tcp, env, self.id))?;
         Some(self.with_socket(found))
     }
 
     fn release(&mut self, registration: Registration) -> Released {
         let token = registration.into_token();
-        self.with(|state, id| state.release(id, token))
+        self.with(|drivers, tcp, env| drivers.release(tcp, env, self.id, token))
     }
 
     fn is_busy(&self) -> bool {
         let mut state = self.network.lock();
         // The next wait unregisters them.
-        state.depart(self.id, self.departures.take());
-        state.is_busy(self.id)
+        state.drivers.depart(self.id, self.departures.take());
+        state.drivers.is_busy(self.id)
     }
 }
 
 impl Drop for SimDriver {
     fn drop(&mut self) {
-        self.network.lock().remove_driver(self.id);
+        let mut state = self.network.lock();
+        let (env, tcp, drivers) = &mut state.split();
+        drivers.remove_driver(tcp, env, self.id);
     }
 }

@@ -61,7 +61,7 @@ impl SimListener {
 
     /// Duplicates the listener at `host` for another process.
     pub fn share(network: &Network, host: HostId) -> Option<Self> {
-        let number = network.lock().share_listener(host)?;
+        let number = network.lock().tcp.listeners.share(host)?;
         Some(Self { network: network.clone(), host, number })
     }
 
@@ -106,7 +106,7 @@ impl Drop for SimSocket {
             return;
         }
         state.drop_socket(self.end, self.process);
-        state.remove_held(self.process);
+        state.tcp.remove_held(self.process);
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) fn hash(batch: &SendBatch) -> u64 {
 
 /// Blocks that a process may keep, in addition to one per socket that it ever had. A link that ends takes its
 /// block with it, and a link that needs a larger buffer may discard its block.
-pub(super) const KEPT_MAX: u64 = 16;
+const KEPT_MAX: u64 = 16;
 
 /// Bytes overwritten in each recycled block.
 pub(super) const FILLED: usize = 4096;
@@ -57,9 +57,20 @@ pub(super) const FILLED: usize = 4096;
 /// tracked, because only their addresses identify them and the seed does not control those.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Blocks {
-    pub(super) given: u64,
+    given: u64,
     /// Includes blocks that a shard allocated itself.
     pub(super) back: u64,
     /// The number of sockets that the process ever had.
     pub(super) sockets: u64,
+}
+
+impl Blocks {
+    /// Counts a block that a driver lends to a shard, and checks that blocks are not leaking.
+    pub(super) fn lend(&mut self) {
+        self.given += 1;
+        assert!(
+            self.given <= self.back + self.sockets + KEPT_MAX,
+            "{CONTRACT}: blocks are not recycled: {self:?}"
+        );
+    }
 }

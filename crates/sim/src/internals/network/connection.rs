@@ -3,12 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 
-use replink_transport::driver::Token;
-
 use super::facts::Liveness;
 use super::keepalive::Keepalive;
 use super::pipe::Pipe;
-use super::{DriverId, HostId, ProcessId};
+use super::{HostId, ProcessId, Registration};
 
 /// The owner and socket state of one end of a connection.
 #[derive(Debug)]
@@ -20,7 +18,7 @@ pub(crate) struct End {
     pub(super) liveness: Liveness,
     /// Bytes accepted by this end's socket.
     pub(super) written: u64,
-    pub(super) registered_as: Option<(DriverId, Token)>,
+    pub(super) registered_as: Option<Registration>,
     /// No process has this end open any more. Arriving data is answered with a reset.
     pub(super) gone: bool,
     /// Other processes that also hold a socket for this end during a hand-off.

@@ -56,7 +56,7 @@ mod tests {
     fn connected(seed: u64) -> (Network, EndId, EndId) {
         let network = Network::new(seed, Trace::new(false));
         let mut state = network.lock();
-        state.capacity = 20_000;
+        state.set_capacity(20_000);
         state.listen(HostId(1), Some(ProcessId(2)));
         let dialed = state.connect(Some(ProcessId(1)), HostId(0), address_of(HostId(1))).unwrap();
         run_for(&mut state, SECOND);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     fn failure(state: &State, end: EndId) -> Option<io::ErrorKind> {
-        state.connections[&end.connection].ends[end.side].failed
+        state.facts(end, 0).failed
     }
 
     fn vanish(state: &mut State) {

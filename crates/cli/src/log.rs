@@ -115,7 +115,7 @@ where
 }
 
 /// Colours the level of a text log line. The formatter's own colours are turned off, because they could not
-/// be told apart from escape sequences in the logged values.
+/// be distinguished from escape sequences in the logged values.
 fn color_level(line: Text, colored: bool) -> Text {
     let (level, color) = match line.as_str().split_whitespace().nth(1).filter(|_| colored) {
         Some("ERROR") => ("ERROR", Color::Red),

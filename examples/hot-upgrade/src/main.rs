@@ -77,7 +77,7 @@ fn main() -> Result<(), Failure> {
         let stream = socket::accept(&listener);
         match handle.hand_over(&stream, Instant::now() + HAND_OFF_TIMEOUT) {
             Ok(handed) => {
-                log(&format!("{} links handed over, {} lost", handed.links, handed.lost.len()));
+                log(&format!("{} links handed off, {} lost", handed.links, handed.lost.len()));
                 break stream;
             }
             Err(error @ (HandOverError::NotBegun(_) | HandOverError::Listener(_))) => {

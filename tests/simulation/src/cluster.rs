@@ -1117,7 +1117,7 @@ impl Cluster {
     /// Starts a second process of `replica`: a new incarnation or, if `is_copy`, a clone. Returns whether it
     /// started.
     fn start_duplicate(&mut self, replica: ReplicaId, is_copy: bool) -> bool {
-        // During a migration, a duplicate cannot be told apart from a replica that restarted with its first
+        // During a migration, a duplicate cannot be distinguished from a replica that restarted with its first
         // key.
         if self.plan.auth == AuthMode::Migrating || self.replica(DUPLICATE).process.is_some() {
             return false;

@@ -89,7 +89,7 @@ pub enum Defect {
     CallsNeverClosed,
     /// `bulk_rate` has no effect.
     RateIgnored,
-    /// A responder is told half the time that it has.
+    /// `Responder::remaining` reports half of the time that is left.
     RemainingHalved,
 }
 

@@ -475,7 +475,7 @@ fn handshake_that_the_peer_has_finished_is_handed_off() {
         let export = node[0].handle().simulate_hand_off().unwrap();
         node[0].poll(Duration::ZERO);
         link.send(&peer.finish(&hello, &challenge));
-        poll_until(&mut node, "the links are surrendered", |_| export.is_complete());
+        poll_until(&mut node, "the links are exported", |_| export.is_complete());
         assert_eq!(node[0].ups().count(), 1);
         assert_eq!(node[0].downs().next().unwrap().reason, DownReason::HandedOver);
         poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());

@@ -205,7 +205,7 @@ impl ConfigFile {
     /// one.
     ///
     /// Comparing paths is not enough, because one file can have several. An unreadable file yields `false`,
-    /// so the operator is never told to delete a key that might be in use.
+    /// so `rotate` never advises deleting a key that might be in use.
     fn holds_another_key(&self, text: &str, file: &str) -> bool {
         let text = edit::offer(text, file).ok();
         let config = text.and_then(|text| self.parse(&text).ok());

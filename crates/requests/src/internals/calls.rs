@@ -97,7 +97,7 @@ pub(super) struct Calls {
     active_streams: usize,
     /// No call expires before this.
     next_deadline: Option<Instant>,
-    /// Whether a caller was refused for lack of a slot, and has not been told of a free one.
+    /// Whether a caller was refused for lack of a slot, and has not been notified of a free one.
     has_refused: bool,
 }
 

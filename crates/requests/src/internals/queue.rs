@@ -99,7 +99,7 @@ pub(super) struct Queue {
     line_cost: u64,
     /// The number and the cost of the accepted items in `line`.
     accepted_in_line: (usize, u64),
-    /// Whether a sender was refused, and has not been told of new capacity.
+    /// Whether a sender was refused, and has not been notified of new capacity.
     has_refused: bool,
 }
 

@@ -163,7 +163,7 @@ fn backlog_is_sent_in_order_when_the_queue_drains() {
     assert_eq!(world.ask_and_answer(1, 1), Ok(Answered::Sent));
     world.fill(1);
     assert_eq!(world.ask_and_answer(1, 2), Ok(Answered::Kept));
-    assert_eq!(world.ask_and_answer(2, 3), Ok(Answered::Sent), "another link has room");
+    assert_eq!(world.ask_and_answer(2, 3), Ok(Answered::Sent), "another link has capacity");
     // The queue has capacity, but `drained` has not been called. This answer must not overtake the backlog.
     world.queues.borrow_mut().full.clear();
     assert_eq!(world.ask_and_answer(1, 4), Ok(Answered::Kept));
@@ -252,7 +252,7 @@ fn down_link_gets_no_backlog() {
     assert_eq!(world.drained(3), []);
     assert_eq!((world.answers.kept(), world.answers.streams()), (0, 0));
     world.queues.borrow_mut().full.clear();
-    assert_eq!(world.answer(later, "later"), Ok(Answered::Sent), "there is room now");
+    assert_eq!(world.answer(later, "later"), Ok(Answered::Sent), "there is capacity now");
     assert_eq!((world.answers.stats().dropped, world.answers.stats().streams_lost), (1, 2));
 }
 

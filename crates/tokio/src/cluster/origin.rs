@@ -20,7 +20,7 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    /// Creates the node, on a thread that may block. If the future is dropped, a take-over is broken off.
+    /// Creates the node, on a thread that may block. If the future is dropped, a take-over is aborted.
     pub(super) async fn open(self, config: Config, options: NodeOptions) -> Result<Node, StartError> {
         // A successor must not find this out when it already has the links.
         Node::check_external_poller(&config)?;

@@ -658,7 +658,7 @@ fn simultaneous_heartbeats_share_one_block() {
             for _ in 0..ends.len() {
                 let (token, memory, received) = rig.received();
                 assert_eq!(bytes_of(&memory, received), [7]);
-                assert!(rig.arrived.contains(&token), "the arrival counts as a sign of life");
+                assert!(rig.arrived.contains(&token), "the arrival counts as a sign of liveness");
                 rig.recycle(memory);
                 // A spinning driver receives one block ahead.
                 assert!(rig.driver.blocks_held() <= 2, "{} blocks", rig.driver.blocks_held());

@@ -163,7 +163,7 @@ impl fmt::Display for DownReason {
                 reject.from, reject.status
             ),
             Self::Rejected(reject) => write!(f, "{reject}"),
-            Self::HandedOver => f.write_str("handed over to another process"),
+            Self::HandedOver => f.write_str("handed off to another process"),
             Self::Denied(command) => write!(
                 f,
                 "the peer's role may not send {command}; compare its role in cluster.nodes on both ends"

@@ -42,13 +42,13 @@ pub struct HandedOver {
 #[non_exhaustive]
 pub enum HandOverError {
     /// The transfer failed before any link was sent. The node keeps running.
-    #[error("not handed over, this process keeps running: {0}")]
+    #[error("not handed off, this process keeps running: {0}")]
     NotBegun(#[source] HandOffError),
     /// The node is already shutting down or handing off.
-    #[error("not handed over: the node is stopping")]
+    #[error("not handed off: the node is stopping")]
     Stopping,
     /// The listener could not be duplicated. The node keeps running.
-    #[error("not handed over, this process keeps running: {0}")]
+    #[error("not handed off, this process keeps running: {0}")]
     Listener(#[source] io::Error),
     /// The transfer failed partway. This node has stopped, and has closed the links that it did not send.
     ///

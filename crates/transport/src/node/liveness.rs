@@ -22,7 +22,7 @@ use crate::driver::Socket;
 use crate::mesh::{LinkId, MeshSettings};
 use crate::sys::start_thread;
 
-/// An embedder that runs this long between two polls may have made its shard miss signs of life.
+/// An embedder that runs this long between two polls may have made its shard miss signs of liveness.
 const BUSY_NANOS_MIN: u64 = 10_000_000;
 
 /// A wait that overruns its timeout by this much means that the process was suspended or starved of CPU.
@@ -106,7 +106,7 @@ impl ShardClock {
 
 /// What the owning shard has seen on a link. That shard writes it and control reads it, without a lock.
 pub(super) struct Activity {
-    /// When the peer last showed a sign of life (C-1).
+    /// When the peer last showed a sign of liveness (C-1).
     heard_at: AtomicU64,
     /// Since when input has been waiting to be decoded, or 0 if there is none.
     pending_since: AtomicU64,
@@ -156,10 +156,10 @@ impl Activity {
 
     /// Records that all input has been decoded. Returns whether to report a partial frame to control (C-2).
     ///
-    /// Only input that was a `sign_of_life` resets the heartbeat timer (C-1).
+    /// Only input that was a `shows_liveness` resets the heartbeat timer (C-1).
     #[inline]
-    pub(super) fn input_decoded(&self, sign_of_life: bool, partial_frame: bool, now: u64) -> bool {
-        self.record(sign_of_life, partial_frame, now);
+    pub(super) fn input_decoded(&self, shows_liveness: bool, partial_frame: bool, now: u64) -> bool {
+        self.record(shows_liveness, partial_frame, now);
         self.pending_since.store(0, Ordering::Release);
         partial_frame && self.should_report_partial_frame()
     }
@@ -167,15 +167,15 @@ impl Activity {
     /// Records that a whole frame waits for an older link to finish. Returns whether to report it to control.
     ///
     /// The peer's pings may be stuck behind that frame, so control treats it as partial and pings (C-2).
-    pub(super) fn frame_held(&self, sign_of_life: bool, now: u64) -> bool {
-        self.record(sign_of_life, true, now);
+    pub(super) fn frame_held(&self, shows_liveness: bool, now: u64) -> bool {
+        self.record(shows_liveness, true, now);
         self.should_report_partial_frame()
     }
 
     #[inline]
-    fn record(&self, sign_of_life: bool, partial_frame: bool, now: u64) {
+    fn record(&self, shows_liveness: bool, partial_frame: bool, now: u64) {
         self.partial_frame.store(partial_frame, Ordering::Release);
-        if sign_of_life {
+        if shows_liveness {
             self.heard_at.store(now, Ordering::Relaxed);
         }
     }
@@ -207,7 +207,7 @@ impl Activity {
         self.pong.swap(0, Ordering::AcqRel)
     }
 
-    /// Returns when the peer last showed a sign of life.
+    /// Returns when the peer last showed a sign of liveness.
     ///
     /// The clock stands still while input waits to be decoded, because that delay is the embedder's.
     pub(super) fn last_heard(&self, now: u64) -> u64 {
@@ -353,7 +353,7 @@ mod tests {
 
     /// C-1: unauthenticated bytes never reset the timer, however fast they come. A slow embedder pauses it.
     #[test]
-    fn only_signs_of_life_reset_the_timer() {
+    fn only_signs_of_liveness_reset_the_timer() {
         let activity = Activity::new(100);
         for now in 101..200 {
             activity.input_pending(now - 1);
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_frame_is_a_sign_of_life() {
+    fn a_held_frame_shows_liveness() {
         let activity = Activity::new(100);
         activity.input_pending(160);
         assert!(activity.frame_held(true, 161));

@@ -41,7 +41,7 @@ const RECEIVES_PER_POLL: u32 = 64;
 
 /// The most other completions handled before a wait, and again after it.
 ///
-/// A send can complete at once and start the next one. Without a limit, that would go on for as long as other
+/// A send can complete at once and start the next one. Without a limit, that would continue for as long as other
 /// threads queue frames.
 const COMPLETIONS_PER_POLL: u32 = 256;
 
@@ -687,7 +687,7 @@ impl<D: Driver> Shard<D> {
         Decoded::Exhausted
     }
 
-    /// Records whether a link's input showed a sign of life (C-1), and whether it ended mid-frame (C-2).
+    /// Records whether a link's input showed a sign of liveness (C-1), and whether it ended mid-frame (C-2).
     fn record_input_decoded(&mut self, index: LinkIndex) {
         // `self.now` is too old: the embedder may have spent longer on a frame than a peer may be silent.
         let now = self.shared.nanos(self.driver.now());

@@ -80,7 +80,7 @@ pub struct PeerStats {
     pub role: Role,
     /// Whether a link is up.
     pub up: bool,
-    /// The time since the peer's last sign of life on this lane ([C-1](crate::protocol#c-1)), on the current
+    /// The time since the peer's last sign of liveness on this lane ([C-1](crate::protocol#c-1)), on the current
     /// or an earlier link. `None` if there has been none.
     pub last_life: Option<Duration>,
 }

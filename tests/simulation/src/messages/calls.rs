@@ -66,7 +66,7 @@ impl Call {
         Err(broken!(Requests, "an incomplete stream ended without an error: {self:?}"))
     }
 
-    /// Checks the time that the responder was told that it has.
+    /// Checks the remaining time that was reported to the responder.
     pub(super) fn check_remaining(&self, remaining: Option<Duration>, now: u64) -> Result<(), Broken> {
         match remaining.zip(self.waits_until) {
             Some((remaining, until)) if now + nanos(remaining) < until => {

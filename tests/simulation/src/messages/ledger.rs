@@ -52,7 +52,7 @@ struct Item {
     offered: Tick,
     accepted: Option<Tick>,
     delivered: Option<Tick>,
-    /// Whether the sender was told that the item will never arrive.
+    /// Whether the item was reported to its sender as lost.
     is_withdrawn: bool,
     /// Whether a later item has arrived in its place, after a report.
     is_passed: bool,
@@ -79,7 +79,7 @@ impl Item {
     }
 }
 
-/// What one process was told about the messages that it sent.
+/// The reports that one process got about the messages that it sent.
 #[derive(Debug, Default)]
 pub(super) struct Life {
     /// The last `PeerDown` for each peer.
@@ -179,12 +179,12 @@ impl Ledger {
         self.item(item).accepted = Some(self.tick());
     }
 
-    /// Records that the sender was told that `item` has not arrived and never will.
+    /// Records that the sender got a report that `item` has not arrived and never will.
     pub(super) fn withdraw(&mut self, item: ItemId) -> Result<(), Broken> {
         let item = self.item(item);
         item.is_withdrawn = true;
         match item.delivered {
-            Some(_) => Err(broken!(Arrival, "the sender was told that this had not arrived: {item:?}")),
+            Some(_) => Err(broken!(Arrival, "this was reported to its sender as not arrived: {item:?}")),
             None => Ok(()),
         }
     }
@@ -221,7 +221,7 @@ impl Ledger {
             ));
         }
         if item.is_withdrawn || item.accepted.is_none() {
-            return Err(broken!(Arrival, "the sender was told that this would not arrive: {item:?}"));
+            return Err(broken!(Arrival, "this was reported to its sender as lost: {item:?}"));
         }
         if item.is_ordered() {
             self.check_order(id)?;
@@ -292,7 +292,7 @@ impl Ledger {
         self.breaks[usize::from(host.0)][usize::from(peer.0)] = self.tick();
     }
 
-    /// Excuses the loss of everything that is under way to `host`, whose inbox is closed.
+    /// Excuses the loss of everything that is in flight to `host`, whose inbox is closed.
     pub(super) fn discard_at(&mut self, host: HostId) {
         self.items
             .iter_mut()
@@ -316,7 +316,7 @@ impl Ledger {
     fn is_reported(&self, item: &Item) -> bool {
         let (life, to) = (&self.lives[&item.sender], usize::from(item.route.to.0));
         let is_later = |tick: Tick| item.accepted.is_some_and(|accepted| tick > accepted);
-        let is_told = match life.undelivered {
+        let is_reported = match life.undelivered {
             None => is_later(life.downs[to]) && !self.has(Defect::PeerDownUnreported),
             Some(undelivered) => {
                 undelivered[to] > 0
@@ -327,12 +327,12 @@ impl Ledger {
         // The link's queue goes to the successor, and so does the report of its loss.
         let successor_of = |life: &&Life| self.lives.get(&life.successor?);
         let mut successors = std::iter::successors(successor_of(&life), successor_of);
-        let is_successor_told = |next: &Life| {
+        let is_reported_to_successor = |next: &Life| {
             next.is_deaf
                 || next.downs[to] > 0
                 || next.undelivered.is_some_and(|undelivered| undelivered[to] > 0)
         };
-        is_told || life.is_deaf || successors.any(is_successor_told)
+        is_reported || life.is_deaf || successors.any(is_reported_to_successor)
     }
 
     /// Checks that every message from `first` on has arrived, if `is_drained` selects its route.
@@ -347,7 +347,7 @@ impl Ledger {
         }
     }
 
-    /// Returns the size of the items under way that the ordered and bulk windows need not cover: urgent ones, and
+    /// Returns the size of the items in flight that the ordered and bulk windows need not cover: urgent ones, and
     /// requests, which a peer may send before it has credit.
     pub(super) fn outside_windows(&self, from: HostId, to: HostId) -> u64 {
         let items = self.items.iter().filter(|item| (item.route.from, item.route.to) == (from, to));

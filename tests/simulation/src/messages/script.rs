@@ -137,7 +137,7 @@ impl Script {
             self.wait(busy_until.unwrap_or(0).saturating_sub(self.cluster.now()) + SETTLING)?;
         }
         self.settle()?;
-        self.wait(SETTLING) // The status that reports the last loss may still be under way.
+        self.wait(SETTLING) // The status that reports the last loss may still be in flight.
     }
 
     /// Waits until all work has ended, every loss has been reported, and the layers hold nothing.

@@ -956,7 +956,7 @@ impl<D: Driver> Control<D> {
         if self.state.is_stopping_or_stopped() {
             return collector.expect(0); // A shutdown came first.
         }
-        tracing::info!(replica = %self.shared.replica, links = self.mesh.links().count(), "handing over");
+        tracing::info!(replica = %self.shared.replica, links = self.mesh.links().count(), "handing off");
         self.start(driver);
         self.close_listener(driver); // The successor accepts from here on.
         self.handshakes.cancel_incomplete();

@@ -116,8 +116,3 @@ pub struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/embedding.md")]
 pub struct Embedding;
-
-/// Runs the examples in `docs/integrating.md` as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/integrating.md")]
-pub struct Integrating;

@@ -35,6 +35,28 @@ pub struct FrameBuffer {
 ///
 /// A body of 16 KiB or more is received directly into such a buffer, unless it arrived in full with earlier
 /// data. Other frames are copied when the application takes them.
+///
+/// ```
+/// use std::sync::{Arc, Mutex};
+///
+/// use replink_transport::memory::{FrameBuffer, FrameMemory};
+///
+/// #[derive(Debug, Default)]
+/// struct Pool(Mutex<Vec<FrameBuffer>>);
+///
+/// impl FrameMemory for Pool {
+///     fn buffer(&self, len: usize) -> FrameBuffer {
+///         let free = self.0.lock().unwrap().pop();
+///         free.filter(|buffer| buffer.capacity() >= len).unwrap_or_else(|| FrameBuffer::new(len, 4096))
+///     }
+///
+///     fn give_back(&self, buffer: FrameBuffer) {
+///         self.0.lock().unwrap().push(buffer);
+///     }
+/// }
+///
+/// let memory: Arc<dyn FrameMemory> = Arc::new(Pool::default()); // For `NodeOptions::memory`.
+/// ```
 pub trait FrameMemory: Send + Sync + fmt::Debug {
     /// Returns a buffer for a frame of `len` bytes, including the header. `len` has been checked against
     /// `cluster.link.max_frame_size`. A buffer that is too short is replaced by a new allocation.

@@ -11,6 +11,9 @@ from support import CURRENT, FIXTURES, SECOND, THIRD, Process, fields, free_addr
 # The contents of the data directory in the fixtures. Its README says how it was written.
 STORED = {f"key/{number}": f"value {number} ".encode() * number for number in range(1, 181) if number % 10}
 
+# These series exist only if a connection has failed, which depends on which replica starts first.
+AFTER_A_FAILURE = ("metric replink_peer_last_refusal_seconds", "metric replink_peer_last_down_seconds")
+
 
 class StoreTest(support.TestCase):
     def store(self, build: Path, config: Path, replica: int, http: str, *more: str) -> Process:
@@ -56,7 +59,8 @@ class Store(StoreTest):
         calls = [(method, path) for path in paths for method in ["GET", "PUT", "POST", "DELETE"]]
         statuses = [(method, path, request(http, method, path, b"{}")[0]) for method, path in calls]
         routes = {status for status in statuses if status[2] != 405}
-        return {*routes, *fields(json.loads(request(http, "GET", "/cluster")[1])), *support.exported_metrics(metrics)}
+        exported = {item for item in support.exported_metrics(metrics) if not item.startswith(AFTER_A_FAILURE)}
+        return {*routes, *fields(json.loads(request(http, "GET", "/cluster")[1])), *exported}
 
     def test_every_route_json_field_and_metric_is_kept(self) -> None:
         self.assert_kept(self.observe(THIRD), self.observe(CURRENT))

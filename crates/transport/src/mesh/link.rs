@@ -39,6 +39,8 @@ use super::{DownReason, Loss, MeshSettings};
 pub(super) struct MeshLink {
     peer: Peer,
     address: SocketAddr,
+    /// When the handshake began, or the link was imported.
+    began: Instant,
     phase: LinkPhase,
     liveness: Liveness,
     pings: Pings,
@@ -121,6 +123,7 @@ impl MeshLink {
     pub(super) fn new(
         peer: Peer,
         address: SocketAddr,
+        began: Instant,
         settings: &MeshSettings,
         now: Instant,
         jitter: &mut Jitter,
@@ -128,6 +131,7 @@ impl MeshLink {
         Self {
             peer,
             address,
+            began,
             phase: LinkPhase::Up(Renewal::new(&peer, settings, now, jitter)),
             liveness: Liveness::new(now),
             pings: Pings::new(&peer, settings, now),
@@ -145,6 +149,10 @@ impl MeshLink {
 
     pub(super) fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    pub(super) fn began(&self) -> Instant {
+        self.began
     }
 
     /// See [`has_goodbye`].

@@ -287,7 +287,9 @@ impl Mesh {
     /// the handshake started.
     ///
     /// Each peer and lane has at most one link up, and the newest wins, because a peer that reconnects has
-    /// lost its old link. There are two exceptions:
+    /// lost its old link. There are three exceptions:
+    ///
+    /// **A handshake that a later one has overtaken** is refused ([D-15](crate::protocol#d-15)).
     ///
     /// **Another process with the same replica id**, recognised by its incarnation, is refused while the
     /// first process is provably alive ([C-1](crate::protocol#c-1)). That means that, on any lane, it
@@ -323,7 +325,10 @@ impl Mesh {
         if probes {
             return Verdict::Probe;
         }
-        if self.is_outranked(peer) || self.has_live_rival(peer, address, began, now) {
+        if self.is_outranked(peer)
+            || self.is_overtaken(peer, began)
+            || self.has_live_rival(peer, address, began, now)
+        {
             return refuse(Status::DUPLICATE_REPLICA);
         }
         // Each closing link holds a descriptor and a send queue. Without a limit, a peer that keeps
@@ -346,6 +351,17 @@ impl Mesh {
     /// send it the replies to their requests.
     fn is_outranked(&self, peer: &Peer) -> bool {
         is_unauthenticated(peer) && self.links.values().any(|link| is_authenticated_link_of(link, peer))
+    }
+
+    /// Returns whether the same process already has a link on this lane from a later handshake (D-15).
+    ///
+    /// The dialer keeps that later link. If the delayed Finish replaced it here, each end would close the link that
+    /// the other keeps.
+    fn is_overtaken(&self, peer: &Peer, began: Instant) -> bool {
+        self.up_links().any(|(_, link)| {
+            let is_same_process = peer.version == Version::V2 && link.peer().incarnation == peer.incarnation;
+            is_same_process && link.lane_key() == (peer.replica, peer.lane) && link.began() > began
+        })
     }
 
     /// Returns whether another process of the same replica has a link and is provably alive (C-1).
@@ -454,7 +470,7 @@ impl Mesh {
         }
         let reason =
             if self.stopping { Some(GoodbyeReason::SHUTDOWN) } else { self.settings.close_reason(peer) };
-        self.links.insert(link, MeshLink::new(*peer, address, &self.settings, now, &mut jitter));
+        self.links.insert(link, MeshLink::new(*peer, address, began, &self.settings, now, &mut jitter));
         self.actions.push_back(Action::Up { link, peer: *peer, address });
         self.warn_if_weaker(peer, address);
         for (other, renewal) in renewals(&mut self.links).filter(|(other, _)| other.replica == replica) {

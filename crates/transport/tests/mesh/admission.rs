@@ -77,3 +77,21 @@ fn the_deprecated_permission_checks_follow_the_policy() {
     harness.mesh.shutdown(harness.now);
     assert!(!harness.mesh.may_send(link, Command::PING), "the link is no longer up");
 }
+
+/// D-15: after a partition, the Finish of an abandoned connection can arrive after that of its replacement.
+#[test]
+fn a_finish_that_a_later_handshake_has_overtaken_is_refused() {
+    let (mut harness, dialer) = (Harness::new(1, settings(2)), peer(0, Side::Acceptor));
+    let [first, second, third] =
+        [0, 1, 2].map(|seconds| harness.now + std::time::Duration::from_secs(seconds));
+    harness.now = third;
+    assert_eq!(harness.mesh.handle_candidate(&dialer, address(0), second, third), Verdict::Admit);
+    let (link, _) = harness.establish(&dialer, 0);
+
+    let refusal = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
+    assert_eq!(harness.mesh.handle_candidate(&dialer, address(0), first, third), refusal);
+    assert_eq!(
+        harness.mesh.handle_candidate(&dialer, address(0), third, third),
+        Verdict::Supersede { old: link }
+    );
+}

@@ -15,6 +15,9 @@ impl Flags {
     pub const EPHEMERAL: Self = Self(4);
     /// All traffic after the handshake is sent in encrypted, authenticated records (section 5).
     pub const SEALED: Self = Self(8);
+    /// On the probe lane: the connection is an introduction, not a link ([I-1](crate::protocol#i-1)). An end that
+    /// supports this flag lets any holder of a key complete a handshake, whatever its id.
+    pub const INTRODUCTION: Self = Self(16);
 
     /// Returns whether every flag in `other` is set in `self`.
     pub const fn contains(self, other: Self) -> bool {
@@ -49,7 +52,8 @@ impl fmt::Debug for Flags {
 
 impl fmt::Display for Flags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = [(Self::SEALED, "sealed"), (Self::EPHEMERAL, "ephemeral")];
+        let named =
+            [(Self::SEALED, "sealed"), (Self::EPHEMERAL, "ephemeral"), (Self::INTRODUCTION, "introduction")];
         let mut unknown = self.0;
         let mut separator = "";
         for (flag, name) in named {

@@ -177,7 +177,7 @@ impl<L> AwaitHello<L> {
         let mac = match hello.version() {
             Version::V1 => v1(config, &hello, &challenge, &self.binding).mac(&key, Direction::Acceptor),
             Version::V2 => {
-                let selected = config.flags.select(hello.fields().flags());
+                let selected = config.flags.select(hello.fields().flags(), hello.fields().lane.get());
                 challenge.set_release(local.release);
                 let fields = challenge.fields_mut();
                 fields.flags = selected.0.into();
@@ -229,7 +229,13 @@ fn check_hello<'a>(
     if hello.cluster() != config.local.cluster {
         return Err(Status::CLUSTER_MISMATCH.into());
     }
-    check_dialer(hello.sender(), config.local.replica, &config.roster)?;
+    // A version 1 Hello has no flags, so it never is an introduction.
+    let is_introduction = config.flags.is_introduction(fields.flags(), fields.lane.get());
+    if !is_introduction {
+        check_dialer(hello.sender(), config.local.replica, &config.roster)?;
+    } else if fields.incarnation.get() == config.local.incarnation {
+        return Err(Status::DUPLICATE_REPLICA.into()); // I-2: this node's own Hello, reflected
+    }
     if anonymous {
         return Err(Status::AUTH_REQUIRED.into()); // H-2, H-12
     }
@@ -242,7 +248,8 @@ fn check_hello<'a>(
     if hello.version() == Version::V2 && !config.releases.contains(&hello.release()) {
         return Err(Status::RELEASE_MISMATCH.into());
     }
-    let missing = config.flags.required.without(fields.flags());
+    let sealed = if is_introduction { Flags::SEALED } else { Flags::NONE }; // I-1
+    let missing = (config.flags.required | sealed).without(fields.flags());
     if missing != Flags::NONE {
         return Err(RejectReason { missing, ..Status::POLICY_MISMATCH.into() });
     }

@@ -223,7 +223,7 @@ impl Dialer {
         let local = &config.local;
         let offered = config.flags.offered_in(&binding);
         let v1 = config.version == Version::V1;
-        if local.replica >= target.peer {
+        if local.replica >= target.peer && !config.flags.is_introduction(offered, target.lane) {
             let error = DialError::Direction { local: local.replica, peer: target.peer };
             return Err(DialFailed::silent(link, error)); // H-1
         }
@@ -323,6 +323,11 @@ impl<L> AwaitChallenge<L> {
         if challenge.cluster() != hello.cluster() {
             return Err(DialError::Cluster { expected: hello.cluster(), found: challenge.cluster() });
         }
+        // I-2: whoever holds a shared key may answer an introduction.
+        let is_introduction = config.flags.is_introduction(hello.fields().flags(), hello.fields().lane.get());
+        if is_introduction && !self.key.is_pair_key() {
+            self.peer = challenge.sender();
+        }
         if challenge.sender() != self.peer {
             return Err(DialError::WrongPeer { expected: self.peer, found: challenge.sender() });
         }
@@ -361,7 +366,12 @@ impl<L> AwaitChallenge<L> {
             if !offered.contains(selected) {
                 return Err(DialError::NotOffered { selected, offered });
             }
-            let required = config.flags.required;
+            // I-1: an introduction never becomes a link, and is never sent in the clear.
+            let required = if config.flags.is_introduction(offered, ours.lane.get()) {
+                config.flags.required | Flags::INTRODUCTION | Flags::SEALED
+            } else {
+                config.flags.required
+            };
             if !selected.contains(required) {
                 return Err(DialError::Policy { required, selected });
             }

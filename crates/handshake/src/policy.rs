@@ -6,6 +6,9 @@ use replink_frame::Flags;
 
 use crate::ChannelBinding;
 
+/// The lane of probes and introductions.
+const PROBE_LANE: u16 = u16::MAX;
+
 /// The link features that this end supports and requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
@@ -36,9 +39,18 @@ impl FlagPolicy {
         }
     }
 
+    /// Returns whether a version 2 Hello with the `offered` flags on `lane` begins an introduction (I-1).
+    pub(crate) fn is_introduction(self, offered: Flags, lane: u16) -> bool {
+        lane == PROBE_LANE && (offered & self.offered()).contains(Flags::INTRODUCTION)
+    }
+
     /// Returns the offered flags that the acceptor selects. Unknown flags are never selected (D-3).
-    pub(crate) fn select(self, offered: Flags) -> Flags {
-        offered & self.offered()
+    pub(crate) fn select(self, offered: Flags, lane: u16) -> Flags {
+        if self.is_introduction(offered, lane) {
+            offered & (self.offered() | Flags::SEALED)
+        } else {
+            offered & self.offered().without(Flags::INTRODUCTION)
+        }
     }
 }
 

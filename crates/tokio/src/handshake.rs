@@ -1,25 +1,20 @@
 //! Runs the sans-I/O handshake over an async stream.
 
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::ready;
 
 use replink_transport::exchange::{
     AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, VersionOneKeys, Want,
 };
 use replink_transport::fresh;
 use replink_transport::handshake::{Authenticated, Availability, ChannelBinding, DialTarget};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 
+use crate::exchange::{drive, now};
 use crate::{FramedLink, StreamEndpoint};
-
-/// The size of the read buffer. A handshake frame needs 256 bytes; the rest speeds up discarding a rejected
-/// peer's input.
-const READ_MAX: usize = 512;
 
 /// Runs the handshake as the dialer over `stream`, which is connected to `peer`. The replica with the lower
 /// id dials ([H-1](crate::transport::protocol#h-1)). The handshake timeout bounds the whole call.
@@ -249,68 +244,4 @@ pub(crate) fn is_tls(binding: &ChannelBinding) -> bool {
 
 fn deadline(endpoint: &StreamEndpoint) -> Instant {
     Instant::now() + endpoint.handshake_timeout
-}
-
-/// Returns the runtime's clock, which tests can pause.
-fn now() -> std::time::Instant {
-    Instant::now().into_std()
-}
-
-/// The result of one I/O operation.
-enum Progress {
-    Written(usize),
-    Read(usize),
-}
-
-/// Performs the stream I/O that `exchange` requests, until it finishes or needs something else.
-async fn drive<E>(exchange: &mut E)
-where
-    E: Exchange,
-    E::Link: AsyncRead + AsyncWrite + Unpin,
-{
-    let mut buffer = [0; READ_MAX];
-    loop {
-        let until = Instant::from_std(exchange.until());
-        let done = match exchange.want() {
-            Want::Connect { .. } | Want::Answer | Want::Done => return,
-            Want::EndSending { link } => {
-                let ending = poll_fn(|context| Pin::new(&mut *link).poll_shutdown(context));
-                let _ = timeout_at(until, ending).await; // A failure shows up in the next read.
-                exchange.sending_ended();
-                continue;
-            }
-            Want::Write { link, bytes } => timeout_at(until, write(link, bytes)).await,
-            Want::Read { link, at_most } | Want::Discard { link, at_most } => {
-                timeout_at(until, read(link, &mut buffer[..at_most.min(READ_MAX)])).await
-            }
-        };
-        match done {
-            Ok(Ok(Progress::Written(count))) => exchange.written(count, now()),
-            Ok(Ok(Progress::Read(count))) => exchange.received(&buffer[..count], now()),
-            // Retry, unless the deadline has passed: `timeout_at` does not fire for a ready future.
-            Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => exchange.timed_out(now()),
-            Ok(Err(error)) => exchange.failed(error, now()),
-            Err(_) => exchange.timed_out(now()),
-        }
-    }
-}
-
-/// Writes once and then flushes, in case the stream buffers.
-async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<Progress> {
-    let mut written = None;
-    poll_fn(|context| {
-        let mut stream = Pin::new(&mut *stream);
-        let count = match written {
-            Some(count) => count,
-            None => *written.insert(ready!(stream.as_mut().poll_write(context, bytes))?),
-        };
-        stream.poll_flush(context).map_ok(|()| Progress::Written(count))
-    })
-    .await
-}
-
-async fn read(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> io::Result<Progress> {
-    let mut buffer = ReadBuf::new(buffer);
-    poll_fn(|context| Pin::new(&mut *stream).poll_read(context, &mut buffer)).await?;
-    Ok(Progress::Read(buffer.filled().len()))
 }

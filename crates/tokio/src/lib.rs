@@ -11,15 +11,19 @@ mod acceptor;
 mod cluster;
 #[cfg(feature = "stream")]
 mod endpoint;
+#[cfg(any(feature = "cluster", feature = "stream"))]
+mod exchange;
 #[cfg(feature = "stream")]
 mod handshake;
+#[cfg(feature = "cluster")]
+mod join;
 #[cfg(feature = "stream")]
 mod link;
 #[cfg(feature = "shard")]
 mod poller;
 #[cfg(feature = "shard")]
 mod shard;
-#[cfg(feature = "tcp")]
+#[cfg(any(feature = "cluster", feature = "tcp"))]
 mod tcp;
 #[cfg(any(feature = "shard", feature = "stream"))]
 mod timer;
@@ -42,6 +46,8 @@ pub use cluster::{
 pub use endpoint::StreamEndpoint;
 #[cfg(feature = "stream")]
 pub use handshake::{accept, accept_bound, connect, connect_bound, dial, dial_bound};
+#[cfg(feature = "cluster")]
+pub use join::join;
 #[cfg(feature = "stream")]
 pub use link::{FramedLink, LinkEnd, SendFailure};
 #[cfg(feature = "shard")]
@@ -55,6 +61,11 @@ pub use replink_transport as transport;
 #[cfg(feature = "config")]
 #[doc(no_inline)]
 pub use replink_transport::Config;
+#[cfg(feature = "cluster")]
+#[doc(no_inline)]
+pub use replink_transport::membership::{
+    CommittedRoster, Join, JoinError, JoinRequest, Joined, Member, Standing,
+};
 #[cfg(feature = "cluster")]
 #[doc(no_inline)]
 pub use replink_transport::mesh::Role;

@@ -97,7 +97,10 @@ impl EndpointSettings {
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     local: Local,
+    /// Without the learned members.
     roster: Roster,
+    /// The members that only a peer's roster has. They always need a key (I-6).
+    learned: Roster,
     /// `None` if authentication is disabled ([H-12](crate::protocol#h-12)).
     keyed: Option<Keyed>,
     outbound_limits: OutboundLimits,
@@ -187,7 +190,34 @@ impl Endpoint {
                     .releases(releases),
             ),
         });
-        Ok(Self { local, roster, keyed, outbound_limits: limits, migrating, source, socket_options })
+        let learned = Roster::default();
+        Ok(Self { local, roster, learned, keyed, outbound_limits: limits, migrating, source, socket_options })
+    }
+
+    /// Makes the endpoint answer introductions (I-1), and accept links from the `learned` members.
+    #[cfg(feature = "node")]
+    pub(crate) fn with_introductions(mut self, learned: Roster) -> Self {
+        if let Some(keyed) = &mut self.keyed {
+            let mut config = keyed.acceptor.config().clone();
+            config.flags.supported = config.flags.supported | Flags::INTRODUCTION;
+            config.roster = self.roster.iter().chain(learned.iter()).collect();
+            keyed.acceptor = Acceptor::new(config);
+        }
+        Self { learned, ..self }
+    }
+
+    /// Returns the dialer for introductions, which always use version 2 and sealing (I-1).
+    #[cfg(feature = "config")]
+    pub(crate) fn introducer(&self) -> Option<Dialer> {
+        let keyed = self.keyed.as_ref()?;
+        let mut flags = keyed.acceptor.config().flags;
+        flags.supported = flags.supported | Flags::INTRODUCTION | Flags::SEALED;
+        Some(Dialer::new(keyed.dialer.config().clone().version(Version::V2).flags(flags)))
+    }
+
+    /// Returns whether a dial of `peer` may fall back to a connection without a key (H-12, I-6).
+    pub(crate) fn may_dial_without_key(&self, peer: ReplicaId) -> bool {
+        self.migrating && !self.learned.contains(peer)
     }
 
     /// Returns this replica's identity.
@@ -234,7 +264,7 @@ impl Endpoint {
     pub fn missing_protection(&self, peer: &Peer, inside_tls: bool) -> Option<MissingProtection> {
         let FlagPolicy { supported, required, .. } = self.keyed.as_ref()?.acceptor.config().flags;
         let supported = if inside_tls { supported.without(Flags::SEALED) } else { supported };
-        MissingProtection::of(supported | required, peer)
+        MissingProtection::of(supported.without(Flags::INTRODUCTION) | required, peer)
     }
 
     /// The former name of [`Endpoint::missing_protection`].

@@ -67,6 +67,8 @@ pub trait Host: Send + Sync {
 pub struct HostSettings {
     /// The roster, including this replica, in ascending order.
     pub members: Vec<(ReplicaId, Role)>,
+    /// The members that only a peer's roster has. They exchange items, but are in no broadcast or quorum.
+    pub learned: Vec<ReplicaId>,
     /// The largest body that a new link carries.
     pub payload_max: usize,
     /// The limit on bulk traffic, in bytes per second.

@@ -52,6 +52,7 @@
 //! |---|---|
 //! | [`node`] | Run all links of a replica. Most applications need only this and `config`. |
 //! | [`config`], [`security`] | Load `cluster.toml` and assess how secure it is. |
+//! | [`membership`] | Let replicas join, and find each other after the roster has changed. |
 //! | [`blocking`] | Drive a single [`Link`] with blocking calls. |
 //! | [`exchange`], [`codec`] | Run the handshake and the framing over your own stream or runtime. |
 //! | [`gate`], [`mesh`] | Limit unauthenticated connections, and decide which links to dial and keep. |
@@ -79,6 +80,8 @@ pub mod gate;
 pub mod hand_off;
 #[doc(hidden)]
 pub mod internals;
+#[cfg(feature = "config")]
+pub mod membership;
 pub mod memory;
 pub mod mesh;
 #[cfg(feature = "node")]

@@ -218,7 +218,8 @@ impl Layer {
     }
 
     fn apply_roster(&mut self, now: Instant) {
-        let members: Vec<_> = self.members().map(|(id, _)| id).collect();
+        let learned = self.cx.settings.learned.iter().copied();
+        let members: Vec<_> = self.members().map(|(id, _)| id).chain(learned).collect();
         for &id in &members {
             self.change(id);
         }

@@ -10,8 +10,10 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 use replink_requests::internals::{Delivery, Phase, Reason};
 use replink_transport::frame::ReplicaId;
+use replink_transport::membership::JoinRequest;
 use tokio::task::coop;
 
+use super::notices::Notice;
 use super::shared::ShutdownOnDrop;
 use super::{Codec, PeerError, Raw, Responder};
 
@@ -33,6 +35,12 @@ pub enum Received<C: Codec = Raw> {
     PeerDown(ReplicaId),
     /// A message or request could not be decoded. The link stays up, and a requester gets an error.
     Undecodable(PeerError),
+    /// A holder of the key asks to join. Only a cluster that has called
+    /// [`set_roster`](super::Cluster::set_roster) gets this and [`Removed`](Self::Removed).
+    Join(JoinRequest),
+    /// A peer has committed a roster with this version, in which this replica is not a member. The cluster keeps
+    /// running until it is shut down.
+    Removed(u64),
 }
 
 impl<C: Codec<Message: fmt::Debug, Request: fmt::Debug>> fmt::Debug for Received<C> {
@@ -45,6 +53,8 @@ impl<C: Codec<Message: fmt::Debug, Request: fmt::Debug>> fmt::Debug for Received
             Self::PeerUp(peer) => f.debug_tuple("PeerUp").field(peer).finish(),
             Self::PeerDown(peer) => f.debug_tuple("PeerDown").field(peer).finish(),
             Self::Undecodable(error) => f.debug_tuple("Undecodable").field(error).finish(),
+            Self::Join(request) => f.debug_tuple("Join").field(request).finish(),
+            Self::Removed(version) => f.debug_tuple("Removed").field(version).finish(),
         }
     }
 }
@@ -81,19 +91,32 @@ impl<C: Codec> Incoming<C> {
     #[inline]
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Received<C>>> {
         let budget = if self.prepaid == 0 { Some(ready!(coop::poll_proceed(context))) } else { None };
-        let delivery = ready!(self.guard.0.with(|state| match state.layer.poll_delivery() {
-            None if state.layer.phase() != Phase::Stopped => {
-                state.receiver = Some(context.waker().clone());
-                Poll::Pending
+        let mut notice = None;
+        let delivery = ready!(self.guard.0.with(|state| {
+            if state.notices.has_any() {
+                notice = state.notices.pop().map(Box::new);
+                return Poll::Ready(None);
             }
-            delivery => Poll::Ready(delivery),
+            match state.layer.poll_delivery() {
+                None if state.layer.phase() != Phase::Stopped => {
+                    state.receiver = Some(context.waker().clone());
+                    Poll::Pending
+                }
+                delivery => Poll::Ready(delivery),
+            }
         }));
         if let Some(budget) = budget {
             budget.made_progress();
             self.prepaid = ITEMS_PER_BUDGET_UNIT;
         }
         self.prepaid -= 1;
-        Poll::Ready(delivery.map(|delivery| self.decode(delivery)))
+        Poll::Ready(match delivery {
+            Some(delivery) => Some(self.decode(delivery)),
+            None => notice.map(|notice| match *notice {
+                Notice::Join(request) => Received::Join(request),
+                Notice::Removed(version) => Received::Removed(version),
+            }),
+        })
     }
 
     #[inline]

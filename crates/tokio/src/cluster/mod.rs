@@ -13,6 +13,7 @@ mod error;
 mod executor;
 mod incoming;
 mod node;
+mod notices;
 mod options;
 mod origin;
 mod parts;
@@ -38,6 +39,7 @@ use replink_requests::internals::{COMMAND, Layer, Phase};
 use replink_transport::config::{Config, NodeConfig};
 use replink_transport::driver::Driver;
 use replink_transport::frame::ReplicaId;
+use replink_transport::membership::{CommittedRoster, Standing};
 use replink_transport::mesh::Role;
 use replink_transport::node::{BindError, Handle, NodeStats};
 #[cfg(target_os = "linux")]
@@ -348,7 +350,8 @@ impl<C: Codec> Cluster<C> {
 
     /// Replaces the configuration, for example to rotate a key. See [`Handle::reload`].
     ///
-    /// If [`set_members`](Self::set_members) has been called, those members replace the roster of `config`.
+    /// The members from [`set_roster`](Self::set_roster) or [`set_members`](Self::set_members) replace the roster of
+    /// `config`.
     ///
     /// # Errors
     ///
@@ -357,8 +360,29 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.reload(config).inspect(|()| self.shared.with_time(Layer::refresh))
     }
 
-    /// Replaces the roster, for a server whose log defines the membership. New members are dialed. The roster stays
-    /// in force across [reloads](Self::reload).
+    /// Sets the members to link with and the last committed roster, for a server whose log defines the membership. Call
+    /// it at the start, and whenever either has changed. [`Handle::set_roster`] describes the arguments.
+    ///
+    /// From the first call on, replicas can [join](crate::join()) through this one, and it finds the members that its
+    /// roster lacks. Such a learned member comes up and exchanges messages like any other, but is not in
+    /// [`peers`](Self::peers), broadcasts or majorities. A removed member gets the grace period of
+    /// [`set_members`](Self::set_members).
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason, and keeps the old rosters.
+    pub fn set_roster(
+        &self,
+        linked: impl IntoIterator<Item: Into<NodeConfig>>,
+        committed: CommittedRoster,
+    ) -> Result<Standing, ReconfigureError> {
+        let linked = linked.into_iter().map(Into::into).collect();
+        self.shared.node.set_roster(linked, committed).inspect(|_| self.shared.with_time(Layer::refresh))
+    }
+
+    /// Replaces the roster, which must have this replica. New members are dialed. The roster stays in force across
+    /// [reloads](Self::reload). Unlike [`set_roster`](Self::set_roster), this lets no replica join, and a replica that
+    /// has missed a change may not find the others.
     ///
     /// A removed member still gets what was accepted for it, and the replies to its open requests, for up to
     /// [`removal_grace`](ClusterOptions::removal_grace). Its new messages and requests are refused meanwhile. Then

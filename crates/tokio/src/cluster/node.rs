@@ -7,6 +7,7 @@ use std::sync::Mutex;
 
 use replink_transport::config::{Config, NodeConfig, UnusableConfig};
 use replink_transport::driver::Socket;
+use replink_transport::membership::{CommittedRoster, Standing};
 use replink_transport::node::{Handle, NodeStats, ReloadError};
 
 use super::ReconfigureError;
@@ -19,6 +20,11 @@ pub(super) trait AnyNode: Send + Sync {
     fn stats(&self) -> NodeStats;
     fn reload(&self, config: Config) -> Result<(), ReconfigureError>;
     fn set_members(&self, nodes: Vec<NodeConfig>) -> Result<(), ReconfigureError>;
+    fn set_roster(
+        &self,
+        linked: Vec<NodeConfig>,
+        committed: CommittedRoster,
+    ) -> Result<Standing, ReconfigureError>;
     fn shutdown(&self);
 }
 
@@ -53,15 +59,30 @@ impl<S: Socket> AnyNode for ClusterNode<S> {
 
     fn set_members(&self, nodes: Vec<NodeConfig>) -> Result<(), ReconfigureError> {
         let mut members = lock(&self.members);
-        self.handle.set_nodes(nodes.clone()).map_err(|error| match error {
-            ReloadError::Config(UnusableConfig::Invalid(errors)) => ReconfigureError::Roster(errors),
-            error => ReconfigureError::Reload(error),
-        })?;
+        self.handle.set_nodes(nodes.clone()).map_err(roster_error)?;
         *members = Some(nodes);
         Ok(())
     }
 
+    fn set_roster(
+        &self,
+        linked: Vec<NodeConfig>,
+        committed: CommittedRoster,
+    ) -> Result<Standing, ReconfigureError> {
+        let mut members = lock(&self.members);
+        let standing = self.handle.set_roster(linked, committed).map_err(roster_error)?;
+        *members = None; // The node keeps this roster across reloads.
+        Ok(standing)
+    }
+
     fn shutdown(&self) {
         self.handle.shutdown();
+    }
+}
+
+fn roster_error(error: ReloadError) -> ReconfigureError {
+    match error {
+        ReloadError::Config(UnusableConfig::Invalid(errors)) => ReconfigureError::Roster(errors),
+        error => ReconfigureError::Reload(error),
     }
 }

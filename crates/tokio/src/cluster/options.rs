@@ -44,6 +44,12 @@ impl ClusterOptions {
         self.has_own_thread || !matches!(self.origin, Origin::Bind)
     }
 
+    /// Passes the version of [`Joined::roster`](crate::Joined::roster), which a replica that has joined must do at every
+    /// start. See [`NodeOptions::joined_at`](NodeOptions::joined_at()).
+    pub fn joined_at(self, version: u64) -> Self {
+        Self { node: self.node.joined_at(version), ..self }
+    }
+
     /// Sets the time limit of requests that set none of their own. The default is 10 seconds.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;

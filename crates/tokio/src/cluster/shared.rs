@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use replink_requests::internals::{Layer, Throttle, Token, Turn, deadline_after};
+use replink_transport::Event;
 use replink_transport::frame::ReplicaId;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -15,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::coop;
 
 use super::node::AnyNode;
+use super::notices::Notices;
 use super::{CodecError, ErrorKind, PeerError};
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -41,6 +43,7 @@ impl Clock {
 
 pub(super) struct State {
     pub(super) layer: Layer,
+    pub(super) notices: Notices,
     waiters: FxHashMap<Token, Waker>,
     /// The task that waits in `Incoming::recv`.
     pub(super) receiver: Option<Waker>,
@@ -101,7 +104,7 @@ impl State {
     #[inline]
     fn take_wakers(&mut self, has_changed: bool) -> SmallVec<[Waker; 4]> {
         let is_task_due = self.is_task_due();
-        let Self { layer, waiters, receiver, task } = self;
+        let Self { layer, waiters, receiver, task, .. } = self;
         let mut wakers = SmallVec::new();
         for token in layer.poll_ready() {
             wakers.extend(waiters.remove(&token));
@@ -130,7 +133,13 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(node: Box<dyn AnyNode>, layer: Layer, request_timeout: Duration, clock: Clock) -> Self {
         let (replica, _) = layer.local();
-        let state = Mutex::new(State { layer, waiters: FxHashMap::default(), receiver: None, task: None });
+        let state = Mutex::new(State {
+            layer,
+            notices: Notices::default(),
+            waiters: FxHashMap::default(),
+            receiver: None,
+            task: None,
+        });
         Self {
             node,
             replica,
@@ -160,6 +169,12 @@ impl Shared {
     pub(super) fn with_time<T>(&self, change: impl FnOnce(&mut Layer, Instant) -> T) -> T {
         let now = self.clock.now();
         self.with(|state| change(&mut state.layer, now))
+    }
+
+    /// Passes a membership event of the node to `Incoming`.
+    pub(super) fn notify(&self, event: Event<'_>) {
+        let (_too_old, receiver) = self.with(|state| (state.notices.push(event), state.receiver.take()));
+        receiver.into_iter().for_each(Waker::wake);
     }
 
     fn unlock(&self, mut state: MutexGuard<'_, State>) {

@@ -91,6 +91,10 @@ async fn step<D: Driver>(
         if let Some(hook) = hook {
             hook(&event);
         }
+        if matches!(event, Event::Join(_) | Event::Membership(_)) {
+            flusher.shared.notify(event);
+            continue;
+        }
         let now = *now.get_or_insert_with(|| flusher.shared.clock.now());
         flusher.shared.with(|state| {
             state.task = None; // The next step flushes anyway.

@@ -242,11 +242,7 @@ impl Driver for TurmoilDriver {
     }
 
     fn fresh(&mut self) -> Result<Fresh, EntropyError> {
-        loop {
-            if let Some(nonce) = Nonce::new(self.random.random()) {
-                return Ok(Fresh::new(nonce, EphemeralSecret::new(self.random.random())));
-            }
-        }
+        Ok(fresh(&mut self.random))
     }
 
     fn listen(&mut self, token: Token, listener: &Arc<TcpListener>) -> io::Result<Registration> {
@@ -369,5 +365,14 @@ impl Wake for Wakeup {
     fn wake_by_ref(self: &Arc<Self>) {
         self.woken.store(true, Ordering::SeqCst);
         self.ready_queue.wake(None);
+    }
+}
+
+/// Draws the random values of one handshake.
+pub(super) fn fresh(random: &mut Xoshiro256PlusPlus) -> Fresh {
+    loop {
+        if let Some(nonce) = Nonce::new(random.random()) {
+            return Fresh::new(nonce, EphemeralSecret::new(random.random()));
+        }
     }
 }

@@ -61,6 +61,7 @@
 mod driver;
 mod socket;
 
+use std::hash::{BuildHasher, BuildHasherDefault};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -68,12 +69,16 @@ use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
-use replink_transport::EndpointError;
 use replink_transport::config::{Address, Config, UnusableConfig};
 use replink_transport::frame::ReplicaId;
+use replink_transport::handshake::Fresh;
+use replink_transport::membership::{Join, JoinError, Joined};
 use replink_transport::node::{BindError, NodeOptions, Resolver, with_drivers};
-use turmoil::net::TcpListener;
+use replink_transport::{Endpoint, EndpointError, EntropyError};
+use rustc_hash::FxHasher;
+use turmoil::net::{TcpListener, TcpStream};
 
+use crate::join::Environment;
 use crate::poller::ReadyQueue;
 use crate::{AsyncShard, Cluster, ClusterOptions, Codec, Incoming, StartError};
 
@@ -122,6 +127,43 @@ pub async fn start_shard(
     seed: u64,
 ) -> Result<AsyncShard<TurmoilDriver>, BindError> {
     start(config, options, seed).await.map(|(shard, _)| shard)
+}
+
+/// Joins a cluster from the current turmoil host. Call it in place of [`join`](crate::join()).
+///
+/// The joiner derives its randomness from its request and the simulated time.
+///
+/// # Errors
+///
+/// See [`JoinError`]. Also fails if the caller is not a turmoil host or client.
+pub async fn join(config: &Config, join: Join) -> Result<Joined, JoinError> {
+    let outside =
+        || JoinError::Unusable("not in a turmoil simulation; join in `Sim::host` or `Sim::client`".into());
+    let started = turmoil::sim_elapsed().ok_or_else(outside)?;
+    let seed = BuildHasherDefault::<FxHasher>::default().hash_one(format!("{join:?}"));
+    crate::join::run(Simulated(generator(seed, ReplicaId(0), started)), config, join).await
+}
+
+struct Simulated(Xoshiro256PlusPlus);
+
+impl Environment for Simulated {
+    type Stream = TcpStream;
+
+    async fn look_up(&self, address: &Address) -> io::Result<Vec<SocketAddr>> {
+        Ok(vec![resolve(address)?])
+    }
+
+    async fn connect(&self, _: &Endpoint, address: SocketAddr) -> io::Result<TcpStream> {
+        TcpStream::connect(address).await
+    }
+
+    fn random(&mut self) -> Result<u64, EntropyError> {
+        Ok(self.0.next_u64().max(1))
+    }
+
+    fn fresh(&mut self) -> Result<Fresh, EntropyError> {
+        Ok(driver::fresh(&mut self.0))
+    }
 }
 
 /// Starts a node. Returns its shard, and a random number for the layer above it.

@@ -62,7 +62,7 @@ pub fn connect_with_address(
     }
 }
 
-fn connect_until(address: SocketAddr, endpoint: &Endpoint, until: Instant) -> io::Result<Link> {
+pub(super) fn connect_until(address: SocketAddr, endpoint: &Endpoint, until: Instant) -> io::Result<Link> {
     let remaining = until.saturating_duration_since(Instant::now());
     if remaining.is_zero() {
         return Err(io::ErrorKind::TimedOut.into());

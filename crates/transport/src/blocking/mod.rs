@@ -57,6 +57,8 @@
 //! ```
 
 mod handshake;
+#[cfg(feature = "config")]
+pub(crate) mod introduce;
 mod receiver;
 mod sender;
 

@@ -214,6 +214,7 @@ pub(super) struct ConfigDraft {
     pub(super) auth: AuthDraft,
     pub(super) link: LinkDraft,
     pub(super) nodes: Vec<NodeDraft>,
+    pub(super) are_nodes_optional: bool,
 }
 
 impl ConfigDraft {
@@ -227,7 +228,18 @@ impl ConfigDraft {
         sources: &dyn Sources,
         reporter: &Reporter<'_>,
     ) -> Option<Config> {
-        let Self { name, replica_id, listen, source, release, releases, auth, link, nodes: drafts } = self;
+        let Self {
+            name,
+            replica_id,
+            listen,
+            source,
+            release,
+            releases,
+            auth,
+            link,
+            nodes: drafts,
+            are_nodes_optional,
+        } = self;
         let releases = releases.unwrap_or(units::ANY_RELEASE);
         let nodes: Vec<_> = drafts.iter().filter_map(NodeDraft::resolve).collect();
         let complete = nodes.len() == drafts.len() && !nodes.is_empty();
@@ -238,7 +250,9 @@ impl ConfigDraft {
         check_name(name.as_deref(), reporter);
         check_source(source, reporter);
         check_releases(&releases, reporter);
-        nodes::check(&drafts, replica_id, reporter);
+        if !(drafts.is_empty() && are_nodes_optional) {
+            nodes::check(&drafts, replica_id, reporter);
+        }
         auth::check(&auth, &link, reporter);
         link::check(&link, &auth, reporter);
 

@@ -38,13 +38,20 @@ use super::{
 pub struct ConfigLoader<'a> {
     sources: &'a dyn Sources,
     default_nodes: &'a [NodeConfig],
+    are_nodes_optional: bool,
     own_keys: Vec<String>,
     has_overrides: bool,
 }
 
 impl<'a> ConfigLoader<'a> {
     pub(super) fn new() -> Self {
-        Self { sources: &SystemSources, default_nodes: &[], own_keys: Vec::new(), has_overrides: false }
+        Self {
+            sources: &SystemSources,
+            default_nodes: &[],
+            are_nodes_optional: false,
+            own_keys: Vec::new(),
+            has_overrides: false,
+        }
     }
 
     /// Reads secret files, the environment and the host name through `sources`.
@@ -56,6 +63,12 @@ impl<'a> ConfigLoader<'a> {
     /// membership in their own log.
     pub fn default_nodes(self, nodes: &'a [NodeConfig]) -> Self {
         Self { default_nodes: nodes, ..self }
+    }
+
+    /// Accepts a file without `cluster.nodes`, for a replica that [joins](crate::membership::Join). [`Config::nodes`]
+    /// is then empty. Add the roster with [`Config::with_nodes`] before the replica starts.
+    pub fn optional_nodes(self) -> Self {
+        Self { are_nodes_optional: true, ..self }
     }
 
     /// Declares keys that belong to the embedder, so that they cause no error and no warning.
@@ -211,6 +224,7 @@ impl<'a> ConfigLoader<'a> {
             auth: auth::read(&cluster.table("auth", &keys::AUTH), file, self.sources),
             link: link::read(&cluster.table("link", &keys::LINK)),
             nodes: self.read_nodes(&cluster),
+            are_nodes_optional: self.are_nodes_optional,
         };
         let config = draft.resolve(directory, self.sources, &root.reporter())?;
         Some(Config {
@@ -233,8 +247,12 @@ impl<'a> ConfigLoader<'a> {
         Some(Outline { name: name?, app, nodes })
     }
 
+    fn needs_nodes(&self) -> bool {
+        self.default_nodes.is_empty() && !self.are_nodes_optional
+    }
+
     fn read_nodes(&self, cluster: &Table<'_>) -> Vec<NodeDraft> {
-        if self.default_nodes.is_empty() || cluster.entry("nodes").is_some() {
+        if self.needs_nodes() || cluster.entry("nodes").is_some() {
             nodes::read(cluster)
         } else {
             self.default_nodes.iter().map(NodeDraft::from).collect()
@@ -246,6 +264,7 @@ impl fmt::Debug for ConfigLoader<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConfigLoader")
             .field("default_nodes", &self.default_nodes)
+            .field("are_nodes_optional", &self.are_nodes_optional)
             .field("own_keys", &self.own_keys)
             .field("has_overrides", &self.has_overrides)
             .finish_non_exhaustive()

@@ -33,7 +33,7 @@ mod top_level;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -42,6 +42,8 @@ use replink_frame::{ClusterId, KeyId, ReplicaId, Version};
 use replink_handshake::{App, Local, Roster, cluster_id};
 
 pub(crate) use self::host_name::host_disagrees;
+#[cfg(feature = "node")]
+pub(crate) use self::nodes::check_rosters;
 use self::nodes::{Members, NodeDraft};
 use self::reader::{Collector, Reporter};
 use crate::mesh::{CommandPolicy, MeshSettings};
@@ -118,8 +120,8 @@ pub struct Config {
     pub auth: AuthConfig,
     /// The `[cluster.link]` table.
     pub link: LinkConfig,
-    /// The roster, `[[cluster.nodes]]`, in file order. It has at least one replica, and its ids and addresses
-    /// are unique.
+    /// The roster, `[[cluster.nodes]]`, in file order. Its ids and addresses are unique. It has at least one
+    /// replica, unless it was loaded with [`ConfigLoader::optional_nodes`].
     pub nodes: Vec<NodeConfig>,
     /// The deprecated settings that the file uses. [`SecurityStatus`](crate::security::SecurityStatus)
     /// reports each as a warning.
@@ -338,6 +340,22 @@ impl Config {
         settings.socket_options = self.link.socket_options();
         settings.limits = self.link.outbound_limits();
         Ok(Endpoint::new(settings)?)
+    }
+
+    /// Creates the endpoint of a client that is in no roster, for introductions.
+    pub(crate) fn endpoint_alone(
+        &self,
+        replica: ReplicaId,
+        incarnation: u64,
+    ) -> Result<Endpoint, UnusableConfig> {
+        // A roster needs an address, but an endpoint does not use it.
+        let unused = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let alone = Self { replica_id: None, ..self.clone() }.with_nodes([NodeConfig::new(
+            replica,
+            unused,
+            Role::Standby,
+        )])?;
+        alone.endpoint(replica, None, incarnation)
     }
 
     /// Returns the effective number of lanes. Version 1 has only one (H-13), and disabling authentication

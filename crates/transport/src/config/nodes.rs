@@ -137,6 +137,25 @@ pub(super) fn check(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &
     check_replica(nodes, replica, reporter);
 }
 
+/// Validates the arguments of `set_roster`. Either may be empty or lack this replica.
+#[cfg(feature = "node")]
+pub(crate) fn check_rosters(
+    linked: &[NodeConfig],
+    committed: &crate::membership::CommittedRoster,
+) -> Result<(), super::ConfigErrors> {
+    let collector = super::reader::Collector::without_file();
+    let reporter = Reporter::new(&collector, None);
+    for nodes in [linked, &committed.nodes()].into_iter().filter(|nodes| !nodes.is_empty()) {
+        check(&nodes.iter().map(NodeDraft::from).collect::<Vec<_>>(), None, &reporter);
+    }
+    let version = committed.version();
+    for member in committed.members().iter().filter(|member| member.joined > version) {
+        let problem = format!("has version {version}, but replica {} joined at {}", member.id, member.joined);
+        reporter.conflict(["nodes"], problem, "a member cannot join after the version of its roster");
+    }
+    collector.finish(Some(()))
+}
+
 /// Reports a `replica_id` that is not in the roster. Skipped if an entry is invalid, because that may be the
 /// one meant.
 fn check_replica(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &Reporter<'_>) {

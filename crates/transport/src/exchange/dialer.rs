@@ -85,7 +85,7 @@ impl<L> Dialing<L> {
             key_index: target.key_index,
             key_count: endpoint.key_count(target.peer),
             // Without a key there is only lane 0 (H-13).
-            migrating: endpoint.is_migrating() && target.lane == 0,
+            migrating: endpoint.may_dial_without_key(target.peer) && target.lane == 0,
             without_key: false,
             addresses: AddressList::new(addresses, deadline),
             state: State::Done,
@@ -94,6 +94,20 @@ impl<L> Dialing<L> {
         };
         dialing.next_address(now);
         dialing
+    }
+
+    /// Starts the handshake of an introduction (I-1). Returns `None` if the endpoint has no key.
+    #[cfg(feature = "config")]
+    pub(crate) fn introduction(
+        endpoint: &Endpoint,
+        peer: ReplicaId,
+        addresses: Vec<SocketAddr>,
+        deadline: Instant,
+        now: Instant,
+    ) -> Option<Self> {
+        let target = DialTarget::new(peer).lane(crate::mesh::PROBE_LANE);
+        let dialer = Some(endpoint.introducer()?);
+        Some(Self { dialer, ..Self::new(endpoint, target, addresses, deadline, now) })
     }
 
     /// Starts a handshake on an existing connection. The first failure ends the attempt, since it cannot

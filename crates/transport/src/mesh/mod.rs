@@ -64,7 +64,8 @@ pub(crate) use warnings::Warned;
 use close::down_reason;
 use link::{LinkTimeout, MeshLink};
 use liveness::OtherProcesses;
-use redial::{Jitter, Redial, VerifiedRefusal};
+pub(crate) use redial::Jitter;
+use redial::{Redial, VerifiedRefusal};
 use renewal::Renewal;
 use warnings::{CloneDetector, LaneMonitor};
 
@@ -813,12 +814,15 @@ impl Mesh {
     /// true.
     ///
     /// Links that the current settings no longer accept are closed instead, because the other process has the
-    /// same settings and would refuse them.
+    /// same settings and would refuse them. So are the links of learned members, which it does not know.
     pub fn hand_over(&mut self, now: Instant) -> usize {
         self.stopping = true;
         self.redials.clear();
-        let up: Vec<_> =
-            self.up_links().map(|(id, link)| (id, self.settings.close_reason(link.peer()))).collect();
+        let close_reason = |peer: &Peer| {
+            let is_learned = self.settings.learned.contains(&peer.replica);
+            self.settings.close_reason(peer).or(is_learned.then_some(GoodbyeReason::SHUTDOWN))
+        };
+        let up: Vec<_> = self.up_links().map(|(id, link)| (id, close_reason(link.peer()))).collect();
         let mut handed_off = 0;
         for (id, retired) in up {
             if let Some(reason) = retired {

@@ -1,6 +1,6 @@
 //! The settings of a mesh, including replica roles and the commands that each role may send.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use replink_frame::{Command, CommandClass, Flags, GoodbyeReason, KeyId, ReplicaId, Version};
@@ -51,6 +51,8 @@ pub struct MeshSettings {
     pub link_max_age: Duration,
     /// The commands that each role may send.
     pub commands: CommandPolicy,
+    /// The `members` that only a peer's roster has (I-6).
+    pub(crate) learned: BTreeSet<ReplicaId>,
 }
 
 impl MeshSettings {
@@ -73,6 +75,7 @@ impl MeshSettings {
             reconnect_max: Duration::from_secs(2),
             link_max_age: Duration::ZERO,
             commands: CommandPolicy::default(),
+            learned: BTreeSet::new(),
         }
     }
 
@@ -132,7 +135,9 @@ impl MeshSettings {
             (Authentication::PreSharedKey(id), Some(keys)) => {
                 keys.contains(&id) && self.pairs.get(&id).is_none_or(|&only| only == peer.replica)
             }
-            (Authentication::Disabled, keys) => keys.is_none() || self.migrating,
+            (Authentication::Disabled, keys) => {
+                keys.is_none() || self.migrating && !self.learned.contains(&peer.replica) // I-6
+            }
             _ => false,
         }
     }
@@ -147,6 +152,12 @@ impl MeshSettings {
     /// nothing.
     pub fn permits(&self, replica: ReplicaId, command: Command) -> bool {
         self.members.get(&replica).is_some_and(|&role| self.commands.permits(role, command))
+    }
+
+    /// Returns the members of the embedder's roster, without the learned ones.
+    #[cfg(feature = "node")]
+    pub(crate) fn roster(&self) -> impl Iterator<Item = (ReplicaId, Role)> + Clone {
+        self.members.iter().map(|(&id, &role)| (id, role)).filter(|(id, _)| !self.learned.contains(id))
     }
 
     /// Whether `peer` is on the roster and `lane` is in range.

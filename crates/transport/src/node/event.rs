@@ -11,6 +11,7 @@ use super::own_address::AddressMismatch;
 use crate::Admitted;
 use crate::endpoint::SET_A_KEY;
 use crate::exchange::UnreachableReason;
+use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{self, DownReason, LinkId};
 
 /// An event from [`Shard::poll`](super::Shard::poll).
@@ -97,6 +98,11 @@ pub enum Event<'a> {
     Warning(Warning),
     /// A new configuration is in force.
     Reloaded(Reloaded),
+    /// A holder of the key asks to join. Only a node that has called
+    /// [`Handle::set_roster`](super::Handle::set_roster) emits this and [`Event::Membership`].
+    Join(JoinRequest),
+    /// A replica has joined or was refused, or a peer has a newer roster.
+    Membership(MembershipEvent),
     /// The node has shut down or handed off, and its last link has ended. This is the last event of every
     /// shard.
     Stopped,

@@ -18,12 +18,13 @@ use super::lane::PeerLane;
 use super::link::SharedLink;
 use super::mailbox::{ControlCommand, ShardCommand};
 use super::routes::RouteTable;
-use super::settings::ReloadError;
+use super::settings::{ReloadError, Settings};
 use super::shared::{Shared, lock};
-use super::stats::{LinkStats, NodeStats, PeerStats, ShardStats};
+use super::stats::{LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats};
 use super::wait::{self, WaitError, WaiterId};
-use crate::config::{Config, NodeConfig, UnusableConfig};
+use crate::config::{Config, NodeConfig};
 use crate::driver::Socket;
+use crate::membership::{CommittedRoster, Standing};
 use crate::mesh::LinkId;
 use crate::outbound::FollowUp;
 use crate::security::{KeyStats, SecurityStatus};
@@ -287,6 +288,7 @@ impl<S: Socket> Handle<S> {
             ended,
             peers: self.peer_stats(),
             shards: self.shard_stats(),
+            membership: self.membership_stats(),
             ..self.shared.counters.snapshot()
         }
     }
@@ -317,7 +319,7 @@ impl<S: Socket> Handle<S> {
     /// Replaces the configuration: secrets, accepted keys, allow list, roster and limits.
     ///
     /// Nothing is kept from the old configuration. An embedder that stores the roster in its log must add it
-    /// to every reloaded file with [`Config::with_nodes`].
+    /// to every reloaded file with [`Config::with_nodes`], or use [`Handle::set_roster`].
     ///
     /// Links whose key is no longer accepted close with `key_retired` and reconnect, spread over
     /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD). A first or larger `receive_buffer_size`
@@ -331,7 +333,7 @@ impl<S: Socket> Handle<S> {
     ///
     /// [`Event::Reloaded`]: super::Event::Reloaded
     pub fn reload(&self, config: Config) -> Result<(), ReloadError> {
-        self.reload_with(|_| Ok(config))
+        self.reload_with(|accepted| accepted.reloaded(config))
     }
 
     /// Replaces only the roster, for an embedder that stores it in its log. Otherwise like [`Handle::reload`].
@@ -344,14 +346,42 @@ impl<S: Socket> Handle<S> {
     /// Returns a [`ReloadError`] and keeps the old roster.
     pub fn set_nodes(&self, nodes: impl IntoIterator<Item = NodeConfig>) -> Result<(), ReloadError> {
         let nodes: Vec<_> = nodes.into_iter().collect(); // The caller's iterator must not run under the lock.
-        self.reload_with(|accepted| Ok(accepted.clone().with_nodes(nodes).map_err(UnusableConfig::from)?))
+        self.reload_with(|accepted| accepted.with_nodes(nodes))
+    }
+
+    /// Sets the members to link with and the last committed roster, for an embedder whose log defines the membership.
+    /// Call it at the start, and whenever either has changed. Both stay in force across reloads, until
+    /// [`Handle::set_nodes`] is called.
+    ///
+    /// The first call makes the node take part in [introductions](crate::membership). It then finds members that its
+    /// roster lacks or that have moved, and emits [`Event::Join`] and [`Event::Membership`]. Without a majority, it also
+    /// asks at the addresses in the `nodes` of its configuration.
+    ///
+    /// `linked` is usually the committed roster, plus the members of a change that is not committed yet. Until the log has
+    /// a committed roster, pass the default one. Either argument may lack this replica, which keeps running and keeps the
+    /// address that it has started with. A replica that has joined must set [`NodeOptions::joined_at`].
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ReloadError`] and keeps the old rosters.
+    ///
+    /// [`Event::Join`]: super::Event::Join
+    /// [`Event::Membership`]: super::Event::Membership
+    /// [`NodeOptions::joined_at`]: super::NodeOptions::joined_at()
+    pub fn set_roster(
+        &self,
+        linked: impl IntoIterator<Item: Into<NodeConfig>>,
+        committed: CommittedRoster,
+    ) -> Result<Standing, ReloadError> {
+        let linked = linked.into_iter().map(Into::into).collect();
+        Ok(self.shared.reload(|accepted| accepted.with_roster(linked, committed))?.standing())
     }
 
     fn reload_with(
         &self,
-        config: impl FnOnce(&Config) -> Result<Config, ReloadError>,
+        change: impl FnOnce(&Settings) -> Result<Settings, ReloadError>,
     ) -> Result<(), ReloadError> {
-        let settings = self.shared.reload(config)?;
+        let settings = self.shared.reload(|accepted| change(accepted).map(Some))?;
         SecurityStatus::of(&settings.config, Some(self.shared.replica)).log(self.shared.replica);
         Ok(())
     }
@@ -481,10 +511,25 @@ impl<S: Socket> Handle<S> {
             let last_life = heard.map(|heard| Duration::from_nanos(now.saturating_sub(heard)));
             PeerStats { peer, lane, role, up: link.is_some(), last_life }
         };
-        let peers = settings.mesh.members.iter().filter(|&(&peer, _)| peer != self.shared.replica);
+        let peers = settings.mesh.roster().filter(|&(peer, _)| peer != self.shared.replica);
         peers
-            .flat_map(|(&peer, &role)| (0..settings.mesh.lanes).map(move |lane| stats(peer, role, lane)))
+            .flat_map(|(peer, role)| (0..settings.mesh.lanes).map(move |lane| stats(peer, role, lane)))
             .collect()
+    }
+
+    fn membership_stats(&self) -> Option<MembershipStats> {
+        let settings = self.shared.settings.current();
+        let mut learned = settings.learned_nodes();
+        learned.retain(|node| settings.mesh.learned.contains(&node.id));
+        Some(MembershipStats {
+            version: settings.membership()?.rosters.committed.version(),
+            standing: settings.standing(),
+            learned_version: settings.learned.as_ref().map(CommittedRoster::version),
+            learned,
+            removed_at: self.shared.counters.removed_at(),
+            events: self.shared.counters.membership_events.pairs(),
+            announcements: self.shared.counters.announcements.pairs(),
+        })
     }
 
     fn shard_stats(&self) -> Vec<ShardStats> {

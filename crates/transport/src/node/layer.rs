@@ -131,7 +131,8 @@ impl<S: Socket> Host for NodeHost<S> {
     fn settings(&self) -> HostSettings {
         let settings = self.node.shared.settings.accepted();
         HostSettings {
-            members: settings.mesh.members.iter().map(|(&id, &role)| (id, role)).collect(),
+            members: settings.mesh.roster().collect(),
+            learned: settings.mesh.learned.iter().copied().collect(),
             payload_max: payload_max(settings.config.link.max_frame_size),
             bulk_rate: settings.config.link.bulk_rate,
             shutdown_by: lock(&self.node.shared.layer.drain).deadline,

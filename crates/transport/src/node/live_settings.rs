@@ -12,7 +12,6 @@ use replink_frame::ReplicaId;
 use super::liveness;
 use super::settings::{ReloadError, Settings};
 use super::shared::lock;
-use crate::config::Config;
 use crate::mesh::MeshSettings;
 
 /// The settings as all threads see them.
@@ -48,17 +47,19 @@ impl LiveSettings {
         Arc::clone(&lock(&self.accepted))
     }
 
-    /// Derives new settings from the ones last accepted.
+    /// Derives new settings from the ones last accepted, unless `change` returns `None`.
     ///
     /// `announce` runs under the lock, so concurrent reloads are announced in the order of their acceptance.
     pub(super) fn accept(
         &self,
-        config: impl FnOnce(&Config) -> Result<Config, ReloadError>,
+        change: impl FnOnce(&Settings) -> Result<Option<Settings>, ReloadError>,
         announce: impl FnOnce(Arc<Settings>),
     ) -> Result<Arc<Settings>, ReloadError> {
         let mut accepted = lock(&self.accepted);
-        *accepted = Arc::new(accepted.reloaded(config(&accepted.config)?)?);
-        announce(Arc::clone(&accepted));
+        if let Some(settings) = change(&accepted)? {
+            *accepted = Arc::new(settings);
+            announce(Arc::clone(&accepted));
+        }
         Ok(Arc::clone(&accepted))
     }
 

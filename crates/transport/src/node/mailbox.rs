@@ -17,7 +17,9 @@ use super::lane::PeerLane;
 use super::link::{Ending, LinkOwner, OwnedLink, SharedLink};
 use super::settings::Settings;
 use crate::config::Address;
-use crate::driver::Waker;
+use crate::driver::{Token, Waker};
+use crate::membership::Decision;
+use crate::membership::internals::Contact;
 use crate::mesh::{DownReason, LinkId};
 use crate::sync::{AtomicUsize, Mutex, MutexGuard, current_thread};
 
@@ -61,6 +63,10 @@ pub(super) enum ControlCommand<S> {
     RefreshAddresses,
     /// Handle the result of a DNS lookup.
     Resolved(Box<Resolution>),
+    /// Announce the roster to a contact whose name has been looked up.
+    Announce(Box<(Contact, io::Result<Vec<SocketAddr>>)>),
+    /// Apply the embedder's decision about the join on this connection.
+    Decide(Token, Decision),
     /// Close all links gracefully and stop.
     Shutdown,
     /// Export all links to the collector and stop.

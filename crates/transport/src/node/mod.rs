@@ -118,7 +118,9 @@ pub use shard::{Events, Shard};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 #[doc(hidden)]
 pub use simulated_hand_off::{SimulatedExport, SimulatedImport};
-pub use stats::{EndedStats, Histogram, InboundStats, LinkStats, NodeStats, PeerStats, ShardStats};
+pub use stats::{
+    EndedStats, Histogram, InboundStats, LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats,
+};
 pub use wait::WaitError;
 
 #[doc(hidden)]
@@ -168,6 +170,8 @@ pub struct NodeOptions {
     pub busy_max: Duration,
     /// The allocator for received frames. See [`FrameMemory`].
     pub memory: Option<Arc<dyn FrameMemory>>,
+    /// The version of a committed roster that has this replica, unless it is a founder.
+    pub joined_at: Option<u64>,
 }
 
 /// The default of [`NodeOptions::busy_max`].
@@ -184,12 +188,22 @@ impl NodeOptions {
             commands: CommandPolicy::default(),
             busy_max: BUSY_MAX,
             memory: None,
+            joined_at: None,
         }
     }
 
     /// Sets the software release, overriding the configuration.
     pub fn release(self, release: u32) -> Self {
         Self { release: Some(release), ..self }
+    }
+
+    /// Tells a replica that has [joined](crate::membership::Join) the version of a committed roster that has it. Pass
+    /// that of [`Joined::roster`](crate::membership::Joined::roster) at every start.
+    ///
+    /// While the replica replays older rosters, [`Handle::set_roster`] keeps the links that it has. A member with its id
+    /// in one of those rosters is not taken for this replica.
+    pub fn joined_at(self, version: u64) -> Self {
+        Self { joined_at: Some(version), ..self }
     }
 
     /// Sets how new links are assigned to shards.

@@ -10,12 +10,15 @@ use super::NodeOptions;
 use crate::Endpoint;
 #[cfg(all(target_os = "linux", feature = "hand-off"))]
 use crate::config::Address;
-use crate::config::{Config, UnusableConfig};
+use crate::config::{Config, NodeConfig, UnusableConfig, check_rosters};
 use crate::debug::debug_as_display;
-use crate::mesh::{CommandPolicy, MeshSettings};
+use crate::membership::{CommittedRoster, Rosters, Standing, View};
+use crate::mesh::{CommandPolicy, MeshSettings, Role};
 
 /// A configuration with the values derived from it. A reload replaces it as a whole.
+#[derive(Clone)]
 pub(super) struct Settings {
+    /// After `set_roster`, its `nodes` are the members to link with, and this replica.
     pub(super) config: Config,
     pub(super) endpoint: Endpoint,
     pub(super) mesh: MeshSettings,
@@ -24,6 +27,14 @@ pub(super) struct Settings {
     release: Option<u32>,
     /// Whether the listener was supplied or inherited, so that the configured listen address does not apply.
     pub(super) has_external_listener: bool,
+    /// See [`NodeOptions::joined_at`].
+    joined_at: Option<u64>,
+    /// `None` until the embedder calls `set_roster`.
+    rosters: Option<Rosters>,
+    /// A peer's roster that is newer than the embedder's. `endpoint` and `mesh` include its members.
+    pub(super) learned: Option<CommittedRoster>,
+    /// Whether these settings come from a reload, and not from a change of the rosters alone.
+    pub(super) is_reload: bool,
 }
 
 /// The error returned by [`Handle::reload`](super::Handle::reload). The old configuration stays in force.
@@ -49,7 +60,8 @@ impl Settings {
         options: &NodeOptions,
         incarnation: u64,
     ) -> Result<Self, UnusableConfig> {
-        Self::build(config, options.replica, options.release, incarnation, options.commands)
+        let settings = Self::build(config, options.replica, options.release, incarnation, options.commands)?;
+        Ok(Self { joined_at: options.joined_at, ..settings })
     }
 
     fn build(
@@ -62,7 +74,18 @@ impl Settings {
         let endpoint = config.endpoint(replica, release, incarnation)?;
         let config = Config { release: release.unwrap_or(config.release), ..config };
         let mesh = config.mesh_settings(commands);
-        Ok(Self { config, endpoint, mesh, commands, release, has_external_listener: false })
+        Ok(Self {
+            config,
+            endpoint,
+            mesh,
+            commands,
+            release,
+            has_external_listener: false,
+            joined_at: None,
+            rosters: None,
+            learned: None,
+            is_reload: true,
+        })
     }
 
     /// Records that the listener does not come from the configuration.
@@ -88,8 +111,98 @@ impl Settings {
 
     /// Returns the settings after a reload of `config`.
     pub(super) fn reloaded(&self, config: Config) -> Result<Self, ReloadError> {
-        let reloaded = self.check_reload(config)?;
-        Ok(Self { has_external_listener: self.has_external_listener, ..reloaded })
+        let Some(mut rosters) = self.rosters.clone() else { return self.derive(config, None) };
+        rosters.file.clone_from(&config.nodes);
+        let config = config.with_nodes(self.config.nodes.clone()).map_err(UnusableConfig::from)?;
+        self.derive(config, Some(rosters))
+    }
+
+    /// Returns the settings after `set_nodes`, which ends the effect of `set_roster`.
+    pub(super) fn with_nodes(&self, nodes: Vec<NodeConfig>) -> Result<Self, ReloadError> {
+        self.derive(self.config.clone().with_nodes(nodes).map_err(UnusableConfig::from)?, None)
+    }
+
+    /// Returns the settings after `set_roster`, or `None` if it changes nothing.
+    pub(super) fn with_roster(
+        &self,
+        linked: Vec<NodeConfig>,
+        committed: CommittedRoster,
+    ) -> Result<Option<Self>, ReloadError> {
+        check_rosters(&linked, &committed).map_err(UnusableConfig::from)?;
+        let is_history = self.joined_at.is_some_and(|version| committed.version() < version);
+        let nodes = if is_history { self.config.nodes.clone() } else { self.with_own_entry(linked) };
+        let local = self.endpoint.local().replica;
+        let mut rosters = self
+            .rosters
+            .clone()
+            .unwrap_or_else(|| Rosters::new(local, self.joined_at, self.config.nodes.clone()));
+        rosters.commit(committed);
+        if self.rosters.as_ref() == Some(&rosters) && nodes == self.config.nodes {
+            return Ok(None);
+        }
+        let config = self.config.clone().with_nodes(nodes).map_err(UnusableConfig::from)?;
+        Ok(Some(Self { is_reload: false, ..self.derive(config, Some(rosters))? }))
+    }
+
+    /// Returns `linked` with this replica at the address that it has started with. It is a standby if `linked` lacks it.
+    fn with_own_entry(&self, mut linked: Vec<NodeConfig>) -> Vec<NodeConfig> {
+        if let Some(own) = self.config.node(self.endpoint.local().replica) {
+            let role = linked.iter().find(|node| node.id == own.id).map_or(Role::Standby, |node| node.role);
+            linked.retain(|node| node.id != own.id && node.address.canonical() != own.address.canonical());
+            linked.push(NodeConfig { role, ..own.clone() });
+        }
+        linked.sort_by_key(|node| node.id);
+        linked
+    }
+
+    /// Returns the settings with another learned roster.
+    pub(super) fn with_learned(&self, learned: Option<CommittedRoster>) -> Option<Self> {
+        let settings =
+            Self { learned, ..self.clone() }.derive(self.config.clone(), self.rosters.clone()).ok()?;
+        (settings.learned != self.learned).then_some(Self { is_reload: false, ..settings })
+    }
+
+    /// Returns what the embedder has said about the membership, if this node takes part in introductions.
+    pub(super) fn membership(&self) -> Option<View<'_>> {
+        let rosters = self.rosters.as_ref().filter(|_| self.config.auth.enabled)?; // I-1
+        Some(View { config: &self.config, rosters })
+    }
+
+    /// Returns whether the embedder's committed roster has this replica.
+    pub(super) fn standing(&self) -> Standing {
+        self.rosters.as_ref().map_or(Standing::Member, Rosters::standing)
+    }
+
+    /// Returns the entries of the learned roster that this node can dial.
+    pub(super) fn learned_nodes(&self) -> Vec<NodeConfig> {
+        let mut nodes = self.learned.as_ref().map(CommittedRoster::nodes).unwrap_or_default();
+        nodes.retain(|node| node.id != self.endpoint.local().replica && self.endpoint.key_count(node.id) > 0);
+        nodes
+    }
+
+    /// Returns the settings for `config` and `rosters`. The learned roster stays as long as it is the newer one.
+    fn derive(&self, config: Config, rosters: Option<Rosters>) -> Result<Self, ReloadError> {
+        let is_newer = |learned: &CommittedRoster| rosters.as_ref().is_some_and(|own| own.is_newer(learned));
+        let mut settings = Self {
+            has_external_listener: self.has_external_listener,
+            joined_at: self.joined_at,
+            learned: self.learned.clone().filter(is_newer),
+            rosters,
+            ..self.check_reload(config)?
+        };
+        if settings.membership().is_some() {
+            settings.add_learned_members();
+        }
+        Ok(settings)
+    }
+
+    /// I-6: adds the members that only the learned roster has. It never changes a known member.
+    fn add_learned_members(&mut self) {
+        let mut all = self.config.clone();
+        all.nodes.extend(self.learned_nodes().into_iter().filter(|node| self.config.node(node.id).is_none()));
+        self.mesh = all.mesh_settings(self.commands);
+        self.mesh.learned = all.nodes[self.config.nodes.len()..].iter().map(|node| node.id).collect();
+        self.endpoint = self.endpoint.clone().with_introductions(self.mesh.learned.iter().copied().collect());
     }
 
     fn check_reload(&self, config: Config) -> Result<Self, ReloadError> {

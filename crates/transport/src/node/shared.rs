@@ -20,7 +20,6 @@ use super::routes::Routes;
 use super::settings::{ReloadError, Settings};
 use super::spare_listener::SpareListener;
 use super::stats::{Counters, Tally};
-use crate::config::Config;
 use crate::driver::{Clock, Socket};
 use crate::memory::FrameMemory;
 use crate::mesh::{DownReason, Loss};
@@ -95,12 +94,12 @@ impl<S: Socket> Shared<S> {
     /// take effect in the order in which they were accepted.
     pub(super) fn reload(
         &self,
-        config: impl FnOnce(&Config) -> Result<Config, ReloadError>,
+        change: impl FnOnce(&Settings) -> Result<Option<Settings>, ReloadError>,
     ) -> Result<Arc<Settings>, ReloadError> {
         if self.lifecycle.is_stopped() || self.lifecycle.is_stopping() {
             return Err(ReloadError::Stopping);
         }
-        self.settings.accept(config, |accepted| {
+        self.settings.accept(change, |accepted| {
             self.layer.settings_changed();
             self.mailboxes.send_to_control(ControlCommand::Reload(accepted));
         })

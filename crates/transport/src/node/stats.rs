@@ -12,7 +12,9 @@ use replink_handshake::{Authentication, Peer};
 use super::event::RejectedBy;
 use super::lane::PeerLane;
 use crate::OutboundStats;
+use crate::config::NodeConfig;
 use crate::exchange::UnreachableReason;
+use crate::membership::Standing;
 #[cfg(doc)]
 use crate::mesh::DownReason;
 use crate::mesh::{LinkId, Role, RoundTrip};
@@ -66,6 +68,29 @@ pub struct NodeStats {
     pub handshake_times: Histogram,
     /// The round-trip times of pings on all links.
     pub round_trips: Histogram,
+    /// The state of the membership, once [`Handle::set_roster`](super::Handle::set_roster) has been called.
+    pub membership: Option<MembershipStats>,
+}
+
+/// The membership of a node that takes part in [introductions](crate::membership).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct MembershipStats {
+    /// The version of the embedder's committed roster.
+    pub version: u64,
+    /// Whether that roster has this replica.
+    pub standing: Standing,
+    /// The version of a peer's newer roster, if the node has learned one.
+    pub learned_version: Option<u64>,
+    /// The members that only that roster has. Their links are in [`NodeStats::links`], but they are not in
+    /// [`NodeStats::peers`].
+    pub learned: Vec<NodeConfig>,
+    /// The version of a peer's roster that shows that this replica was removed.
+    pub removed_at: Option<u64>,
+    /// The events so far, by [kind](crate::membership::MembershipEvent::kind).
+    pub events: Vec<(&'static str, u64)>,
+    /// The announcements that this node has made, by result: `answered`, `unsupported` or `failed`.
+    pub announcements: Vec<(&'static str, u64)>,
 }
 
 /// The state of one configured peer and lane.
@@ -291,6 +316,9 @@ pub(super) struct Counters {
     pub(super) dial_failures: CounterMap<(ReplicaId, UnreachableReason)>,
     pub(super) downs: CounterMap<(ReplicaId, &'static str)>,
     pub(super) renewed: CounterMap<ReplicaId>,
+    pub(super) membership_events: CounterMap<&'static str>,
+    pub(super) announcements: CounterMap<&'static str>,
+    removed_at: Mutex<Option<u64>>,
     pub(super) handshake_times: DurationCounter,
     pub(super) round_trips: DurationCounter,
     handshakes: CounterMap<(Status, RejectedBy)>,
@@ -300,6 +328,14 @@ pub(super) struct Counters {
 }
 
 impl Counters {
+    pub(super) fn removed_at(&self) -> Option<u64> {
+        *lock(&self.removed_at)
+    }
+
+    pub(super) fn set_removed_at(&self, version: Option<u64>) {
+        *lock(&self.removed_at) = version;
+    }
+
     pub(super) fn count_handshake(&self, status: Status, by: RejectedBy) {
         self.handshakes.count((status, by));
     }
@@ -359,7 +395,7 @@ impl<K: Copy + Ord> CounterMap<K> {
         *lock(&self.0).entry(key).or_default() += 1;
     }
 
-    fn pairs(&self) -> Vec<(K, u64)> {
+    pub(super) fn pairs(&self) -> Vec<(K, u64)> {
         lock(&self.0).iter().map(|(&key, &count)| (key, count)).collect()
     }
 }

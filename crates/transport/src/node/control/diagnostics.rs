@@ -16,6 +16,8 @@ use replink_handshake::{DialError, Peer, PeerReject, Rejection};
 
 use crate::exchange::{AcceptFailure, Declined, DialFailure, Step, StreamError, UnreachableReason};
 use crate::gate::{Refused, Source};
+use crate::membership::internals::{CallError, Contact};
+use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{DownReason, MeshSettings, Role, Warned};
 use crate::node::event::{Event, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
 use crate::node::lane::PeerLane;
@@ -123,22 +125,54 @@ impl Diagnostics {
         }
     }
 
-    /// Reports a reload, and forgets the peers and lanes that are no longer configured.
-    pub(super) fn reloaded(&mut self, changed: Vec<&'static str>, is_configured: impl Fn(PeerLane) -> bool) {
+    /// Forgets the peers and lanes that are no longer configured.
+    pub(super) fn retain(&mut self, is_configured: impl Fn(PeerLane) -> bool) {
         self.outages.retain(&is_configured);
         self.counters.retain_last_heard(is_configured);
+    }
+
+    pub(super) fn reloaded(&mut self, changed: Vec<&'static str>) {
         tracing::info!(replica = %self.replica, changed = changed.join(", "), "configuration reloaded");
         self.events.push_back(Event::Reloaded(Reloaded { changed }));
     }
 
     /// Warns if a reload has removed a majority of the voters, as a template with incomplete input might.
     pub(super) fn check_voters(&mut self, before: &MeshSettings, after: &MeshSettings) {
-        let voters = before.members.iter().filter(|(_, role)| **role == Role::Voter).map(|(&id, _)| id);
+        let voters = before.roster().filter(|&(_, role)| role == Role::Voter).map(|(id, _)| id);
         let removed: Vec<_> =
             voters.clone().filter(|id| after.members.get(id) != Some(&Role::Voter)).collect();
         let before = voters.count();
         if removed.len() > before / 2 {
             self.warn(Warning::VotersRemoved { removed, before });
+        }
+    }
+
+    /// Passes a join to the embedder.
+    pub(super) fn join_requested(&mut self, request: JoinRequest) {
+        tracing::debug!(replica = %self.replica, address = %request.member().address, "asked to join");
+        self.events.push_back(Event::Join(request));
+    }
+
+    pub(super) fn membership_changed(&mut self, event: MembershipEvent) {
+        let (replica, kind) = (self.replica, event.kind());
+        self.counters.membership_events.count(kind);
+        if let MembershipEvent::Removed { .. } | MembershipEvent::JoinRefused { .. } = event {
+            tracing::warn!(%replica, kind, "{event}");
+        } else {
+            tracing::info!(%replica, kind, "{event}");
+        }
+        self.events.push_back(Event::Membership(event));
+    }
+
+    /// Counts an announcement. A failure is not logged as a warning, because the absent member is reported already.
+    pub(super) fn announced(&self, contact: &Contact, error: Option<&CallError>) {
+        self.counters.announcements.count(match error {
+            None => "answered",
+            Some(CallError::Unanswered) => "unsupported",
+            Some(_) => "failed",
+        });
+        if let Some(error) = error {
+            tracing::debug!(replica = %self.replica, address = %contact.address, "can't announce the roster: {error}");
         }
     }
 

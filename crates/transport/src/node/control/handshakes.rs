@@ -1,4 +1,4 @@
-//! Connections that are not links yet: dials, incoming handshakes, and rejects that are being sent.
+//! Connections that are not links: dials, incoming handshakes, rejects that are being sent, and introductions.
 //!
 //! The sans-I/O [`exchange`](crate::exchange) types hold the protocol. This module performs the I/O that they
 //! ask for, and returns an [`Outcome`] when one finishes.
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use replink_frame::Status;
+use replink_frame::{ReplicaId, Status};
 use replink_handshake::{Authenticated, ChannelBinding, DialTarget, Peer, Rejection, Verified};
 
 use crate::Endpoint;
@@ -19,6 +19,8 @@ use crate::exchange::{
     AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Leaving, VersionOneKeys, Want,
 };
 use crate::gate::{Gate, Refused, Slot, Terms};
+use crate::membership::Conversation;
+use crate::membership::internals::{CallError, Caller, Contact, Reply, Request};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::node::lane::PeerLane;
 
@@ -50,6 +52,18 @@ pub(super) enum Outcome<S> {
     Rejected(PendingReject<S>),
     /// An incoming handshake has failed, and no reject is to be sent.
     AcceptFailed { address: SocketAddr, failure: AcceptFailure },
+    /// An introduction has made progress.
+    Introduction(Introduction),
+}
+
+/// What has happened on the connection of an introduction.
+pub(super) enum Introduction {
+    /// A request has arrived. Answer it with [`Handshakes::reply`].
+    Request { token: Token, from: ReplicaId, request: Request },
+    /// An incoming introduction has ended before its reply was sent.
+    Unanswered { token: Token, from: ReplicaId, error: CallError },
+    /// An announcement has ended, with the reply of this replica or an error.
+    Announced { contact: Contact, result: Result<(ReplicaId, Reply), CallError> },
 }
 
 /// The connection on which a handshake ran.
@@ -105,8 +119,21 @@ struct Handshake<S> {
 
 enum Stage<S> {
     Dialing(Dialing<S>),
-    Accepting { exchange: Accepting<S>, slot: Slot, address: SocketAddr },
-    Rejecting { exchange: Leaving<S>, slot: Slot },
+    Accepting {
+        exchange: Accepting<S>,
+        slot: Slot,
+        address: SocketAddr,
+    },
+    Rejecting {
+        exchange: Leaving<S>,
+        slot: Slot,
+    },
+    Announcing {
+        exchange: Caller<S>,
+        contact: Contact,
+    },
+    /// An authenticated incoming introduction. It holds no gate slot.
+    Answering(Box<Conversation<S>>),
 }
 
 impl<S: Socket> Stage<S> {
@@ -115,6 +142,8 @@ impl<S: Socket> Stage<S> {
             Self::Dialing(exchange) => exchange,
             Self::Accepting { exchange, .. } => exchange,
             Self::Rejecting { exchange, .. } => exchange,
+            Self::Announcing { exchange, .. } => exchange,
+            Self::Answering(exchange) => &mut **exchange,
         }
     }
 
@@ -123,7 +152,7 @@ impl<S: Socket> Stage<S> {
         match self {
             Self::Dialing(exchange) => exchange.may_be_taken_for_made(),
             Self::Accepting { exchange, .. } => exchange.may_be_taken_for_made(),
-            Self::Rejecting { .. } => false,
+            Self::Rejecting { .. } | Self::Announcing { .. } | Self::Answering(_) => false,
         }
     }
 }
@@ -221,6 +250,57 @@ impl<S: Socket> Handshakes<S> {
         (authenticated, candidate.connection)
     }
 
+    /// Returns how many authenticated incoming introductions there are.
+    pub(super) fn incoming_introductions(&self) -> usize {
+        self.in_flight
+            .values()
+            .filter(|(_, handshake)| matches!(handshake.stage, Stage::Answering(_)))
+            .count()
+    }
+
+    /// Completes the handshake of an introduction, frees its gate slot, and starts to read its request.
+    pub(super) fn admit_introduction(
+        &mut self,
+        candidate: Candidate<S>,
+        deadline: Instant,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let Candidate { verified, slot, connection: Connection { token, began, registration, .. } } =
+            candidate;
+        self.gate.release(slot);
+        let stage = Stage::Answering(Conversation::new(verified.admit(), deadline).into());
+        self.advance(token, Handshake { stage, registration, began }, endpoint, driver)
+    }
+
+    /// Answers an [`Introduction::Request`] and closes its connection, unless it has timed out.
+    pub(super) fn reply(
+        &mut self,
+        token: Token,
+        reply: &Reply,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let mut handshake = self.remove(token)?;
+        let Stage::Answering(exchange) = &mut handshake.stage else {
+            unreachable!("only a request has a reply")
+        };
+        exchange.send(reply.encode());
+        self.advance(token, handshake, endpoint, driver)
+    }
+
+    /// Starts an announcement.
+    pub(super) fn announce(
+        &mut self,
+        contact: Contact,
+        exchange: Caller<S>,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let (stage, token) = (Stage::Announcing { exchange, contact }, self.next_token());
+        self.advance(token, Handshake { stage, registration: None, began: driver.now() }, endpoint, driver)
+    }
+
     /// Sends a reject and then closes the connection. There is no further outcome.
     pub(super) fn send_reject(
         &mut self,
@@ -244,15 +324,21 @@ impl<S: Socket> Handshakes<S> {
         driver: &mut impl Driver<Socket = S>,
     ) -> Option<Outcome<S>> {
         let mut handshake = self.remove(token)?;
-        let Stage::Dialing(dialing) = &mut handshake.stage else { unreachable!("only a dial connects") };
         let now = driver.now();
-        match result.map(|socket| (socket, driver.fresh())) {
-            Ok((socket, Ok(fresh))) => dialing.connected(socket, ChannelBinding::None, fresh, now),
-            Ok((_, Err(error))) => {
+        match (&mut handshake.stage, result.map(|socket| (socket, driver.fresh()))) {
+            (Stage::Dialing(dialing), Ok((socket, Ok(fresh)))) => {
+                dialing.connected(socket, ChannelBinding::None, fresh, now);
+            }
+            (Stage::Dialing(dialing), Ok((_, Err(error)))) => {
                 let (target, address) = (dialing.target().into(), dialing.address());
                 return Some(Outcome::DialFailed { target, address, failure: error.into() });
             }
-            Err(error) => dialing.failed(error, now),
+            (Stage::Announcing { exchange, .. }, Ok((socket, fresh))) => match fresh {
+                Ok(fresh) => exchange.connected(socket, fresh, now),
+                Err(error) => exchange.failed(io::Error::other(error), now),
+            },
+            (stage, Err(error)) => stage.exchange().failed(error, now),
+            (_, Ok(_)) => unreachable!("only a dial or an announcement connects"),
         }
         self.advance(token, handshake, endpoint, driver)
     }
@@ -350,8 +436,9 @@ impl<S: Socket> Handshakes<S> {
     /// Panics if the bookkeeping is inconsistent.
     pub(super) fn check_invariants(&self) {
         assert_eq!(self.deadlines.len(), self.in_flight.len(), "each handshake has one deadline");
+        let stages = self.in_flight.values().map(|(_, handshake)| &handshake.stage);
         let incoming =
-            self.in_flight.values().filter(|(_, handshake)| !matches!(handshake.stage, Stage::Dialing(_)));
+            stages.filter(|stage| matches!(stage, Stage::Accepting { .. } | Stage::Rejecting { .. }));
         assert_eq!(
             incoming.count(),
             self.gate.pending() as usize,
@@ -370,6 +457,7 @@ impl<S: Socket> Handshakes<S> {
             match self.remove(token).expect("the token was just selected").stage {
                 Stage::Dialing(dial) => dials.push(dial.target().into()),
                 Stage::Accepting { slot, .. } | Stage::Rejecting { slot, .. } => self.gate.release(slot),
+                Stage::Announcing { .. } | Stage::Answering(_) => {}
             }
         }
         dials
@@ -406,7 +494,7 @@ impl<S: Socket> Handshakes<S> {
                 }
                 Want::Answer => {
                     let Stage::Accepting { mut exchange, slot, address } = handshake.stage else {
-                        unreachable!("only an acceptor answers a Hello")
+                        return Some(Outcome::Introduction(self.await_reply(token, handshake)));
                     };
                     let now = driver.now();
                     match driver.fresh() {
@@ -421,10 +509,27 @@ impl<S: Socket> Handshakes<S> {
                 Want::Done => return self.finish(token, handshake),
             }
         }
+        self.insert(token, handshake);
+        None
+    }
+
+    /// Parses the request of an introduction. If it is valid, keeps the connection until its reply or its deadline.
+    fn await_reply(&mut self, token: Token, handshake: Handshake<S>) -> Introduction {
+        let Stage::Answering(exchange) = &handshake.stage else { unreachable!("only an acceptor answers") };
+        let from = exchange.peer().replica;
+        match Request::decode(exchange.body().unwrap_or_default()) {
+            Ok(request) => {
+                self.insert(token, handshake);
+                Introduction::Request { token, from, request }
+            }
+            Err(error) => Introduction::Unanswered { token, from, error: error.into() },
+        }
+    }
+
+    fn insert(&mut self, token: Token, mut handshake: Handshake<S>) {
         let deadline = handshake.stage.exchange().until();
         self.deadlines.insert((deadline, token));
         self.in_flight.insert(token, (deadline, handshake));
-        None
     }
 
     fn finish(&mut self, token: Token, handshake: Handshake<S>) -> Option<Outcome<S>> {
@@ -459,6 +564,14 @@ impl<S: Socket> Handshakes<S> {
             Stage::Rejecting { slot, .. } => {
                 self.gate.release(slot);
                 return None;
+            }
+            Stage::Announcing { exchange, contact } => {
+                let result = exchange.finish().map(|(peer, reply)| (peer.replica, reply));
+                Outcome::Introduction(Introduction::Announced { contact, result })
+            }
+            Stage::Answering(exchange) => {
+                let from = exchange.peer().replica;
+                Outcome::Introduction(Introduction::Unanswered { token, from, error: exchange.into_error()? })
             }
         })
     }

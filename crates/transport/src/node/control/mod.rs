@@ -10,12 +10,15 @@
 //! - [`AddressBook`] resolves the names of peers.
 //! - [`Diagnostics`] counts, logs and emits events.
 //!
+//! The membership [`Tracker`] is fed in the same way, in `introductions.rs`.
+//!
 //! Control never reads from a link. It talks to the owning shard through the mailboxes, even when that is
 //! shard 0, so that its commands stay in order with links that other shards send there.
 
 mod departures;
 mod diagnostics;
 mod handshakes;
+mod introductions;
 mod links;
 mod listener;
 pub(super) mod resolver;
@@ -44,6 +47,7 @@ use super::shared::Shared;
 use crate::driver::{Completion, Driver, Socket};
 use crate::exchange::{AcceptFailure, DialFailure};
 use crate::gate::Terms;
+use crate::membership::Tracker;
 use crate::mesh::{Action, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye};
 use departures::Departures;
 use diagnostics::{Diagnostics, Origin};
@@ -75,6 +79,7 @@ pub(super) struct Control<D: Driver> {
     handshakes: Handshakes<D::Socket>,
     links: LinkTable<D::Socket>,
     departures: Departures,
+    tracker: Tracker,
     addresses: AddressBook,
     /// `None` on custom drivers, whose listener has no known address.
     own_address: Option<OwnAddressWatch>,
@@ -127,6 +132,10 @@ enum RunState<S> {
 }
 
 impl<S> RunState<S> {
+    fn is_running(&self) -> bool {
+        matches!(self, Self::Running)
+    }
+
     fn is_stopping_or_stopped(&self) -> bool {
         matches!(self, Self::Stopping { .. } | Self::Stopped)
     }
@@ -148,7 +157,7 @@ impl<D: Driver> Control<D> {
         let mut addresses = AddressBook::new(shared.replica, resolver, move |resolution| {
             mailboxes.send_to_control(ControlCommand::Resolved(Box::new(resolution)));
         });
-        addresses.configure(&settings.config, own_address.is_some());
+        addresses.configure(&settings.config, &[], own_address.is_some());
         let mut diagnostics = Diagnostics::new(shared.replica, Arc::clone(&shared.counters));
         diagnostics.set_peers(&settings.mesh);
         for warning in warnings {
@@ -163,6 +172,7 @@ impl<D: Driver> Control<D> {
             handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
             links: LinkTable::new(),
             departures: Departures::default(),
+            tracker: Tracker::default(),
             addresses,
             acks: AckMonitor::default(),
             own_address,
@@ -201,6 +211,8 @@ impl<D: Driver> Control<D> {
             ControlCommand::Release(target) => self.departures.release(target),
             ControlCommand::RefreshAddresses => self.addresses.look_up_all(driver.now()),
             ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, driver),
+            ControlCommand::Announce(found) => self.announce(found.0, found.1, driver),
+            ControlCommand::Decide(token, decision) => self.handle_decision(token, decision),
             ControlCommand::Shutdown => self.shut_down(driver),
             ControlCommand::HandOff(collector) => self.begin_hand_off(collector, driver),
         }
@@ -245,6 +257,7 @@ impl<D: Driver> Control<D> {
         let unauthenticated = || self.links.up().filter(|link| !link.is_authenticated()).count();
         self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
         self.run_mesh_actions(None, driver);
+        self.run_tracker(driver);
         self.diagnostics.report_suppressed(now);
         self.publish_pending();
         if self.is_ready_to_stop() {
@@ -252,7 +265,7 @@ impl<D: Driver> Control<D> {
         }
         self.mesh.cache_timeout();
         // A node that is stopping also waits for other threads, which wake the shard without a command.
-        if matches!(self.state, RunState::Running) {
+        if self.state.is_running() {
             self.next_tick = CachedTimeout::Valid(self.compute_timeout(now));
         }
     }
@@ -281,6 +294,7 @@ impl<D: Driver> Control<D> {
             self.handshakes.next_timeout(),
             self.links.next_timeout(),
             self.departures.next_timeout(),
+            self.tracker.next_timeout().filter(|_| self.state.is_running()),
             self.own_address.as_ref().and_then(OwnAddressWatch::next_timeout),
             self.acks.next_timeout(),
             self.diagnostics.next_timeout(),
@@ -405,6 +419,10 @@ impl<D: Driver> Control<D> {
             Outcome::DialFailed { target, address, failure } => {
                 self.dial_failed(target, address, &failure, driver);
             }
+            Outcome::Verified(candidate) if candidate.peer().flags.contains(Flags::INTRODUCTION) => {
+                self.admit_introduction(candidate, driver);
+            }
+            Outcome::Introduction(introduction) => self.handle_introduction(introduction, driver),
             Outcome::Verified(candidate) => match self.judge(candidate.peer(), &candidate.connection, now) {
                 Verdict::Refuse { status, retry_after_ms } => {
                     let origin = Origin::Replica(candidate.peer().replica);
@@ -810,7 +828,7 @@ impl<D: Driver> Control<D> {
             self.listener.set_socket_options(options, driver);
             self.links.up().for_each(|link| link.socket().set_options(options));
         }
-        if self.addresses.configure(&settings.config, self.own_address.is_some()) {
+        if self.addresses.configure(&settings.config, &settings.learned_nodes(), self.own_address.is_some()) {
             self.apply_address_change(driver);
         }
         self.addresses.look_up_all(now);
@@ -838,8 +856,16 @@ impl<D: Driver> Control<D> {
             }
         }
         self.shared.set_settings(&settings);
-        self.diagnostics.reloaded(previous.config.changed(&settings.config), is_configured);
-        self.diagnostics.check_voters(&previous.mesh, &settings.mesh);
+        self.diagnostics.retain(is_configured);
+        let changed = previous.config.changed(&settings.config);
+        if settings.is_reload || !changed.is_empty() {
+            self.diagnostics.reloaded(changed);
+        }
+        // A replica that catches up with its log may skip many rosters.
+        if settings.is_reload {
+            self.diagnostics.check_voters(&previous.mesh, &settings.mesh);
+        }
+        self.reconfigure_tracker();
         self.diagnostics.set_peers(&settings.mesh);
         self.watch_own_address(now);
         self.run_mesh_actions(None, driver);

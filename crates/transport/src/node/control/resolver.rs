@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
 
-use crate::config::{Address, Config};
+use crate::config::{Address, Config, NodeConfig};
 use crate::mesh::Warned;
 use crate::node::mailbox::Resolution;
 use crate::sys::start_thread;
@@ -88,12 +88,21 @@ pub(super) struct AddressBook {
 }
 
 /// What is known about one replica's address.
+#[derive(Default)]
 struct Entry {
-    configured: Address,
-    /// The addresses to dial, in order. Empty until a name has been resolved.
+    /// Its address in a learned roster, if that differs, and then its address in the embedder's roster.
+    sources: Vec<Source>,
+    /// The addresses of all sources, in the order in which to dial them.
     addresses: Vec<SocketAddr>,
     /// The address of the last authenticated link that this node dialed.
     preferred: Option<SocketAddr>,
+}
+
+/// An address from a roster, and what it resolves to.
+struct Source {
+    configured: Address,
+    /// Empty until a name has been resolved.
+    resolved: Vec<SocketAddr>,
     last_lookup: Option<Lookup>,
     /// Rate-limits warnings about failed lookups.
     warned: Warned<()>,
@@ -115,18 +124,28 @@ impl AddressBook {
         Self { local, entries: BTreeMap::new(), resolver, on_resolution, missing_looked_up_at: None }
     }
 
-    /// Applies the roster of `config`, keeping the state of unchanged entries. Returns whether it changed.
+    /// Applies the roster of `config` and the `learned` one, keeping the state of unchanged entries. Returns whether
+    /// anything changed.
     ///
     /// The local replica gets an entry only if `include_local` is set. It never counts as a peer.
-    pub(super) fn configure(&mut self, config: &Config, include_local: bool) -> bool {
-        let mut previous = mem::take(&mut self.entries);
-        let mut changed = false;
-        for node in config.nodes.iter().filter(|node| include_local || node.id != self.local) {
-            let kept = previous.remove(&node.id).filter(|entry| entry.configured == node.address);
-            changed |= kept.is_none();
-            self.entries.insert(node.id, kept.unwrap_or_else(|| Entry::new(node.address.clone())));
+    pub(super) fn configure(&mut self, config: &Config, learned: &[NodeConfig], include_local: bool) -> bool {
+        let mut sources: BTreeMap<ReplicaId, Vec<&Address>> = BTreeMap::new();
+        for node in learned.iter().chain(&config.nodes).filter(|node| include_local || node.id != self.local)
+        {
+            sources.entry(node.id).or_default().push(&node.address);
         }
-        changed || !previous.is_empty()
+        let count = self.entries.len();
+        self.entries.retain(|id, _| sources.contains_key(id));
+        let mut changed = self.entries.len() < count;
+        for (id, mut addresses) in sources {
+            addresses.dedup();
+            changed |= self.entries.entry(id).or_default().set_sources(&addresses);
+        }
+        changed
+    }
+
+    pub(super) fn resolver(&self) -> &Resolver {
+        &self.resolver
     }
 
     /// Returns the addresses of `peer` in dialing order. The slice is empty if none is known.
@@ -162,8 +181,9 @@ impl AddressBook {
 
     /// Returns whether a lookup for `peer` is in flight and is younger than `age_max`.
     pub(super) fn is_resolving(&self, peer: ReplicaId, age_max: Duration, now: Instant) -> bool {
-        let lookup = self.entries.get(&peer).and_then(|entry| entry.last_lookup.as_ref());
-        lookup.is_some_and(|lookup| lookup.in_flight && now < lookup.began + age_max)
+        let sources = self.entries.get(&peer).into_iter().flat_map(|entry| &entry.sources);
+        let mut lookups = sources.filter_map(|source| source.last_lookup.as_ref());
+        lookups.any(|lookup| lookup.in_flight && now < lookup.began + age_max)
     }
 
     /// Starts a lookup for every host name.
@@ -179,7 +199,8 @@ impl AddressBook {
             return;
         }
         self.missing_looked_up_at = Some(now);
-        let named = self.peers().filter(|(_, entry)| entry.is_name()).map(|(peer, _)| peer);
+        let named =
+            self.peers().filter(|(_, entry)| entry.sources.iter().any(Source::is_name)).map(|(peer, _)| peer);
         for peer in named.filter(|&peer| is_missing(peer)).collect::<Vec<_>>() {
             self.look_up(peer, now);
         }
@@ -187,19 +208,20 @@ impl AddressBook {
 
     /// Starts a lookup if `peer` has a host name, unless one is in flight or has just started.
     pub(super) fn look_up(&mut self, peer: ReplicaId, now: Instant) {
-        let Some(entry) = self.entries.get_mut(&peer).filter(|entry| entry.is_name()) else { return };
         let is_recent = |lookup: &Lookup| lookup.in_flight || now < lookup.began + LOOKUP_INTERVAL_MIN;
-        if entry.last_lookup.as_ref().is_some_and(is_recent) {
-            return;
-        }
-        let (name, on_resolution) = (entry.configured.clone(), Arc::clone(&self.on_resolution));
-        let answer = Box::new(move |result| on_resolution(Resolution { peer, name, result }));
-        let started = (self.resolver)(&entry.configured, answer);
-        entry.last_lookup = Some(Lookup { began: now, in_flight: started.is_ok() });
-        if let Err(error) = started
-            && entry.warned.is_due((), now)
-        {
-            tracing::warn!(%peer, "can't start a lookup of {}: {error}", entry.configured);
+        for source in self.entries.get_mut(&peer).into_iter().flat_map(|entry| &mut entry.sources) {
+            if !source.is_name() || source.last_lookup.as_ref().is_some_and(is_recent) {
+                continue;
+            }
+            let (name, on_resolution) = (source.configured.clone(), Arc::clone(&self.on_resolution));
+            let answer = Box::new(move |result| on_resolution(Resolution { peer, name, result }));
+            let started = (self.resolver)(&source.configured, answer);
+            source.last_lookup = Some(Lookup { began: now, in_flight: started.is_ok() });
+            if let Err(error) = started
+                && source.warned.is_due((), now)
+            {
+                tracing::warn!(%peer, "can't start a lookup of {}: {error}", source.configured);
+            }
         }
     }
 
@@ -209,23 +231,24 @@ impl AddressBook {
     pub(super) fn handle_resolution(&mut self, resolution: Resolution, now: Instant) -> bool {
         let Resolution { peer, name, result } = resolution;
         // A reload may have removed or renamed the peer while the lookup ran.
-        let Some(entry) = self.entries.get_mut(&peer).filter(|entry| entry.configured == name) else {
+        let Some(entry) = self.entries.get_mut(&peer) else { return false };
+        let Some(source) = entry.sources.iter_mut().find(|source| source.configured == name) else {
             return false;
         };
-        if let Some(lookup) = &mut entry.last_lookup {
+        if let Some(lookup) = &mut source.last_lookup {
             lookup.in_flight = false;
         }
         let error = match result {
             Ok(found) if !found.is_empty() => {
-                entry.warned = Warned::default();
                 tracing::debug!(%peer, ?found, "resolved {name}");
-                return entry.set_addresses(found);
+                (source.resolved, source.warned) = (found, Warned::default());
+                return entry.merge_sources();
             }
             Ok(_) => io::Error::other("the name has no addresses"),
             Err(error) => error,
         };
         // With `cluster.listen` set, a replica's own name need not resolve on its own machine.
-        if peer != self.local && entry.warned.is_due((), now) {
+        if peer != self.local && source.warned.is_due((), now) {
             tracing::warn!(%peer, "can't look up {name}: {error}");
         }
         false
@@ -236,14 +259,39 @@ impl AddressBook {
     }
 }
 
-impl Entry {
+impl Source {
     fn new(configured: Address) -> Self {
-        let addresses = if let Address::Ip(address) = configured { vec![address] } else { Vec::new() };
-        Self { configured, addresses, preferred: None, last_lookup: None, warned: Warned::default() }
+        let resolved = if let Address::Ip(address) = configured { vec![address] } else { Vec::new() };
+        Self { configured, resolved, last_lookup: None, warned: Warned::default() }
     }
 
     fn is_name(&self) -> bool {
         matches!(self.configured, Address::Name { .. })
+    }
+}
+
+impl Entry {
+    /// Replaces the sources, keeping the state of those that stay. Returns whether they differ.
+    fn set_sources(&mut self, addresses: &[&Address]) -> bool {
+        if self.sources.iter().map(|source| &source.configured).eq(addresses.iter().copied()) {
+            return false;
+        }
+        let mut previous = mem::take(&mut self.sources);
+        for &address in addresses {
+            let kept = previous.iter().position(|source| source.configured == *address);
+            self.sources
+                .push(kept.map_or_else(|| Source::new(address.clone()), |index| previous.swap_remove(index)));
+        }
+        self.preferred = None;
+        self.merge_sources();
+        true
+    }
+
+    /// Collects the addresses of all sources. Returns whether they have changed.
+    fn merge_sources(&mut self) -> bool {
+        let mut seen = BTreeSet::new();
+        let all = self.sources.iter().flat_map(|source| &source.resolved).copied();
+        self.set_addresses(all.filter(|&address| seen.insert(address)).collect())
     }
 
     /// Replaces the addresses. Returns whether they differ as a set, because name servers rotate the order.
@@ -280,7 +328,7 @@ mod tests {
 
     fn entry() -> (Entry, [SocketAddr; 3]) {
         let addresses = [1, 2, 3].map(|last| SocketAddr::from(([10, 0, 0, last], 7401)));
-        (Entry::new("one.example:7401".parse().unwrap()), addresses)
+        (Entry::default(), addresses)
     }
 
     #[test]
@@ -296,7 +344,7 @@ mod tests {
             for _ in 0..50 {
                 let answered = answered.clone();
                 let answer = Box::new(move |_| answered.send(std::thread::current().id()).unwrap());
-                resolver(&entry().0.configured, answer).unwrap();
+                resolver(&"one.example:7401".parse().unwrap(), answer).unwrap();
             }
             drop((release, answered));
             let threads: Vec<_> = answers.iter().collect();

@@ -1,0 +1,54 @@
+//! Runs introductions over blocking sockets.
+
+use std::net::ToSocketAddrs;
+use std::ops::ControlFlow;
+use std::thread;
+use std::time::Instant;
+
+use replink_handshake::Peer;
+
+use super::handshake::{Timeouts, connect_until};
+use crate::exchange::{DialFailure, Exchange, Want};
+use crate::membership::internals::{CallError, Caller, Joiner, Reply};
+use crate::membership::{Join, JoinError, Joined};
+use crate::{Config, Endpoint, Link, fresh, incarnation};
+
+/// Asks a cluster for an id, and blocks until it has one. It follows redirects, and retries until the
+/// [timeout](Join::timeout).
+///
+/// `config` supplies the cluster's name and the keys. Its `nodes` are not used, and
+/// [may be missing](crate::config::ConfigLoader::optional_nodes).
+///
+/// # Errors
+///
+/// See [`JoinError`].
+pub fn join(config: &Config, join: Join) -> Result<Joined, JoinError> {
+    let random = || incarnation().map_err(|error| JoinError::Unusable(error.to_string()));
+    let mut joiner = Joiner::new(config, join, random()?, Instant::now())?;
+    loop {
+        let result = match joiner.address().to_socket_addrs() {
+            Ok(addresses) => call(joiner.endpoint(), joiner.call(addresses.collect(), Instant::now())),
+            Err(error) => Err(CallError::Lookup(error)),
+        };
+        match joiner.handle(result, Instant::now(), random()?) {
+            ControlFlow::Continue(wait) => thread::sleep(wait),
+            ControlFlow::Break(outcome) => return outcome,
+        }
+    }
+}
+
+/// Drives one introduction to its end.
+///
+/// # Errors
+///
+/// Returns why there is no reply.
+pub fn call(endpoint: &Endpoint, mut caller: Caller<Link>) -> Result<(Peer, Reply), CallError> {
+    while let Want::Connect { address } = caller.want() {
+        match connect_until(address, endpoint, caller.until()) {
+            Ok(link) => caller.connected(link, fresh().map_err(DialFailure::from)?, Instant::now()),
+            Err(error) => caller.failed(error, Instant::now()),
+        }
+        Timeouts::default().drive(&mut caller);
+    }
+    caller.finish()
+}

@@ -1,0 +1,145 @@
+//! [`Announcer`]: to whom a replica announces its roster, and when (I-5).
+
+use std::time::Instant;
+
+use replink_frame::ReplicaId;
+
+use super::caller::Contact;
+use super::{CommittedRoster, View};
+use crate::Backoff;
+use crate::config::NodeConfig;
+use crate::mesh::{Jitter, Role};
+
+/// The most announcements in flight.
+const CALLS_MAX: usize = 16;
+
+/// How often to try an announcement to a member that has a link. A firewall may pass connections in one direction only.
+const ATTEMPTS: u8 = 3;
+
+/// The schedule of announcements, for each address at which a member may be.
+#[derive(Default)]
+pub(super) struct Announcer {
+    schedules: Vec<Schedule>,
+    /// The announcements in flight. Their addresses may have left `schedules`.
+    calls: Vec<Contact>,
+}
+
+struct Schedule {
+    contact: Contact,
+    /// Whether a roster has this address. Otherwise only the configuration file does.
+    is_member: bool,
+    /// How many attempts remain, should the reason for the announcement end meanwhile.
+    attempts: u8,
+    is_absent: bool,
+    backoff: Backoff,
+    due: Option<Instant>,
+}
+
+impl Announcer {
+    /// Lists the addresses of the members, of the `learned` roster and of the file. Each new member gets one
+    /// announcement.
+    pub(super) fn reconfigure(&mut self, view: View<'_>, learned: Option<&CommittedRoster>) {
+        let learned = learned.map(CommittedRoster::nodes).unwrap_or_default();
+        let members = view.config.nodes.iter().chain(&learned).filter(|node| node.id != view.local());
+        let own_address = view.config.node(view.local()).map(|node| &node.address);
+        let nodes =
+            members.map(|node| (node, true)).chain(view.rosters.file.iter().map(|node| (node, false)));
+        let (min, max) = (view.config.link.reconnect_min, view.config.link.reconnect_max);
+        let mut previous = std::mem::take(&mut self.schedules);
+        for (NodeConfig { id, address, .. }, is_member) in nodes {
+            if Some(address) == own_address
+                || self.schedules.iter().any(|other| other.contact.address == *address)
+            {
+                continue;
+            }
+            let contact = Contact { replica: *id, address: address.clone() };
+            let kept = previous.iter().position(|old| old.contact == contact && old.is_member == is_member);
+            let mut schedule = match kept {
+                Some(index) => previous.swap_remove(index),
+                None => Schedule::new(contact, is_member, Backoff::new(min, max)),
+            };
+            schedule.backoff.set_range(min, max);
+            self.schedules.push(schedule);
+        }
+    }
+
+    /// Schedules an announcement to each member that `is_selected`, whether or not it has a link.
+    pub(super) fn ask(&mut self, is_selected: impl Fn(ReplicaId) -> bool) {
+        for schedule in &mut self.schedules {
+            if schedule.is_member && is_selected(schedule.contact.replica) {
+                schedule.attempts = ATTEMPTS;
+            }
+        }
+    }
+
+    /// Updates the schedule for the links that are up, and returns the announcements to start now.
+    pub(super) fn poll(
+        &mut self,
+        view: View<'_>,
+        is_up: impl Fn(ReplicaId) -> bool,
+        now: Instant,
+        jitter: &mut Jitter,
+    ) -> Vec<Contact> {
+        let voters = view.config.nodes.iter().filter(|node| node.role == Role::Voter).map(|node| node.id);
+        let has_majority =
+            voters.clone().filter(|&id| id == view.local() || is_up(id)).count() > voters.count() / 2;
+        let running = self.calls.len();
+        for schedule in &mut self.schedules {
+            schedule.set_absent(if schedule.is_member {
+                !is_up(schedule.contact.replica)
+            } else {
+                !has_majority
+            });
+            if schedule.attempts == 0 || self.calls.contains(&schedule.contact) {
+                schedule.due = None;
+                continue;
+            }
+            schedule.due.get_or_insert_with(|| now + schedule.backoff.next_wait(jitter.draw()));
+        }
+        // The longest overdue goes first, so that addresses that never answer cannot starve the others.
+        while self.calls.len() < CALLS_MAX
+            && let Some(schedule) = (self.schedules.iter_mut())
+                .filter(|schedule| schedule.due.is_some_and(|due| due <= now))
+                .min_by_key(|schedule| schedule.due)
+        {
+            schedule.due = None;
+            self.calls.push(schedule.contact.clone());
+        }
+        self.calls[running..].to_vec()
+    }
+
+    /// Records the end of an announcement. `is_answered` is also true if the replica answers no introductions.
+    pub(super) fn handle_end(&mut self, contact: &Contact, is_answered: bool) {
+        self.calls.retain(|call| call != contact);
+        if let Some(schedule) = self.schedules.iter_mut().find(|schedule| schedule.contact == *contact) {
+            schedule.attempts = if is_answered { 0 } else { schedule.attempts.saturating_sub(1) };
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.schedules
+            .iter()
+            .filter_map(|schedule| schedule.due)
+            .min()
+            .filter(|_| self.calls.len() < CALLS_MAX)
+    }
+}
+
+impl Schedule {
+    fn new(contact: Contact, is_member: bool, backoff: Backoff) -> Self {
+        let attempts = if is_member { ATTEMPTS } else { 0 };
+        Self { contact, is_member, attempts, is_absent: false, backoff, due: None }
+    }
+
+    /// A member that was absent still gets its announcement after its link has returned: the replica at either end may
+    /// have been replaced meanwhile.
+    fn set_absent(&mut self, is_absent: bool) {
+        if is_absent {
+            self.attempts = ATTEMPTS;
+        } else if self.is_absent {
+            self.backoff.reset();
+            self.attempts = if self.is_member { self.attempts } else { 0 };
+        }
+        self.is_absent = is_absent;
+    }
+}

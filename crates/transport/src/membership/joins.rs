@@ -1,0 +1,145 @@
+//! [`Joins`]: the member's side of joins, from the proposal of an id to the reply (I-8).
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use replink_frame::ReplicaId;
+
+use super::wire::Reply;
+use super::{CommittedRoster, Decision, Member, View};
+use crate::config::Address;
+use crate::mesh::Role;
+
+/// The most joins that wait for the embedder. The rest of the quota of introductions stays free for announcements.
+const OPEN_MAX: usize = 4;
+
+/// How long an id stays reserved for the joiner that it was proposed to. Its entry may be on its way through the log.
+const PROPOSAL_LIFETIME: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Joins {
+    /// The joins that have no reply yet, by the token of their connection.
+    open: BTreeMap<u64, OpenJoin>,
+    /// The address that each reserved id was proposed to, and when the reservation ends.
+    proposals: BTreeMap<ReplicaId, (Address, Instant)>,
+    /// The highest id of any roster so far. Counting on from it avoids reusing an id for as long as possible.
+    highest_id: Option<ReplicaId>,
+}
+
+struct OpenJoin {
+    address: Address,
+    /// The joiner's id, if it has authenticated with a pair secret.
+    id: Option<ReplicaId>,
+    is_accepted: bool,
+}
+
+impl Joins {
+    /// Opens a join. Returns the member to show the embedder, and whether it exists. Otherwise returns the reply.
+    pub(super) fn open(
+        &mut self,
+        token: u64,
+        (address, id): (&Address, Option<ReplicaId>),
+        (view, learned): (View<'_>, Option<&CommittedRoster>),
+        now: Instant,
+    ) -> Result<(Member, bool), Reply> {
+        if self.open.len() >= OPEN_MAX {
+            return Err(Reply::Retry);
+        }
+        let joined = view.rosters.committed.version().saturating_add(1);
+        let linked = view.config.nodes.iter().map(|node| Member { joined, ..node.clone().into() });
+        let mut members: Vec<_> = view.rosters.committed.members().iter().cloned().chain(linked).collect();
+        let known = members.iter().find(|member| is_same(&member.address, address)).cloned();
+        members.extend(learned.iter().flat_map(|roster| roster.members()).cloned());
+        let is_taken = |id| members.iter().any(|member| member.id == id);
+        let proposal = match (known, id) {
+            (Some(member), _) if member.id == view.local() || id.is_some_and(|id| id != member.id) => {
+                return Err(Reply::refused(&format!("{address} is the address of replica {}", member.id)));
+            }
+            (Some(member), _) => (member, true),
+            (None, Some(id)) if is_taken(id) => {
+                return Err(Reply::refused(&format!("replica {id} is a member at another address")));
+            }
+            (None, id) => {
+                let id = id.map_or_else(|| self.reserve_id(address, is_taken, now), Ok)?;
+                (Member::new(id, address.clone(), Role::Standby, joined), false)
+            }
+        };
+        self.open.insert(token, OpenJoin { address: address.clone(), id, is_accepted: false });
+        Ok(proposal)
+    }
+
+    fn reserve_id(
+        &mut self,
+        address: &Address,
+        is_taken: impl Fn(ReplicaId) -> bool,
+        now: Instant,
+    ) -> Result<ReplicaId, Reply> {
+        self.proposals.retain(|&id, (_, until)| now < *until && !is_taken(id));
+        let repeated =
+            self.proposals.iter().find(|(_, (other, _))| is_same(other, address)).map(|(&id, _)| id);
+        let first = self.highest_id.map_or(0, |id| id.0.wrapping_add(1));
+        let mut ids = (0..=u8::MAX).map(|offset| ReplicaId(first.wrapping_add(offset)));
+        match repeated.or_else(|| ids.find(|&id| !is_taken(id) && !self.proposals.contains_key(&id))) {
+            Some(id) => {
+                self.proposals.insert(id, (address.clone(), now + PROPOSAL_LIFETIME));
+                Ok(id)
+            }
+            None if self.proposals.is_empty() => Err(Reply::refused("all 256 replica ids are in use")),
+            None => Err(Reply::Retry),
+        }
+    }
+
+    /// Applies the embedder's decision. Returns the joiner's address and the reply, unless the join is accepted or its
+    /// connection has ended.
+    pub(super) fn decide(
+        &mut self,
+        token: u64,
+        decision: Decision,
+        address_of: impl Fn(ReplicaId) -> Option<Address>,
+    ) -> Option<(Address, Reply)> {
+        let join = self.open.get_mut(&token)?;
+        let reply = match decision {
+            Decision::Accept => {
+                join.is_accepted = true;
+                return None;
+            }
+            Decision::Redirect(leader) => {
+                address_of(leader).map_or(Reply::Retry, |address| Reply::Redirect(leader, address))
+            }
+            Decision::Refuse(reason) => {
+                self.proposals.retain(|_, (address, _)| !is_same(address, &join.address));
+                Reply::refused(&reason)
+            }
+            Decision::Undecided => Reply::Retry,
+        };
+        Some((self.open.remove(&token)?.address, reply))
+    }
+
+    /// Closes and returns an accepted join that `committed` has a member for.
+    pub(super) fn poll_joined(&mut self, committed: &CommittedRoster) -> Option<(u64, Member)> {
+        let (token, member) =
+            self.open.iter().filter(|(_, join)| join.is_accepted).find_map(|(&token, join)| {
+                let is_joiner = |member: &&Member| {
+                    is_same(&member.address, &join.address) && join.id.is_none_or(|id| id == member.id)
+                };
+                Some((token, committed.members().iter().find(is_joiner)?.clone()))
+            })?;
+        self.open.remove(&token);
+        Some((token, member))
+    }
+
+    /// Forgets a join whose connection has ended.
+    pub(super) fn close(&mut self, token: u64) {
+        self.open.remove(&token);
+    }
+
+    pub(super) fn reconfigure(&mut self, view: View<'_>) {
+        let committed = view.rosters.committed.members().iter().map(|member| member.id);
+        self.highest_id =
+            view.config.nodes.iter().map(|node| node.id).chain(committed).chain(self.highest_id).max();
+    }
+}
+
+fn is_same(one: &Address, other: &Address) -> bool {
+    one.canonical() == other.canonical()
+}

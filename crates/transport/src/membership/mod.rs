@@ -1,0 +1,55 @@
+//! Membership that changes: replicas join, and find each other after the roster has changed
+//! ([section 9](crate::protocol#9-introductions)).
+//!
+//! The embedder's log is the authority. It passes each roster to [`Handle::set_roster`](crate::node::Handle::set_roster).
+//! From then on the node takes part in *introductions*: short authenticated connections that either id may dial, and
+//! that carry one request and one reply.
+//!
+//! - An *announcement* exchanges [committed rosters](CommittedRoster). A replica with an older one links with the members
+//!   that it has *learned*, until its own log catches up.
+//! - A [`Join`] asks for an id. The member's embedder answers the [`JoinRequest`].
+
+#[cfg(feature = "node")]
+mod announcer;
+mod caller;
+mod conversation;
+mod joiner;
+#[cfg(feature = "node")]
+mod joins;
+#[cfg(feature = "node")]
+mod request;
+mod roster;
+#[cfg(feature = "node")]
+mod tracker;
+#[cfg(feature = "node")]
+mod view;
+mod wire;
+
+#[cfg(feature = "blocking")]
+pub use crate::blocking::introduce::join;
+pub use joiner::{Join, JoinError, Joined};
+#[cfg(feature = "node")]
+pub use request::JoinRequest;
+pub use roster::{CommittedRoster, Member, Standing};
+#[cfg(feature = "node")]
+pub use tracker::MembershipEvent;
+
+/// The sans-I/O parts of an introduction, for the other crates of this workspace. They may change in any release.
+#[doc(hidden)]
+pub mod internals {
+    #[cfg(feature = "blocking")]
+    pub use crate::blocking::introduce::call;
+
+    pub use super::caller::{Caller, Contact};
+    pub use super::conversation::CallError;
+    pub use super::joiner::Joiner;
+    pub use super::wire::{Malformed, Reply, Request};
+}
+
+#[cfg(feature = "node")]
+pub(crate) use {
+    conversation::Conversation,
+    request::Decision,
+    tracker::{Action, Tracker},
+    view::{Rosters, View},
+};

@@ -1,0 +1,146 @@
+//! A replica returns after the membership has changed.
+
+use std::time::Duration;
+
+use replink_tokio::turmoil::start_cluster;
+use replink_tokio::{Bytes, CommittedRoster, Raw, Received, ReplicaId, Standing};
+use tokio::time::{sleep, timeout};
+
+use crate::world::{A_FEW_RECONNECTS, World, address, file, voter};
+
+#[test]
+fn a_stale_replica_finds_a_leader_that_joined_while_it_was_down() {
+    for (stale, leader) in [(1, 4), (9, 4)] {
+        World::test(&[(2, "b"), (3, "c"), (stale, "stale")], |world| {
+            world.sim.crash("stale");
+            world.add(leader, "leader");
+            world.lead(leader);
+            world.run_for(Duration::from_secs(10));
+            world.sim.bounce("stale");
+            world.await_current(&["stale"]);
+        });
+    }
+}
+
+#[test]
+fn a_stale_replica_finds_members_at_their_new_addresses() {
+    World::test(&[(2, "b"), (1, "stale")], |world| {
+        world.sim.crash("stale");
+        world.sim.crash("b");
+        world.history.commit(|members, _| members[1].address = address("moved"));
+        let (log, roster) = (world.log("b").clone(), world.history.last());
+        log.store_identity(roster.members()[1].clone(), 0);
+        world.start("moved", log, file(roster.nodes()), None);
+        world.run_for(Duration::from_secs(10));
+        world.sim.bounce("stale");
+        world.await_current(&["stale"]);
+    });
+}
+
+/// Replaces the replicas at "b" and "c" by two others.
+fn replace_the_others(world: &mut World) {
+    world.add(5, "e");
+    world.add(6, "f");
+    world.lead(5);
+    world.remove("b");
+    world.remove("c");
+    world.await_current(&["e", "f"]);
+}
+
+#[test]
+fn a_replica_returns_after_every_other_member_was_replaced() {
+    World::test(&[(2, "b"), (3, "c"), (1, "stale")], |world| {
+        world.sim.crash("stale");
+        replace_the_others(world);
+        // The members cannot announce themselves, because they do not reach this replica at the address that they know.
+        world.history.commit(|members, _| members[0].address = address("unreachable"));
+        world.await_current(&["e", "f"]);
+        world.sim.bounce("stale");
+        world.run_for(2 * A_FEW_RECONNECTS);
+        assert!(!world.log("stale").is_current());
+
+        world.add_to_file("stale", voter(200, "f", 0)); // The id in the file does not matter.
+        world.sim.bounce("stale");
+        world.await_current(&["stale"]);
+    });
+}
+
+#[test]
+fn a_replica_that_was_removed_while_it_was_away_is_told_so() {
+    for is_id_reused in [false, true] {
+        for id in [1, 9] {
+            World::test(&[(2, "b"), (3, "c"), (id, "removed")], |world| {
+                world.remove("removed");
+                if is_id_reused {
+                    world.add(id, "successor");
+                }
+                world.await_current(&["b", "c"]);
+                world.sim.bounce("removed");
+                world.run_until(2 * A_FEW_RECONNECTS, |world| world.log("removed").is_stopped());
+                assert!(!is_id_reused || !world.log("successor").is_stopped());
+            });
+        }
+    }
+}
+
+#[test]
+fn a_learned_member_exchanges_messages_but_is_no_peer_and_expires() {
+    World::test(&[(2, "b")], |world| {
+        world.history.commit(|members, version| members.push(voter(1, "stale", version)));
+        world.add(4, "leader");
+        world.lead(4);
+        let first = world.history.rosters.borrow()[1].clone();
+        world.client("stale", async move {
+            let (cluster, mut incoming) = start_cluster::<Raw>(file(first.nodes()), ReplicaId(1), 0).await?;
+            assert_eq!(cluster.set_roster(first.nodes(), first)?, Standing::Member);
+            while !matches!(incoming.recv().await, Some(Received::Message(ReplicaId(4), _))) {}
+            drop(incoming);
+            let learned = || cluster.stats().membership.unwrap().learned.len();
+
+            sleep(Duration::from_secs(70)).await; // The members confirm their roster meanwhile.
+            cluster.send(ReplicaId(4), &Bytes::from("0")).await?;
+            assert_eq!(cluster.peers().iter().map(|peer| peer.id).collect::<Vec<_>>(), [ReplicaId(2)]);
+            assert_eq!((cluster.stats().peers.len(), learned()), (1, 1));
+            assert!(cluster.broadcast(&Bytes::from("0")).is_empty());
+
+            turmoil::partition("stale", "b");
+            turmoil::partition("stale", "leader");
+            sleep(Duration::from_secs(61)).await;
+            assert_eq!(learned(), 0);
+            Ok(())
+        });
+    });
+}
+
+#[test]
+fn a_member_gets_the_reply_to_its_request_to_leave() {
+    World::test(&[(9, "other")], |world| {
+        let both = CommittedRoster::new(1, [voter(1, "leaving", 0), voter(2, "leader", 0)]);
+        let rest = CommittedRoster::new(2, [voter(2, "leader", 0)]);
+        let (before, after) = (both.clone(), rest.clone());
+        world.sim.client("leader", async move {
+            let (cluster, mut incoming) = start_cluster::<Raw>(file(before.nodes()), ReplicaId(2), 0).await?;
+            cluster.set_roster(before.nodes(), before)?;
+            loop {
+                if let Some(Received::Request(_, responder)) = incoming.recv().await {
+                    cluster.set_roster(after.nodes(), after)?;
+                    sleep(Duration::from_secs(1)).await;
+                    responder.reply(&Bytes::from("removed")).await?;
+                    break cluster.shutdown(Duration::from_secs(5)).await;
+                }
+            }
+            Ok(())
+        });
+        world.client("leaving", async move {
+            let (cluster, _incoming) = start_cluster::<Raw>(file(both.nodes()), ReplicaId(1), 0).await?;
+            cluster.set_roster(both.nodes(), both)?;
+            cluster.wait_for_peer(ReplicaId(2)).await?;
+            let mut reply = cluster.request(ReplicaId(2), &Bytes::from("leave")).into_future();
+            assert!(timeout(Duration::from_millis(500), &mut reply).await.is_err());
+            assert!(cluster.set_members(rest.nodes()).is_err());
+            assert_eq!(cluster.set_roster(rest.nodes(), rest)?, Standing::Absent);
+            assert_eq!(reply.await?, "removed");
+            Ok(())
+        });
+    });
+}

@@ -245,10 +245,10 @@ impl Replica {
         })
     }
 
-    /// Returns the warnings so far.
+    /// Returns the warnings so far, without those about an absent peer, which a slow machine causes.
     pub fn warnings(&self) -> impl Iterator<Item = &Warning> {
         self.seen.iter().filter_map(|seen| match seen {
-            Seen::Warning(warning) => Some(warning),
+            Seen::Warning(warning) => Some(warning).filter(|warning| warning.kind() != "peer_absent"),
             _ => None,
         })
     }

@@ -247,8 +247,11 @@ pub(crate) struct ProbeOptions {
     #[arg(long, value_name = "ME")]
     pub(crate) replica_id: Option<u8>,
     /// ID of the replica to dial
-    #[arg(long, value_name = "N")]
-    pub(crate) peer: u8,
+    #[arg(long, value_name = "N", required_unless_present = "address")]
+    pub(crate) peer: Option<u8>,
+    /// Ask the member at HOST:PORT for its ID and roster; it need not be in the file. Pair secrets also need --peer
+    #[arg(long, value_name = "ADDR", conflicts_with = "replica_id")]
+    pub(crate) address: Option<Address>,
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,

@@ -47,6 +47,7 @@ pub(crate) struct ReplicaMetrics {
     /// The last failed connection attempt, by peer.
     pub(crate) last_refusals: BTreeMap<u8, Failure>,
     pub(crate) keys: Vec<Key>,
+    pub(crate) membership: Membership,
     pub(crate) failed_reloads: Option<u64>,
     pub(crate) pid: Option<i32>,
     /// What tells the process from others with its ID. Earlier releases report only `start_time`.
@@ -55,6 +56,34 @@ pub(crate) struct ReplicaMetrics {
     pub(crate) start_time: Option<f64>,
     /// The file that the process reloads on SIGHUP.
     pub(crate) config_path: Option<PathBuf>,
+}
+
+/// The state of a replica that takes part in introductions.
+#[derive(Default, Debug)]
+pub(crate) struct Membership {
+    /// The version of the committed roster. `None` if the replica takes no part.
+    pub(crate) version: Option<u64>,
+    pub(crate) learned_version: Option<u64>,
+    /// The version of a peer's roster that has removed this replica.
+    pub(crate) removed_at: Option<u64>,
+    /// The members that only the learned roster has, and whether each is up.
+    pub(crate) learned: BTreeMap<u8, bool>,
+    pub(crate) joins: Option<u64>,
+    pub(crate) refused_joins: Option<u64>,
+}
+
+impl Membership {
+    fn add(&mut self, sample: &Sample<'_>) {
+        let field = match (sample.label("roster"), sample.label("kind")) {
+            (Some("committed"), _) => &mut self.version,
+            (Some("learned"), _) => &mut self.learned_version,
+            (Some("removed"), _) => &mut self.removed_at,
+            (_, Some("joined")) => &mut self.joins,
+            (_, Some("join_refused")) => &mut self.refused_joins,
+            _ => return,
+        };
+        *field = count(sample.value);
+    }
 }
 
 /// A link that the replica should have.
@@ -123,6 +152,11 @@ impl Collector {
             "replink_healthy" => metrics.healthy = boolean(value),
             "replink_ready" => metrics.ready = boolean(value),
             "replink_links" => metrics.link_count = count(value),
+            "replink_roster_version" | "replink_membership_events_total" => metrics.membership.add(sample),
+            "replink_learned_peer_up" => {
+                let is_up = boolean(value) == Some(true);
+                metrics.membership.learned.extend(sample.parsed("peer").map(|peer: u8| (peer, is_up)));
+            }
             "replink_process_info" => metrics.identity = label(sample, "identity"),
             "process_start_time_seconds" => metrics.start_time = Some(value),
             "replink_reloads_total" if sample.label("result") == Some("failed") => {

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::scrape::{Failure, Link, ReplicaMetrics};
+use crate::scrape::{Failure, Link, Membership, ReplicaMetrics};
 
 /// Displays the status as one JSON object.
 ///
@@ -30,7 +30,11 @@ impl Display for Json<'_> {
         for (index, link) in metrics.links.iter().enumerate() {
             write!(formatter, "{}{}", if index == 0 { "" } else { "," }, self.link(link))?;
         }
-        write!(formatter, r#"],"keys_not_offered":{}}}"#, json!(metrics.keys_not_offered()))
+        write!(formatter, r#"],"keys_not_offered":{}"#, json!(metrics.keys_not_offered()))?;
+        if metrics.membership.version.is_some() {
+            write!(formatter, r#","membership":{}"#, membership(&metrics.membership))?;
+        }
+        formatter.write_str("}")
     }
 }
 
@@ -56,6 +60,19 @@ impl Json<'_> {
             "last_down": link.last_down.as_ref().map(failure),
         })
     }
+}
+
+fn membership(membership: &Membership) -> Value {
+    let learned: Vec<_> =
+        membership.learned.iter().map(|(peer, is_up)| json!({"peer": peer, "up": is_up})).collect();
+    json!({
+        "version": membership.version,
+        "learned_version": membership.learned_version,
+        "learned": learned,
+        "removed_at": membership.removed_at,
+        "joins": membership.joins,
+        "refused_joins": membership.refused_joins,
+    })
 }
 
 fn failure(failure: &Failure) -> Value {

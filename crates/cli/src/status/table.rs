@@ -11,7 +11,7 @@ use replink_transport::frame::Status;
 use replink_transport::mesh::Loss;
 
 use crate::output::{Text, is_colored};
-use crate::scrape::{Failure, Link, ReplicaMetrics};
+use crate::scrape::{Failure, Link, Membership, ReplicaMetrics};
 
 const HEADER: [&str; 9] =
     ["PEER", "LANE", "LINK", "UP SINCE", "ROUND TRIP", "SEALED", "KEY ID", "QUEUE", "LAST REFUSAL"];
@@ -66,8 +66,10 @@ impl Style {
 /// Renders a summary line, the problems, and the table of links.
 pub(super) fn text(metrics: &ReplicaMetrics, style: Style) -> Text {
     // Problems come first, so that they are visible in a small window.
-    let notes =
-        problems(metrics).chain(forward_secrecy_warning(&metrics.links)).chain(accepted_keys_note(metrics));
+    let notes = membership_notes(&metrics.membership)
+        .chain(problems(metrics))
+        .chain(forward_secrecy_warning(&metrics.links))
+        .chain(accepted_keys_note(metrics));
     let head = style.lines(std::iter::once(summary(metrics)).chain(notes.map(|note| (note, None))));
     let no_links = metrics.links.is_empty().then_some(&[][..]);
     let tables =
@@ -104,6 +106,26 @@ fn longest_word(table: &Table, column: usize) -> u16 {
     let texts = table.column_cells_with_header_iter(column).flatten().map(Cell::content);
     let lengths = texts.filter_map(|text| text.split(' ').map(|word| word.chars().count()).max());
     lengths.max().and_then(|length| length.try_into().ok()).unwrap_or_default()
+}
+
+/// Describes the committed roster, and a newer one if a peer has it.
+fn membership_notes(membership: &Membership) -> impl Iterator<Item = String> {
+    let Membership { version, learned_version, removed_at, learned, joins, refused_joins } = membership;
+    let (joins, refused) = (joins.unwrap_or(0), refused_joins.unwrap_or(0));
+    let state = |is_up| if is_up { "up" } else { "down" };
+    let learned =
+        learned.iter().map(|(peer, &is_up)| format!("; learned replica {peer} is {}", state(is_up)));
+    let learned = learned.collect::<Vec<_>>().concat();
+    let notes = [
+        removed_at.map(|version| {
+            format!("this replica was REMOVED: it is not a member in a peer's roster {version}")
+        }),
+        version.map(|version| {
+            format!("roster {version}; joins through this replica: {joins} accepted, {refused} refused")
+        }),
+        learned_version.map(|version| format!("a peer has the newer roster {version}{learned}")),
+    ];
+    notes.into_iter().flatten()
 }
 
 /// Returns one warning that covers all links that are sealed but not forward-secret.

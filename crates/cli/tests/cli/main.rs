@@ -11,6 +11,7 @@ mod demo;
 #[cfg(target_os = "linux")]
 mod demo_signals;
 mod flood;
+mod membership;
 mod metrics;
 mod migration;
 #[cfg(target_os = "linux")]

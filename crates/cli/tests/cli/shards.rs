@@ -111,7 +111,8 @@ fn acknowledgements_wait_for_a_peer_that_reads_late() {
     drop(peer);
     serve.signal("TERM");
     let finished = serve.finish();
-    assert!(!finished.stdout.contains("warning"), "{}", finished.stdout);
+    let is_unexpected = |line: &str| line.contains("warning") && !line.contains("peer_absent");
+    assert!(!finished.stdout.lines().any(is_unexpected), "{}", finished.stdout);
 }
 
 /// Pending acknowledgements move to a link's replacement, so one thread must own both links.

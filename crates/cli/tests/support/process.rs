@@ -99,7 +99,8 @@ impl Running {
 
     /// Waits for the next event of this kind, skipping others.
     pub fn event(&mut self, kind: &str) -> Value {
-        self.event_where(kind, |_| true)
+        // A timer causes that warning, so its place among the others depends on the speed of the machine.
+        self.event_where(kind, |event| event["kind"] != "peer_absent")
     }
 
     /// Waits for the next event of this kind that matches `wanted`.

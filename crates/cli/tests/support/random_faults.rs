@@ -101,6 +101,7 @@ fn assert_only_expected_events(replica: &mut Running) {
     for down in replica.events("down") {
         assert!(REASONS.iter().any(|reason| down["reason"] == *reason), "{down}");
     }
-    let warnings = replica.events("warning");
+    let mut warnings = replica.events("warning");
+    warnings.retain(|warning| warning["kind"] != "peer_absent"); // A killed replica may take long to return.
     assert!(warnings.is_empty(), "{warnings:?}");
 }

@@ -2,6 +2,8 @@
 //!
 //! Metric names and labels are a public interface: operators' alert rules depend on them.
 
+mod membership;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -44,6 +46,7 @@ impl Snapshot {
         self.add_failures(&mut page);
         self.add_traffic(&mut page);
         self.add_handshakes(&mut page);
+        membership::add(&mut page, &self.stats);
         keys(&mut page, &self.stats);
         links(&mut page, &self.stats.links);
         if let Some(usage) = &self.process {

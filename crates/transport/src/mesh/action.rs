@@ -225,8 +225,8 @@ impl fmt::Display for MeshWarning {
             ),
             Self::Absent { peer } => write!(
                 f,
-                "replica {peer} should dial this replica but has not connected; check that it is running, that its \
-                 cluster.nodes lists this replica, and that no firewall blocks it; its log has the details"
+                "replica {peer} should dial this replica but has not connected, and may not know it; check that it is \
+                 running, that its roster lists this replica, and that no firewall blocks it; its log has the details"
             ),
             Self::LanesMissing { peer, up, lanes } => write!(
                 f,

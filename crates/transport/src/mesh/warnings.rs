@@ -1,7 +1,7 @@
 //! The state behind operator warnings: rate limiting, detection of cloned processes, and detection of missing
 //! lanes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -77,9 +77,16 @@ const NEXT_LANE_WAIT: Duration = Duration::from_secs(2);
 /// How long a peer may have no link before the first warning.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
+/// The same for a peer that has never had a link. Its roster may lack this replica, and then nothing else reports it.
+const FIRST_LINK_WAIT: Duration = Duration::from_secs(5);
+
 /// Tracks the peers that dial this replica and have fewer links than there are lanes.
 #[derive(Default)]
-pub(super) struct LaneMonitor(BTreeMap<ReplicaId, Shortfall>);
+pub(super) struct LaneMonitor {
+    shortfalls: BTreeMap<ReplicaId, Shortfall>,
+    /// The members that have had a link.
+    has_linked: BTreeSet<ReplicaId>,
+}
 
 struct Shortfall {
     up: u16,
@@ -91,40 +98,47 @@ struct Shortfall {
 impl LaneMonitor {
     /// Records that `peer` now has `up` links.
     pub(super) fn changed(&mut self, peer: ReplicaId, up: u16, settings: &MeshSettings, now: Instant) {
+        self.has_linked.extend((up > 0).then_some(peer));
         if up >= settings.lanes {
             return self.forget(peer);
         }
-        let due = now + if up == 0 { ABSENCE_MAX } else { NEXT_LANE_WAIT.min(settings.leave_max()) };
+        let wait = match up {
+            0 if self.has_linked.contains(&peer) => ABSENCE_MAX,
+            0 => FIRST_LINK_WAIT,
+            _ => NEXT_LANE_WAIT.min(settings.leave_max()),
+        };
+        let due = now + wait;
         let new = Shortfall { up, since: now, due: Some(due) };
-        match self.0.get_mut(&peer) {
+        match self.shortfalls.get_mut(&peer) {
             Some(missing) if (missing.up == 0) == (up == 0) => {
                 if up > missing.up {
                     missing.due = missing.due.map(|_| due.min(missing.since + LANES_WAIT_MAX));
                 }
                 missing.up = up;
             }
-            _ => drop(self.0.insert(peer, new)),
+            _ => drop(self.shortfalls.insert(peer, new)),
         }
     }
 
     /// Applies new settings, which may change the number of lanes. A partly connected peer gets a fresh wait.
     /// An absent peer keeps its timer, so that frequent reloads cannot hide it.
     pub(super) fn reconfigure(&mut self, settings: &MeshSettings) {
-        self.0.retain(|peer, missing| missing.up == 0 && settings.members.contains_key(peer));
+        self.shortfalls.retain(|peer, missing| missing.up == 0 && settings.members.contains_key(peer));
+        self.has_linked.retain(|peer| settings.members.contains_key(peer));
     }
 
     /// Stops expecting links from `peer`.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
-        self.0.remove(&peer);
+        self.shortfalls.remove(&peer);
     }
 
     pub(super) fn due(&self) -> Option<Instant> {
-        self.0.values().filter_map(|missing| missing.due).min()
+        self.shortfalls.values().filter_map(|missing| missing.due).min()
     }
 
     /// Returns the peers to warn about now, each with its number of links.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<(ReplicaId, u16)> {
-        let due = self.0.iter_mut().filter(|(_, missing)| missing.due.is_some_and(|due| due <= now));
+        let due = self.shortfalls.iter_mut().filter(|(_, missing)| missing.due.is_some_and(|due| due <= now));
         let reported = due.map(|(&peer, missing)| {
             missing.due = (missing.up == 0).then(|| now + WARN_AGAIN);
             (peer, missing.up)

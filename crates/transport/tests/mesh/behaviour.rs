@@ -37,7 +37,7 @@ fn dials_the_higher_ids_on_every_lane() {
     let mut harness = Harness::new(1, changed(settings(4), |settings| settings.lanes = 2));
     assert_eq!(harness.actions(), [dial(2, 0), dial(2, 1), dial(3, 0), dial(3, 1)]);
     assert_eq!(harness.actions(), [], "each lane is dialed once");
-    assert_eq!(harness.until_next(), Duration::from_secs(30), "only the absence timer for replica 0 runs");
+    assert_eq!(harness.until_next(), Duration::from_secs(5), "only the absence timer for replica 0 runs");
     assert_eq!(Harness::new(3, settings(4)).actions(), []);
 }
 

@@ -106,7 +106,7 @@ fn an_absent_peer_is_reported_every_minute() {
     let absent = MeshWarning::Absent { peer: ReplicaId(0) };
     assert_eq!(
         emitted(&mut harness, 100),
-        [(30, absent), (90, absent)],
+        [(5, absent), (65, absent)],
         "replica 2 is dialed, so it is not absent"
     );
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
@@ -123,7 +123,7 @@ fn reloads_do_not_hide_an_absent_peer() {
         harness.mesh.reconfigure(settings, harness.now, harness.random);
         harness.wait_ms(20_000).into_iter().filter(|(_, action)| matches!(action, Action::Warn(_))).count()
     };
-    assert_eq!([(); 5].map(|()| emitted(settings(2))), [0, 1, 0, 0, 1], "after 30 s, and a minute later");
+    assert_eq!([(); 5].map(|()| emitted(settings(2))), [1, 0, 0, 1, 0], "after 5 s, and a minute later");
     let alone = || changed(settings(2), |settings| _ = settings.members.remove(&ReplicaId(0)));
     assert_eq!([(); 5].map(|()| emitted(alone())), [0; 5], "a removed peer is not absent");
 }

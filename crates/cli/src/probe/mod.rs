@@ -1,13 +1,18 @@
 //! `replink probe`: performs one handshake with a peer and reports the outcome.
 
+mod member;
+
+use std::io;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use replink_transport::blocking::{self, LinkEnd, Receiver, Sender};
+use replink_transport::config::{Address, Config, NodeConfig};
 use replink_transport::exchange::{DialFailure, UnreachableReason};
 use replink_transport::frame::{Flags, GoodbyeReason, ReplicaId, Status, Version};
 use replink_transport::handshake::{Authentication, ControlMessage, DialError, DialTarget, Peer};
+use replink_transport::membership::CommittedRoster;
 use replink_transport::mesh::PROBE_LANE;
 use replink_transport::{Endpoint, InboundError, Received, incarnation};
 use serde_json::{Value, json};
@@ -25,20 +30,51 @@ const UNREACHABLE: u8 = 3;
 
 /// The result of a probe.
 enum Outcome {
-    Up { peer: Peer, handshake: Duration, round_trip: Option<Duration> },
-    Rejected { status: Status, authenticated: bool, by_us: bool, explanation: String },
-    Unreachable { reason: UnreachableReason, explanation: String },
+    Up {
+        peer: Peer,
+        handshake: Duration,
+        round_trip: Option<Duration>,
+    },
+    /// A member has answered an introduction.
+    Member {
+        peer: Peer,
+        roster: CommittedRoster,
+    },
+    Rejected {
+        status: Status,
+        authenticated: bool,
+        by_us: bool,
+        explanation: String,
+    },
+    Unreachable {
+        reason: UnreachableReason,
+        explanation: String,
+    },
 }
 
 pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
-    let config = match configuration::loader(&options.own.keys).load(&options.config) {
+    let loader = configuration::loader(&options.own.keys);
+    let loader = if options.address.is_some() { loader.optional_nodes() } else { loader };
+    let config = match loader.load(&options.config) {
         Ok(config) => config,
         Err(errors) => return fail_with(configuration::describe(&errors)),
     };
-    let peer = ReplicaId(options.peer);
-    let Some(node) = config.node(peer) else {
-        return fail(format_args!("replica {peer} is not in cluster.nodes"));
-    };
+    let peer = options.peer.map(ReplicaId);
+    match (&options.address, peer.and_then(|peer| config.node(peer))) {
+        (Some(address), _) => match member::probe(&config, peer, address) {
+            Ok((outcome, address)) => outcome.print(peer, address, options),
+            Err(error) => fail(error),
+        },
+        (None, Some(node)) => probe_node(&config, node, options),
+        (None, None) => {
+            let peer = options.peer.unwrap_or_default();
+            fail(format_args!("replica {peer} is not in cluster.nodes; pass its --address"))
+        }
+    }
+}
+
+fn probe_node(config: &Config, node: &NodeConfig, options: &ProbeOptions) -> ExitCode {
+    let peer = node.id;
     let Some(replica) = options.replica_id.map(ReplicaId).or(config.replica_id) else {
         return fail("no replica ID to probe as; pass --replica-id or set cluster.replica_id");
     };
@@ -62,14 +98,16 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
             let deadline = Instant::now() + config.auth.handshake_timeout;
             probe(&endpoint, peer, &addresses, deadline)
         }
-        Err(error) => {
-            let explanation = format!("can't resolve {}: {error}", node.address);
-            (Outcome::Unreachable { reason: UnreachableReason::Name, explanation }, None)
-        }
+        Err(error) => (unresolved(&node.address, &error), None),
     };
-    let report = outcome.report(peer, address);
-    let text = if options.json { Text::line(report) } else { text(&report) };
-    exit::report(&text, outcome.exit_code())
+    outcome.print(Some(peer), address, options)
+}
+
+fn unresolved(address: &Address, error: &io::Error) -> Outcome {
+    Outcome::Unreachable {
+        reason: UnreachableReason::Name,
+        explanation: format!("can't resolve {address}: {error}"),
+    }
 }
 
 /// Dials `peer` and returns the outcome and the address that produced it.
@@ -180,20 +218,32 @@ fn confirm(handshake: Duration, mut sender: Sender, mut receiver: Receiver, dead
 }
 
 impl Outcome {
+    fn print(
+        &self,
+        replica: Option<ReplicaId>,
+        address: Option<SocketAddr>,
+        options: &ProbeOptions,
+    ) -> ExitCode {
+        let report = self.report(replica, address);
+        let text = if options.json { Text::line(report) } else { text(&report) };
+        exit::report(&text, self.exit_code())
+    }
+
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Up { .. } => ExitCode::SUCCESS,
+            Self::Up { .. } | Self::Member { .. } => ExitCode::SUCCESS,
             Self::Rejected { .. } => ExitCode::from(REJECTED),
             Self::Unreachable { .. } => ExitCode::from(UNREACHABLE),
         }
     }
 
-    fn report(&self, replica: ReplicaId, address: Option<SocketAddr>) -> Value {
+    fn report(&self, replica: Option<ReplicaId>, address: Option<SocketAddr>) -> Value {
+        let replica = replica.map(|replica| replica.0);
         let address = address.map(|address| address.to_string());
         match self {
             Self::Up { peer, handshake, round_trip } => json!({
                 "result": "up",
-                "peer": replica.0,
+                "peer": replica,
                 "address": address,
                 "status": status_name(Status::OK),
                 "authenticated": peer.authentication != Authentication::Disabled,
@@ -207,9 +257,21 @@ impl Outcome {
                 "handshake_ms": milliseconds(*handshake),
                 "round_trip_ms": round_trip.map(milliseconds),
             }),
+            Self::Member { peer, roster } => json!({
+                "result": "up",
+                "peer": peer.replica.0,
+                "address": address,
+                "status": status_name(Status::OK),
+                "authenticated": true,
+                "key_id": peer.authentication.key_id().map(|id| id.to_string()),
+                "incarnation": incarnation_text(peer),
+                "release": peer.release,
+                "roster_version": roster.version(),
+                "members": roster.members().iter().map(member::describe).collect::<Vec<_>>(),
+            }),
             Self::Rejected { status, authenticated, by_us, explanation } => json!({
                 "result": "rejected",
-                "peer": replica.0,
+                "peer": replica,
                 "address": address,
                 "status": status_name(*status),
                 "authenticated": authenticated,
@@ -218,7 +280,7 @@ impl Outcome {
             }),
             Self::Unreachable { reason, explanation } => json!({
                 "result": "unreachable",
-                "peer": replica.0,
+                "peer": replica,
                 "address": address,
                 "reason": reason.name(),
                 "explanation": explanation,
@@ -302,7 +364,7 @@ mod tests {
                         }
                     });
                     let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &addresses, deadline);
-                    let report = outcome.report(ReplicaId(1), address);
+                    let report = outcome.report(Some(ReplicaId(1)), address);
                     assert_eq!(report["result"], result, "{report}");
                     assert_eq!(report["address"], addresses[1].to_string());
                 });
@@ -328,7 +390,7 @@ mod tests {
                 });
                 let deadline = Instant::now() + Duration::from_secs(120);
                 let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &[address], deadline);
-                let report = outcome.report(ReplicaId(1), address);
+                let report = outcome.report(Some(ReplicaId(1)), address);
                 assert_eq!(
                     (&report["result"], &report["reason"]),
                     (&"unreachable".into(), &"not_a_replica".into())

@@ -4,16 +4,13 @@ use std::io::{self, IoSlice};
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
-use replink_frame::{ClusterId, Command, GenericHeader, Status};
+use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, Status};
 use replink_handshake::{Authenticated, DialError, Peer, Side};
 use thiserror::Error;
 
 use super::wire::{FRAME_SIZE_MAX, Malformed};
 use crate::codec::{Inbound, InboundError, Outbound, OutboundLimits, Received};
 use crate::exchange::{DialFailure, Exchange, Want};
-
-/// The most bytes to ask for in one read.
-const READ_MAX: usize = 4096;
 
 /// The reason why an introduction has failed.
 #[derive(Error, Debug)]
@@ -171,7 +168,8 @@ impl<L> Exchange for Conversation<L> {
         }
         match &self.state {
             State::Writing(bytes) => Want::Write { link: &mut self.link, bytes },
-            State::Reading => Want::Read { link: &mut self.link, at_most: READ_MAX },
+            // A driver completes a longer receive only for a link.
+            State::Reading => Want::Read { link: &mut self.link, at_most: HEADER_SIZE },
             _ => Want::Answer,
         }
     }

@@ -8,6 +8,9 @@ use serde::de::DeserializeOwned;
 
 use super::CodecError;
 
+/// The size of the buffer that `ciborium::from_reader` keeps on the stack.
+const DEFAULT_SCRATCH_LEN: usize = 4096;
+
 /// The codec for serde types that may change between releases, in the self-describing
 /// [CBOR](https://www.rfc-editor.org/rfc/rfc8949) format.
 ///
@@ -27,7 +30,12 @@ fn encode(value: &impl Serialize) -> Result<Bytes, CodecError> {
 }
 
 fn decode<T: DeserializeOwned>(mut payload: &[u8]) -> Result<T, CodecError> {
-    let value = ciborium::from_reader(&mut payload).map_err(CodecError::new)?;
+    // A type that only borrows its text or bytes, such as a URL, fails to decode unless they fit in the scratch buffer.
+    let value = match payload.len() {
+        ..=DEFAULT_SCRATCH_LEN => ciborium::from_reader(&mut payload),
+        len => ciborium::de::from_reader_with_buffer(&mut payload, &mut vec![0; len]),
+    };
+    let value = value.map_err(CodecError::new)?;
     if !payload.is_empty() {
         return Err(CodecError::new(format!("{} bytes follow the CBOR value", payload.len())));
     }

@@ -1,8 +1,10 @@
 //! Tests of the serde codecs with types that differ between the two ends.
 
+use std::fmt;
+
 use replink_tests::warnings::Warnings;
 use replink_tokio::{Cbor, Postcard};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::*;
 
@@ -36,6 +38,48 @@ fn cbor_lets_nested_fields_be_added_and_skipped() {
 fn cbor_refuses_deep_nesting_and_trailing_bytes() {
     Cbor::<Nested>::decode_message(vec![0x81; 100_000].into()).unwrap_err();
     Cbor::<u8>::decode_message(vec![1, 2].into()).unwrap_err();
+}
+
+/// A type that reads its text or bytes without taking their buffer, as URLs, keys and signatures do.
+#[derive(PartialEq, Debug)]
+struct Length<const IS_TEXT: bool>(usize);
+
+impl<const IS_TEXT: bool> Serialize for Length<IS_TEXT> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let text = "x".repeat(self.0);
+        if IS_TEXT { serializer.serialize_str(&text) } else { serializer.serialize_bytes(text.as_bytes()) }
+    }
+}
+
+impl<'de, const IS_TEXT: bool> Deserialize<'de> for Length<IS_TEXT> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if IS_TEXT { deserializer.deserialize_str(Self(0)) } else { deserializer.deserialize_bytes(Self(0)) }
+    }
+}
+
+impl<const IS_TEXT: bool> de::Visitor<'_> for Length<IS_TEXT> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("text or bytes")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Self, E> {
+        Ok(Self(text.len()))
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Self, E> {
+        Ok(Self(bytes.len()))
+    }
+}
+
+#[test]
+fn cbor_decodes_text_and_bytes_of_any_length() {
+    type Both = Cbor<(Length<true>, Length<false>)>;
+    for (text, bytes) in [(0, 0), (4000, 1), (4097, 0), (0, 4097), (100_000, 100_000)] {
+        let message = (Length(text), Length(bytes));
+        assert_eq!(Both::decode_message(Both::encode_message(&message).unwrap()).unwrap(), message);
+    }
 }
 
 #[test]

@@ -42,7 +42,7 @@ use replink_sim::internals::trace::Trace;
 use self::cluster::Cluster;
 pub use self::defects::Defect;
 use self::hooks::TestHooks;
-pub use self::messages::Testbed;
+pub use self::messages::{Pair, Testbed};
 pub use self::rules::Rule;
 use self::rules::{Broken, broken};
 

@@ -1,4 +1,4 @@
-//! The flow control and the priorities of the message layer, on real nodes in virtual time.
+//! The flow control, the priorities and the drains of the message layer, in virtual time.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -8,12 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_requests::ErrorKind;
-use replink_requests::internals::{CallOptions, Class, Delivery, Mode, Options, Token, Turn};
-use replink_simulation::Testbed;
+use replink_requests::internals::{CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Token, Turn};
+use replink_simulation::{Pair, Testbed};
+use replink_transport::mesh::{DownReason, Loss};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -21,11 +23,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const NEAR: Duration = Duration::from_micros(500);
 const FAR: Duration = Duration::from_millis(25);
 
+fn call_options(class: Class, mode: Mode) -> CallOptions {
+    CallOptions { class, mode, timeout: TIMEOUT, waits: true, notifies: None }
+}
+
 /// Starts a request from replica 0 to replica 1.
 fn request(testbed: &mut Testbed, class: Class, mode: Mode, payload: &'static str) -> Token {
-    let (options, now) =
-        (CallOptions { class, mode, timeout: TIMEOUT, waits: true, notifies: None }, testbed.now());
-    testbed.layer(0).request(ReplicaId(1), payload.into(), &options, now).unwrap()
+    let now = testbed.now();
+    testbed.layer(0).request(ReplicaId(1), payload.into(), &call_options(class, mode), now).unwrap()
 }
 
 /// Takes the next entry of replica 1, which must be a request.
@@ -263,4 +268,278 @@ fn window_of_a_stream_grows_with_the_delay() {
         push.is_complete
     });
     assert!(is_complete, "only {} bytes have arrived", push.read);
+}
+
+#[test]
+fn abandoned_write_does_not_time_out_once_it_could_continue() {
+    let mut testbed = Testbed::new(2, NEAR, MIB, Options::default());
+    let mut push = Push::start(&mut testbed, MIB);
+    // The writer first waits for credit, and then for the queue. Each time, it gives up and stays away for long.
+    for waits_for_credit in [true, false] {
+        push.write(&mut testbed);
+        assert_eq!(push.turn.token().unwrap() == push.call, waits_for_credit);
+        testbed.layer(0).leave(&mut push.turn);
+        testbed.run(2 * TIMEOUT, |_| false);
+        if waits_for_credit {
+            let mut other = Push::start(&mut testbed, MIB);
+            testbed.run(2 * NEAR, |_| false);
+            other.write(&mut testbed);
+        }
+    }
+    let is_complete = testbed.run(SECOND, |testbed| {
+        push.write(testbed);
+        push.read(testbed);
+        push.is_complete
+    });
+    assert!(is_complete);
+}
+
+#[test]
+fn body_does_not_time_out_while_a_slow_reader_makes_progress() {
+    let mut testbed = Testbed::new(2, FAR, 16 * MIB, Options::default());
+    let mut push = Push::start(&mut testbed, 16 * MIB);
+    // A fast start grows the window, so that the slow reader needs longer than the time limit for a quarter of it.
+    assert!(testbed.run(TIMEOUT, |testbed| {
+        push.write(testbed);
+        push.read(testbed);
+        push.read > 4 * MIB
+    }));
+    for _ in 0..6 {
+        testbed.run(TIMEOUT / 2, |testbed| {
+            push.write(testbed);
+            false
+        });
+        let now = testbed.now();
+        assert!(matches!(testbed.layer(1).poll_read(push.request, now), Poll::Ready(Ok(Some(_)))));
+    }
+    assert!(push.left > 0, "the writer has waited throughout");
+}
+
+#[test]
+fn reply_to_a_body_outlasts_a_shutdown() {
+    let mut testbed = Testbed::new(2, NEAR, MIB, Options::default());
+    let mut push = Push::start(&mut testbed, 64 * KIB);
+    assert!(testbed.run(SECOND, |testbed| {
+        push.write(testbed);
+        push.read(testbed);
+        push.is_complete
+    }));
+    let now = testbed.now();
+    testbed.layer(0).shutdown(now + TIMEOUT, now);
+    assert!(testbed.layer(1).poll_reply(push.request, &mut "stored".into(), None).is_ready());
+    assert!(testbed.run(TIMEOUT, |testbed| testbed.layer(0).phase() == Phase::Stopped));
+    // `BodySender::finish` ends the body again before it takes the reply.
+    push.write(&mut testbed);
+    let reply = testbed.layer(0).poll_push_reply(push.call, now);
+    assert!(matches!(reply, Poll::Ready(Ok(reply)) if reply == "stored"));
+}
+
+/// The one-way delay within a rack.
+const RACK: Duration = Duration::from_micros(50);
+
+/// Returns a pair whose sessions have started.
+fn connected(lanes: u16, options: Options) -> Pair {
+    let mut pair = Pair::new(lanes, RACK, options);
+    pair.run(SECOND, |_| false);
+    pair
+}
+
+/// Starts a request to the other replica of a pair.
+fn call(pair: &mut Pair, from: u8, class: Class, payload: Bytes) -> Token {
+    let now = pair.now();
+    pair.layer(from).request(ReplicaId(1 - from), payload, &call_options(class, Mode::Single), now).unwrap()
+}
+
+/// Answers a layer's requests with `reply`, and returns the size of its messages.
+fn serve(layer: &mut Layer, reply: &Bytes) -> usize {
+    let mut received = 0;
+    while let Some(delivery) = layer.poll_delivery() {
+        match delivery {
+            Delivery::Request(request, ..) => {
+                assert!(layer.poll_reply(request, &mut reply.clone(), None).is_ready());
+            }
+            Delivery::Message(_, payload) => received += payload.len(),
+            Delivery::Up(_) => {}
+            Delivery::Down(_) => panic!("items were lost"),
+        }
+    }
+    received
+}
+
+/// Sends bulk from replica 0 without a break, and one small request after another. Returns the time that the slowest
+/// of those took, and the bytes of bulk per second.
+fn requests_behind_bulk(pair: &mut Pair, count: usize) -> (Duration, u128) {
+    let (bulk, start) = (Bytes::from(vec![7; 256 * KIB]), pair.now());
+    let (mut slowest, mut received) = (Duration::ZERO, 0);
+    for _ in 0..count {
+        let (sent, request) = (pair.now(), call(pair, 0, Class::Ordered, "ping".into()));
+        assert!(pair.run(SECOND, |pair| {
+            while pair.layer(0).try_send(ReplicaId(1), Class::Bulk, bulk.clone()).is_ok() {}
+            received += serve(pair.layer(1), &Bytes::new());
+            pair.layer(0).take_reply(request).map(Result::unwrap).is_some()
+        }));
+        slowest = slowest.max(pair.now() - sent);
+    }
+    (slowest, received as u128 * 1_000_000 / (pair.now() - start).as_micros())
+}
+
+/// Checks that bulk fills the path, and that a request waits for no more than the first window of pieces.
+#[track_caller]
+fn assert_bulk_delays_little(pair: &mut Pair) {
+    let (slowest, rate) = requests_behind_bulk(pair, 40);
+    assert!(slowest <= 5 * MILLISECOND && rate > 115_000_000, "{slowest:?} beside {rate} bytes per second");
+}
+
+#[test]
+fn request_behind_bulk_stays_fast_if_the_first_round_trips_were_slow() {
+    let mut pair = Pair::new(1, RACK, Options::default());
+    pair.stall(0, 3 * MILLISECOND);
+    pair.run(3 * MILLISECOND, |_| false);
+    pair.stall(0, 3 * MILLISECOND);
+    requests_behind_bulk(&mut pair, 10);
+    assert_bulk_delays_little(&mut pair);
+}
+
+#[test]
+fn request_behind_bulk_stays_fast_after_renewals() {
+    let mut pair = connected(1, Options::default());
+    for _ in 0..3 {
+        assert_bulk_delays_little(&mut pair);
+        pair.renew(0);
+    }
+}
+
+#[test]
+fn request_behind_bulk_stays_as_fast_after_the_receiver_has_stalled() {
+    let mut pair = Pair::new(1, NEAR * 3 / 2, Options::default());
+    pair.run(SECOND, |_| false);
+    let (before, _) = requests_behind_bulk(&mut pair, 20);
+    for stall in [5, 8, 20] {
+        pair.stall(1, stall * MILLISECOND);
+        requests_behind_bulk(&mut pair, 2);
+        let (after, _) = requests_behind_bulk(&mut pair, 20);
+        assert!(after <= before, "{before:?} before a stall of {stall} ms, and {after:?} after it");
+    }
+}
+
+#[test]
+fn bulk_fills_a_long_path_before_and_after_a_renewal() {
+    let mut pair = Pair::new(1, FAR, Options::default());
+    for _ in 0..2 {
+        requests_behind_bulk(&mut pair, 16);
+        let (_, rate) = requests_behind_bulk(&mut pair, 4);
+        assert!(rate > 115_000_000, "{rate} bytes per second");
+        pair.renew(0);
+    }
+}
+
+#[test]
+fn lanes_share_the_bulk_rate() {
+    let mut pair = connected(2, Options::default());
+    pair.set_bulk_rate(2 * MIB as u64);
+    // Bulk messages use lane 1, and the large replies to ordinary requests lane 0.
+    let payload = Bytes::from(vec![7; 128 * KIB]);
+    let requests: Vec<_> = (0..32).map(|_| call(&mut pair, 1, Class::Ordered, Bytes::new())).collect();
+    (0..32).for_each(|_| pair.layer(0).try_send(ReplicaId(1), Class::Bulk, payload.clone()).unwrap());
+    pair.run(SECOND, |pair| {
+        serve(pair.layer(0), &payload);
+        false
+    });
+    let messages = serve(pair.layer(1), &payload) / payload.len();
+    let replies = requests.into_iter().filter_map(|request| pair.layer(1).take_reply(request)).count();
+    assert!([messages, replies].iter().all(|count| (6..=9).contains(count)), "{messages} and {replies}");
+}
+
+#[test]
+fn idle_time_pays_for_a_frame_that_has_overdrawn_the_bulk_rate() {
+    let mut pair = connected(1, Options::default());
+    pair.set_bulk_rate(4 * KIB as u64);
+    let mut time_for_bulk = |len, idle| {
+        pair.run(idle, |_| false);
+        let start = pair.now();
+        pair.layer(0).try_send(ReplicaId(1), Class::Bulk, vec![7; len].into()).unwrap();
+        assert!(pair.run(60 * SECOND, |pair| serve(pair.layer(1), &Bytes::new()) > 0));
+        (pair.now() - start).as_secs()
+    };
+    // Each piece is worth 16 s. More idle time than that earns nothing.
+    assert_eq!(time_for_bulk(64 * KIB, Duration::ZERO), 0);
+    assert_eq!(time_for_bulk(64 * KIB, 10 * SECOND), 6);
+    assert_eq!(time_for_bulk(128 * KIB, 100 * SECOND), 16);
+}
+
+#[test]
+fn end_of_the_peers_main_lane_is_reported_at_both_ends() {
+    let mut pair = Pair::new(2, RACK, Options::default());
+    // Replica 1 is the second shard of its node, and replica 0 has only one.
+    pair.restart_on_lane(1, 1);
+    pair.run(SECOND, |_| false);
+    pair.layer(1).try_send(ReplicaId(0), Class::Ordered, "lost".into()).unwrap();
+    for replica in [0, 1] {
+        serve(pair.layer(replica), &Bytes::new());
+        pair.end_link(replica, 1, DownReason::Lost(Loss::Reset));
+        assert!(matches!(pair.layer(replica).poll_delivery(), Some(Delivery::Down(_))), "replica {replica}");
+    }
+}
+
+#[test]
+fn peer_that_has_sent_nothing_has_confirmed_nothing() {
+    let (mut pair, grace) = (Pair::new(1, RACK, Options::default()), 3 * SECOND);
+    let now = pair.now();
+    pair.stall(1, 2 * grace);
+    pair.layer(0).try_send(ReplicaId(1), Class::Ordered, "entry".into()).unwrap();
+    pair.layer(0).shutdown(now + grace, now);
+    assert!(pair.run(2 * grace, |pair| pair.layer(0).phase() == Phase::Closing));
+    assert_eq!(pair.layer(0).usage(ReplicaId(1)).outbox, 0, "the link has taken the message");
+    assert_eq!(pair.layer(0).undelivered().collect::<Vec<_>>(), [(ReplicaId(1), 1)]);
+    assert!(pair.now() >= now + grace);
+}
+
+#[test]
+fn body_waits_for_a_peer_that_is_slow_to_send_its_first_status() {
+    let mut pair = Pair::new(1, RACK, Options::default());
+    pair.stall(1, 3 * SECOND);
+    // One request starts before the wait for the status is over, and one after it.
+    let calls = [(); 2].map(|()| {
+        let (options, now) = (call_options(Class::Ordered, Mode::Push), pair.now());
+        let call = pair.layer(0).request(ReplicaId(1), "snapshot".into(), &options, now).unwrap();
+        pair.run(2 * SECOND, |_| false);
+        call
+    });
+    assert!(calls.into_iter().all(|call| matches!(pair.layer(0).poll_accepted(call), Poll::Ready(Ok(())))));
+    assert_eq!(pair.layer(1).usage(ReplicaId(0)).entries, 2);
+}
+
+#[test]
+fn hand_off_counts_unconfirmed_items_unless_the_successor_can_report_their_loss() {
+    for is_main_lane_up in [true, false] {
+        let mut pair = connected(2, Options::default());
+        pair.stall(1, SECOND);
+        pair.layer(0).try_send(ReplicaId(1), Class::Bulk, "entry".into()).unwrap();
+        pair.run(MILLISECOND, |_| false);
+        if !is_main_lane_up {
+            pair.end_link(0, 0, DownReason::Lost(Loss::Reset));
+        }
+        let undelivered: u64 =
+            pair.hand_off(0, Options::default()).undelivered().map(|(_, items)| items).sum();
+        assert_eq!(undelivered, u64::from(!is_main_lane_up));
+        assert_eq!(pair.layer(0).is_up(ReplicaId(1)), is_main_lane_up);
+    }
+}
+
+#[test]
+fn successor_discards_the_pieces_of_an_item_that_is_sent_again_whole() {
+    let options = Options { bulk_in_flight: Some(1), ..Options::default() };
+    let mut pair = connected(1, options);
+    let request = call(&mut pair, 0, Class::Bulk, vec![7; 256 * KIB].into());
+    pair.run(Duration::ZERO, |_| false);
+    // The first piece reaches a successor that pauses at once, and therefore gets only plain frames.
+    pair.hand_off(1, options);
+    let now = pair.now();
+    pair.layer(1).pause(now + TIMEOUT, now);
+    assert!(pair.run(SECOND, |pair| pair.layer(1).usage(ReplicaId(0)).reassembly > 0));
+    assert!(pair.run(SECOND, |pair| {
+        serve(pair.layer(1), &"stored".into());
+        pair.layer(0).take_reply(request).map(Result::unwrap).is_some()
+    }));
+    assert_eq!(pair.layer(1).usage(ReplicaId(0)).reassembly, 0);
 }

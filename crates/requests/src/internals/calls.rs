@@ -22,6 +22,7 @@ use super::open_requests::Reason;
 use super::options::{BASIC_STREAMS_MAX, PENDING_REQUESTS_MAX};
 use super::outbox::QueueId;
 use super::queue::Queued;
+use super::session::Session;
 use super::streams::{Address, Content, Streams};
 use crate::mark::Key;
 use crate::{ErrorKind, PeerError};
@@ -71,7 +72,7 @@ struct Call {
 
 #[derive(Debug)]
 enum Stage {
-    /// Too many other calls are in flight. The request is in `Calls::without_slot`.
+    /// Too many other calls are in flight, or the peer may not accept a body. The request is in `Calls::without_slot`.
     NoSlot,
     /// The request has this turn in the line of a full queue.
     InLine(Token),
@@ -151,8 +152,12 @@ impl Calls {
     #[inline]
     fn has_slot(&self, mode: Mode, class: Class, lane: u16, around: &Around<'_>) -> bool {
         let has_stream_slot = || {
-            let is_extended = around.lanes.session(lane).is_some_and(|session| session.gate().is_extended);
-            let peer_max = if is_extended { usize::MAX } else { BASIC_STREAMS_MAX };
+            let peer_max = match around.lanes.session(lane).map(Session::gate) {
+                Some(gate) if gate.is_extended => usize::MAX,
+                // M-12: a body waits here until the peer is known, because it would hold up the line of a queue.
+                Some(gate) if mode == Mode::Push && !gate.lacks_extension => 0,
+                _ => BASIC_STREAMS_MAX,
+            };
             self.active_streams < around.cx.options.streams_max.min(peer_max)
         };
         let max = if class == Class::Urgent { 2 * PENDING_REQUESTS_MAX } else { PENDING_REQUESTS_MAX };
@@ -329,7 +334,8 @@ impl Calls {
                 around.streams.handle_grant(token, &item, around.cx);
             }
             (Tag::BodyStop, Mode::Push) => {
-                around.streams.end_writer(token, ErrorKind::StreamClosed, around.cx);
+                let has_ended_wait = around.streams.end_writer(token, ErrorKind::StreamClosed, around.cx);
+                call.deadline.take_if(|_| has_ended_wait);
             }
             // The responder streams a reply that the caller did not ask for.
             (Tag::Part | Tag::LastPart, _) => {
@@ -345,8 +351,12 @@ impl Calls {
     pub(super) fn handle_timeout(&mut self, around: &mut Around<'_>, now: Instant) {
         if self.next_deadline.is_some_and(|deadline| deadline <= now) {
             for token in self.select(|call| call.deadline.is_some_and(|deadline| deadline <= now)) {
-                if matches!(self.table[&token].stage, Stage::NoSlot | Stage::InLine(_)) {
+                let Some(call) = self.table.get_mut(&token) else { continue };
+                if matches!(call.stage, Stage::NoSlot | Stage::InLine(_)) {
                     around.cx.host.count_backpressure();
+                } else if around.streams.is_writable(token, around.lanes) {
+                    call.deadline = None; // The wait is over, but the application had cancelled its write.
+                    continue;
                 }
                 self.end(token, Err(ErrorKind::Timeout), around);
             }

@@ -10,9 +10,14 @@ use std::time::{Duration, Instant};
 use super::item::Class;
 use super::options::{Options, URGENT_WINDOW};
 use super::window::Window;
+use super::wire::CHUNK_SIZE;
 
 /// The credit that a sender may use while the peer sends no status (M-2).
 pub(super) const INITIAL_CREDIT: u64 = 1 << 20;
+
+/// The shortest time over which a window's rate is measured. After a brief stall, a receiver reads a whole window at
+/// once. Over one short round trip, that would look like a faster path.
+const SAMPLE_PERIOD_MIN: Duration = Duration::from_millis(20);
 
 /// One of the four quantities that a receiver limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,6 +100,9 @@ pub(super) struct ReceiveCredit {
     queued: Totals,
     /// The limits in the last status.
     announced: Totals,
+    /// Whether the session is measuring the round trip of a new link. A pong that waits behind a whole window of pieces
+    /// would make the path look long, and double that window. The sender therefore gets one piece at a time (M-14).
+    pub(super) is_measuring: bool,
 }
 
 impl ReceiveCredit {
@@ -107,6 +115,7 @@ impl ReceiveCredit {
             received: Totals::default(),
             queued: Totals::default(),
             announced: Totals::default(),
+            is_measuring: false,
         }
     }
 
@@ -158,8 +167,11 @@ impl ReceiveCredit {
         self.announced[account].saturating_sub(self.received[account])
     }
 
+    #[inline]
     pub(super) fn window(&self, account: Account) -> u64 {
-        self.windows[account as usize].size()
+        let (size, (min, max)) = (self.windows[account as usize].size(), self.bounds[account as usize]);
+        let is_held_back = account == Account::Pieces && self.is_measuring && min < max;
+        if is_held_back { size.min(CHUNK_SIZE as u64) } else { size }
     }
 
     pub(super) fn is_update_due(&self) -> bool {
@@ -169,9 +181,9 @@ impl ReceiveCredit {
     /// Tunes the windows, and returns the limits for a status.
     pub(super) fn announce(&mut self, round_trip: Option<Duration>, now: Instant) -> Totals {
         for account in Account::ALL {
-            if let Some(round_trip) = round_trip.filter(|_| self.has_grown(account)) {
+            if let Some(round_trip) = round_trip.filter(|_| !self.is_measuring && self.has_grown(account)) {
                 let index = account as usize;
-                self.windows[index].tune(self.bounds[index], round_trip, now);
+                self.windows[index].tune(self.bounds[index], round_trip, SAMPLE_PERIOD_MIN, now);
             }
             self.announced[account] = self.announced[account].max(self.limit(account));
         }

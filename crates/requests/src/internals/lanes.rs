@@ -39,6 +39,8 @@ pub(super) struct Lane {
     history: History,
     /// Whether the next session must announce the end of the last one (M-10).
     announces_loss: bool,
+    /// Whether the peer's ordered items used this lane, in the last ended session that had a status (M-10).
+    pub(super) was_peers_main: bool,
 }
 
 impl Lane {
@@ -48,7 +50,8 @@ impl Lane {
             self.next_links.push(Transmitter::new(link, cx));
             return false;
         }
-        self.session = Some(Box::new(Session::new(link, self.history, self.announces_loss, cx, now)));
+        self.session =
+            Some(Box::new(Session::new((link, self.index), self.history, self.announces_loss, cx, now)));
         true
     }
 
@@ -65,6 +68,9 @@ impl Lane {
         self.next_links.retain(|next| next.link() != link);
         let session = self.session.take_if(|session| session.transmitter.link() == link)?;
         self.announces_loss = session.peer_may_expect_successor();
+        if session.remote.status().is_some() {
+            self.was_peers_main = session.remote.extension().is_some_and(|extension| extension.is_main_lane);
+        }
         self.history = match session.remote.status() {
             None if self.history != History::Statuses || !session.remote.support().awaits_status() => {
                 History::Unknown
@@ -138,6 +144,7 @@ impl Lanes {
                 next_links,
                 history,
                 announces_loss: false,
+                was_peers_main: false,
             });
             self.lanes.len() - 1
         });

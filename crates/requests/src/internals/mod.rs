@@ -529,11 +529,7 @@ impl Layer {
         if let Some(error) = peer.calls.error(stream) {
             return Poll::Ready(Err(error));
         }
-        let written = if cx.phase.accepts_replies() {
-            peer.streams.poll_write(stream, part, turn, &mut peer.lanes, cx)
-        } else {
-            Poll::Ready(Err(ErrorKind::Stopped))
-        };
+        let written = peer.streams.poll_write(stream, part, turn, &mut peer.lanes, cx);
         let is_body = peer.calls.set_waiting(stream, written.is_pending(), cx, now);
         // The peer may have the request of a body, and may have answered it.
         let error = if is_body { PeerError::unanswered } else { PeerError::undelivered };

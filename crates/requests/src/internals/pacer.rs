@@ -16,6 +16,9 @@ pub(super) struct Pacer {
     allowance: i64,
     /// The start of the slot that this peer has reserved.
     slot: Option<Instant>,
+    /// When a frame was last allowed.
+    opened_at: Option<Instant>,
+    has_spent: bool,
 }
 
 impl Pacer {
@@ -28,8 +31,11 @@ impl Pacer {
         let slot_bytes = i64::try_from(rate / SLOTS_PER_SECOND).unwrap_or(i64::MAX).max(1);
         self.allowance = self.allowance.min(slot_bytes); // A reload may have lowered the rate.
         while self.allowance <= 0 {
-            // Starting one slot early makes up for a timer that fires late.
-            let earliest = now.checked_sub(SLOT).unwrap_or(now);
+            // Unused slots since the last frame can pay for it. Otherwise, starting one slot early makes up for a timer
+            // that fires late.
+            let overdrawn_at = self.opened_at.filter(|_| self.allowance + slot_bytes <= 0);
+            let recent = now.checked_sub(SLOT).unwrap_or(now);
+            let earliest = overdrawn_at.map_or(recent, |overdrawn_at| overdrawn_at.min(recent));
             let start = *self.slot.get_or_insert_with(|| cx.host.reserve_bulk_slot(earliest, SLOT));
             if start > now {
                 cx.wake_at(start);
@@ -37,10 +43,18 @@ impl Pacer {
             }
             (self.allowance, self.slot) = (self.allowance + slot_bytes, None);
         }
+        self.opened_at = Some(now);
         true
     }
 
     pub(super) fn spend(&mut self, bytes: u64) {
         self.allowance = self.allowance.saturating_sub_unsigned(bytes);
+        self.has_spent = true;
+    }
+
+    /// Returns whether a bulk frame was sent since the last call.
+    #[inline]
+    pub(super) fn take_spent(&mut self) -> bool {
+        std::mem::take(&mut self.has_spent)
     }
 }

@@ -45,6 +45,9 @@ pub(super) struct Peer {
     pub(super) requests: OpenRequests,
     pub(super) streams: Streams,
     pacer: Pacer,
+    /// The position of the lane that is flushed first. It follows the last that sent bulk, so that the lanes share the
+    /// pacer's allowance (M-15).
+    first_lane: usize,
     /// The number of items that were lost since the last drain began.
     lost_in_drain: u64,
     loss_log: Throttle,
@@ -75,6 +78,7 @@ impl Peer {
             requests: OpenRequests::default(),
             streams: Streams::default(),
             pacer: Pacer::default(),
+            first_lane: 0,
             lost_in_drain: 0,
             loss_log: Throttle::default(),
             denial_log: Throttle::default(),
@@ -204,13 +208,13 @@ impl Peer {
     ) {
         let Some(lane) = self.lanes.all_mut().iter_mut().find(|lane| lane.has_link(link)) else { return };
         let Some(mut session) = lane.handle_down(link) else { return };
-        let (lane, next_link) = (lane.index, lane.take_next_link());
+        let (lane, was_peers_main, next_link) = (lane.index, lane.was_peers_main, lane.take_next_link());
         let is_stopping = matches!(cx.phase, Phase::Exporting | Phase::Closing | Phase::Stopped);
         let is_at_risk = session.has_messages_at_risk();
         if let Some(DownReason::Left(_)) = reason {
             session.confirm_written();
         }
-        // The successor writes what is in the link's queue.
+        // The successor writes what is in the link's queue, and reports its loss.
         let lost = if reason == Some(DownReason::HandedOver) {
             session.outbox.counted()
         } else {
@@ -228,6 +232,8 @@ impl Peer {
             cx.has_changed = true;
         } else if is_at_risk && !is_stopping && self.is_member() {
             self.lose(cx.main_lane, Loss::Lane(lane), cx, now);
+        } else if was_peers_main && !is_stopping && !matches!(reason, Some(DownReason::Left(_))) {
+            self.report_reconnect(0, cx); // M-10: the peer has more shards, and one of them has reported this.
         }
         if let Some(link) = next_link {
             self.handle_up(lane, link, cx, now);
@@ -430,7 +436,9 @@ impl Peer {
     #[inline]
     fn flush_lanes(&mut self, cx: &mut Context, now: Instant) {
         loop {
-            for position in 0..self.lanes.all().len() {
+            let (first, count) = (self.first_lane, self.lanes.all().len());
+            for offset in first..first + count {
+                let position = if offset < count { offset } else { offset - count };
                 while let Err(loss) = self.flush_lane(position, cx, now) {
                     let lane = self.lanes.all()[position].index;
                     if !self.fail_oversized_request(lane, cx) {
@@ -459,6 +467,9 @@ impl Peer {
         // Pieces let small items pass on a shared lane, and keep a rate limit smooth.
         let splits_bulk = *index == cx.main_lane || cx.settings.bulk_rate.is_some();
         let flushed = session.flush(credit, (&mut self.pacer, splits_bulk, refusing), cx, now);
+        if self.pacer.take_spent() {
+            self.first_lane = position + 1;
+        }
         session.outbox.windowed_by_parts.drain(..).for_each(|call| self.streams.window_by_parts(call));
         flushed
     }
@@ -556,14 +567,12 @@ impl Peer {
             self.lose(cx.main_lane, Loss::HandOff, cx, now);
             self.flush(cx, now);
         }
-        let is_member = self.is_member();
-        let lanes = self.lanes.all().iter().filter(|lane| is_member && !is_withheld(lane));
-        let sessions = lanes.clone().filter_map(|lane| lane.session.as_deref());
+        let lanes = self.lanes.all().iter().filter(|lane| lane.session.is_some() && !is_withheld(lane));
         // Without the main lane the peer is down for the successor, which therefore could not report a loss.
-        if !lanes.clone().any(|lane| lane.index == cx.main_lane && lane.session.is_some()) {
-            self.lost_in_drain += sessions.clone().map(Session::unconfirmed).sum::<u64>();
+        if !self.is_member() || !lanes.clone().any(|lane| lane.index == cx.main_lane) {
+            return Vec::new();
         }
-        sessions.map(|session| session.transmitter.link()).collect()
+        lanes.filter_map(|lane| Some(lane.session.as_ref()?.transmitter.link())).collect()
     }
 
     // Inspection.

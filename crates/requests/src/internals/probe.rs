@@ -38,6 +38,12 @@ impl Probe {
         *self = Self { ping: self.ping, ..Self::new() };
     }
 
+    /// Returns whether the first round trips of the current link are still being measured.
+    #[inline]
+    pub(super) fn is_measuring(&self) -> bool {
+        self.samples < FIRST_SAMPLES
+    }
+
     pub(super) fn is_due(&self) -> bool {
         self.state == State::Due
     }
@@ -56,7 +62,7 @@ impl Probe {
         if pong == self.ping {
             self.add_sample(now.saturating_duration_since(sent));
             self.samples = self.samples.saturating_add(1);
-            self.state = if self.samples < FIRST_SAMPLES { State::Due } else { State::Answered };
+            self.state = if self.is_measuring() { State::Due } else { State::Answered };
         }
         pong == self.ping
     }

@@ -63,7 +63,9 @@ impl Place {
 pub(super) struct Gate {
     pub(super) awaits_status: bool,
     pub(super) payload_max: usize,
+    /// Neither of these two holds until the peer has sent something.
     pub(super) is_extended: bool,
+    pub(super) lacks_extension: bool,
 }
 
 impl Gate {
@@ -81,7 +83,7 @@ impl Gate {
     pub(super) fn check(self, request: &Item) -> Result<(), ErrorKind> {
         if request.payload.len() > self.payload_max {
             Err(ErrorKind::TooLarge)
-        } else if request.tag == Tag::PushRequest && !self.is_extended && !self.awaits_status {
+        } else if request.tag == Tag::PushRequest && self.lacks_extension {
             Err(ErrorKind::Unsupported)
         } else {
             Ok(())

@@ -93,6 +93,12 @@ impl Remote {
         }
     }
 
+    /// Returns whether the peer is known to lack the extension. A silent one may only be slow (M-11, M-12).
+    #[inline]
+    pub(super) fn lacks_extension(&self) -> bool {
+        matches!(self, Self::Plain | Self::Known(Status { extension: None, .. }))
+    }
+
     /// Handles a request or reply. On an inherited link, those precede the status of any peer (M-8).
     #[inline]
     pub(super) fn handle_marked_item(&mut self) {

@@ -65,6 +65,7 @@ struct Receipts {
 #[derive(Debug)]
 pub(super) struct Session {
     id: u64,
+    is_main_lane: bool,
     /// The ID of a session whose last status is still to be sent (M-10).
     ended_id: Option<u64>,
     pub(super) transmitter: Transmitter,
@@ -85,7 +86,7 @@ pub(super) struct Session {
 impl Session {
     /// Starts a session on a link. `announces_loss` makes the peer report a loss even if it saw no link fail.
     pub(super) fn new(
-        link: LinkId,
+        (link, lane): (LinkId, u16),
         history: History,
         announces_loss: bool,
         cx: &mut Context,
@@ -94,6 +95,7 @@ impl Session {
         Self {
             ended_id: announces_loss.then(|| cx.session_id()),
             id: cx.session_id(),
+            is_main_lane: lane == cx.main_lane,
             transmitter: Transmitter::new(link, cx),
             outbox: Outbox::default(),
             remote: Remote::new(history, now),
@@ -138,6 +140,7 @@ impl Session {
             awaits_status: self.remote.support().awaits_status(),
             payload_max: self.payload_max(),
             is_extended: self.remote.extension().is_some(),
+            lacks_extension: self.remote.lacks_extension(),
         }
     }
 
@@ -190,11 +193,7 @@ impl Session {
 
     /// Counts what the socket has taken as received, if the peer confirms nothing itself.
     pub(super) fn confirm_written(&mut self) {
-        // A silent peer may only be slow.
-        let support = self.remote.support();
-        let confirms_nothing =
-            self.remote.extension().is_none() && !support.awaits_status() && support != Support::Silent;
-        if confirms_nothing && self.transmitter.is_written() {
+        if self.remote.lacks_extension() && self.transmitter.is_written() {
             self.receipts.confirmed = self.outbox.items_sent;
         }
     }
@@ -256,6 +255,7 @@ impl Session {
             return Err(Loss::NotReading);
         }
         self.transmitter.retry()?;
+        credit.is_measuring = self.probe.is_measuring() && self.remote.extension().is_some();
         // M-1: the status goes first, because a request before it would tell the peer that this end is plain.
         self.flush_status(credit, refusing, cx, now)?;
         if self.outbox.is_empty() {
@@ -338,6 +338,7 @@ impl Session {
             items_sent: self.outbox.items_sent,
             items_received: self.confirmable.unwrap_or(self.items_received),
             refusing: flags.refusing,
+            is_main_lane: self.is_main_lane,
         };
         Status {
             session: self.id,

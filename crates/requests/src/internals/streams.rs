@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
@@ -21,6 +21,10 @@ pub(super) const STREAM_WINDOW: u64 = 256 * 1024;
 
 /// The window in parts, for a responder without the extension.
 pub(super) const PART_WINDOW: u32 = 8;
+
+/// The time after which the reader of a body grants credit for any part that is read. The caller's time limit starts
+/// again with each grant, and a quarter of a grown window can take a slow reader much longer.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a stream carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,6 +63,8 @@ struct Reader {
     received: u64,
     consumed: u64,
     granted: u64,
+    /// When a part that was read last caused a grant.
+    granted_at: Option<Instant>,
 }
 
 impl Reader {
@@ -67,8 +73,9 @@ impl Reader {
         self.window.size().saturating_sub(STREAM_WINDOW)
     }
 
-    fn is_grant_due(&self) -> bool {
+    fn is_grant_due(&self, now: Instant) -> bool {
         (self.consumed + self.window.size()).saturating_sub(self.granted) > self.window.size() / 4
+            || self.content == Content::Body && self.granted_at.is_none_or(|at| at + PROGRESS_INTERVAL <= now)
     }
 
     /// Returns the item that lets the writer fill the window.
@@ -154,6 +161,7 @@ impl Streams {
             received: 0,
             consumed: 0,
             granted: 0,
+            granted_at: None,
         })
     }
 
@@ -289,14 +297,15 @@ impl Streams {
         // After its last part, the sender of a body takes grants as signs of progress.
         let needs_grants =
             reader.end.as_ref().is_none_or(|end| end.is_ok() && reader.content == Content::Body);
-        let is_grant_due = needs_grants && reader.is_grant_due();
+        let is_grant_due = needs_grants && reader.is_grant_due(now);
         if is_grant_due {
+            reader.granted_at = Some(now);
             if reader.content != Content::ReplyByParts {
                 self.growth -= reader.growth();
                 let max = STREAM_WINDOW.saturating_add(cx.options.window_max.saturating_sub(self.growth));
                 reader.window.grow_to(max.min(2 * cost)); // The writer can then send one part while one is read.
                 if let Some(round_trip) = lanes.session(reader.address.lane).and_then(Session::round_trip) {
-                    reader.window.tune((reader.window.size(), max), round_trip, now);
+                    reader.window.tune((reader.window.size(), max), round_trip, Duration::ZERO, now);
                 }
                 self.growth += reader.growth();
             }
@@ -334,6 +343,7 @@ impl Streams {
     ) -> Poll<Result<(), ErrorKind>> {
         let writer = self.writers.get_mut(&token).ok_or(ErrorKind::StreamClosed)?;
         match writer.end {
+            None if !cx.phase.accepts_replies() => return Poll::Ready(Err(ErrorKind::Stopped)),
             None => {}
             Some(Ok(())) if payload.is_some() => return Poll::Ready(Err(ErrorKind::StreamClosed)),
             Some(end) => return Poll::Ready(end),
@@ -361,6 +371,16 @@ impl Streams {
     }
 
     // Inspection.
+
+    /// Returns whether a writer is open, and waits neither for credit nor in the line of its queue.
+    pub(super) fn is_writable(&self, token: Token, lanes: &Lanes) -> bool {
+        self.writers.get(&token).is_some_and(|writer| {
+            let queue = lanes.session(writer.address.lane).map(|session| &session.outbox[QueueId::Parts]);
+            let is_in_line =
+                queue.zip(writer.turn).is_some_and(|(queue, turn)| queue.is_called(turn) == Some(false));
+            writer.end.is_none() && writer.sent < writer.limit && !is_in_line
+        })
+    }
 
     /// Returns whether a reply is still being written.
     pub(super) fn is_replying(&self) -> bool {

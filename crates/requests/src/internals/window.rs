@@ -38,13 +38,19 @@ impl Window {
         self.size = self.size.max(size);
     }
 
-    /// Moves the size towards its target, within `min..=max`, at most once per round trip.
+    /// Moves the size towards its target, within `min..=max`, at most once per round trip and per `period_min`.
     ///
     /// `round_trip` must be the shortest one seen. A window that is too large lengthens the others, and would keep
     /// growing.
-    pub(super) fn tune(&mut self, (min, max): (u64, u64), round_trip: Duration, now: Instant) {
+    pub(super) fn tune(
+        &mut self,
+        (min, max): (u64, u64),
+        round_trip: Duration,
+        period_min: Duration,
+        now: Instant,
+    ) {
         let elapsed = now.saturating_duration_since(*self.sampled_at.get_or_insert(now));
-        if elapsed.is_zero() || elapsed < round_trip {
+        if elapsed.is_zero() || elapsed < round_trip.max(period_min) {
             return;
         }
         let consumed = std::mem::take(&mut self.consumed);
@@ -73,7 +79,7 @@ mod tests {
         let start = window.sampled_at.unwrap_or_else(Instant::now);
         for round in 0..100 {
             window.consume(window.size.min(path), backlog);
-            window.tune(BOUNDS, ROUND_TRIP, start + ROUND_TRIP * round);
+            window.tune(BOUNDS, ROUND_TRIP, Duration::ZERO, start + ROUND_TRIP * round);
         }
         window.size
     }

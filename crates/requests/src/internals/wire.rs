@@ -27,6 +27,7 @@ const HANDING_OFF: u8 = 1;
 const READY_FOR_HAND_OFF: u8 = 2;
 const EXTENDED: u8 = 4;
 const REFUSING: u8 = 8;
+const MAIN_LANE: u8 = 16;
 
 /// The layout of `reserved_command` in every frame but a status.
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -102,6 +103,8 @@ pub(super) struct Extension {
     pub(super) items_received: u64,
     /// The sender has removed the recipient from its roster (M-11).
     pub(super) refusing: bool,
+    /// Whether the sender's ordered items use this lane.
+    pub(super) is_main_lane: bool,
 }
 
 impl Status {
@@ -120,7 +123,10 @@ impl Status {
         };
         if let Some(extension) = self.extension {
             fields = StatusFields {
-                flags: fields.flags | EXTENDED | flag(extension.refusing, REFUSING),
+                flags: fields.flags
+                    | EXTENDED
+                    | flag(extension.refusing, REFUSING)
+                    | flag(extension.is_main_lane, MAIN_LANE),
                 payload_max: extension.payload_max.into(),
                 ping: extension.ping.into(),
                 pong: extension.pong.into(),
@@ -142,6 +148,7 @@ impl Status {
             items_sent: fields.items_sent.get(),
             items_received: fields.items_received.get(),
             refusing: fields.flags & REFUSING != 0,
+            is_main_lane: fields.flags & MAIN_LANE != 0,
         });
         let totals = |[ordered, bulk, pieces]: [U64; 3], urgent: U64| {
             Totals([ordered.get(), bulk.get(), pieces.get(), extension.map_or(0, |_| urgent.get())])
@@ -321,6 +328,7 @@ mod tests {
             items_sent: 11,
             items_received: 12,
             refusing: true,
+            is_main_lane: true,
         };
         let status = Status {
             session: 1,
@@ -333,7 +341,7 @@ mod tests {
         };
         let header = status.encode(CLUSTER).header;
         let mut expected = [0; 128];
-        (expected[0], expected[3], expected[4], expected[8], expected[12]) = (1, 2 | 4 | 8, 21, 22, 23);
+        (expected[0], expected[3], expected[4], expected[8], expected[12]) = (1, 2 | 4 | 8 | 16, 21, 22, 23);
         for value in 1..=12 {
             expected[8 + 8 * usize::from(value)] = value;
         }

@@ -36,7 +36,8 @@ impl<C: Codec> Call<C> {
         Self { shared, peer, payload, timeout, class: Class::Ordered, codec: PhantomData }
     }
 
-    /// Sets the time limit, which includes any wait for queue capacity. For a stream it applies to each part.
+    /// Sets the time limit, which includes any wait for queue capacity. For a stream it applies to each part,
+    /// which may have to wait for one whole bulk payload to the same peer.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }

@@ -95,8 +95,8 @@ impl<C: Codec> ReplySender<C> {
 /// The sending end of a request's body. See [`Call::push`](super::Call::push). It is also an [`AsyncWrite`].
 ///
 /// If it is dropped before [`finish`](Self::finish), the request is cancelled, and the peer's [`Body`] ends with
-/// [`ErrorKind::Dropped`]. The request's time limit applies to each wait, and starts again whenever the peer has read
-/// a quarter of its window.
+/// [`ErrorKind::Dropped`]. The request's time limit applies to each wait, and starts again while the peer keeps
+/// reading.
 #[must_use = "dropping the sender cancels the request"]
 pub struct BodySender<C: Codec = Raw>(PartWriter, PhantomData<fn() -> C>);
 

@@ -14,6 +14,7 @@ mod cluster;
 mod faults;
 mod hand_off;
 mod ledger;
+mod pair;
 mod payload;
 mod plan;
 mod process;
@@ -23,5 +24,6 @@ mod shell;
 mod task;
 mod testbed;
 
+pub use self::pair::Pair;
 pub(super) use self::script::Script;
 pub use self::testbed::Testbed;

@@ -93,6 +93,7 @@ fn peer_without_the_extension_gets_no_body() {
             Node::with_listener(config(&fixture, ""), NodeOptions::new(B), fixture.listener(1)).unwrap(),
         );
         a.wait_for_peer(B).await.unwrap();
+        a.request(B, &Bytes::new()).await.unwrap(); // Until its first reply, the peer may only be slow.
         let error = a.request(B, &Bytes::new()).push().await.unwrap_err();
         assert_eq!((error.kind(), error.may_have_arrived()), (ErrorKind::Unsupported, false));
     });

@@ -94,6 +94,7 @@ impl HandOff {
             (Step::Pausing, Phase::Pausing(_)) => {}
             (Step::Pausing, Phase::Paused) => {
                 if is_over && self.is_patient {
+                    application.check_idle()?; // A task that is stuck is the cause, as in a shutdown.
                     return Err(broken!(Drains, "{:?} could not drain in {AMPLE_GRACE:?}", cx.shell.host));
                 }
                 cx.ledger.count(if is_over { "pause runs out of time" } else { "pause drains" });

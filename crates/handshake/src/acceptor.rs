@@ -230,8 +230,8 @@ fn check_hello<'a>(
         return Err(Status::CLUSTER_MISMATCH.into());
     }
     // A version 1 Hello has no flags, so it never is an introduction.
-    let is_introduction = config.flags.is_introduction(fields.flags(), fields.lane.get());
-    if !is_introduction {
+    let (offered, lane) = (fields.flags(), fields.lane.get());
+    if !config.flags.is_introduction(offered, lane) {
         check_dialer(hello.sender(), config.local.replica, &config.roster)?;
     } else if fields.incarnation.get() == config.local.incarnation {
         return Err(Status::DUPLICATE_REPLICA.into()); // I-2: this node's own Hello, reflected
@@ -248,8 +248,7 @@ fn check_hello<'a>(
     if hello.version() == Version::V2 && !config.releases.contains(&hello.release()) {
         return Err(Status::RELEASE_MISMATCH.into());
     }
-    let sealed = if is_introduction { Flags::SEALED } else { Flags::NONE }; // I-1
-    let missing = (config.flags.required | sealed).without(fields.flags());
+    let missing = config.flags.required_for(offered, lane).without(config.flags.select(offered, lane));
     if missing != Flags::NONE {
         return Err(RejectReason { missing, ..Status::POLICY_MISMATCH.into() });
     }

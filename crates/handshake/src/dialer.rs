@@ -221,7 +221,7 @@ impl Dialer {
     ) -> Result<(AwaitChallenge<L>, Hello), DialFailed<L>> {
         let config = &self.0;
         let local = &config.local;
-        let offered = config.flags.offered_in(&binding);
+        let offered = config.flags.offered_in(&binding, target.lane);
         let v1 = config.version == Version::V1;
         if local.replica >= target.peer && !config.flags.is_introduction(offered, target.lane) {
             let error = DialError::Direction { local: local.replica, peer: target.peer };
@@ -366,12 +366,7 @@ impl<L> AwaitChallenge<L> {
             if !offered.contains(selected) {
                 return Err(DialError::NotOffered { selected, offered });
             }
-            // I-1: an introduction never becomes a link, and is never sent in the clear.
-            let required = if config.flags.is_introduction(offered, ours.lane.get()) {
-                config.flags.required | Flags::INTRODUCTION | Flags::SEALED
-            } else {
-                config.flags.required
-            };
+            let required = config.flags.required_for(offered, ours.lane.get());
             if !selected.contains(required) {
                 return Err(DialError::Policy { required, selected });
             }

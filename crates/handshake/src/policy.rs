@@ -30,12 +30,23 @@ impl FlagPolicy {
         self.supported | self.required
     }
 
-    /// Returns the flags that a dialer offers over `binding`. TLS already encrypts, so inside TLS the dialer
+    /// Returns the flags that a dialer offers over `binding` on `lane`. TLS already encrypts, so inside TLS the dialer
     /// offers sealing only if it is required (S-6).
-    pub(crate) fn offered_in(self, binding: &ChannelBinding) -> Flags {
-        match binding {
-            ChannelBinding::None => self.offered(),
-            ChannelBinding::TlsExporter(_) => self.supported.without(Flags::SEALED) | self.required,
+    pub(crate) fn offered_in(self, binding: &ChannelBinding, lane: u16) -> Flags {
+        let optional = match binding {
+            ChannelBinding::None => self.supported,
+            ChannelBinding::TlsExporter(_) => self.supported.without(Flags::SEALED),
+        };
+        optional | self.required_for(self.offered(), lane)
+    }
+
+    /// Returns the flags that the acceptor must select from a Hello with the `offered` flags on `lane`. An introduction
+    /// never becomes a link, and is never sent in the clear (I-1).
+    pub(crate) fn required_for(self, offered: Flags, lane: u16) -> Flags {
+        if self.is_introduction(offered, lane) {
+            self.required | Flags::INTRODUCTION | Flags::SEALED
+        } else {
+            self.required
         }
     }
 

@@ -4,6 +4,7 @@
 mod attacks;
 mod constant_time;
 mod dialer_reject;
+mod introductions;
 mod pairwise;
 mod policy;
 mod predicates;

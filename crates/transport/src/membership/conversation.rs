@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
-use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, Status};
+use replink_frame::{ClusterId, Command, Flags, GenericHeader, HEADER_SIZE, Status};
 use replink_handshake::{Authenticated, DialError, Peer, Side};
 use thiserror::Error;
 
@@ -41,7 +41,11 @@ pub enum CallError {
 impl From<DialFailure> for CallError {
     fn from(failure: DialFailure) -> Self {
         match failure {
-            DialFailure::Handshake(DialError::Policy { .. }) => Self::Unanswered,
+            DialFailure::Handshake(DialError::Policy { selected, .. })
+                if !selected.contains(Flags::INTRODUCTION) =>
+            {
+                Self::Unanswered
+            }
             DialFailure::Handshake(DialError::Rejected(reject))
                 if matches!(reject.status, Status::DIRECTIONAL_RULE | Status::NOT_ALLOWED) =>
             {

@@ -15,6 +15,14 @@ pub enum Weakness {
     AnyVersion,
     /// A dialer believes a late reject without checking its MAC.
     AnyLateReject,
+    /// The dialer of an introduction accepts a challenge from any id, even with a pair secret.
+    AnyAcceptor,
+    /// The dialer of an introduction does not require flag 16.
+    OptionalIntroduction,
+    /// An introduction is sealed only if both ends seal their links.
+    OptionalSealing,
+    /// An acceptor answers an introduction that carries its own incarnation.
+    OwnIncarnation,
 }
 
 const DIALER: Term = Term::Number(1);

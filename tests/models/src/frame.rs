@@ -8,6 +8,11 @@ use crate::term::{ATTACKER, Origin, Term};
 pub const EPHEMERAL: u8 = 4;
 /// The flag for sealed records.
 pub const SEALED: u8 = 8;
+/// The flag for an introduction.
+pub const INTRODUCTION: u8 = 16;
+
+/// The lane of probes and introductions.
+pub const PROBE_LANE: u8 = u8::MAX;
 
 /// The three handshake commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -108,6 +113,12 @@ impl Frame {
             Field::Lane => self.lane = 0,
         }
         self
+    }
+
+    /// Returns the changes of one field that may turn a link into an introduction, or weaken an introduction.
+    pub fn variations_of_kind(self) -> [Self; 3] {
+        let inverting = |flag| Self { flags: self.flags ^ flag, ..self };
+        [inverting(INTRODUCTION), inverting(SEALED), Self { lane: PROBE_LANE, ..self }]
     }
 
     /// Returns this frame and every frame that differs from it in one field. Nonces and shares are taken from

@@ -1,4 +1,5 @@
-//! A model of concurrent handshakes (protocol section 3) in which the attacker relays every frame.
+//! A model of concurrent handshakes of links and introductions (protocol sections 3 and 9), in which the attacker
+//! relays every frame.
 //!
 //! A transition delivers a frame that its receiver accepts. Frames that would be discarded change nothing and are not
 //! modelled.
@@ -8,7 +9,7 @@ pub mod claims;
 use stateright::{Model, Property};
 
 use crate::formulas::{Formulas, Weakness};
-use crate::frame::{Command, EPHEMERAL, Frame, SEALED};
+use crate::frame::{Command, EPHEMERAL, Frame, INTRODUCTION, PROBE_LANE, SEALED};
 use crate::term::{ATTACKER, Knowledge, Origin, Term};
 
 /// Origins of random values: acceptor `i` is `FIRST_ACCEPTOR + i`. Dialer `i` is `i`, or `NEXT_ATTEMPT + i`
@@ -21,7 +22,10 @@ const NEXT_ATTEMPT: Origin = 50;
 #[expect(clippy::exhaustive_structs, missing_docs, reason = "test input")]
 pub struct Dialer {
     pub replica: u8,
+    /// Identifies the process, together with `replica`.
+    pub incarnation: u8,
     pub to: u8,
+    pub lane: u8,
     pub cluster: u8,
     pub version: u8,
     /// The keys that it offers, in order.
@@ -35,6 +39,8 @@ pub struct Dialer {
 #[expect(clippy::exhaustive_structs, missing_docs, reason = "test input")]
 pub struct Acceptor {
     pub replica: u8,
+    /// Identifies the process, together with `replica`.
+    pub incarnation: u8,
     pub cluster: u8,
     pub lowest_version: u8,
     /// The keys that it accepts from each replica that may dial it.
@@ -51,6 +57,8 @@ pub struct Scenario {
     pub dialers: Vec<Dialer>,
     /// Each accepts one handshake.
     pub acceptors: Vec<Acceptor>,
+    /// Whether the keys are pair secrets. This matters only to introductions (I-2).
+    pub pair_secrets: bool,
     /// The keys whose secrets the attacker knows from the start.
     pub leaked: Vec<u8>,
     /// A replica that the attacker controls. The claims do not cover sessions with it.
@@ -106,19 +114,61 @@ pub enum Accepting {
     Answered(Frame, Frame, Outcome),
 }
 
+impl Dialer {
+    /// Whether this session dials an introduction (I-1).
+    fn introduces(&self) -> bool {
+        self.version == 2 && self.lane == PROBE_LANE && self.offers & INTRODUCTION != 0
+    }
+}
+
 impl Acceptor {
-    /// Returns the key for `hello`. Version 1 names no key, so its scenarios use the ring's first.
-    fn key_of(&self, hello: Frame) -> Option<u8> {
-        let (_, ring) = self.rings.iter().find(|(from, _)| *from == hello.replica)?;
+    /// Whether this acceptor takes `hello` for an introduction (I-1).
+    fn is_introduction(&self, hello: Frame) -> bool {
+        hello.lane == PROBE_LANE && hello.flags & self.supports & INTRODUCTION != 0
+    }
+}
+
+impl Scenario {
+    fn has(&self, weakness: Weakness) -> bool {
+        self.formulas.weakness == Some(weakness)
+    }
+
+    fn has_introductions(&self) -> bool {
+        self.acceptors.iter().any(|acceptor| acceptor.supports & INTRODUCTION != 0)
+    }
+
+    /// Returns the acceptor's key for `hello`. Version 1 names no key, so its scenarios use the ring's first.
+    fn key_of_acceptor(&self, acceptor: &Acceptor, hello: Frame) -> Option<u8> {
+        // I-2: with a shared key, an introduction may come from any id.
+        let any_id = acceptor.is_introduction(hello) && !self.pair_secrets;
+        let (_, ring) = acceptor.rings.iter().find(|(from, _)| any_id || *from == hello.replica)?;
         if hello.version == 1 {
             ring.first().copied()
         } else {
             ring.iter().copied().find(|key| *key == hello.key)
         }
     }
-}
 
-impl Scenario {
+    /// Whether `replica` is one that the dialer means to reach. With a shared key, any may answer an introduction (I-2).
+    fn is_intended(&self, dialer: usize, replica: u8) -> bool {
+        let dialer = self.dialers[dialer];
+        replica == dialer.to || dialer.introduces() && !self.pair_secrets
+    }
+
+    /// Returns the flag that both ends of an introduction require, whatever their setting for links (I-1).
+    fn sealing(&self) -> u8 {
+        if self.has(Weakness::OptionalSealing) { 0 } else { SEALED }
+    }
+
+    /// Returns the flags that an acceptor selects (D-3, I-1).
+    fn select(&self, acceptor: &Acceptor, hello: Frame) -> u8 {
+        if acceptor.is_introduction(hello) {
+            hello.flags & (acceptor.supports | self.sealing())
+        } else {
+            hello.flags & acceptor.supports & !INTRODUCTION
+        }
+    }
+
     fn hello(&self, index: usize, key: usize) -> Frame {
         let dialer = self.dialers[index];
         let origin = origin(if key == 0 { 0 } else { NEXT_ATTEMPT }, index);
@@ -133,8 +183,8 @@ impl Scenario {
             flags: dialer.offers,
             key: dialer.ring[key],
             share: (dialer.offers & crate::frame::EPHEMERAL != 0).then_some(origin),
-            incarnation: 1,
-            lane: 1,
+            incarnation: dialer.incarnation,
+            lane: dialer.lane,
         };
         if dialer.version == 1 { frame.in_version_1() } else { frame }
     }
@@ -181,7 +231,7 @@ impl Scenario {
         }
         for (acceptor, accepting) in self.acceptors.iter().zip(&state.acceptors) {
             let Accepting::Answered(hello, challenge, outcome) = *accepting else { continue };
-            let Some(key) = acceptor.key_of(hello) else { continue };
+            let Some(key) = self.key_of_acceptor(acceptor, hello) else { continue };
             let refused_at_once = matches!(outcome, Outcome::RejectSent(None, _));
             if !refused_at_once {
                 known.learn(self.formulas.acceptor_mac(key, hello, challenge));
@@ -205,7 +255,7 @@ impl Scenario {
         known: &Knowledge,
         moves: &mut Vec<Move>,
     ) {
-        let Some(key) = self.acceptors[index].key_of(hello) else { return };
+        let Some(key) = self.key_of_acceptor(&self.acceptors[index], hello) else { return };
         let verifies = |last: Frame| known.derives(&self.formulas.dialer_mac(key, hello, challenge, last));
         if verifies(finish(hello, challenge)) {
             moves.push(Move::Finish(index));
@@ -231,8 +281,8 @@ impl Scenario {
         }
         let key = self.key_of_dialer(index, dialing.hello);
         // Version 1 rejects have no MAC.
-        let needs_no_mac = answer.version == 1 && answer.status != 0
-            || late && self.formulas.weakness == Some(Weakness::AnyLateReject);
+        let needs_no_mac =
+            answer.version == 1 && answer.status != 0 || late && self.has(Weakness::AnyLateReject);
         if needs_no_mac || known.derives(&self.formulas.acceptor_mac(key, dialing.hello, answer)) {
             let found = if answer.status == 0 { Move::Challenge } else { Move::Reject };
             moves.push(found(index, answer));
@@ -243,36 +293,45 @@ impl Scenario {
         let keys: Vec<u8> = self.keys().collect();
         let mut all = frames;
         for _ in 0..changes {
-            all = all.into_iter().flat_map(|frame| frame.variations(origins, &keys)).collect();
+            let of_kind = all.iter().filter(|frame| frame.version == 2 && self.has_introductions());
+            let of_kind = of_kind.flat_map(|frame| frame.variations_of_kind());
+            all = all.iter().flat_map(|frame| frame.variations(origins, &keys)).chain(of_kind).collect();
             all.sort_unstable();
             all.dedup();
         }
         all
     }
 
-    /// Returns the acceptor's challenge for a Hello, and the reject to send instead if a required flag is
-    /// missing. Returns `None` where the reject would have no MAC, since the attacker could forge that
+    /// Returns the acceptor's challenge for a Hello, and the reject to send instead if the Hello is reflected or
+    /// lacks a required flag. Returns `None` where the reject would have no MAC, since the attacker could forge that
     /// anyway.
     fn answer(&self, index: usize, hello: Frame) -> Option<(Frame, Option<Frame>)> {
         let acceptor = &self.acceptors[index];
+        let is_introduction = acceptor.is_introduction(hello);
         let good = hello.command == Command::Hello
             && hello.version >= acceptor.lowest_version
             && hello.cluster == acceptor.cluster
-            && hello.replica < acceptor.replica
+            && (is_introduction || hello.replica < acceptor.replica) // H-1, I-2
             && hello.nonce.is_some()
             && hello.share.is_some() == (hello.flags & EPHEMERAL != 0);
-        acceptor.key_of(hello).filter(|_| good)?;
-        let challenge = challenge(acceptor, index, hello);
-        let lacks = acceptor.requires & !hello.flags != 0;
-        Some((challenge, lacks.then(|| reject_of_acceptor(challenge, POLICY))))
+        self.key_of_acceptor(acceptor, hello).filter(|_| good)?;
+        let challenge = challenge(acceptor, index, hello, self.select(acceptor, hello));
+        let is_reflected = is_introduction && hello.incarnation == acceptor.incarnation;
+        let required = acceptor.requires | if is_introduction { self.sealing() } else { 0 };
+        let status = if is_reflected && !self.has(Weakness::OwnIncarnation) {
+            Some(DUPLICATE)
+        } else {
+            (required & !hello.flags != 0).then_some(POLICY)
+        };
+        Some((challenge, status.map(|status| reject_of_acceptor(challenge, status))))
     }
 
     /// Whether a dialer gets as far as verifying the MAC of this challenge or reject.
     fn reaches_mac_check(&self, index: usize, dialing: &Dialing, answer: Frame) -> bool {
         let dialer = &self.dialers[index];
-        let any_version = self.formulas.weakness == Some(Weakness::AnyVersion);
-        let version = answer.version == dialing.hello.version || any_version;
-        let sender = answer.replica == dialer.to && answer.cluster == dialer.cluster;
+        let version = answer.version == dialing.hello.version || self.has(Weakness::AnyVersion);
+        let any_id = dialer.introduces() && self.has(Weakness::AnyAcceptor);
+        let sender = (any_id || self.is_intended(index, answer.replica)) && answer.cluster == dialer.cluster;
         // A reject may be about a wrong replica or cluster, so these need not match.
         answer.command == Command::Challenge && version && (sender || answer.status != 0)
     }
@@ -283,27 +342,27 @@ impl Scenario {
         let hello = dialing.hello;
         let repeated = challenge.version == 1 || (challenge.key, challenge.lane) == (hello.key, hello.lane);
         let share = challenge.share.is_some() == (challenge.flags & EPHEMERAL != 0);
-        repeated && share && challenge.flags & !hello.flags == 0 && dialer.requires & !challenge.flags == 0
+        let kind = if self.has(Weakness::OptionalIntroduction) { 0 } else { INTRODUCTION };
+        let required = dialer.requires | if dialer.introduces() { kind | self.sealing() } else { 0 };
+        repeated && share && challenge.flags & !hello.flags == 0 && required & !challenge.flags == 0
     }
 
     fn is_honest(&self, replica: u8) -> bool {
         self.owned != Some(replica)
     }
 
-    /// Iterates over the dialers' links to honest replicas, including links that a late reject ended.
+    /// Iterates over the dialers' links and introductions whose challenge names an honest replica, including those that
+    /// a late reject ended.
     fn links_of_dialers<'a>(
         &'a self,
         state: &'a State,
     ) -> impl Iterator<Item = (usize, Dialing, Frame)> + 'a {
-        let honest = |index: &usize| self.is_honest(self.dialers[*index].to);
-        state.dialers.iter().enumerate().filter(move |(index, _)| honest(index)).filter_map(
-            |(index, dialing)| match dialing.outcome {
-                Outcome::Up(challenge) | Outcome::RejectReceived(Some(challenge), _) => {
-                    Some((index, *dialing, challenge))
-                }
-                _ => None,
-            },
-        )
+        state.dialers.iter().enumerate().filter_map(|(index, dialing)| match dialing.outcome {
+            Outcome::Up(challenge) | Outcome::RejectReceived(Some(challenge), _) => {
+                self.is_honest(challenge.replica).then_some((index, *dialing, challenge))
+            }
+            _ => None,
+        })
     }
 
     fn links_of_acceptors<'a>(
@@ -319,9 +378,7 @@ impl Scenario {
     }
 
     fn flags_of_both(&self, dialer: usize, acceptor: usize) -> u8 {
-        let dialer = self.dialers[dialer];
-        // H-13: version 1 has no flags.
-        if dialer.version == 1 { 0 } else { dialer.offers & self.acceptors[acceptor].supports }
+        self.select(&self.acceptors[acceptor], self.hello(dialer, 0))
     }
 }
 
@@ -460,7 +517,7 @@ impl Model for Scenario {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        claims::all()
+        claims::all(self)
     }
 }
 
@@ -499,7 +556,7 @@ fn hellos(state: &State) -> Vec<Frame> {
     let mut all: Vec<Frame> = sent.collect();
     let own = all.iter().map(|hello| {
         let share = (hello.version == 2).then_some(ATTACKER);
-        let flags = if hello.version == 2 { EPHEMERAL | SEALED } else { 0 };
+        let flags = if hello.version == 2 { EPHEMERAL | SEALED | hello.flags & INTRODUCTION } else { 0 };
         Frame { nonce: Some(ATTACKER), share, flags, ..*hello }
     });
     let own: Vec<Frame> = own.collect();
@@ -534,9 +591,8 @@ impl Dialing {
     }
 }
 
-fn challenge(acceptor: &Acceptor, index: usize, hello: Frame) -> Frame {
+fn challenge(acceptor: &Acceptor, index: usize, hello: Frame, flags: u8) -> Frame {
     let origin = origin(FIRST_ACCEPTOR, index);
-    let flags = hello.flags & acceptor.supports;
     let frame = Frame {
         command: Command::Challenge,
         cluster: acceptor.cluster,
@@ -545,7 +601,7 @@ fn challenge(acceptor: &Acceptor, index: usize, hello: Frame) -> Frame {
         nonce: Some(origin),
         flags,
         share: (flags & EPHEMERAL != 0).then_some(origin),
-        incarnation: 1,
+        incarnation: acceptor.incarnation,
         ..hello
     };
     if hello.version == 1 { frame.in_version_1() } else { frame }

@@ -1,9 +1,11 @@
 //! The handshake properties that must hold against any attacker (`docs/security.md`).
+//!
+//! The claims about links also cover introductions.
 
 use stateright::Property;
 
-use super::{Accepting, Dialing, FIRST_ACCEPTOR, NEXT_ATTEMPT, Outcome, Scenario, State};
-use crate::frame::Frame;
+use super::{Accepting, Dialer, Dialing, FIRST_ACCEPTOR, NEXT_ATTEMPT, Outcome, Scenario, State};
+use crate::frame::{Frame, INTRODUCTION, SEALED};
 
 /// Every accepted link matches exactly one session of the dialer that it names, with identical frames.
 pub const ACCEPTED: &str = "every accepted link matches one dialer session";
@@ -17,12 +19,20 @@ pub const REFUSED_IN_VERSION_1: &str = "a believed version 1 reject was sent by 
 pub const STRENGTH: &str = "no link is downgraded";
 /// Only the two ends know a session key, even if all secrets leak later.
 pub const SECRECY: &str = "session keys stay secret";
+/// Each end completes an introduction if, and only if, the dialer began one.
+pub const KIND: &str = "no introduction is taken for a link, and no link for an introduction";
+/// An acceptor never authenticates a dialer of its own process.
+pub const UNREFLECTED: &str = "no process is introduced to itself";
+/// The attacker cannot read the roster that either end of an introduction sends after the handshake.
+pub const ROSTER: &str = "rosters stay secret";
 
 /// Guards against a model in which the claims hold only because no link comes up.
 pub const LINKED: &str = "a link comes up";
+/// The same for introductions, in the scenarios that have them.
+pub const INTRODUCED: &str = "an introduction completes";
 
-pub(super) fn all() -> Vec<Property<Scenario>> {
-    vec![
+pub(super) fn all(scenario: &Scenario) -> Vec<Property<Scenario>> {
+    let mut claims: Vec<Property<Scenario>> = vec![
         Property::sometimes(LINKED, |scenario, state| scenario.links_of_acceptors(state).next().is_some()),
         Property::always(ACCEPTED, accepted),
         Property::always(DIALED, dialed),
@@ -30,15 +40,35 @@ pub(super) fn all() -> Vec<Property<Scenario>> {
         Property::always(REFUSED_IN_VERSION_1, |scenario, state| refused(scenario, state, 1)),
         Property::always(STRENGTH, strength),
         Property::always(SECRECY, secrecy),
-    ]
+    ];
+    if scenario.has_introductions() {
+        claims.extend([
+            Property::sometimes(INTRODUCED, introduced),
+            Property::always(KIND, kind),
+            Property::always(UNREFLECTED, unreflected),
+            Property::always(ROSTER, roster),
+        ]);
+    }
+    claims
+}
+
+/// Returns the index of the dialer whose nonce `hello` has, or `None` if the attacker took the nonce from elsewhere.
+fn sender_of(hello: Frame) -> Option<usize> {
+    hello.nonce.filter(|origin| *origin < FIRST_ACCEPTOR).map(|origin| usize::from(origin % NEXT_ATTEMPT))
+}
+
+/// Iterates over the Hello and the challenge of every link and introduction, once for each end that completed it.
+fn transcripts<'a>(scenario: &'a Scenario, state: &'a State) -> impl Iterator<Item = (Frame, Frame)> + 'a {
+    let dialers = scenario.links_of_dialers(state).map(|(_, dialing, challenge)| (dialing.hello, challenge));
+    dialers.chain(scenario.links_of_acceptors(state).map(|(_, hello, challenge)| (hello, challenge)))
 }
 
 fn accepted(scenario: &Scenario, state: &State) -> bool {
     let links: Vec<_> = scenario.links_of_acceptors(state).collect();
     links.iter().all(|(index, hello, challenge)| {
         let matches_dialer = |(dialer, dialing, answer): (usize, Dialing, Frame)| {
-            let config = scenario.dialers[dialer];
-            (config.replica, config.to) == (hello.replica, scenario.acceptors[*index].replica)
+            scenario.dialers[dialer].replica == hello.replica
+                && scenario.is_intended(dialer, scenario.acceptors[*index].replica)
                 && (dialing.hello, answer) == (*hello, *challenge)
         };
         let once = links.iter().filter(|(_, other, _)| other == hello).count() == 1;
@@ -49,7 +79,7 @@ fn accepted(scenario: &Scenario, state: &State) -> bool {
 fn dialed(scenario: &Scenario, state: &State) -> bool {
     scenario.links_of_dialers(state).all(|(index, dialing, answer)| {
         let both = scenario.acceptors.iter().zip(&state.acceptors);
-        both.filter(|(acceptor, _)| acceptor.replica == scenario.dialers[index].to).any(|(_, accepting)| {
+        both.filter(|(acceptor, _)| scenario.is_intended(index, acceptor.replica)).any(|(_, accepting)| {
             matches!(accepting, Accepting::Answered(hello, challenge, _) if (*hello, *challenge) == (dialing.hello, answer))
         })
     })
@@ -85,11 +115,7 @@ fn strength(scenario: &Scenario, state: &State) -> bool {
             && acceptor.is_none_or(|acceptor| challenge.flags == scenario.flags_of_both(index, acceptor))
     });
     let of_acceptors = scenario.links_of_acceptors(state).all(|(index, hello, challenge)| {
-        let dialer = hello
-            .nonce
-            .filter(|origin| *origin < FIRST_ACCEPTOR)
-            .map(|origin| usize::from(origin % NEXT_ATTEMPT));
-        dialer.is_none_or(|dialer| {
+        sender_of(hello).is_none_or(|dialer| {
             challenge.version == scenario.dialers[dialer].version
                 && challenge.flags == scenario.flags_of_both(dialer, index)
         })
@@ -99,10 +125,41 @@ fn strength(scenario: &Scenario, state: &State) -> bool {
 
 fn secrecy(scenario: &Scenario, state: &State) -> bool {
     let known = scenario.known(state);
-    let dialers = scenario.links_of_dialers(state).map(|(_, dialing, challenge)| (dialing.hello, challenge));
-    let acceptors = scenario.links_of_acceptors(state).map(|(_, hello, challenge)| (hello, challenge));
-    dialers
-        .chain(acceptors)
+    transcripts(scenario, state)
         .filter(|(_, challenge)| challenge.version == 2)
         .all(|(hello, challenge)| !known.derives(&scenario.formulas.session(hello.key, hello, challenge)))
+}
+
+fn is_introduction(challenge: Frame) -> bool {
+    challenge.flags & INTRODUCTION != 0
+}
+
+fn introduced(scenario: &Scenario, state: &State) -> bool {
+    scenario.links_of_acceptors(state).any(|(_, _, challenge)| is_introduction(challenge))
+}
+
+fn kind(scenario: &Scenario, state: &State) -> bool {
+    transcripts(scenario, state).all(|(hello, challenge)| {
+        sender_of(hello)
+            .is_none_or(|dialer| scenario.dialers[dialer].introduces() == is_introduction(challenge))
+    })
+}
+
+fn unreflected(scenario: &Scenario, state: &State) -> bool {
+    scenario.links_of_acceptors(state).all(|(index, hello, _)| {
+        let acceptor = scenario.acceptors[index];
+        let is_same =
+            |dialer: Dialer| (dialer.replica, dialer.incarnation) == (acceptor.replica, acceptor.incarnation);
+        sender_of(hello).is_none_or(|dialer| !is_same(scenario.dialers[dialer]))
+    })
+}
+
+/// The `records` model shows that only the session key opens a sealed frame.
+fn roster(scenario: &Scenario, state: &State) -> bool {
+    transcripts(scenario, state).filter(|(_, challenge)| is_introduction(*challenge)).all(
+        |(hello, challenge)| {
+            let session = scenario.formulas.session(hello.key, hello, challenge);
+            challenge.flags & SEALED != 0 && !scenario.known(state).derives(&session)
+        },
+    )
 }

@@ -9,25 +9,41 @@ use replink_models::frame::{EPHEMERAL, Field, SEALED};
 use replink_models::handshake::claims::{ACCEPTED, DIALED, REFUSED, REFUSED_IN_VERSION_1, SECRECY, STRENGTH};
 use replink_models::handshake::{Acceptor, Dialer, Scenario};
 
-const BOTH: u8 = EPHEMERAL | SEALED;
+pub(crate) const BOTH: u8 = EPHEMERAL | SEALED;
 /// Key ids. A pair key's id spells its two replicas.
-const KEY: &[u8] = &[1];
-const PAIR_02: &[u8] = &[2];
-const PAIR_12: &[u8] = &[12];
+pub(crate) const KEY: &[u8] = &[1];
+pub(crate) const PAIR_02: &[u8] = &[2];
+pub(crate) const PAIR_12: &[u8] = &[12];
 const OLD: u8 = 7;
 const NEW: u8 = 8;
 
 /// Replica 0 dials replica 1.
-const DIALER: Dialer =
-    Dialer { replica: 0, to: 1, cluster: 0, version: 2, ring: KEY, offers: BOTH, requires: 0 };
-const ACCEPTOR: Acceptor =
-    Acceptor { replica: 1, cluster: 0, lowest_version: 2, rings: &[(0, KEY)], supports: BOTH, requires: 0 };
+pub(crate) const DIALER: Dialer = Dialer {
+    replica: 0,
+    incarnation: 1,
+    to: 1,
+    lane: 1,
+    cluster: 0,
+    version: 2,
+    ring: KEY,
+    offers: BOTH,
+    requires: 0,
+};
+pub(crate) const ACCEPTOR: Acceptor = Acceptor {
+    replica: 1,
+    incarnation: 1,
+    cluster: 0,
+    lowest_version: 2,
+    rings: &[(0, KEY)],
+    supports: BOTH,
+    requires: 0,
+};
 
 /// Replica 1 dials replica 2, which also accepts replica 0.
 const SECOND_DIALER: Dialer = Dialer { replica: 1, to: 2, ..DIALER };
 const LAST_ACCEPTOR: Acceptor = Acceptor { replica: 2, rings: &[(0, KEY), (1, KEY)], ..ACCEPTOR };
 
-fn scenario(dialers: &[Dialer], acceptors: &[Acceptor]) -> Scenario {
+pub(crate) fn scenario(dialers: &[Dialer], acceptors: &[Acceptor]) -> Scenario {
     // One changed field per frame finds every known attack. `just models-protocol 2` searches further.
     let changes = env::var("REPLINK_MODEL_CHANGES").map_or(1, |changes| changes.parse().expect("a number"));
     Scenario { dialers: dialers.to_vec(), acceptors: acceptors.to_vec(), changes, ..Scenario::default() }

@@ -14,6 +14,8 @@ mod config;
 mod exchange;
 #[path = "seeds/inbound.rs"]
 mod inbound;
+#[path = "seeds/introduction.rs"]
+mod introduction;
 #[path = "seeds/pair_file.rs"]
 mod pair_file;
 #[path = "seeds/sealed.rs"]
@@ -23,6 +25,9 @@ mod session;
 #[path = "seeds/ticket.rs"]
 mod ticket;
 
+/// Flag 16, alone and with the flags for sealing and forward secrecy.
+const INTRODUCING: [u16; 2] = [16, 28];
+
 fn main() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for (target, seeds) in seeds() {
@@ -31,7 +36,7 @@ fn main() {
 }
 
 /// Returns the name and seeds of every target.
-pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 11] {
+pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 12] {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let vectors: Vec<Value> = ["handshake_v1.json", "handshake_v2.json"]
         .iter()
@@ -53,6 +58,7 @@ pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 11] {
         ("config", config::seeds()),
         ("pair_file", pair_file::seeds()),
         ("session", session::seeds()),
+        ("introduction", introduction::seeds()),
     ]
 }
 
@@ -87,6 +93,14 @@ fn acceptor(vectors: &[Value]) -> Vec<Vec<u8>> {
             for hello in [0, 4] {
                 seeds.push([&knobs[..], &[0, 0], &pooled(hello, &[]), &finish].concat());
             }
+        }
+    }
+    // An introduction as recorded, reflected, from a higher id, without sealing, and off the probe lane.
+    let changes: [&[&[u8]]; 5] = [&[], &[&[19, 2, 0]], &[&[7, 2, 5]], &[&[15, 1, 0, 8]], &[&[20, 2, 0]]];
+    for (supported, keys) in INTRODUCING.into_iter().zip([0, 0x80]) {
+        let knobs = Node { replica: 3, keys, supported, ..Node::default() }.knobs();
+        for change in changes {
+            seeds.push([&knobs[..], &[0, 0], &pooled(4, change), &[1], &pooled(6, &[])].concat());
         }
     }
     seeds
@@ -127,6 +141,11 @@ fn dialer(vectors: &[Value]) -> Vec<Vec<u8>> {
             }
             seeds.push(seed);
         }
+    }
+    // An introduction to a lower id: a recorded challenge from another id, and then the genuine acceptor.
+    for (supported, keys) in INTRODUCING.into_iter().zip([0, 0x80]) {
+        let knobs = Node { replica: 3, keys, supported, ..Node::default() }.knobs();
+        seeds.push([&knobs[..], &[1, 255, 255, 0], &[0], &pooled(5, &[&[7, 2, 2]]), &[2]].concat());
     }
     seeds
 }
@@ -203,6 +222,15 @@ fn remac() -> Vec<Vec<u8>> {
         }
         seeds.push([&[1, v1], &low[..], &high, &[2, 0, 0, 0], &[1 + (9 << 2), 1, 1, 1, 1, 0, 0]].concat());
         seeds.push([&[2, v1], &low[..], &[2, 0, 0, 0], &high, &[0, 0, 2, 1, 1, 1, 1, 0]].concat());
+    }
+    // An introduction from the higher id in each mode. The crafted acceptor signs its challenge as another id.
+    for (supported, keys) in INTRODUCING.into_iter().zip([0, 0x80]) {
+        let node =
+            |replica: u8| Node { replica, keys, supported, incarnation: replica.into(), ..Node::default() };
+        let (low, high) = (node(1).knobs(), node(2).knobs());
+        seeds.push([&[0, 0], &low[..], &high, &[0, 255, 255, 1], &[0; 5], &alone].concat());
+        seeds.push([&[1, 0], &high[..], &low, &[1, 255, 255, 0], &[0, 1, 7, 2, 4, 0], &alone].concat());
+        seeds.push([&[2, 0], &high[..], &[1, 255, 255, 0], &low, &[0; 5], &together].concat());
     }
     seeds
 }

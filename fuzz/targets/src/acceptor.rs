@@ -18,6 +18,8 @@ const STEPS: u8 = 16;
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub challenges: usize,
+    pub introductions: usize,
+    pub reflections: usize,
     pub rejects: usize,
     pub late_rejects: usize,
     pub hints: usize,
@@ -70,6 +72,7 @@ pub fn run(data: &[u8]) -> Reached {
                     pool.push(challenge);
                     waiting.push(Waiting { state, hello: frame, challenge, key, randomness });
                     reached.challenges += 1;
+                    reached.introductions += usize::from(knobs.is_introduction(&frame));
                 }
                 Err(rejected) => {
                     let status = expected.err().expect("a valid Hello was rejected");
@@ -78,6 +81,7 @@ pub fn run(data: &[u8]) -> Reached {
                     let key = knobs.key(&frame[wire::KEY_ID], frame[wire::REPLICA]);
                     pool.push(knobs.check_rejected(rejected, &frame, fault, refusal, key, randomness.nonce));
                     reached.rejects += 1;
+                    reached.reflections += usize::from(status == 11);
                 }
             }
         } else {
@@ -104,16 +108,19 @@ pub fn run(data: &[u8]) -> Reached {
 }
 
 /// Returns the frames that the attacker has recorded: this acceptor's handshakes with a genuine peer in both
-/// versions, that peer's reject of a challenge, and a Hello from a peer with authentication disabled.
+/// versions, that peer's reject of a challenge, and a Hello from a peer with authentication disabled. If the
+/// acceptor answers introductions, the handshake in version 2 is one.
 fn recorded_frames(knobs: &Knobs) -> Vec<Frame> {
     let sender = (0..knobs.replica).rev().find(|&id| knobs.on_roster(id)).unwrap_or(0);
     let release = *knobs.releases().start();
-    let dialer = Knobs { replica: sender, release, supported: knobs.supported & !wire::SHARE, ..*knobs };
+    let (supported, incarnation) = (knobs.supported & !wire::SHARE, !knobs.incarnation);
+    let dialer = Knobs { replica: sender, release, supported, incarnation, ..*knobs };
+    let lane = if knobs.offered() & wire::INTRODUCTION == 0 { 0 } else { wire::PROBE_LANE };
     let key = knobs.serving(sender).chain(knobs.keys()).next().expect("a ring has a key");
     let (mut pool, mut refused) = (Vec::new(), None);
     for v2 in [false, true] {
         let count = u8::from(v2);
-        let hello = dialer.hello(v2, &key, 0, &Randomness::new(Role::Dialer, count));
+        let hello = dialer.hello(v2, &key, lane, &Randomness::new(Role::Dialer, count));
         let randomness = Randomness::new(Role::Acceptor, u8::MAX - count);
         let challenge = knobs.challenge(&hello, &key, &randomness);
         let finish = dialer.finish(&hello, &challenge, &key);

@@ -20,6 +20,7 @@ pub struct Reached {
     pub failures: usize,
     pub rejects: usize,
     pub links: usize,
+    pub introductions: usize,
     pub controls: usize,
     pub late_rejects: usize,
     pub unauthenticated_links: usize,
@@ -52,6 +53,7 @@ pub fn run(data: &[u8]) -> Reached {
         match (byte(input) % 4, &mut link) {
             (2, _) => {
                 let Some(up) = establish(&knobs, target, step, &mut pool) else { break };
+                reached.introductions += usize::from(up.end.peer().flags.0 & wire::INTRODUCTION != 0);
                 link = Some(up);
                 reached.links += 1;
             }

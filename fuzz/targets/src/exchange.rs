@@ -27,6 +27,7 @@ use replink_transport::{Endpoint, EndpointSettings};
 
 use crate::node::{Randomness, Role};
 use crate::patch::byte;
+use crate::wire::PROBE_LANE;
 
 /// The handshake timeout.
 const TIME: Duration = Duration::from_secs(6);
@@ -46,6 +47,7 @@ const ACCEPTOR: u8 = 2;
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub up: usize,
+    pub introductions: usize,
     pub unauthenticated: usize,
     pub moved_on: usize,
     pub key_retries: usize,
@@ -79,6 +81,15 @@ impl Ends {
 
     fn v1(&self) -> bool {
         self.dialer & 0x10 != 0
+    }
+
+    /// Whether the dialer begins an introduction, which needs version 2 and a key (I-1).
+    fn introduces(&self) -> bool {
+        self.dialer & 0x20 != 0 && !self.v1() && self.ring() != 3
+    }
+
+    fn answers_introductions(&self) -> bool {
+        self.acceptor & 0x80 != 0
     }
 
     fn takes_v1(&self) -> bool {
@@ -117,7 +128,14 @@ impl Ends {
             local.release(1).incarnation(incarnation)
         };
         let roster = (0..5).map(ReplicaId).collect();
-        let [dialing, accepting] = self.policies();
+        let [mut dialing, mut accepting] = self.policies();
+        for (policy, is_set) in
+            [(&mut dialing, self.introduces()), (&mut accepting, self.answers_introductions())]
+        {
+            if is_set {
+                policy.supported = policy.supported | Flags::INTRODUCTION;
+            }
+        }
         let mut dialer = EndpointSettings::new(local(DIALER, 7), KEYS.get(self.ring()).cloned(), roster);
         (dialer.version, dialer.flags) = (if self.v1() { Version::V1 } else { Version::V2 }, dialing);
         let ring = self.acceptor_authenticates().then(|| Arc::clone(&KEYS[0]));
@@ -128,14 +146,18 @@ impl Ends {
     }
 
     /// Whether the two configurations are compatible, so that an undisturbed handshake succeeds (H-6, H-11,
-    /// H-12, D-6, D-12).
+    /// H-12, D-6, D-12, I-1).
     fn are_compatible(&self) -> bool {
-        let [dialing, accepting] = self.policies();
+        let [dialing, accepting] = self.policies().map(|policy| match self.introduces() {
+            true => FlagPolicy::new(policy.supported, Flags::SEALED),
+            false => policy,
+        });
         let offered = if self.v1() { Flags::NONE } else { dialing.offered() };
         let key_is_known = self.ring() < 2;
         self.ring() == 3
             || self.acceptor_authenticates()
                 && key_is_known
+                && (!self.introduces() || self.answers_introductions())
                 && (!self.v1() || self.takes_v1())
                 && accepting.offered().contains(dialing.required)
                 && offered.contains(accepting.required)
@@ -208,7 +230,7 @@ pub fn run(data: &[u8]) -> Reached {
     let now = Instant::now();
     let deadline = now + TIME;
     let addresses = (0..).take(hosts.len()).map(address).collect();
-    let target = DialTarget::new(ReplicaId(ACCEPTOR));
+    let target = DialTarget::new(ReplicaId(ACCEPTOR)).lane(if ends.introduces() { PROBE_LANE } else { 0 });
     let dialing = Dialing::new(&dialer, target, addresses, deadline, now);
     let (connection, connections, authenticated, reached) = (None, 0, 0, Reached::default());
     let mut world = World {
@@ -469,6 +491,11 @@ impl World {
                 }
                 Accepted::Proved(verified) => {
                     assert_eq!(verified.peer().replica, ReplicaId(DIALER));
+                    assert_eq!(
+                        verified.peer().flags.contains(Flags::INTRODUCTION),
+                        self.ends.introduces(),
+                        "I-1"
+                    );
                     self.authenticated += 1;
                     FarEnd::Closed
                 }
@@ -544,6 +571,10 @@ impl World {
                 assert_eq!(Some(authenticated.link()), number);
                 assert!(self.ends.ring() == 3 || host == Some(Host::Honest), "linked with the attacker");
                 assert!(disturbed || expected);
+                let is_introduction =
+                    authenticated.peer().flags.contains(Flags::INTRODUCTION | Flags::SEALED);
+                assert_eq!(is_introduction, self.ends.introduces(), "I-1");
+                self.reached.introductions += usize::from(is_introduction);
                 self.reached.up += usize::from(self.ends.ring() != 3);
                 self.reached.unauthenticated += usize::from(self.ends.ring() == 3);
                 if !disturbed && self.ends.ring() != 3 {

@@ -18,6 +18,7 @@ pub mod exchange;
 pub mod feed;
 pub mod frame_parse;
 pub mod inbound;
+pub mod introduction;
 pub mod link;
 pub mod mac;
 pub mod node;

@@ -147,10 +147,36 @@ impl Knobs {
         self.supported | self.required
     }
 
-    /// Returns the flags in this node's Hello. Inside TLS it offers sealing only if it requires it (S-6).
-    fn asked_for(&self) -> u16 {
+    /// Whether this node dials an introduction on `lane` (I-1).
+    fn introduces(&self, lane: u16) -> bool {
+        lane == wire::PROBE_LANE && self.offered() & wire::INTRODUCTION != 0
+    }
+
+    /// Whether `hello` begins an introduction, as this node sees it (I-1).
+    pub fn is_introduction(&self, hello: &Frame) -> bool {
+        let has_flag = wire::u16_at(hello, wire::FLAGS) & wire::INTRODUCTION != 0;
+        hello[wire::VERSION] == 2 && has_flag && self.introduces(wire::u16_at(hello, wire::LANE))
+    }
+
+    /// Returns the flags in this node's Hello. Inside TLS it offers sealing only if it requires it (S-6), as an
+    /// introduction does (I-1).
+    fn asked_for(&self, lane: u16) -> u16 {
         let declined = if self.switch(2) { wire::SEALED & !self.required } else { 0 };
-        self.offered() & !declined
+        if self.introduces(lane) { self.offered() | wire::SEALED } else { self.offered() & !declined }
+    }
+
+    /// Returns the flags that this node requires of the handshake that `hello` begins (I-1).
+    fn required_for(&self, hello: &Frame) -> u16 {
+        self.required | if self.is_introduction(hello) { wire::INTRODUCTION | wire::SEALED } else { 0 }
+    }
+
+    /// Returns the flags that this node selects from `hello` (D-3, I-1).
+    fn selected(&self, hello: &Frame) -> u16 {
+        let known = match self.is_introduction(hello) {
+            true => self.offered() | wire::SEALED,
+            false => self.offered() & !wire::INTRODUCTION,
+        };
+        wire::u16_at(hello, wire::FLAGS) & known
     }
 
     /// Lists the ring: the offered key, then up to two more as in a rotation. In pairwise mode each pair has
@@ -256,7 +282,7 @@ impl Knobs {
 
     /// Builds the Hello that this node must send as a dialer.
     pub fn hello(&self, v2: bool, key: &Keys, lane: u16, randomness: &Randomness) -> Frame {
-        let flags = self.asked_for();
+        let flags = self.asked_for(lane);
         let ephemeral = if v2 && flags & wire::SHARE != 0 { randomness.share() } else { [0; 32] };
         let hello = self.fields(wire::HELLO, v2);
         HandshakeFields { nonce: randomness.nonce, flags, key_id: key.id, ephemeral, lane, ..hello }.frame()
@@ -278,11 +304,13 @@ impl Knobs {
         let v2 = frame[wire::VERSION] == 2;
         let anonymous = wire::is_zero(&frame[wire::NONCE]);
         let sender = frame[wire::REPLICA];
+        let is_link = !self.is_introduction(frame);
         let refused = [
             (!v2 && !self.v1() && !anonymous, 6), // H-12: an unauthenticated Hello gets auth_required instead
             (frame[wire::CLUSTER] != *CLUSTER, 2),
-            (sender >= self.replica, 3),
-            (!self.on_roster(sender), 8),
+            (is_link && sender >= self.replica, 3),
+            (is_link && !self.on_roster(sender), 8),
+            (!is_link && wire::u64_at(frame, wire::INCARNATION) == self.incarnation, 11), // I-2
             (anonymous, 4),
         ];
         if let Some((_, status)) = refused.iter().find(|(refused, _)| *refused) {
@@ -295,7 +323,7 @@ impl Knobs {
         let key = key.ok_or(7)?;
         let refused = [
             (v2 && !self.releases().contains(&wire::u32_at(frame, wire::RELEASE)), 12),
-            (wire::u16_at(frame, wire::FLAGS) & self.required != self.required, 13),
+            (self.required_for(frame) & !self.selected(frame) != 0, 13),
             (matches!(availability, Availability::Busy { .. }), 9),
             (matches!(availability, Availability::Draining { .. }), 10),
         ];
@@ -308,7 +336,7 @@ impl Knobs {
     /// Builds the challenge that this node must send in reply to `hello`.
     pub fn challenge(&self, hello: &Frame, key: &Keys, randomness: &Randomness) -> Frame {
         let v2 = hello[wire::VERSION] == 2;
-        let flags = wire::u16_at(hello, wire::FLAGS) & self.offered();
+        let flags = self.selected(hello);
         let ephemeral = if v2 && flags & wire::SHARE != 0 { randomness.share() } else { [0; 32] };
         let lane = wire::u16_at(hello, wire::LANE);
         let fields = self.fields(wire::CHALLENGE, v2);
@@ -697,7 +725,7 @@ impl Knobs {
         let to = DialTarget::new(ReplicaId(target.peer)).lane(target.lane).key_index(key_index);
         match dialer.begin((), to, self.channel_binding(), randomness.fresh()) {
             Ok((state, hello)) => {
-                assert!(self.replica < target.peer, "H-1");
+                assert!(self.replica < target.peer || self.introduces(target.lane), "H-1, I-2");
                 assert!(!self.v1() || (self.offered() == 0 && target.lane == 0), "H-13");
                 let key = key.expect("a key with this index");
                 let hello = *hello.bytes();
@@ -710,7 +738,9 @@ impl Knobs {
             Err(failed) => {
                 assert_eq!(failed.reply, None);
                 match failed.error {
-                    DialError::Direction { .. } => assert!(self.replica >= target.peer),
+                    DialError::Direction { .. } => {
+                        assert!(self.replica >= target.peer && !self.introduces(target.lane))
+                    }
                     DialError::NotInVersion1 => {
                         assert!(self.v1() && (self.offered() != 0 || target.lane != 0));
                     }
@@ -747,9 +777,11 @@ impl Knobs {
             key.v1(hello, frame, target.peer, self.binding(), 2)
         };
         let selected = wire::u16_at(frame, wire::FLAGS);
+        // I-2: with a shared key, any id may answer an introduction.
+        let any_id = self.is_introduction(hello) && KEYS.iter().any(|shared| shared.id == key.id);
         let unauthenticated_checks = [
             (frame[wire::CLUSTER] != *CLUSTER, DialFault::Cluster),
-            (frame[wire::REPLICA] != target.peer, DialFault::WrongPeer),
+            (frame[wire::REPLICA] != target.peer && !any_id, DialFault::WrongPeer),
             (wire::is_zero(&frame[wire::NONCE]), DialFault::ZeroNonce),
             (!same(&frame[wire::MAC], mac), DialFault::Mac),
         ];
@@ -757,8 +789,8 @@ impl Knobs {
         let proved = [
             (frame[wire::KEY_ID] != key.id, DialFault::NotRepeated("key_id")),
             (wire::u16_at(frame, wire::LANE) != target.lane, DialFault::NotRepeated("lane")),
-            (selected & !self.asked_for() != 0, DialFault::NotOffered),
-            (self.required & !selected != 0, DialFault::Policy),
+            (selected & !self.asked_for(target.lane) != 0, DialFault::NotOffered),
+            (self.required_for(hello) & !selected != 0, DialFault::Policy),
             (!self.releases().contains(&release), DialFault::Release),
         ];
         let proved = proved.into_iter().filter(|_| v2);
@@ -784,7 +816,7 @@ impl Knobs {
     pub fn answer(&self, dialing: Dialing, frame: &Frame) -> Result<Up, DialFault> {
         let expected = self.expected_for_challenge(&dialing, frame);
         let key = self.challenge_key(&dialing, frame);
-        let Dialing { state, target, dialed, .. } = dialing;
+        let Dialing { state, dialed, .. } = dialing;
         match state.receive(frame) {
             Ok((link, finish)) => {
                 let shared =
@@ -793,7 +825,7 @@ impl Knobs {
                 let finish = *finish.bytes();
                 assert_eq!(finish, self.finish(hello, frame, &key));
                 assert_eq!(wire::handshake_fault(&finish, wire::FINISH), None);
-                let peer = peer(target.peer, Side::Dialer, &key, frame, frame);
+                let peer = peer(frame[wire::REPLICA], Side::Dialer, &key, frame, frame);
                 let session = key.session([hello, frame, &finish], self.binding(), &shared);
                 let session = (!self.v1()).then_some(session);
                 let dialed = Dialed { challenge: Some(*frame), ..dialed };

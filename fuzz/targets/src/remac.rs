@@ -25,6 +25,7 @@ pub struct Reached {
     pub verified: usize,
     pub refused: usize,
     pub both: usize,
+    pub introductions: usize,
     pub shared: usize,
     pub controls: usize,
     pub violations: usize,
@@ -373,6 +374,7 @@ fn man_in_the_middle(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opt
     let shared = expected.expect("an invalid Finish was accepted");
     assert_eq!(their_finish, finish, "H-4, H-5: the acceptor accepted a modified Finish");
     reached.both += 1;
+    reached.introductions += usize::from(acceptor.is_introduction(&hello));
     reached.shared += usize::from(shared != [0; 32]);
     let v2 = hello[wire::VERSION] == 2;
     let verified_with = acceptor.finish_key(&hello, &challenge, &finish, &key);
@@ -426,8 +428,11 @@ fn check_agreement(near: &End, far: &End, dialer: &Knobs, acceptor: &Knobs) {
     assert_eq!(of_acceptor.incarnation, if_v2(acceptor.incarnation));
     assert_eq!(of_dialer.incarnation, if_v2(dialer.incarnation));
     let (flags, offered) = (of_acceptor.flags.0, dialer.offered() & acceptor.offered());
-    assert_eq!(flags & !offered, 0);
-    assert_eq!((dialer.required | acceptor.required) & !flags, 0);
+    let introduces = offered & wire::INTRODUCTION != 0 && of_dialer.lane == wire::PROBE_LANE;
+    assert_eq!(flags & wire::INTRODUCTION != 0, introduces, "I-1");
+    let implied = if introduces { wire::SEALED } else { 0 };
+    assert_eq!(flags & !(offered | implied), 0);
+    assert_eq!((dialer.required | acceptor.required | implied) & !flags, 0);
     assert!(!v2 || dialer.releases().contains(&acceptor.release));
     assert!(!v2 || acceptor.releases().contains(&dialer.release));
 }

@@ -41,6 +41,9 @@ pub const GOODBYE: u8 = 252;
 
 pub const SHARE: u16 = 4;
 pub const SEALED: u16 = 8;
+pub const INTRODUCTION: u16 = 16;
+
+pub const PROBE_LANE: u16 = u16::MAX;
 
 /// The byte ranges that `patch::change` modifies: the fields of the generic header, of handshake frames and
 /// of control frames, and some reserved bytes. The corpora depend on this order.

@@ -26,7 +26,7 @@ const LEN_MAX: usize = 2048;
 
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 11] = [
+const TARGETS: [Target; 12] = [
     ("frame_parse", |input| _ = replink_fuzz::frame_parse::run(input)),
     ("acceptor", |input| _ = replink_fuzz::acceptor::run(input)),
     ("dialer", |input| _ = replink_fuzz::dialer::run(input)),
@@ -38,6 +38,7 @@ const TARGETS: [Target; 11] = [
     ("config", |input| _ = replink_fuzz::config::run(input)),
     ("pair_file", |input| _ = replink_fuzz::pair_file::run(input)),
     ("session", |input| _ = replink_fuzz::session::run(input)),
+    ("introduction", |input| _ = replink_fuzz::introduction::run(input)),
 ];
 
 #[test]

@@ -9,6 +9,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
             seeds.push(vec![dialer, acceptor, 1]);
         }
     }
+    // An introduction with each flag policy, to an acceptor that has opted in and to one that has not.
+    for dialer in [0x20, 0x21, 0x24, 0x28, 0x2c] {
+        for acceptor in [0, 0x80, 0x84, 0x86] {
+            seeds.push(vec![dialer, acceptor, 1]);
+        }
+    }
     // Busy, draining, and refusing after authentication: with whole frames, and byte by byte.
     for acceptor in [0x20, 0x30, 0x40] {
         seeds.push(vec![0, acceptor, 1]);

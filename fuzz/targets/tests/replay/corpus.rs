@@ -29,10 +29,10 @@ macro_rules! reaches {
 }
 
 reaches! {
-    acceptor: challenges rejects late_rejects unauthenticated_links;
-    dialer: failures rejects links controls late_rejects unauthenticated_links;
-    remac: dialed verified refused both shared controls violations authenticated_rejects;
-    exchange: up unauthenticated moved_on key_retries refused rejected refused_late lingered_to_the_bound left timed_out;
+    acceptor: challenges introductions reflections rejects late_rejects unauthenticated_links;
+    dialer: failures rejects links introductions controls late_rejects unauthenticated_links;
+    remac: dialed verified refused both introductions shared controls violations authenticated_rejects;
+    exchange: up introductions unauthenticated moved_on key_retries refused rejected refused_late lingered_to_the_bound left timed_out;
     inbound: frames large controls violations late_rejects cut long v1 over_sockets queued refused backpressure
         lent foreign partly nothing found queued_while_lent;
     #[ignore = "slow: .ci/run runs it"]
@@ -47,4 +47,5 @@ reaches! {
     pair_file: valid several unused joining unfit header lines of_two_pairs too_many;
     session: messages requests replies timeouts parts_read parts_written queue_full waits losses packs_sent
         pieces_sent renewals released exported shutdowns;
+    introduction: requests replies malformed answered bad_frames bad_records late_rejects cut unsealed;
 }

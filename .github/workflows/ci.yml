@@ -65,6 +65,17 @@ jobs:
       - run: .ci/published | RUSTDOCFLAGS="--cfg docsrs -D warnings" xargs cargo +nightly doc --locked --no-deps --all-features
 
   # Runs weekly and on request. A crash fails the job, and its input is uploaded.
+  aarch64:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4.2.2
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: .ci/run tools aarch64
+
   fuzz:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04

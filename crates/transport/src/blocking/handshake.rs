@@ -62,7 +62,7 @@ pub fn connect_with_address(
     }
 }
 
-pub(super) fn connect_until(address: SocketAddr, endpoint: &Endpoint, until: Instant) -> io::Result<Link> {
+pub(crate) fn connect_until(address: SocketAddr, endpoint: &Endpoint, until: Instant) -> io::Result<Link> {
     let remaining = until.saturating_duration_since(Instant::now());
     if remaining.is_zero() {
         return Err(io::ErrorKind::TimedOut.into());
@@ -185,7 +185,7 @@ const READ_MAX: usize = 16 * 1024;
 
 /// Drives a handshake, and remembers which timeouts it has set on the socket.
 #[derive(Default)]
-pub(super) struct Timeouts {
+pub(crate) struct Timeouts {
     /// The current read timeout.
     read: Option<Duration>,
     /// Whether a write timeout is set.
@@ -194,7 +194,7 @@ pub(super) struct Timeouts {
 
 impl Timeouts {
     /// Performs the I/O that `exchange` requests, until it finishes or needs a new connection or a decision.
-    pub(super) fn drive(&mut self, exchange: &mut impl Exchange<Link = Link>) {
+    pub(crate) fn drive(&mut self, exchange: &mut impl Exchange<Link = Link>) {
         let mut buffer = [0; READ_MAX];
         loop {
             let (until, now) = (exchange.until(), Instant::now());

@@ -56,9 +56,7 @@
 //! # }
 //! ```
 
-mod handshake;
-#[cfg(feature = "config")]
-pub(crate) mod introduce;
+pub(crate) mod handshake;
 mod receiver;
 mod sender;
 

@@ -137,20 +137,21 @@ pub(super) fn check(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &
     check_replica(nodes, replica, reporter);
 }
 
-/// Validates the arguments of `set_roster`. Either may be empty or lack this replica.
+/// Validates the `rosters` of `set_roster`, which may be empty or lack this replica. The committed one has `version`,
+/// and its members have `joined` at these versions.
 #[cfg(feature = "node")]
 pub(crate) fn check_rosters(
-    linked: &[NodeConfig],
-    committed: &crate::membership::CommittedRoster,
+    rosters: [&[NodeConfig]; 2],
+    version: u64,
+    joined: impl Iterator<Item = (ReplicaId, u64)>,
 ) -> Result<(), super::ConfigErrors> {
     let collector = super::reader::Collector::without_file();
     let reporter = Reporter::new(&collector, None);
-    for nodes in [linked, &committed.nodes()].into_iter().filter(|nodes| !nodes.is_empty()) {
+    for nodes in rosters.into_iter().filter(|nodes| !nodes.is_empty()) {
         check(&nodes.iter().map(NodeDraft::from).collect::<Vec<_>>(), None, &reporter);
     }
-    let version = committed.version();
-    for member in committed.members().iter().filter(|member| member.joined > version) {
-        let problem = format!("has version {version}, but replica {} joined at {}", member.id, member.joined);
+    for (id, joined) in joined.filter(|&(_, joined)| joined > version) {
+        let problem = format!("has version {version}, but replica {id} joined at {joined}");
         reporter.conflict(["nodes"], problem, "a member cannot join after the version of its roster");
     }
     collector.finish(Some(()))

@@ -11,6 +11,8 @@
 
 #[cfg(feature = "node")]
 mod announcer;
+#[cfg(feature = "blocking")]
+mod blocking;
 mod caller;
 mod conversation;
 mod joiner;
@@ -26,7 +28,7 @@ mod view;
 mod wire;
 
 #[cfg(feature = "blocking")]
-pub use crate::blocking::introduce::join;
+pub use blocking::join;
 pub use joiner::{Join, JoinError, Joined};
 #[cfg(feature = "node")]
 pub use request::JoinRequest;
@@ -38,7 +40,7 @@ pub use tracker::MembershipEvent;
 #[doc(hidden)]
 pub mod internals {
     #[cfg(feature = "blocking")]
-    pub use crate::blocking::introduce::call;
+    pub use super::blocking::call;
 
     pub use super::caller::{Caller, Contact};
     pub use super::conversation::CallError;

@@ -128,7 +128,9 @@ impl Settings {
         linked: Vec<NodeConfig>,
         committed: CommittedRoster,
     ) -> Result<Option<Self>, ReloadError> {
-        check_rosters(&linked, &committed).map_err(UnusableConfig::from)?;
+        let joined = committed.members().iter().map(|member| (member.id, member.joined));
+        check_rosters([&linked, &committed.nodes()], committed.version(), joined)
+            .map_err(UnusableConfig::from)?;
         let is_history = self.joined_at.is_some_and(|version| committed.version() < version);
         let nodes = if is_history { self.config.nodes.clone() } else { self.with_own_entry(linked) };
         let local = self.endpoint.local().replica;

@@ -7,10 +7,10 @@ use std::time::Instant;
 
 use replink_handshake::Peer;
 
-use super::handshake::{Timeouts, connect_until};
+use super::internals::{CallError, Caller, Joiner, Reply};
+use super::{Join, JoinError, Joined};
+use crate::blocking::handshake::{Timeouts, connect_until};
 use crate::exchange::{DialFailure, Exchange, Want};
-use crate::membership::internals::{CallError, Caller, Joiner, Reply};
-use crate::membership::{Join, JoinError, Joined};
 use crate::{Config, Endpoint, Link, fresh, incarnation};
 
 /// Asks a cluster for an id, and blocks until it has one. It follows redirects, and retries until the

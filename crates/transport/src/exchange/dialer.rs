@@ -100,12 +100,11 @@ impl<L> Dialing<L> {
     #[cfg(feature = "config")]
     pub(crate) fn introduction(
         endpoint: &Endpoint,
-        peer: ReplicaId,
+        target: DialTarget,
         addresses: Vec<SocketAddr>,
         deadline: Instant,
         now: Instant,
     ) -> Option<Self> {
-        let target = DialTarget::new(peer).lane(crate::mesh::PROBE_LANE);
         let dialer = Some(endpoint.introducer()?);
         Some(Self { dialer, ..Self::new(endpoint, target, addresses, deadline, now) })
     }

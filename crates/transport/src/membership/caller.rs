@@ -6,13 +6,14 @@ use std::{fmt, io, mem};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
-use replink_handshake::{ChannelBinding, Fresh, Peer};
+use replink_handshake::{ChannelBinding, DialTarget, Fresh, Peer};
 
 use super::conversation::{CallError, Conversation};
 use super::wire::{Reply, Request};
 use crate::Endpoint;
 use crate::config::Address;
 use crate::exchange::{DialFailure, Dialing, Exchange, Want};
+use crate::mesh::PROBE_LANE;
 
 /// Where to send an introduction.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,7 +51,8 @@ impl<L> Caller<L> {
         (timeout, deadline): (Duration, Instant),
         now: Instant,
     ) -> Self {
-        let dialing = Dialing::introduction(endpoint, replica, addresses, deadline.min(now + timeout), now);
+        let target = DialTarget::new(replica).lane(PROBE_LANE);
+        let dialing = Dialing::introduction(endpoint, target, addresses, deadline.min(now + timeout), now);
         let state =
             dialing.map_or(State::Failed(DialFailure::NoAddress), |dialing| State::Dialing(dialing.into()));
         Self { state, request: request.encode(), timeout, deadline }

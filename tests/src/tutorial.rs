@@ -58,9 +58,14 @@ impl Project {
         let commands = blocks("sh").concat();
         let argument =
             commands.lines().filter_map(|line| line.strip_prefix("cargo run -- ")).nth(id).unwrap();
+        self.start_with(&[argument])
+    }
+
+    /// Starts a replica with other arguments.
+    pub fn start_with(&self, arguments: &[&str]) -> Replica {
         let (output, terminal) = std::io::pipe().unwrap();
         let mut command = Command::new(&self.program);
-        command.arg(argument).current_dir(&self.directory).stdin(Stdio::piped());
+        command.args(arguments).current_dir(&self.directory).stdin(Stdio::piped());
         let process = command.stdout(terminal.try_clone().unwrap()).stderr(terminal).spawn_guarded().unwrap();
         let (sender, lines) = channel();
         thread::spawn(move || {
@@ -84,17 +89,25 @@ impl Replica {
         writeln!(self.process.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
+    /// Types a line into the openraft example, and again if the write fails because the leader changes.
+    pub fn enter_until_committed(&mut self, line: &str) {
+        crate::shard_threads::wait_until("the line is committed", || {
+            self.enter(line);
+            self.wait_for("the write is ").contains("is committed")
+        });
+    }
+
     /// Ends the input, like Ctrl-D.
     pub fn end_input(&mut self) {
         drop(self.process.stdin.take());
     }
 
-    /// Reads the output until a line contains `text`.
-    pub fn wait_for(&self, text: &str) {
+    /// Reads the output until a line contains `text`, and returns that line.
+    pub fn wait_for(&self, text: &str) -> String {
         let (deadline, mut output) = (test_deadline(), Vec::new());
         while let Ok(line) = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             if line.contains(text) {
-                return;
+                return line;
             }
             output.push(line);
         }

@@ -15,8 +15,8 @@ pub trait Directory<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Returns where the node is. With `None`, the node gets no link and counts as unreachable.
     fn locate(&self, id: &C::NodeId, node: &C::Node) -> Option<Replica>;
 
-    /// Creates the record of a node that asks to join, from which [`locate`](Self::locate) must return `replica`.
-    /// The default returns `None`, which refuses the node.
+    /// Creates the record of a node that asks to join, or refuses the node with `None`, as the default does.
+    /// The record must keep the address and `joined` of `replica`. It may have another free slot.
     fn record(&self, _id: &C::NodeId, _replica: Replica) -> Option<C::Node> {
         None
     }

@@ -7,6 +7,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt;
 use openraft::{Raft, RaftNetworkFactory, RaftTypeConfig};
 
+use crate::roster::{RosterDriver, WAITING_JOINS_MAX};
 use crate::server::{Queue, Server};
 use crate::wire::Kind;
 use crate::{Client, Directory, InMemory, InRecord, Network, SnapshotBytes};
@@ -65,6 +66,27 @@ impl<D, S> Group<D, S> {
             server.run(requests, network.cluster.clone()).await;
             network.remove_stopped_group(id);
         }));
+    }
+
+    /// Spawns the task that makes the cluster's links follow this group's membership.
+    ///
+    /// The cluster links every voter and learner of the effective and the committed membership. While `raft` leads,
+    /// it also adds the replicas that [ask to join](crate::join_as) as learners. Promoting and removing nodes is left
+    /// to the application. The cluster shuts down when a peer shows that this replica has been removed.
+    ///
+    /// Only one group can drive the roster, and it must contain every replica of the other groups. The task ends
+    /// when `raft` shuts down, the cluster stops, or another group takes over.
+    pub fn drive_roster<C, SM>(&self, raft: &Raft<C, SM>)
+    where
+        C: RaftTypeConfig,
+        SM: RaftStateMachine<C>,
+        D: Directory<C>,
+    {
+        let (joins, waiting) = tokio::sync::mpsc::channel(WAITING_JOINS_MAX);
+        self.network.set_roster_driver(joins);
+        let driver =
+            RosterDriver::new(raft.clone(), self.network.cluster.clone(), Arc::clone(&self.directory));
+        drop(C::spawn(driver.run(waiting)));
     }
 }
 

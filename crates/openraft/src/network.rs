@@ -4,13 +4,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::FutureExt;
-use replink_tokio::{Bytes, Cluster, ErrorKind, Incoming, PeerError, Received, ReplicaId, Responder};
+use replink_tokio::{Bytes, Cluster, Incoming, JoinRequest, Received, Responder};
+use tokio::sync::mpsc::Sender;
 
 use crate::server::Queue;
-use crate::wire::{Header, Kind, Refusal};
+use crate::wire::{Header, Refusal};
 use crate::{Encoding, Group};
+
+/// How long a replica that has learned of its removal waits for its requests in flight.
+const REMOVED_DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Carries the RPCs of any number of Raft groups over one [`Cluster`]. Clones share their groups.
 #[derive(Clone)]
@@ -23,6 +28,8 @@ pub struct Network {
 #[derive(Default)]
 struct Shared {
     groups: Mutex<BTreeMap<u64, Queue>>,
+    /// The queue of the task that drives the roster.
+    joins: Mutex<Option<Sender<JoinRequest>>>,
     streams: AtomicU64,
 }
 
@@ -46,6 +53,9 @@ impl Network {
     /// Takes an item if it is meant for the adapter, and otherwise returns it. This never waits.
     ///
     /// The adapter takes the requests that start with the bytes `FF 52 66 74`, so the application's own must not.
+    ///
+    /// While a group [drives the roster](Group::drive_roster), the adapter also takes requests to join. It returns
+    /// [`Received::Removed`], but first starts the cluster's shutdown.
     pub fn handle(&self, received: Received) -> Option<Received> {
         match received {
             Received::Request(request, responder) => match Header::read(&request) {
@@ -53,6 +63,15 @@ impl Network {
                 Some(Ok(header)) => self.route(header, request, responder),
                 Some(Err(refusal)) => try_reply(responder, &refusal.reply()),
             },
+            Received::Join(request) => match self.roster_driver() {
+                Some(joins) => drop(joins.try_send(request)), // If the queue is full, the joiner retries.
+                None => return Some(Received::Join(request)),
+            },
+            Received::Removed(_) if self.roster_driver().is_some() => {
+                // Peers keep one link per slot, so this replica would lock out the slot's next holder.
+                drop(self.cluster.shutdown(REMOVED_DRAIN_MAX));
+                return Some(received);
+            }
             other => return Some(other),
         }
         None
@@ -68,25 +87,7 @@ impl Network {
         }
     }
 
-    /// Asks whether `peer` runs the adapter, for an application that migrates from a network of its own. The answer
-    /// is `false` if the peer's codec rejects the request.
-    ///
-    /// # Errors
-    ///
-    /// Fails like any request.
-    pub async fn probe(&self, peer: ReplicaId) -> Result<bool, PeerError> {
-        let header = Header { encoding: self.encoding, kind: Kind::Probe, group: 0, stream: 0 };
-        match self.cluster.request(peer, &header.write(Header::SIZE).into()).urgent().await {
-            Ok(reply) => Ok(reply == PROBE_REPLY),
-            Err(error) if error.kind() == ErrorKind::BadRequest => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
     fn route(&self, header: Header, request: Bytes, responder: Responder) {
-        if header.kind == Kind::Probe {
-            return try_reply(responder, &PROBE_REPLY);
-        }
         let queued = match lock(&self.shared.groups).get(&header.group) {
             Some(queue) => queue.push(header, request, responder),
             None => Err((responder, Refusal::NoGroup)),
@@ -109,13 +110,20 @@ impl Network {
         }
     }
 
+    /// Sends requests to join to `joins` from now on. The task of an earlier queue ends.
+    pub(crate) fn set_roster_driver(&self, joins: Sender<JoinRequest>) {
+        *lock(&self.shared.joins) = Some(joins);
+    }
+
+    fn roster_driver(&self) -> Option<Sender<JoinRequest>> {
+        lock(&self.shared.joins).clone().filter(|joins| !joins.is_closed())
+    }
+
     /// Returns a number for a new stream of appends.
     pub(crate) fn next_stream(&self) -> u64 {
         self.shared.streams.fetch_add(1, Ordering::Relaxed)
     }
 }
-
-const PROBE_REPLY: Bytes = Bytes::from_static(b"\0replink-openraft");
 
 /// Replies unless the link is congested. In that case the requester learns only that its request was dropped.
 fn try_reply(responder: Responder, reply: &Bytes) {

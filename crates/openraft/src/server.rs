@@ -89,10 +89,9 @@ impl Queue {
 
 impl Reply {
     fn send<T: Serialize>(self, response: Result<T, Refusal>) -> impl Future<Output = ()> + Send + use<T> {
-        let reply = response.map_or_else(
-            |refusal| refusal.reply(),
-            |response| self.encoding.reply(&response).unwrap_or_else(|_| Refusal::Malformed.reply()),
-        );
+        let reply = response.map_or_else(Refusal::reply, |response| {
+            self.encoding.reply(&response).unwrap_or_else(|_| Refusal::Malformed.reply())
+        });
         async move {
             let Self { responder, _permit, .. } = self;
             let _ = responder.reply(&reply).await; // If the link is down, the requester has its own error.
@@ -133,7 +132,6 @@ impl<C: RaftTypeConfig> Rpc<C> {
             Kind::PreVote => Self::PreVote(encoding.read(bytes)?),
             Kind::TransferLeader => Self::TransferLeader(encoding.read(bytes)?),
             Kind::Snapshot => Self::Snapshot(encoding.read(bytes)?),
-            Kind::Probe => return Err(CodecError::new("a probe has no group")),
         };
         Ok((target, rpc))
     }

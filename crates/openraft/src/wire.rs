@@ -81,8 +81,6 @@ impl Encoding {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// Asks whether the peer runs the adapter. It has no target and no RPC.
-    Probe = 0,
     Append = 1,
     /// An append that belongs to no stream.
     Heartbeat = 2,
@@ -95,8 +93,8 @@ pub(crate) enum Kind {
 
 impl Kind {
     fn from_code(code: u8) -> Option<Self> {
-        use Kind::{Append, Heartbeat, PreVote, Probe, Snapshot, TransferLeader, Vote};
-        [Probe, Append, Heartbeat, Vote, PreVote, TransferLeader, Snapshot]
+        use Kind::{Append, Heartbeat, PreVote, Snapshot, TransferLeader, Vote};
+        [Append, Heartbeat, Vote, PreVote, TransferLeader, Snapshot]
             .into_iter()
             .find(|&kind| kind as u8 == code)
     }

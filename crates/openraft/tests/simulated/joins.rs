@@ -1,0 +1,102 @@
+//! Joining and the roster. Hosts 0 and 1 are the founders, host 0 leads, and the test is host 2.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use openraft::ChangeMembers;
+use replink_openraft::{Network, Replica, join_as};
+use replink_tokio::turmoil::{join, start_cluster};
+use replink_tokio::{Cluster, ClusterOptions, Join, JoinError, Joined, ReplicaId, Role};
+
+use crate::node::{
+    Disk, Raft, address, config, connect, founders, leads, node_id, raft_config, run_host, run_test,
+    simulation, until,
+};
+
+/// Runs `test` with the leader and its cluster.
+fn with_founders(test: impl AsyncFnOnce(Raft, Cluster) + 'static) {
+    let (mut sim, leader) = (simulation(), Rc::new(RefCell::new(None)));
+    for n in [0, 1] {
+        let leader = Rc::clone(&leader);
+        run_host(&mut sim, n, async move || {
+            let (network, cluster) = connect(config(2), n).await;
+            let raft = Disk::default().start(node_id(n), raft_config(), &network.group(0)).await;
+            network.group(0).drive_roster(&raft);
+            if n == 0 {
+                raft.initialize(founders(2)).await.unwrap();
+                until(|| leads(&raft)).await;
+                raft.client_write("first".to_owned()).await.unwrap();
+                leader.replace(Some((raft, cluster)));
+            }
+        });
+    }
+    run_test(sim, 2, async move || {
+        until(|| leader.borrow().is_some()).await;
+        let (raft, cluster) = leader.take().unwrap();
+        test(raft, cluster).await;
+    });
+}
+
+/// Asks the follower to add node `n` at this host.
+async fn join_node(n: u8) -> Result<Joined, JoinError> {
+    join(&config(2).build().unwrap(), join_as(&node_id(n), Join::new(address(2), address(1))).unwrap()).await
+}
+
+#[track_caller]
+fn assert_refused(result: Result<Joined, JoinError>, reason: &str) {
+    let error = result.unwrap_err();
+    assert!(matches!(error, JoinError::Refused(_)) && error.to_string().contains(reason), "{error}");
+}
+
+fn roles(cluster: &Cluster) -> Vec<(u8, Role)> {
+    cluster.peers().iter().map(|peer| (peer.id.0, peer.role)).collect()
+}
+
+#[test]
+fn the_links_follow_a_node_from_its_join_to_its_removal() {
+    with_founders(async |leader, leaders_cluster| {
+        let Joined { member, roster, .. } = join_node(9).await.unwrap();
+        assert_eq!(join_node(9).await.unwrap().member, member, "a lost answer can be requested again");
+        assert_eq!(roles(&leaders_cluster), [(1, Role::Voter), (2, Role::Standby)]);
+
+        let config = config(2).build().unwrap().with_nodes(roster.nodes()).unwrap();
+        let options = ClusterOptions::new(member.id).joined_at(roster.version());
+        let (cluster, incoming) = start_cluster(config, options, 0).await.unwrap();
+        let (network, disk) = (Network::new(cluster.clone()), Disk::default());
+        let raft = disk.start(node_id(9), raft_config(), &network.group(0)).await;
+        network.group(0).drive_roster(&raft);
+        tokio::spawn(network.serve(incoming, drop));
+        until(|| disk.lines() == ["first"]).await;
+
+        leader.change_membership(ChangeMembers::AddVoterIds([node_id(9)].into()), false).await.unwrap();
+        until(|| roles(&leaders_cluster) == [(1, Role::Voter), (2, Role::Voter)]).await;
+        assert_refused(join_node(9).await, "is a member already");
+        leader.change_membership(ChangeMembers::RemoveVoters([node_id(9)].into()), false).await.unwrap();
+        until(|| roles(&leaders_cluster) == [(1, Role::Voter)]).await;
+
+        let successor = join_node(10).await.unwrap().member;
+        assert!(successor.joined > roster.version());
+        cluster.stopped().await; // The removed node has learned of its removal.
+    });
+}
+
+#[test]
+fn a_joiner_needs_a_new_node_id_and_a_free_address() {
+    with_founders(async |_, _| {
+        let unnamed = Join::new(address(2), address(0));
+        assert_refused(join(&config(2).build().unwrap(), unnamed).await, "use join_as");
+        assert_refused(join_node(1).await, "is a member already");
+        join_node(9).await.unwrap();
+        assert_refused(join_node(10).await, "remove it first");
+    });
+}
+
+#[test]
+fn a_record_with_another_nodes_slot_does_not_stop_the_roster() {
+    with_founders(async |leader, cluster| {
+        leader.add_learner(node_id(8), Replica::new(ReplicaId(1), address(3), 0), false).await.unwrap();
+        assert_eq!(join_node(9).await.unwrap().member.id, ReplicaId(2));
+        assert_eq!(roles(&cluster), [(1, Role::Voter), (2, Role::Standby)]);
+        leader.client_write("second".to_owned()).await.unwrap();
+    });
+}

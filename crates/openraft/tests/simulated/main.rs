@@ -1,0 +1,21 @@
+//! The adapter with real `Raft`s and real nodes, on turmoil's network and clock.
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "this is a test")]
+
+mod calls;
+mod groups;
+mod history;
+mod joins;
+mod node;
+mod seeds;
+#[path = "../../../../examples/raft-log/src/storage.rs"]
+mod storage;
+
+use openraft::TokioRuntime;
+use openraft_rt::deterministic_rng::DeterministicRng;
+
+/// Draws openraft's election timeouts from the seed.
+type Runtime = DeterministicRng<TokioRuntime>;
+
+openraft::declare_raft_types!(
+    pub(crate) Types: D = String, R = usize, NodeId = u128, Node = replink_openraft::Replica, AsyncRuntime = Runtime
+);

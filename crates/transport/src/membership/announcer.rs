@@ -5,6 +5,7 @@ use std::time::Instant;
 use replink_frame::ReplicaId;
 
 use super::caller::Contact;
+use super::conversation::CallError;
 use super::{CommittedRoster, View};
 use crate::Backoff;
 use crate::config::NodeConfig;
@@ -26,13 +27,23 @@ pub(super) struct Announcer {
 
 struct Schedule {
     contact: Contact,
-    /// Whether a roster has this address. Otherwise only the configuration file does.
-    is_member: bool,
+    source: Source,
     /// How many attempts remain, should the reason for the announcement end meanwhile.
     attempts: u8,
     is_absent: bool,
     backoff: Backoff,
     due: Option<Instant>,
+}
+
+/// Where an address comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// The embedder's roster, or the learned one.
+    Roster,
+    /// Only the configuration file.
+    File,
+    /// An earlier roster. A removed replica there may still hold the link of its id, and then has no reason to ask.
+    Former,
 }
 
 impl Announcer {
@@ -42,31 +53,48 @@ impl Announcer {
         let learned = learned.map(CommittedRoster::nodes).unwrap_or_default();
         let members = view.config.nodes.iter().chain(&learned).filter(|node| node.id != view.local());
         let own_address = view.config.node(view.local()).map(|node| &node.address);
-        let nodes =
-            members.map(|node| (node, true)).chain(view.rosters.file.iter().map(|node| (node, false)));
+        let nodes = members
+            .map(|node| (node, Source::Roster))
+            .chain(view.rosters.file.iter().map(|node| (node, Source::File)));
         let (min, max) = (view.config.link.reconnect_min, view.config.link.reconnect_max);
         let mut previous = std::mem::take(&mut self.schedules);
-        for (NodeConfig { id, address, .. }, is_member) in nodes {
+        for (NodeConfig { id, address, .. }, source) in nodes {
             if Some(address) == own_address
                 || self.schedules.iter().any(|other| other.contact.address == *address)
             {
                 continue;
             }
             let contact = Contact { replica: *id, address: address.clone() };
-            let kept = previous.iter().position(|old| old.contact == contact && old.is_member == is_member);
+            let kept = previous.iter().position(|old| old.contact == contact && old.source == source);
             let mut schedule = match kept {
                 Some(index) => previous.swap_remove(index),
-                None => Schedule::new(contact, is_member, Backoff::new(min, max)),
+                None => Schedule::new(contact, source, Backoff::new(min, max)),
             };
             schedule.backoff.set_range(min, max);
             self.schedules.push(schedule);
         }
+        for old in previous {
+            self.keep_former(old, view);
+        }
+    }
+
+    /// Schedules a last announcement to an address that has left the rosters, if its id has not and has a link.
+    fn keep_former(&mut self, old: Schedule, view: View<'_>) {
+        let attempts = match old.source {
+            Source::Roster if !old.is_absent && view.config.node(old.contact.replica).is_some() => ATTEMPTS,
+            Source::Former if old.attempts > 0 => old.attempts,
+            _ => return,
+        };
+        match self.schedules.iter_mut().find(|other| other.contact.address == old.contact.address) {
+            Some(other) => other.attempts = ATTEMPTS,
+            None => self.schedules.push(Schedule { source: Source::Former, attempts, ..old }),
+        }
     }
 
     /// Schedules an announcement to each member that `is_selected`, whether or not it has a link.
-    pub(super) fn ask(&mut self, is_selected: impl Fn(ReplicaId) -> bool) {
+    pub(super) fn ask(&mut self, is_selected: impl Fn(&Contact) -> bool) {
         for schedule in &mut self.schedules {
-            if schedule.is_member && is_selected(schedule.contact.replica) {
+            if schedule.source == Source::Roster && is_selected(&schedule.contact) {
                 schedule.attempts = ATTEMPTS;
             }
         }
@@ -85,10 +113,10 @@ impl Announcer {
             voters.clone().filter(|&id| id == view.local() || is_up(id)).count() > voters.count() / 2;
         let running = self.calls.len();
         for schedule in &mut self.schedules {
-            schedule.set_absent(if schedule.is_member {
-                !is_up(schedule.contact.replica)
-            } else {
-                !has_majority
+            schedule.set_absent(match schedule.source {
+                Source::Roster => !is_up(schedule.contact.replica),
+                Source::File => !has_majority,
+                Source::Former => false,
             });
             if schedule.attempts == 0 || self.calls.contains(&schedule.contact) {
                 schedule.due = None;
@@ -108,11 +136,15 @@ impl Announcer {
         self.calls[running..].to_vec()
     }
 
-    /// Records the end of an announcement. `is_answered` is also true if the replica answers no introductions.
-    pub(super) fn handle_end(&mut self, contact: &Contact, is_answered: bool) {
+    /// Records the end of an announcement.
+    pub(super) fn handle_end(&mut self, contact: &Contact, error: Option<&CallError>) {
         self.calls.retain(|call| call != contact);
         if let Some(schedule) = self.schedules.iter_mut().find(|schedule| schedule.contact == *contact) {
-            schedule.attempts = if is_answered { 0 } else { schedule.attempts.saturating_sub(1) };
+            schedule.attempts = match error {
+                None | Some(CallError::Unanswered) => 0,
+                Some(error) if error.is_busy() => schedule.attempts,
+                Some(_) => schedule.attempts.saturating_sub(1),
+            };
         }
     }
 
@@ -126,9 +158,9 @@ impl Announcer {
 }
 
 impl Schedule {
-    fn new(contact: Contact, is_member: bool, backoff: Backoff) -> Self {
-        let attempts = if is_member { ATTEMPTS } else { 0 };
-        Self { contact, is_member, attempts, is_absent: false, backoff, due: None }
+    fn new(contact: Contact, source: Source, backoff: Backoff) -> Self {
+        let attempts = if source == Source::Roster { ATTEMPTS } else { 0 };
+        Self { contact, source, attempts, is_absent: false, backoff, due: None }
     }
 
     /// A member that was absent still gets its announcement after its link has returned: the replica at either end may
@@ -138,7 +170,7 @@ impl Schedule {
             self.attempts = ATTEMPTS;
         } else if self.is_absent {
             self.backoff.reset();
-            self.attempts = if self.is_member { self.attempts } else { 0 };
+            self.attempts = if self.source == Source::Roster { self.attempts } else { 0 };
         }
         self.is_absent = is_absent;
     }

@@ -38,6 +38,14 @@ pub enum CallError {
     Io(#[from] io::Error),
 }
 
+impl CallError {
+    /// Whether the peer was reached, and has asked for another attempt.
+    #[cfg(feature = "node")]
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self, Self::Inbound(InboundError::LateReject(reject)) if reject.status == Status::BUSY)
+    }
+}
+
 impl From<DialFailure> for CallError {
     fn from(failure: DialFailure) -> Self {
         match failure {
@@ -68,7 +76,7 @@ pub(crate) struct Conversation<L> {
 
 /// ```text
 /// dialer:    Writing --> Reading --> Received
-/// acceptor:  Reading --> Received --> Writing --> Replied
+/// acceptor:  Reading --> Received --> Writing --> ShuttingDown --> Lingering --> Replied
 /// ```
 enum State {
     /// These records are not written yet.
@@ -76,6 +84,9 @@ enum State {
     Reading,
     /// The body of the peer's frame has arrived.
     Received(Bytes),
+    ShuttingDown,
+    /// The dialer closes first, because a reset from this end could destroy the reply before it is read.
+    Lingering,
     Replied,
     Failed(CallError),
 }
@@ -148,7 +159,7 @@ impl<L> Conversation<L> {
 
     fn is_done(&self) -> bool {
         match self.state {
-            State::Writing(_) | State::Reading => false,
+            State::Writing(_) | State::Reading | State::ShuttingDown | State::Lingering => false,
             State::Received(_) => self.peer().side == Side::Dialer,
             State::Replied | State::Failed(_) => true,
         }
@@ -174,6 +185,8 @@ impl<L> Exchange for Conversation<L> {
             State::Writing(bytes) => Want::Write { link: &mut self.link, bytes },
             // A driver completes a longer receive only for a link.
             State::Reading => Want::Read { link: &mut self.link, at_most: HEADER_SIZE },
+            State::ShuttingDown => Want::EndSending { link: &mut self.link },
+            State::Lingering => Want::Read { link: &mut self.link, at_most: 1 },
             _ => Want::Answer,
         }
     }
@@ -189,22 +202,30 @@ impl<L> Exchange for Conversation<L> {
         }
         bytes.advance(count);
         if bytes.is_empty() {
-            self.state = if self.peer().side == Side::Dialer { State::Reading } else { State::Replied };
+            self.state = if self.peer().side == Side::Dialer { State::Reading } else { State::ShuttingDown };
         }
         self.timed_out(now);
     }
 
     fn received(&mut self, bytes: &[u8], now: Instant) {
-        if let State::Reading = self.state {
-            self.state = self.decode(bytes).unwrap_or_else(State::Failed);
-            self.timed_out(now);
+        match self.state {
+            State::Reading => self.state = self.decode(bytes).unwrap_or_else(State::Failed),
+            State::Lingering => self.state = State::Replied,
+            _ => return,
+        }
+        self.timed_out(now);
+    }
+
+    fn sending_ended(&mut self) {
+        if let State::ShuttingDown = self.state {
+            self.state = State::Lingering;
         }
     }
 
-    fn sending_ended(&mut self) {}
-
     fn failed(&mut self, error: io::Error, _: Instant) {
-        if !self.is_done() {
+        if let State::ShuttingDown | State::Lingering = self.state {
+            self.state = State::Replied;
+        } else if !self.is_done() {
             self.state = State::Failed(error.into());
         }
     }

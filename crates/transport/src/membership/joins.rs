@@ -30,6 +30,9 @@ struct OpenJoin {
     address: Address,
     /// The joiner's id, if it has authenticated with a pair secret.
     id: Option<ReplicaId>,
+    /// Why this node's roster rules the join out. That roster may be stale and a refusal is final, so the joiner is told
+    /// only if the embedder accepts, which shows that this node leads.
+    conflict: Option<String>,
     is_accepted: bool,
 }
 
@@ -45,26 +48,32 @@ impl Joins {
         if self.open.len() >= OPEN_MAX {
             return Err(Reply::Retry);
         }
+        // A roster may still have an old address for this replica, but its own entry has the present one.
+        if view.config.node(view.local()).is_some_and(|own| is_same(&own.address, address)) {
+            return Err(Reply::refused(&format!("{address} is the address of replica {}", view.local())));
+        }
         let joined = view.rosters.committed.version().saturating_add(1);
         let linked = view.config.nodes.iter().map(|node| Member { joined, ..node.clone().into() });
-        let mut members: Vec<_> = view.rosters.committed.members().iter().cloned().chain(linked).collect();
-        let known = members.iter().find(|member| is_same(&member.address, address)).cloned();
-        members.extend(learned.iter().flat_map(|roster| roster.members()).cloned());
-        let is_taken = |id| members.iter().any(|member| member.id == id);
-        let proposal = match (known, id) {
-            (Some(member), _) if member.id == view.local() || id.is_some_and(|id| id != member.id) => {
-                return Err(Reply::refused(&format!("{address} is the address of replica {}", member.id)));
+        let members: Vec<_> = view.rosters.committed.members().iter().cloned().chain(linked).collect();
+        let at_address = members.iter().find(|member| is_same(&member.address, address));
+        let known = at_address.or_else(|| members.iter().find(|member| Some(member.id) == id));
+        let conflict = known.and_then(|member| match id {
+            _ if at_address.is_none() => {
+                Some(format!("replica {} is a member at another address", member.id))
             }
-            (Some(member), _) => (member, true),
-            (None, Some(id)) if is_taken(id) => {
-                return Err(Reply::refused(&format!("replica {id} is a member at another address")));
-            }
-            (None, id) => {
-                let id = id.map_or_else(|| self.reserve_id(address, is_taken, now), Ok)?;
-                (Member::new(id, address.clone(), Role::Standby, joined), false)
-            }
+            Some(id) if id == member.id => None,
+            None if member.id != view.local() => None,
+            _ => Some(format!("{address} is the address of replica {}", member.id)),
+        });
+        let proposal = if let Some(member) = known {
+            (member.clone(), true)
+        } else {
+            let is_learned = |id| learned.is_some_and(|roster| roster.get(id).is_some());
+            let is_taken = |id| is_learned(id) || members.iter().any(|member| member.id == id);
+            let id = id.map_or_else(|| self.reserve_id(address, is_taken, now), Ok)?;
+            (Member::new(id, address.clone(), Role::Standby, joined), false)
         };
-        self.open.insert(token, OpenJoin { address: address.clone(), id, is_accepted: false });
+        self.open.insert(token, OpenJoin { address: address.clone(), id, conflict, is_accepted: false });
         Ok(proposal)
     }
 
@@ -89,8 +98,8 @@ impl Joins {
         }
     }
 
-    /// Applies the embedder's decision. Returns the joiner's address and the reply, unless the join is accepted or its
-    /// connection has ended.
+    /// Applies the embedder's decision. Returns the joiner's address and the reply, unless the join now waits for its
+    /// commit or its connection has ended.
     pub(super) fn decide(
         &mut self,
         token: u64,
@@ -101,7 +110,7 @@ impl Joins {
         let reply = match decision {
             Decision::Accept => {
                 join.is_accepted = true;
-                return None;
+                Reply::refused(join.conflict.as_ref()?)
             }
             Decision::Redirect(leader) => {
                 address_of(leader).map_or(Reply::Retry, |address| Reply::Redirect(leader, address))

@@ -21,6 +21,8 @@ mod joins;
 #[cfg(feature = "node")]
 mod request;
 mod roster;
+#[cfg(all(test, feature = "node"))]
+mod tests;
 #[cfg(feature = "node")]
 mod tracker;
 #[cfg(feature = "node")]

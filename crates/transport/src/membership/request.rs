@@ -59,6 +59,9 @@ impl JoinRequest {
     ///
     /// The joiner is then repeating its request, or has lost its disk. A voter that has lost its disk has forgotten its
     /// votes, so most protocols must refuse it until it has been removed.
+    ///
+    /// With pair secrets it is also true if the joiner's id belongs to a member at another address. If the id and the
+    /// address do not both match [`member`](Self::member), [`accept`](Self::accept) refuses the joiner.
     pub fn is_known(&self) -> bool {
         self.is_known
     }

@@ -88,7 +88,7 @@ impl fmt::Display for MembershipEvent {
 /// What the node must do for a [`Tracker`]. A `u64` is the token of an incoming introduction.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Action {
-    /// Announce the committed roster, and report the end with [`Tracker::handle_announced`].
+    /// Announce [`Tracker::roster_for`] this contact, and report the end with [`Tracker::handle_announced`].
     Announce(Contact),
     Reply(u64, Reply),
     /// Ask the embedder about a joiner, and report the answer with [`Tracker::handle_decision`].
@@ -185,6 +185,15 @@ impl Tracker {
         self.actions.push_back(Action::Reply(token, reply));
     }
 
+    /// I-5: returns the roster to announce to `contact`.
+    ///
+    /// A replaced member gets the learned one. Its link keeps out the new owner of its id, who may be the only source of
+    /// the log, so the committed roster might never advance.
+    pub(crate) fn roster_for<'a>(&'a self, contact: &Contact, view: View<'a>) -> &'a CommittedRoster {
+        let learned = self.learned.as_ref().map(|learned| &learned.roster);
+        learned.filter(|roster| view.is_replaced(contact, roster)).unwrap_or(&view.rosters.committed)
+    }
+
     /// Handles the end of an [`Action::Announce`].
     pub(crate) fn handle_announced(
         &mut self,
@@ -193,7 +202,7 @@ impl Tracker {
         view: View<'_>,
         now: Instant,
     ) {
-        self.announcer.handle_end(contact, matches!(result, Ok(_) | Err(CallError::Unanswered)));
+        self.announcer.handle_end(contact, result.as_ref().err());
         if let Ok((from, Reply::Roster(roster))) = result {
             self.handle_roster(from, roster, view, now);
         }
@@ -208,7 +217,7 @@ impl Tracker {
         }
         if view.has_pair_secrets() && !view.is_voter(from) {
             if Some(version) > newest {
-                self.announcer.ask(|member| view.is_voter(member));
+                self.announcer.ask(|contact| view.is_voter(contact.replica));
             }
             return;
         }
@@ -224,6 +233,7 @@ impl Tracker {
             self.actions.push_back(Action::Learn(Some(roster.clone())));
             self.actions.push_back(Action::Report(MembershipEvent::Learned { from, roster: roster.clone() }));
         }
+        self.announcer.ask(|contact| view.is_replaced(contact, &roster));
         let lifetime = LEARNED_LIFETIME_MIN.max(view.config.link.reconnect_max * 16);
         self.learned =
             Some(Learned { roster, confirm_at: Some(now + lifetime / 2), expires: now + lifetime });

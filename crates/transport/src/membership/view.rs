@@ -2,7 +2,8 @@
 
 use replink_frame::ReplicaId;
 
-use super::{CommittedRoster, Standing};
+use super::caller::Contact;
+use super::{CommittedRoster, Member, Standing};
 use crate::config::{Config, NodeConfig};
 use crate::mesh::Role;
 
@@ -64,6 +65,12 @@ impl View<'_> {
 
     pub(super) fn is_voter(&self, replica: ReplicaId) -> bool {
         self.config.node(replica).is_some_and(|node| node.role == Role::Voter)
+    }
+
+    /// Whether a newer `roster` may have given the id of `contact` to another member, at another address.
+    pub(super) fn is_replaced(&self, contact: &Contact, roster: &CommittedRoster) -> bool {
+        let is_new = |member: &&Member| member.joined > self.rosters.committed.version();
+        roster.get(contact.replica).filter(is_new).is_some_and(|member| member.address != contact.address)
     }
 
     /// Whether a peer can only authenticate as itself.

@@ -59,11 +59,11 @@ pub(super) enum Outcome<S> {
 /// What has happened on the connection of an introduction.
 pub(super) enum Introduction {
     /// A request has arrived. Answer it with [`Handshakes::reply`].
-    Request { token: Token, from: ReplicaId, request: Request },
+    Request { token: Token, from: Peer, request: Request },
     /// An incoming introduction has ended before its reply was sent.
     Unanswered { token: Token, from: ReplicaId, error: CallError },
     /// An announcement has ended, with the reply of this replica or an error.
-    Announced { contact: Contact, result: Result<(ReplicaId, Reply), CallError> },
+    Announced { contact: Contact, result: Result<(Peer, Reply), CallError> },
 }
 
 /// The connection on which a handshake ran.
@@ -250,12 +250,12 @@ impl<S: Socket> Handshakes<S> {
         (authenticated, candidate.connection)
     }
 
-    /// Returns how many authenticated incoming introductions there are.
-    pub(super) fn incoming_introductions(&self) -> usize {
-        self.in_flight
-            .values()
-            .filter(|(_, handshake)| matches!(handshake.stage, Stage::Answering(_)))
-            .count()
+    /// Returns the dialer of each authenticated incoming introduction.
+    pub(super) fn incoming_introductions(&self) -> impl Iterator<Item = ReplicaId> + Clone {
+        self.in_flight.values().filter_map(|(_, handshake)| match &handshake.stage {
+            Stage::Answering(exchange) => Some(exchange.peer().replica),
+            _ => None,
+        })
     }
 
     /// Completes the handshake of an introduction, frees its gate slot, and starts to read its request.
@@ -516,13 +516,13 @@ impl<S: Socket> Handshakes<S> {
     /// Parses the request of an introduction. If it is valid, keeps the connection until its reply or its deadline.
     fn await_reply(&mut self, token: Token, handshake: Handshake<S>) -> Introduction {
         let Stage::Answering(exchange) = &handshake.stage else { unreachable!("only an acceptor answers") };
-        let from = exchange.peer().replica;
+        let from = *exchange.peer();
         match Request::decode(exchange.body().unwrap_or_default()) {
             Ok(request) => {
                 self.insert(token, handshake);
                 Introduction::Request { token, from, request }
             }
-            Err(error) => Introduction::Unanswered { token, from, error: error.into() },
+            Err(error) => Introduction::Unanswered { token, from: from.replica, error: error.into() },
         }
     }
 
@@ -566,8 +566,7 @@ impl<S: Socket> Handshakes<S> {
                 return None;
             }
             Stage::Announcing { exchange, contact } => {
-                let result = exchange.finish().map(|(peer, reply)| (peer.replica, reply));
-                Outcome::Introduction(Introduction::Announced { contact, result })
+                Outcome::Introduction(Introduction::Announced { contact, result: exchange.finish() })
             }
             Stage::Answering(exchange) => {
                 let from = exchange.peer().replica;

@@ -5,7 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use replink_frame::Status;
+use replink_frame::{ReplicaId, Status};
+use replink_handshake::Peer;
 
 use super::diagnostics::Origin;
 use super::handshakes::{Candidate, Introduction};
@@ -20,19 +21,21 @@ use crate::node::mailbox::ControlCommand;
 /// The most authenticated incoming introductions at a time (I-3).
 const INCOMING_MAX: usize = 16;
 
+/// With pair secrets, the most of them from one replica. A removed one must not keep the members from healing.
+const INCOMING_PER_REPLICA_MAX: usize = 4;
+
 impl<D: Driver> Control<D> {
     /// Starts to read the request of an authenticated introduction, or refuses it.
     pub(super) fn admit_introduction(&mut self, candidate: Candidate<D::Socket>, driver: &mut D) {
         let (now, settings) = (driver.now(), Arc::clone(&self.settings));
         // A reload may have happened during the handshake.
-        let key = candidate.peer().authentication.key_id();
         let (status, retry_after_ms) = if self.state.is_stopping_or_stopped() {
             (Status::DRAINING, DRAINING_RETRY_MS)
         } else if settings.membership().is_none() {
             (Status::NOT_ALLOWED, 0)
-        } else if !settings.mesh.keys.iter().flatten().any(|&accepted| Some(accepted) == key) {
+        } else if !self.accepts_key_of(candidate.peer()) {
             (Status::UNKNOWN_KEY, 0)
-        } else if self.handshakes.incoming_introductions() >= INCOMING_MAX {
+        } else if !self.has_capacity_for_introduction(candidate.peer().replica) {
             (Status::BUSY, BUSY_RETRY_MS)
         } else {
             let deadline = now + settings.config.auth.handshake_timeout;
@@ -43,20 +46,41 @@ impl<D: Driver> Control<D> {
         self.reject(candidate.reject(status, retry_after_ms, now), origin, driver);
     }
 
+    /// Whether the key of an introduction is accepted. A reload may retire it at any step.
+    fn accepts_key_of(&self, peer: &Peer) -> bool {
+        self.settings.mesh.keys.iter().flatten().any(|&key| Some(key) == peer.authentication.key_id())
+    }
+
+    fn has_capacity_for_introduction(&self, from: ReplicaId) -> bool {
+        let dialers = self.handshakes.incoming_introductions();
+        let has_pair_secrets = self.settings.config.auth.pairwise.is_some();
+        let own = dialers.clone().filter(|&dialer| has_pair_secrets && dialer == from);
+        dialers.count() < INCOMING_MAX && own.count() < INCOMING_PER_REPLICA_MAX
+    }
+
     /// Passes the progress of an introduction to the tracker.
     pub(super) fn handle_introduction(&mut self, introduction: Introduction, driver: &mut D) {
         // After `set_nodes` has ended the introductions, those in flight time out.
         let Some(view) = self.settings.membership() else { return };
         let now = driver.now();
         match introduction {
+            Introduction::Request { token, from, .. } if !self.accepts_key_of(&from) => {
+                self.reply(token, &Reply::Retry, driver);
+            }
             Introduction::Request { token, from, request } => {
-                self.tracker.handle_request((token.0, from), request, view, now);
+                self.tracker.handle_request((token.0, from.replica), request, view, now);
             }
             Introduction::Unanswered { token, from, error } => {
                 tracing::debug!(replica = %self.shared.replica, %from, "an introduction has ended early: {error}");
                 self.tracker.handle_closed(token.0);
             }
             Introduction::Announced { contact, result } => {
+                let result = result.and_then(|(from, reply)| {
+                    let is_accepted = self.accepts_key_of(&from);
+                    is_accepted
+                        .then_some((from.replica, reply))
+                        .ok_or_else(|| io::Error::other("its key was retired").into())
+                });
                 self.diagnostics.announced(&contact, result.as_ref().err());
                 self.tracker.handle_announced(&contact, result, view, now);
             }
@@ -129,7 +153,7 @@ impl<D: Driver> Control<D> {
         }
     }
 
-    /// Sends the committed roster to the `addresses` that `contact` has resolved to.
+    /// Sends a roster to the `addresses` that `contact` has resolved to.
     pub(super) fn announce(
         &mut self,
         contact: Contact,
@@ -145,7 +169,7 @@ impl<D: Driver> Control<D> {
                 return self.handle_introduction(Introduction::Announced { contact, result }, driver);
             }
         };
-        let (request, now) = (Request::Roster(view.rosters.committed.clone()), driver.now());
+        let (request, now) = (Request::Roster(self.tracker.roster_for(&contact, view).clone()), driver.now());
         let timeout = settings.config.auth.handshake_timeout;
         let limits = (timeout, now + 2 * timeout);
         let caller = Caller::new(&settings.endpoint, (contact.replica, addresses), &request, limits, now);

@@ -91,11 +91,27 @@ pub enum Defect {
     RateIgnored,
     /// `Responder::remaining` reports half of the time that is left.
     RemainingHalved,
+    /// A replica does not call `set_roster` while its log is empty.
+    EmptyLogUnannounced,
+    /// `MembershipEvent::Removed` is not emitted.
+    RemovalUnreported,
+    /// A replica that has joined starts as if it were a founder.
+    JoinedAtForgotten,
+    /// The client without the key gets the current one.
+    StrangerHasKey,
+    /// A refused join resets the member's links.
+    JoinResetsLink,
+    /// The client that forges rosters has the pair secrets of a voter.
+    VoterSecretsLeak,
+    /// A joiner repeats its request with another address.
+    JoinerChangesPort,
+    /// Learned members are added to the embedder's roster.
+    LearnedRosterAdopted,
 }
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 50] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -138,11 +154,23 @@ impl Defect {
         Self::CallsNeverClosed,
         Self::RateIgnored,
         Self::RemainingHalved,
+        Self::EmptyLogUnannounced,
+        Self::RemovalUnreported,
+        Self::JoinedAtForgotten,
+        Self::StrangerHasKey,
+        Self::JoinResetsLink,
+        Self::VoterSecretsLeak,
+        Self::JoinerChangesPort,
+        Self::LearnedRosterAdopted,
     ];
 
     /// Returns the scenario that can have this defect.
     pub fn scenario(self) -> Scenario {
-        if self.breaks() < Rule::Order { Scenario::Links } else { Scenario::Messages }
+        match self.breaks() {
+            rule if rule < Rule::Order => Scenario::Links,
+            rule if rule < Rule::Healing => Scenario::Messages,
+            _ => Scenario::Membership,
+        }
     }
 
     /// Returns the rule that this defect breaks.
@@ -179,6 +207,13 @@ impl Defect {
             Self::CallsNeverClosed => Rule::Rest,
             Self::RateIgnored => Rule::Rate,
             Self::RemainingHalved => Rule::Remaining,
+            Self::EmptyLogUnannounced => Rule::Healing,
+            Self::RemovalUnreported | Self::JoinedAtForgotten => Rule::Removal,
+            Self::StrangerHasKey => Rule::Strangers,
+            Self::JoinResetsLink => Rule::Undisturbed,
+            Self::VoterSecretsLeak => Rule::Forgery,
+            Self::JoinerChangesPort => Rule::Joins,
+            Self::LearnedRosterAdopted => Rule::Learned,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The faults of the network, which both scenarios use, and the recovery actions of `Cluster::inject_fault`.
+//! The faults of the network, which the scenarios share, and the recovery actions of `Cluster::inject_fault`.
 
 use replink_sim::Random;
 use replink_sim::internals::network::{HostId, MILLISECOND, Network};

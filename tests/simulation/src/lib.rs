@@ -18,6 +18,7 @@ mod hooks;
 mod intruder;
 mod keys;
 mod ledger;
+mod membership;
 mod messages;
 mod migration;
 mod path;
@@ -78,6 +79,8 @@ pub enum Scenario {
     Links,
     /// Nodes with a message layer, whose applications send messages, requests and streams.
     Messages,
+    /// Nodes whose membership changes, and which take part in introductions.
+    Membership,
 }
 
 /// The options of a run, other than its seed.
@@ -105,6 +108,9 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
         }
         Scenario::Messages => {
             leak_on_failure(messages::Script::new(&network, seed, options.defect), messages::Script::run)
+        }
+        Scenario::Membership => {
+            leak_on_failure(membership::Script::new(&network, seed, options.defect), membership::Script::run)
         }
     }));
     let state = network.lock();

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// A property that every run is checked for. Those from [`Rule::Order`] on concern the message layer.
+/// A property that every run is checked for. Those from [`Rule::Order`] on concern the message layer, and
+/// those from [`Rule::Healing`] on concern the membership.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Rule {
     /// A link's peer is the replica and incarnation that it claims to be, and reports of duplicates are true.
@@ -67,6 +68,20 @@ pub enum Rule {
     Rate = 30,
     /// A request's remaining time at the responder is never shorter than at the caller.
     Remaining = 31,
+    /// After the last fault, every member gets the whole log and links with every other.
+    Healing = 32,
+    /// A removed replica that runs is told so, and a member never is.
+    Removal = 33,
+    /// A client without the key learns no roster, and causes only the rate-limited reports of refusals.
+    Strangers = 34,
+    /// Introductions never end, replace or delay a link.
+    Undisturbed = 35,
+    /// With pair secrets, a replica that is no voter gets no forged roster learned.
+    Forgery = 36,
+    /// A join ends, and yields one member however often it is repeated.
+    Joins = 37,
+    /// A learned member is never counted as a peer, and never links without a key.
+    Learned = 38,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -86,7 +101,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 38] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -118,6 +133,13 @@ impl Rule {
         Self::Rest,
         Self::Rate,
         Self::Remaining,
+        Self::Healing,
+        Self::Removal,
+        Self::Strangers,
+        Self::Undisturbed,
+        Self::Forgery,
+        Self::Joins,
+        Self::Learned,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

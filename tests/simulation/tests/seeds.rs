@@ -16,6 +16,11 @@ const SEED: &str = "REPLINK_SEED";
 /// Like [`SEED`], for the scenario of the message layer.
 const MESSAGES_SEED: &str = "REPLINK_MESSAGES_SEED";
 
+/// Like [`SEED`], for the scenario of the membership.
+const MEMBERSHIP_SEED: &str = "REPLINK_MEMBERSHIP_SEED";
+
+const SCENARIOS: [Scenario; 3] = [Scenario::Links, Scenario::Messages, Scenario::Membership];
+
 /// Set to the number of seeds to run, or to `from..to`.
 const SEEDS: &str = "REPLINK_SEEDS";
 
@@ -24,6 +29,9 @@ const HASHES: &str = "REPLINK_HASHES";
 
 /// The number of seeds when `REPLINK_SEEDS` is unset. A seed takes about a second without `optimized.toml`.
 const DEFAULT_SEEDS: u64 = 12;
+
+/// The scenario of the membership runs one seed for this many, because its seeds take longer.
+const MEMBERSHIP_SHARE: u64 = 10;
 
 /// A run that starts at seed 0 and has at least this many seeds must produce every coverage label of its scenario.
 const COVERAGE_SEEDS: u64 = 2_000;
@@ -203,6 +211,32 @@ const MESSAGES_TO_MEET: &[&str] = &[
     "writer waits",
 ];
 
+/// Like [`TO_MEET`], for the scenario of the membership.
+const MEMBERSHIP_TO_MEET: &[&str] = &[
+    "a file gets a present address",
+    "a join is interrupted",
+    "a join is not decided",
+    "a join is repeated",
+    "a joiner forgets its id",
+    "a joiner leads",
+    "a learned member links",
+    "a member is removed",
+    "a member moves",
+    "a removed replica forges a roster",
+    "a replica learns of its removal",
+    "a standby forges a roster",
+    "an address is reused",
+    "an id is reused",
+    "delays",
+    "embedder is busy",
+    "hand-off begins",
+    "hand-off with a learned member",
+    "reset",
+    "rotation begins",
+    "shut down",
+    "the quota of introductions is full",
+];
+
 #[test]
 fn every_seed_keeps_all_rules() {
     check_seeds(Scenario::Links, TO_MEET);
@@ -213,9 +247,15 @@ fn every_seed_keeps_the_rules_of_the_message_layer() {
     check_seeds(Scenario::Messages, MESSAGES_TO_MEET);
 }
 
+#[test]
+fn every_seed_keeps_the_rules_of_the_membership() {
+    check_seeds(Scenario::Membership, MEMBERSHIP_TO_MEET);
+}
+
 fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
     let (from, to) = seeds();
-    let met = run_all(scenario, from, to);
+    let share = if scenario == Scenario::Membership { MEMBERSHIP_SHARE } else { 1 };
+    let met = run_all(scenario, from, from + to.saturating_sub(from).div_ceil(share));
     if from == 0 && to >= COVERAGE_SEEDS {
         let missed: Vec<_> = to_meet.iter().filter(|what| !met.contains_key(*what)).collect();
         assert!(missed.is_empty(), "no run met {missed:?}; met: {met:#?}");
@@ -224,8 +264,9 @@ fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for scenario in [Scenario::Links, Scenario::Messages] {
-        for seed in [3, 1_000, u64::MAX] {
+    for scenario in SCENARIOS {
+        let count = if scenario == Scenario::Membership { 1 } else { 3 };
+        for seed in [3, 1_000, u64::MAX].into_iter().take(count) {
             let options = RunOptions { scenario, ..RunOptions::default() };
             let once =
                 || run(seed, options).unwrap_or_else(|failure| panic!("{}", describe(scenario, &failure)));
@@ -263,11 +304,11 @@ fn every_defect_is_found_by_its_rule() {
     assert!(broken.into_iter().eq(Rule::ALL), "every rule needs a defect that breaks it");
 }
 
-/// Replays the seed in `REPLINK_SEED` or `REPLINK_MESSAGES_SEED` with its full log. Does nothing if both are unset.
+/// Replays the seed in the variable of each scenario with its full log. Does nothing if all are unset.
 #[test]
 #[expect(clippy::print_stderr, reason = "a replay prints its report")]
 fn replay() {
-    for scenario in [Scenario::Links, Scenario::Messages] {
+    for scenario in SCENARIOS {
         let Ok(seed) = std::env::var(seed_variable(scenario)) else { continue };
         match run(seed.parse().unwrap(), RunOptions { scenario, verbose: true, defect: None }) {
             Ok(report) => eprintln!("{report:#?}"),
@@ -280,6 +321,7 @@ fn seed_variable(scenario: Scenario) -> &'static str {
     match scenario {
         Scenario::Links => SEED,
         Scenario::Messages => MESSAGES_SEED,
+        Scenario::Membership => MEMBERSHIP_SEED,
     }
 }
 

@@ -1,4 +1,5 @@
 //! The limits and timers of the [`Tracker`], which the simulation does not reach.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::iter;
 use std::time::{Duration, Instant};
@@ -118,7 +119,9 @@ fn addresses_that_never_answer_take_turns() {
     let first = bench.announcements(false);
     assert_eq!(first.len(), 16);
     assert_eq!(bench.tracker.next_timeout(), None, "nothing is due until a call ends");
-    first.iter().for_each(|contact| bench.fail(contact));
+    for contact in &first {
+        bench.fail(contact);
+    }
     let second = bench.announcements(false);
     assert_eq!(second.len(), 16);
     assert!(second.iter().all(|contact| !first.contains(contact)));
@@ -129,7 +132,9 @@ fn a_linked_member_gets_three_attempts() {
     let mut bench = Bench::new([0, 1]);
     let counts = [(); 4].map(|()| {
         let contacts = bench.announcements(true);
-        contacts.iter().for_each(|contact| bench.fail(contact));
+        for contact in &contacts {
+            bench.fail(contact);
+        }
         contacts.len()
     });
     assert_eq!(counts, [1, 1, 1, 0]);

@@ -1,0 +1,202 @@
+//! [`Cluster`]: all replicas, and the scheduler that runs their processes.
+
+use replink_frame::ReplicaId;
+use replink_sim::Random;
+use replink_sim::internals::network::{HostId, Network, ProcessId, address_of};
+use replink_transport::config::{Config, NodeConfig};
+use replink_transport::membership::Member;
+use replink_transport::mesh::Role;
+use replink_transport::node::NodeOptions;
+
+use super::log::Log;
+use super::node::Node;
+use super::plan::Plan;
+use super::replica::{Replica, World};
+use crate::rules::{Broken, broken};
+
+/// More polls than this in one call of [`Cluster::run_until`] count as a livelock.
+const POLLS_MAX: u32 = 20_000;
+
+#[derive(Debug)]
+pub(super) struct Cluster {
+    pub(super) world: World,
+    /// The members, and the removed replicas that have not been switched off.
+    pub(super) replicas: Vec<Replica>,
+    /// Processes without an embedder: those that are about to exit, and one without a key.
+    pub(super) others: Vec<Node>,
+    last_process: u32,
+}
+
+impl Cluster {
+    /// Creates a cluster whose founders are about to start.
+    pub(super) fn new(network: &Network, plan: Plan, random: Random) -> Self {
+        network.lock().note(format_args!("{plan:?}"));
+        let founder = |id| NodeConfig::new(ReplicaId(id), address_of(HostId(id)), Role::Voter);
+        let founders: Vec<_> = (1..=plan.founders).map(founder).collect();
+        let replica = |node: &NodeConfig| {
+            let mut replica = Replica::new(node.clone().into(), founders.clone(), 0);
+            (replica.received, replica.applied) = (1, 1);
+            replica
+        };
+        let replicas = founders.iter().map(replica).collect();
+        let log = Log::new(founders, plan.anchor.unwrap_or(ReplicaId(1)));
+        let world = World { network: network.clone(), plan, random, log, link_events: [].into() };
+        Self { world, replicas, others: Vec::new(), last_process: 0 }
+    }
+
+    /// Polls the processes that are due up to `deadline`.
+    pub(super) fn run_until(&mut self, deadline: u64) -> Result<(), Broken> {
+        for _ in 0..POLLS_MAX {
+            let now = self.world.now();
+            let nodes =
+                self.replicas.iter().map(|replica| replica.node.as_ref()).chain(self.others.iter().map(Some));
+            let times = nodes.map(|node| node.map_or(u64::MAX, |node| node.due(now).max(now)));
+            match times.zip(0..).min() {
+                Some((at, index)) if at == now => self.poll(index)?,
+                _ if now >= deadline => return Ok(()),
+                next => {
+                    let mut state = self.world.network.lock();
+                    let times = [next.map(|(at, _)| at), state.next()];
+                    state.advance(times.into_iter().flatten().fold(deadline, u64::min).max(now));
+                }
+            }
+        }
+        Err(broken!(Limits, "the processes never become idle"))
+    }
+
+    fn poll(&mut self, index: usize) -> Result<(), Broken> {
+        let Some(other) = index.checked_sub(self.replicas.len()) else {
+            let replica = &mut self.replicas[index];
+            replica.poll(&mut self.world)?;
+            return if self.world.random.once_in(16) { replica.check_peers(&self.world) } else { Ok(()) };
+        };
+        let node = &mut self.others[other];
+        node.poll();
+        node.schedule();
+        if node.is_stopped() {
+            self.others.remove(other);
+        }
+        Ok(())
+    }
+
+    /// Restarts processes, completes hand-offs, and lets the replicas apply entries that they have received.
+    pub(super) fn tick(&mut self, now: u64) {
+        for index in 0..self.replicas.len() {
+            let id = ProcessId(self.last_process + 1);
+            let (replica, world) = (&mut self.replicas[index], &mut self.world);
+            let host = replica.host();
+            // Like a supervisor, wait for the previous process to exit.
+            let is_vacant = replica.node.is_none() && self.others.iter().all(|other| other.host != host);
+            if is_vacant && replica.restart_at <= now {
+                world.network.lock().note(format_args!("{host:?} starts with {} entries", replica.applied));
+                let (config, options) = (replica.config(&world.plan), replica.options(&world.plan));
+                replica.set_node(Node::start(&world.network, (id, host), config, options), world);
+                self.last_process = id.0;
+            } else if let Some(mut old) = replica.node.take_if(|node| node.is_exported(now)) {
+                // A successor takes over only the links of the replicas in its file.
+                replica.file = old.handle.config().nodes;
+                let (config, options) = (replica.config(&world.plan), replica.options(&world.plan));
+                replica.set_node(old.transfer(id, config, options, &mut world.random), world);
+                self.last_process = id.0;
+                self.others.push(old);
+            }
+            let is_idle = replica.node.as_ref().is_some_and(|node| node.busy_until <= now);
+            if is_idle && replica.applied < replica.received && world.random.once_in(8) {
+                replica.apply(world.random.pick(&[replica.applied + 1, replica.received]), world);
+            }
+        }
+    }
+
+    /// Starts a process that has no embedder.
+    pub(super) fn start_other(&mut self, host: HostId, config: Config, id: ReplicaId) {
+        self.last_process += 1;
+        let place = (ProcessId(self.last_process), host);
+        self.others.push(Node::start(&self.world.network, place, config, NodeOptions::new(id)));
+    }
+
+    /// Kills every process at `host`. Sometimes the whole machine stops responding.
+    pub(super) fn crash(&mut self, host: HostId) {
+        let silently = self.world.random.once_in(3);
+        let replica = self.replicas.iter_mut().find(|replica| replica.host() == host);
+        let own = replica.and_then(|replica| replica.node.take());
+        for node in self.others.extract_if(.., |node| node.host == host).chain(own) {
+            let mut state = self.world.network.lock();
+            state.down_hosts.extend(silently.then_some(host));
+            state.kill(node.id, silently);
+        }
+    }
+
+    pub(super) fn shut_down(&mut self, index: usize) {
+        if let Some(mut node) = self.replicas[index].node.take_if(|node| !node.is_handing_off()) {
+            node.handle.shutdown();
+            node.schedule();
+            self.others.push(node);
+        }
+    }
+
+    /// Stops a replica for good.
+    pub(super) fn switch_off(&mut self, index: usize) {
+        let host = self.replicas[index].host();
+        self.world.network.lock().note(format_args!("{host:?} is switched off"));
+        self.crash(host);
+        self.replicas.remove(index);
+    }
+
+    /// Returns whether the log can take an entry.
+    pub(super) fn can_commit(&self) -> bool {
+        let World { log, plan, .. } = &self.world;
+        let is_needed = |replica: &&Replica| replica.is_leader(log) || plan.anchor == Some(replica.member.id);
+        let is_ready = |replica: &Replica| replica.node.is_some() && replica.applied == log.len();
+        self.replicas.iter().filter(is_needed).all(is_ready)
+    }
+
+    /// Commits a roster in which `id` has this `entry`, or none. The leader applies it at once.
+    pub(super) fn commit(&mut self, id: ReplicaId, entry: Option<Member>) {
+        let World { log, network, .. } = &mut self.world;
+        network.lock().note(format_args!("roster {}: replica {id} is {entry:?}", log.len()));
+        log.commit(id, entry);
+        self.update_leader();
+    }
+
+    /// Lets the leader apply and send the whole log.
+    pub(super) fn update_leader(&mut self) {
+        let leader = self.replicas.iter_mut().find(|replica| replica.is_leader(&self.world.log)).unwrap();
+        leader.apply(self.world.log.len(), &mut self.world);
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = &Replica> {
+        self.replicas.iter().filter(|replica| replica.is_member(&self.world.log))
+    }
+
+    /// Returns a random member that answers introductions.
+    pub(super) fn draw_contact(&mut self) -> Member {
+        let answering = self.members().filter(|replica| !replica.is_legacy(&self.world.plan));
+        let mut members: Vec<_> = answering.map(|replica| replica.member.clone()).collect();
+        members.swap_remove(self.world.random.below(members.len()))
+    }
+
+    /// Checks that each member has the whole log, and a link on every lane to every other.
+    pub(super) fn check_linked(&self) -> Result<(), Broken> {
+        let log = &self.world.log;
+        let nodes = || self.members().filter_map(|replica| replica.node.as_ref());
+        let ends: Vec<_> = nodes().flat_map(Node::links).map(|(_, end)| end).collect();
+        let expected = (log.latest().members().len() - 1) * usize::from(self.world.plan.lanes);
+        for replica in self.members() {
+            let (host, applied) = (replica.host(), replica.applied);
+            let Some(node) = replica.node.as_ref().filter(|node| !node.is_handing_off()) else {
+                return Err(broken!(Termination, "{host:?} is not running"));
+            };
+            let mut links = node.links();
+            links.retain(|(_, end)| ends.contains(&end.peer()));
+            if applied < log.len() || links.len() != expected {
+                let peers: Vec<_> = links.iter().map(|(peer, _)| peer.0).collect();
+                return Err(broken!(
+                    Healing,
+                    "{host:?} has {applied} of {} entries, and links to {peers:?}",
+                    log.len()
+                ));
+            }
+        }
+        Ok(())
+    }
+}

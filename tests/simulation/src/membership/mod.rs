@@ -1,0 +1,25 @@
+//! The third scenario: a cluster whose membership changes, with embedders that follow the manual's recipe.
+//!
+//! ```text
+//!   Script ─┬─► Cluster ─┬─► Replica ─► Node
+//!    phases │  scheduler └─► Log
+//!           ├─► Operator ─► Joining ─┐
+//!           └─► Clients ─────────────┴─► Call
+//! ```
+//!
+//! The [`Log`](log::Log) stands in for consensus. A replica gets its entries only over a link, and only from the leader.
+
+mod call;
+mod clients;
+mod cluster;
+mod joining;
+mod log;
+mod node;
+mod operator;
+mod plan;
+mod replica;
+mod script;
+#[cfg(test)]
+mod tests;
+
+pub(super) use self::script::Script;

@@ -1,0 +1,286 @@
+//! [`Replica`]: one machine, with its disk and an embedder that follows the manual's recipe.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use replink_frame::ReplicaId;
+use replink_handshake::Authentication;
+use replink_sim::Random;
+use replink_sim::internals::network::{HostId, MILLISECOND, Network, host_at};
+use replink_transport::config::{Config, NodeConfig};
+use replink_transport::membership::{JoinRequest, Member, MembershipEvent, Standing};
+use replink_transport::node::{NodeOptions, ReloadError};
+
+use super::clients::{KEY_HOLDER, STRANGER};
+use super::log::{Log, host_of};
+use super::node::{Input, Node};
+use super::plan::Plan;
+use crate::defects::Defect;
+use crate::rules::{Broken, broken};
+
+/// The most refusals of unknown clients that a process may report in a run: 20 a minute, for two minutes.
+const REPORTS_MAX: u32 = 40;
+
+/// What the embedders share.
+#[derive(Debug)]
+pub(super) struct World {
+    pub(super) network: Network,
+    pub(super) plan: Plan,
+    pub(super) random: Random,
+    pub(super) log: Log,
+    /// How often a link between two ids of members has come up or ended, by the lower and the higher id.
+    pub(super) link_events: BTreeMap<(ReplicaId, ReplicaId), u32>,
+}
+
+impl World {
+    pub(super) fn now(&self) -> u64 {
+        self.network.lock().now()
+    }
+
+    pub(super) fn count(&self, label: &'static str) {
+        self.network.lock().trace.count(label);
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    /// Its id, its address and the version at which it joined. The role is the one that it started with.
+    pub(super) member: Member,
+    pub(super) node: Option<Node>,
+    pub(super) restart_at: u64,
+    /// The other replicas in its configuration file.
+    pub(super) file: Vec<NodeConfig>,
+    /// How many steps of key rotations it has taken.
+    pub(super) key_step: u32,
+    /// How many entries of the log it has on its disk, and how many of them it has applied.
+    pub(super) received: usize,
+    pub(super) applied: usize,
+    /// Whether it knows that it was removed.
+    pub(super) is_told: bool,
+    /// Whether an attacker has used its pair secrets, so that it must not become a voter.
+    pub(super) is_compromised: bool,
+    /// Every id that its file or its log has ever had.
+    known: BTreeSet<ReplicaId>,
+    /// The refusals of the client without the key that its process has reported.
+    reports: u32,
+}
+
+impl Replica {
+    pub(super) fn new(member: Member, file: Vec<NodeConfig>, key_step: u32) -> Self {
+        Self {
+            member,
+            node: None,
+            restart_at: 0,
+            file,
+            key_step,
+            received: 0,
+            applied: 0,
+            is_told: false,
+            is_compromised: false,
+            known: BTreeSet::new(),
+            reports: 0,
+        }
+    }
+
+    pub(super) fn host(&self) -> HostId {
+        host_of(&self.member.address)
+    }
+
+    pub(super) fn is_member(&self, log: &Log) -> bool {
+        log.entry_of(&self.member).is_some()
+    }
+
+    pub(super) fn is_leader(&self, log: &Log) -> bool {
+        self.member.id == log.leader && self.is_member(log)
+    }
+
+    pub(super) fn is_legacy(&self, plan: &Plan) -> bool {
+        self.member.joined == 0 && plan.legacy == Some(self.member.id)
+    }
+
+    /// Returns the configuration in its file.
+    pub(super) fn config(&self, plan: &Plan) -> Config {
+        let own = &self.member;
+        let others = self.file.iter().filter(|node| node.id != own.id && node.address != own.address);
+        let nodes: Vec<_> = others.cloned().chain([own.clone().into()]).collect();
+        plan.config(own.id, self.key_step, &nodes)
+    }
+
+    pub(super) fn options(&self, plan: &Plan) -> NodeOptions {
+        let joined_at = if plan.has(Defect::JoinedAtForgotten) { 0 } else { self.member.joined };
+        NodeOptions::new(self.member.id).joined_at(joined_at)
+    }
+
+    pub(super) fn set_node(&mut self, node: Node, world: &mut World) {
+        self.known.extend(self.file.iter().map(|node| node.id));
+        (self.node, self.reports) = (Some(node), 0);
+        self.set_roster(world);
+    }
+
+    pub(super) fn reload(&mut self, plan: &Plan) {
+        let config = self.config(plan);
+        self.known.extend(self.file.iter().map(|node| node.id));
+        if let Some(node) = &mut self.node {
+            unless_stopping(node.handle.reload(config));
+            node.schedule();
+        }
+    }
+
+    /// Applies the log up to `count` entries, and passes them on.
+    pub(super) fn apply(&mut self, count: usize, world: &mut World) {
+        (self.applied, self.received) = (count, self.received.max(count));
+        self.set_roster(world);
+        let peers = self.node.iter().flat_map(Node::links).map(|(peer, _)| peer);
+        peers.collect::<BTreeSet<_>>().into_iter().for_each(|peer| self.replicate(peer, world));
+        self.node.iter_mut().for_each(Node::schedule);
+    }
+
+    /// Only the leader sends the log. A legacy replica cannot find the leader, so it gets the log from anyone.
+    fn replicate(&self, peer: ReplicaId, world: &World) {
+        if let Some(node) = &self.node
+            && (self.is_leader(&world.log) || world.plan.legacy == Some(peer))
+        {
+            node.send_entries(peer, self.applied);
+        }
+    }
+
+    fn set_roster(&mut self, world: &mut World) {
+        let committed = world.log.after(self.applied);
+        let mut linked = committed.nodes();
+        if self.is_legacy(&world.plan) {
+            self.file.clone_from(&linked);
+        } else if self.is_leader(&world.log) {
+            let proposed = world.log.proposals.iter().find(|(_, joiner)| world.log.fits(joiner));
+            linked.extend(proposed.map(|(_, joiner)| joiner.clone().into()));
+        }
+        self.known.extend(linked.iter().map(|node| node.id));
+        let is_legacy = self.is_legacy(&world.plan);
+        let Some(node) = &mut self.node else { return };
+        if is_legacy {
+            unless_stopping(node.handle.set_nodes(linked));
+        } else if self.applied > 0 || !world.plan.has(Defect::EmptyLogUnannounced) {
+            let has_joined = committed.version() >= self.member.joined && self.applied > 0;
+            let standing = unless_stopping(node.handle.set_roster(linked, committed));
+            self.is_told |= has_joined && standing == Some(Standing::Absent);
+        }
+        node.schedule();
+    }
+
+    /// Polls the node, and reacts to its events.
+    pub(super) fn poll(&mut self, world: &mut World) -> Result<(), Broken> {
+        for input in self.node.as_mut().unwrap().poll() {
+            match input {
+                Input::Up(peer) => {
+                    if peer.authentication == Authentication::Disabled && !self.known.contains(&peer.replica)
+                    {
+                        let (host, peer) = (self.host(), peer.replica);
+                        return Err(broken!(Learned, "{host:?} links with {peer} without a key"));
+                    }
+                    if !self.known.contains(&peer.replica) {
+                        world.count("a learned member links");
+                    }
+                    self.count_link_event(peer.replica, world);
+                    self.replicate(peer.replica, world);
+                }
+                Input::Ended(peer) => self.count_link_event(peer, world),
+                Input::Entries(count) => self.received = self.received.max(count),
+                Input::Join(request) => self.answer(request, world)?,
+                Input::Membership(event) => self.handle_membership(&event, world)?,
+                Input::Rejected(address) => self.reports += u32::from(host_at(address) == STRANGER),
+            }
+        }
+        self.node.iter_mut().for_each(Node::schedule);
+        if self.reports > REPORTS_MAX {
+            return Err(broken!(Strangers, "{:?} has reported {} refusals", self.host(), self.reports));
+        }
+        if self.is_told && self.is_member(&world.log) {
+            return Err(broken!(Removal, "the member at {:?} was told that it is removed", self.host()));
+        }
+        Ok(())
+    }
+
+    fn count_link_event(&self, peer: ReplicaId, world: &mut World) {
+        let id = self.member.id;
+        if self.is_member(&world.log) && world.log.latest().get(peer).is_some() {
+            *world.link_events.entry((id.min(peer), id.max(peer))).or_default() += 1;
+        }
+    }
+
+    fn answer(&mut self, request: JoinRequest, world: &mut World) -> Result<(), Broken> {
+        let mut joiner = request.member().clone();
+        let has_address = world.log.after(self.applied).members().iter().any(|m| m.address == joiner.address);
+        match host_of(&joiner.address) {
+            STRANGER => {
+                return Err(broken!(Strangers, "{:?} is asked by a client without the key", self.host()));
+            }
+            KEY_HOLDER => {
+                if world.plan.has(Defect::JoinResetsLink) {
+                    let ends = self.node.iter().flat_map(Node::links);
+                    ends.for_each(|(_, end)| world.network.lock().cut(end.connection));
+                }
+                request.refuse("not wanted");
+            }
+            _ if !self.is_leader(&world.log) => request.redirect(world.log.leader),
+            _ if world.random.once_in(8) => world.count("a join is not decided"),
+            _ if request.is_known() => {
+                world.count("a join is repeated");
+                request.accept();
+            }
+            // The event may be older than the last change of the roster.
+            _ if has_address => request.accept(),
+            _ => {
+                // An embedder may choose the id. The lowest free one makes reuse common.
+                let mut free = (1..).map(ReplicaId).filter(|&id| world.log.latest().get(id).is_none());
+                if !world.plan.in_pairs && world.random.once_in(2) {
+                    joiner.id = free.next().unwrap();
+                }
+                let commit_at = world.now() + world.random.pick(&[0, 30, 30, 300, 2_500]) * MILLISECOND;
+                world.log.proposals.push((commit_at, joiner));
+                self.set_roster(world);
+                request.accept();
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_membership(&mut self, event: &MembershipEvent, world: &World) -> Result<(), Broken> {
+        match event {
+            MembershipEvent::Learned { from, roster }
+                if world.plan.in_pairs && !world.log.contains(roster) =>
+            {
+                return Err(broken!(Forgery, "{:?} has learned {roster:?} from {from}", self.host()));
+            }
+            MembershipEvent::Learned { roster, .. } if world.plan.has(Defect::LearnedRosterAdopted) => {
+                let handle = &self.node.as_ref().unwrap().handle;
+                unless_stopping(handle.set_roster(roster.nodes(), world.log.after(self.applied)));
+                self.check_peers(world)?;
+            }
+            MembershipEvent::Removed { .. } if !world.plan.has(Defect::RemovalUnreported) => {
+                world.count("a replica learns of its removal");
+                self.is_told = true;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks that the node's peers all come from its embedder.
+    pub(super) fn check_peers(&self, world: &World) -> Result<(), Broken> {
+        let Some(node) = &self.node else { return Ok(()) };
+        node.check_invariants();
+        let stats = node.handle.stats();
+        let learned = stats.membership.map(|membership| membership.learned).unwrap_or_default();
+        if !learned.is_empty() && node.is_handing_off() {
+            world.count("hand-off with a learned member");
+        }
+        let is_learned = |id| !self.known.contains(&id) || learned.iter().any(|node| node.id == id);
+        match stats.peers.iter().find(|peer| is_learned(peer.peer)) {
+            Some(peer) => Err(broken!(Learned, "{:?} counts {} as a peer", self.host(), peer.peer)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the result of a change of the settings, or `None` if the node is stopping.
+fn unless_stopping<T>(result: Result<T, ReloadError>) -> Option<T> {
+    if matches!(result, Err(ReloadError::Stopping)) { None } else { Some(result.unwrap()) }
+}

@@ -122,7 +122,9 @@ fn sighup_reloads_and_the_process_is_identified_for_rotate() {
     wait_until("the reload is counted", || reloads(&server, "ok") == Some(Value::Integer(1)));
     let path = cluster.path("cluster.toml");
     let info = || server.sample("replink_reload_info", &[("config", path.to_str().unwrap())]);
-    assert!(info().is_some() && replink_ops::reloads_on_sighup(pid, started));
+    assert!(info().is_some());
+    // A listing of /proc can skip a thread while the threads of other tests exit.
+    wait_until("the thread is found", || replink_ops::reloads_on_sighup(pid, started));
     assert!(!replink_ops::reloads_on_sighup(pid, started - 60.0));
 
     drop(reloader);

@@ -36,7 +36,9 @@ fn the_tutorial_works_as_described() {
     leader.enter("world");
     leader.wait_for("committed 1: world");
     let two = project.start(2);
-    catch_up.lines().for_each(|line| two.wait_for(line));
+    for line in catch_up.lines() {
+        two.wait_for(line);
+    }
 
     drop(two);
     project.generate_key();

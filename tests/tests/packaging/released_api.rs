@@ -31,6 +31,24 @@ const RENAMED: [(&str, &str); 13] = [
 /// Parts of lines that a program cannot depend on: the absence of an auto trait, an unstable one, and a destructor.
 const UNUSABLE: [&str; 5] = ["impl !", "> !", " Freeze for ", " Drop for ", "::drop(&mut self)"];
 
+/// Released types that are now hidden. Rustdoc lists no auto traits for them, so the compiler checks those below.
+const HIDDEN: [&str; 2] = ["SimulatedExport", "SimulatedImport"];
+
+#[cfg(target_os = "linux")]
+const _: () = {
+    use replink_transport::Link;
+    use replink_transport::node::{SimulatedExport, SimulatedImport};
+
+    const fn has_auto_traits<T: Send + Sync + Unpin>() {}
+    has_auto_traits::<(SimulatedExport<Link>, SimulatedImport<Link>)>();
+};
+
+fn is_auto_trait_of_hidden_type(line: &str) -> bool {
+    let implements =
+        |name| ["Send", "Sync", "Unpin"].iter().any(|auto| line.contains(&format!("{auto} for {name}<")));
+    HIDDEN.into_iter().any(implements)
+}
+
 /// Panics if `listings`, each with the name of its package, break a program written against [`RELEASE`].
 pub(crate) fn check(listings: &[(String, String)]) {
     let git = |arguments: &[&str]| {
@@ -73,7 +91,8 @@ fn breaks(released: &str, current: &str) -> Vec<String> {
         let unbounded = line.split(" where ").next().unwrap().to_owned();
         let relaxed =
             [line.replace("#[non_exhaustive] ", ""), unbounded, line.replace("pub fn ", "pub const fn ")];
-        if !now.contains(line) && !relaxed.iter().any(|line| now.contains(line)) {
+        let is_kept = now.contains(line) || relaxed.iter().any(|line| now.contains(line));
+        if !is_kept && !is_auto_trait_of_hidden_type(line) {
             breaks.push(format!("removed or changed: {line}"));
         }
         if let Some(name) = line.strip_prefix("pub enum ") {

@@ -297,7 +297,7 @@ impl Run {
         world.voters.len() == 3 && world.voters.is_disjoint(&world.retired)
     }
 
-    /// Has the leader remove a member, unless the last replacement is still under way.
+    /// Has the leader remove a member, unless the last replacement has not finished.
     fn retire_member(&mut self) {
         if self.has_three_voters() {
             let n = self.member_hosts()[self.random.random_range(0..3)];

@@ -56,7 +56,7 @@ pub(super) enum Outcome<S> {
     Introduction(Introduction),
 }
 
-/// What has happened on the connection of an introduction.
+/// An event on the connection of an introduction.
 pub(super) enum Introduction {
     /// A request has arrived. Answer it with [`Handshakes::reply`].
     Request { token: Token, from: Peer, request: Request },

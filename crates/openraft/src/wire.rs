@@ -20,6 +20,9 @@ const MAGIC: &[u8; 4] = b"\xffRft";
 /// The first byte of a reply that has a response.
 const ACCEPTED: u8 = 0;
 
+/// The size of the buffer that `ciborium::from_reader` keeps on the stack.
+const CBOR_SCRATCH_SIZE: usize = 4096;
+
 /// How a [`Network`](crate::Network) serializes the RPCs that it sends. Every replica reads both encodings.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -48,7 +51,7 @@ impl Encoding {
     /// Takes a value from the front of `bytes`.
     pub(crate) fn read<T: DeserializeOwned>(self, bytes: &mut &[u8]) -> Result<T, CodecError> {
         match self {
-            Self::Cbor => ciborium::from_reader(bytes).map_err(CodecError::new),
+            Self::Cbor => read_cbor(bytes),
             Self::Postcard => {
                 let (value, rest) = postcard::take_from_bytes(bytes).map_err(CodecError::new)?;
                 *bytes = rest;
@@ -77,6 +80,18 @@ impl Encoding {
             _ => Err(CodecError::new("it is not a reply of replink-openraft")),
         }
     }
+}
+
+/// ciborium fails if a type asks for a `str` or a byte slice that exceeds its buffer. Few do, so only a second attempt
+/// allocates a buffer that suffices.
+fn read_cbor<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, CodecError> {
+    let all = *bytes;
+    let mut read = ciborium::from_reader(&mut *bytes);
+    if read.is_err() && all.len() > CBOR_SCRATCH_SIZE {
+        *bytes = all;
+        read = ciborium::de::from_reader_with_buffer(bytes, &mut vec![0; all.len()]);
+    }
+    read.map_err(CodecError::new)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -191,6 +206,40 @@ mod tests {
             let mut bytes = bytes.clone();
             bytes[code] = 99;
             assert_eq!(Header::read(&bytes), Some(Err(Refusal::Malformed)));
+        }
+    }
+
+    /// A type that asks for a slice, as `Url` and many hand-written implementations do.
+    struct Length(usize);
+
+    impl<'de> serde::Deserialize<'de> for Length {
+        fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            deserializer.deserialize_str(Self(0))
+        }
+    }
+
+    impl serde::de::Visitor<'_> for Length {
+        type Value = Self;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a string")
+        }
+
+        fn visit_str<E>(self, text: &str) -> Result<Self, E> {
+            Ok(Self(text.len()))
+        }
+    }
+
+    #[test]
+    fn a_type_that_reads_a_slice_may_have_any_length() {
+        for encoding in [Encoding::Cbor, Encoding::Postcard] {
+            let (lengths, mut buffer) = ([4096, 4097, 1, 100_000], Vec::new());
+            for length in lengths {
+                encoding.write(&mut buffer, &"x".repeat(length)).unwrap();
+            }
+            let bytes = &mut &*buffer;
+            assert_eq!(lengths.map(|_| encoding.read::<Length>(bytes).unwrap().0), lengths);
+            assert!(bytes.is_empty());
         }
     }
 

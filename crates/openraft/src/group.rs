@@ -72,7 +72,8 @@ impl<D, S> Group<D, S> {
     ///
     /// The cluster links every voter and learner of the effective and the committed membership. While `raft` leads,
     /// it also adds the replicas that [ask to join](crate::join_as) as learners. Promoting and removing nodes is left
-    /// to the application. The cluster shuts down when a peer shows that this replica has been removed.
+    /// to the application. The cluster shuts down when a peer shows that this replica has been removed. If a
+    /// leader restarts after removing itself, its cluster shuts down at once, without `Received::Removed`.
     ///
     /// Only one group can drive the roster, and it must contain every replica of the other groups. The task ends
     /// when `raft` shuts down, the cluster stops, or another group takes over.

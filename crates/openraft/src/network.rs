@@ -15,7 +15,7 @@ use crate::wire::{Header, Refusal};
 use crate::{Encoding, Group};
 
 /// How long a replica that has learned of its removal waits for its requests in flight.
-const REMOVED_DRAIN_MAX: Duration = Duration::from_secs(1);
+pub(crate) const REMOVED_DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Carries the RPCs of any number of Raft groups over one [`Cluster`]. Clones share their groups.
 #[derive(Clone)]

@@ -7,13 +7,15 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftStateMachine;
-use openraft::type_config::alias::StoredMembershipOf;
+use openraft::type_config::alias::{StoredMembershipOf, VoteOf};
+use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{ChangeMembers, Precondition, Raft, RaftTypeConfig};
 use replink_tokio::transport::config::Address;
 use replink_tokio::{Cluster, CodecError, CommittedRoster, Join, JoinRequest, Member, ReplicaId, Role};
 use serde::Serialize;
 use tokio::sync::mpsc::Receiver;
 
+use crate::network::REMOVED_DRAIN_MAX;
 use crate::server::stopped;
 use crate::{Directory, Encoding, Replica};
 
@@ -41,6 +43,8 @@ pub(crate) struct RosterDriver<C: RaftTypeConfig, SM: RaftStateMachine<C>, D> {
     /// The memberships from which the roster was last built.
     effective: Arc<StoredMembershipOf<C>>,
     committed: Arc<StoredMembershipOf<C>>,
+    /// The last committed roster that had this node.
+    own_roster: Option<CommittedRoster>,
 }
 
 /// What the leader does with a joiner.
@@ -54,7 +58,14 @@ enum Admission<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C, SM, D> {
     pub(crate) fn new(raft: Raft<C, SM>, cluster: Cluster, directory: Arc<D>) -> Self {
-        Self { raft, cluster, directory, effective: Arc::default(), committed: Arc::default() }
+        Self {
+            raft,
+            cluster,
+            directory,
+            effective: Arc::default(),
+            committed: Arc::default(),
+            own_roster: None,
+        }
     }
 
     pub(crate) async fn run(mut self, mut joins: Receiver<JoinRequest>) {
@@ -81,10 +92,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
 
     /// Passes the memberships to the cluster if they have changed. A node with an empty log keeps its configured links.
     fn update_roster(&mut self) {
-        let (effective, committed) = {
+        let (effective, committed, vote) = {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
-            (Arc::clone(&metrics.membership_config), Arc::clone(&metrics.committed_membership_config))
+            (
+                Arc::clone(&metrics.membership_config),
+                Arc::clone(&metrics.committed_membership_config),
+                metrics.vote.clone(),
+            )
         };
         if (effective.log_id(), committed.log_id()) == (self.effective.log_id(), self.committed.log_id()) {
             return;
@@ -97,10 +112,34 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
                 linked.push(member.clone());
             }
         }
+        if committed.get_node(self.raft.node_id()).is_some() {
+            self.own_roster = Some(roster.clone());
+        }
+        // The cluster reports a removal only from a peer's roster that is newer than its own. So a node that has itself
+        // committed its removal, as a leader does, keeps the earlier roster.
+        let roster = self.own_roster.clone().unwrap_or(roster);
         if let Err(error) = self.cluster.set_roster(linked, roster) {
             tracing::error!("the links cannot follow the Raft membership, and stay as they are: {error}");
         }
         (self.effective, self.committed) = (effective, committed);
+        // Without an earlier roster, the cluster would take the slot's next holder for itself, and lock it out.
+        if self.own_roster.is_none() && self.has_removed_itself(&vote) {
+            let id = self.raft.node_id();
+            tracing::warn!(
+                "node {id} has committed its own removal, so its cluster stops; join with a new node ID"
+            );
+            drop(self.cluster.shutdown(REMOVED_DRAIN_MAX));
+        }
+    }
+
+    /// Returns whether this node has left as the leader. A joiner that replays the log is absent from its memberships
+    /// too, but has never voted for itself.
+    fn has_removed_itself(&self, vote: &VoteOf<C>) -> bool {
+        let id = self.raft.node_id();
+        vote.leader_id().node_id() == id
+            && vote.leader_id().term() > C::Term::default()
+            && self.effective.log_id() == self.committed.log_id()
+            && self.committed.get_node(id).is_none()
     }
 
     /// Skips a node that cannot be linked. It stays in the log until it is removed, which takes links to the others.

@@ -1,15 +1,18 @@
-//! Joining and the roster. Hosts 0 and 1 are the founders, host 0 leads, and the test is host 2.
+//! Joining and the roster.
+//!
+//! With [`with_founders`], hosts 0 and 1 are the founders, host 0 leads, and the test is host 2.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use openraft::ChangeMembers;
 use replink_openraft::{Network, Replica, join_as};
 use replink_tokio::turmoil::{join, start_cluster};
 use replink_tokio::{Cluster, ClusterOptions, Join, JoinError, Joined, ReplicaId, Role};
+use tokio::time::sleep;
 
 use crate::node::{
-    Disk, Raft, address, config, connect, founders, leads, node_id, raft_config, run_host, run_test,
+    Disk, LATENCY, Raft, address, config, connect, founders, leads, node_id, raft_config, run_host, run_test,
     simulation, until,
 };
 
@@ -98,5 +101,107 @@ fn a_record_with_another_nodes_slot_does_not_stop_the_roster() {
         assert_eq!(join_node(9).await.unwrap().member.id, ReplicaId(2));
         assert_eq!(roles(&cluster), [(1, Role::Voter), (2, Role::Standby)]);
         leader.client_write("second".to_owned()).await.unwrap();
+    });
+}
+
+#[test]
+fn a_leader_that_removes_itself_learns_of_its_removal() {
+    with_founders(async |leader, cluster| {
+        leader.change_membership(ChangeMembers::RemoveVoters([node_id(0)].into()), false).await.unwrap();
+        cluster.stopped().await;
+        assert_eq!(join_node(9).await.unwrap().roster.members().len(), 2);
+    });
+}
+
+#[test]
+fn a_leader_that_restarts_after_removing_itself_frees_its_slot() {
+    let mut sim = simulation();
+    run_host(&mut sim, 1, async || {
+        let group = connect(config(2), 1).await.0.group(0);
+        group.drive_roster(&Disk::default().start(node_id(1), raft_config(), &group).await);
+    });
+    run_test(sim, 0, async || {
+        let ((network, cluster), disk) = (connect(config(2), 0).await, Disk::default());
+        let raft = disk.start(node_id(0), raft_config(), &network.group(0)).await;
+        raft.initialize(founders(2)).await.unwrap();
+        until(|| leads(&raft)).await;
+        raft.change_membership([node_id(1)], false).await.unwrap();
+        raft.shutdown().await.unwrap();
+        cluster.shutdown(LATENCY).await;
+
+        for enable_leader_restore in [Some(true), Some(false)] {
+            let (cluster, incoming) =
+                start_cluster(config(2).build().unwrap(), ReplicaId(0), 0).await.unwrap();
+            let network = Network::new(cluster);
+            let config = openraft::Config { enable_leader_restore, ..raft_config() };
+            let raft = disk.start(node_id(0), config, &network.group(0)).await;
+            network.group(0).drive_roster(&raft);
+            network.serve(incoming, drop).await;
+            raft.shutdown().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_joiner_is_added_once_although_the_leader_changes() {
+    for delay in 0..8 {
+        with_founders(async move |leader, cluster| {
+            let (joined, ()) = tokio::join!(join_node(9), async {
+                sleep(3 * delay * LATENCY).await;
+                leader.trigger().transfer_leader(node_id(1)).await.unwrap();
+            });
+            assert_eq!(joined.unwrap().member.id, ReplicaId(2));
+            until(|| roles(&cluster) == [(1, Role::Voter), (2, Role::Standby)]).await;
+        });
+    }
+}
+
+/// Each node replaces the one before it, so the later ones replay memberships that lack both them and their leader.
+#[test]
+fn a_joiner_replays_a_log_whose_founders_have_left() {
+    let mut sim = simulation();
+    let (rafts, step) = (Rc::new(RefCell::new(Vec::new())), Rc::new(Cell::new(0u8)));
+    for n in 0..4u8 {
+        let (rafts, step) = (Rc::clone(&rafts), Rc::clone(&step));
+        run_host(&mut sim, n, async move || {
+            until(|| step.get() == n).await;
+            let base = config(1).build().unwrap();
+            let (config, options) = if n == 0 {
+                (base, ReplicaId(0).into())
+            } else {
+                let request = join_as(&node_id(n), Join::new(address(n), address(n - 1))).unwrap();
+                let Joined { member, roster, .. } = join(&base, request).await.unwrap();
+                (
+                    base.with_nodes(roster.nodes()).unwrap(),
+                    ClusterOptions::new(member.id).joined_at(roster.version()),
+                )
+            };
+            let (cluster, incoming) = start_cluster(config, options, 0).await.unwrap();
+            let (network, disk) = (Network::new(cluster.clone()), Disk::default());
+            let config = openraft::Config { max_payload_entries: 1, ..raft_config() };
+            let raft = disk.start(node_id(n), config, &network.group(0)).await;
+            network.group(0).drive_roster(&raft);
+            tokio::spawn(network.serve(incoming, drop));
+            if n == 0 {
+                raft.initialize(founders(1)).await.unwrap();
+            }
+            rafts.borrow_mut().push((raft, disk, cluster));
+        });
+    }
+    run_test(sim, 9, async move || {
+        for n in 0..3u8 {
+            let get = |n: u8| rafts.borrow()[usize::from(n)].clone();
+            until(|| rafts.borrow().len() > usize::from(n)).await;
+            let (leader, source, cluster) = get(n);
+            until(|| leads(&leader)).await;
+            for _ in 0..40 {
+                leader.client_write("line".to_owned()).await.unwrap();
+            }
+            step.set(n + 1);
+            until(|| rafts.borrow().len() > usize::from(n + 1)).await;
+            until(|| get(n + 1).1.lines() == source.lines()).await;
+            leader.change_membership([node_id(n + 1)], false).await.unwrap();
+            cluster.stopped().await;
+        }
     });
 }

@@ -20,14 +20,9 @@ use serde::de::DeserializeOwned;
 
 use crate::error::CallError;
 use crate::pipeline::{BATCH_SIZE_MAX, Pipeline};
+use crate::time_limit::TimeLimit;
 use crate::wire::{Header, Kind};
 use crate::{Directory, Encoding, Group, Network, SnapshotBytes};
-
-/// The least time for which an append or a snapshot may make no progress.
-///
-/// openraft suggests 37 ms and 150 ms by default. A slow disk or a rate limit exceeds that, and sending the data again
-/// would then slow them further. A dead link does not wait for this limit, because it fails its requests itself.
-const TRANSFER_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// The initial capacity of a request, which suffices for one without entries.
 pub(crate) const SMALL_REQUEST_SIZE: usize = 256;
@@ -40,6 +35,7 @@ pub struct Client<C: RaftTypeConfig, S> {
     append_kind: Kind,
     /// The size of the largest batch. It shrinks until batches fit in the link's frames.
     batch_size_max: usize,
+    time_limit: TimeLimit,
 }
 
 impl<C: RaftTypeConfig, S> Client<C, S> {
@@ -55,6 +51,7 @@ impl<C: RaftTypeConfig, S> Client<C, S> {
             snapshots: Arc::clone(&group.snapshots),
             append_kind,
             batch_size_max: BATCH_SIZE_MAX,
+            time_limit: TimeLimit::new(),
         }
     }
 }
@@ -152,11 +149,12 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
     {
         let (stream, timeout) = match self.append_kind {
             Kind::Heartbeat => (0, option.soft_ttl()),
-            _ => (self.target.network.next_stream(), option.soft_ttl().max(TRANSFER_TIMEOUT_MIN)),
+            _ => (self.target.network.next_stream(), self.time_limit.get(&option)),
         };
         let mut pipeline =
             Pipeline::new(&self.target, self.append_kind, stream, timeout, &mut self.batch_size_max, input);
-        let responses = stream::poll_fn(move |context| pipeline.poll_response(context));
+        let time_limit = &mut self.time_limit;
+        let responses = stream::poll_fn(move |context| pipeline.poll_response(time_limit, context));
         Box::pin(std::future::ready(Ok(Box::pin(responses) as BoxStream<'s, _>)))
     }
 
@@ -188,7 +186,7 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        let (target, timeout) = (&self.target, option.soft_ttl().max(TRANSFER_TIMEOUT_MIN));
+        let (target, timeout) = (&self.target, self.time_limit.get(&option));
         let transfer = async {
             let request = target.encode(Kind::Snapshot, 0, &(&vote, snapshot.meta), SMALL_REQUEST_SIZE)?;
             let mut body = target.call(request, timeout)?.push().await.map_err(CallError::Peer)?;
@@ -211,8 +209,10 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            result = transfer => result
-                .map_err(|error| error.into_rpc_error(RPCTypes::InstallSnapshot, &vote, &target.id, timeout).into()),
+            result = transfer => result.map_err(|error| {
+                self.time_limit.handle_error(&error);
+                error.into_rpc_error(RPCTypes::InstallSnapshot, &vote, &target.id, timeout).into()
+            }),
         }
     }
 }

@@ -17,6 +17,7 @@ mod pipeline;
 mod roster;
 mod server;
 mod snapshot;
+mod time_limit;
 mod wire;
 
 pub use client::Client;

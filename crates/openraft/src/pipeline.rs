@@ -19,6 +19,7 @@ use replink_tokio::{Bytes, ErrorKind, PeerError};
 
 use crate::client::{SMALL_REQUEST_SIZE, Target};
 use crate::error::CallError;
+use crate::time_limit::TimeLimit;
 use crate::wire::Kind;
 
 /// The size of the largest request with several entries. Other groups' requests can pass between two of them.
@@ -82,7 +83,11 @@ impl<'a, C: RaftTypeConfig, I: Stream<Item = AppendEntriesRequest<C>> + Unpin> P
     }
 
     /// Sends what the limits allow, and returns the response to the oldest batch.
-    pub(crate) fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Option<Response<C>>> {
+    pub(crate) fn poll_response(
+        &mut self,
+        time_limit: &mut TimeLimit,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Response<C>>> {
         while self.in_flight.len() < IN_FLIGHT_REQUESTS_MAX && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX {
             let Some((rpc, sent)) = self.next_unsent(context) else { break };
             self.send_batch(rpc, sent, context);
@@ -106,6 +111,7 @@ impl<'a, C: RaftTypeConfig, I: Stream<Item = AppendEntriesRequest<C>> + Unpin> P
             self.in_flight.clear();
         }
         let convert = |error: CallError| {
+            time_limit.handle_error(&error);
             error.into_rpc_error(RPCTypes::AppendEntries, &batch.vote, &self.target.id, self.timeout)
         };
         Poll::Ready(Some(response.map_err(convert)))

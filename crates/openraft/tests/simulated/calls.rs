@@ -11,6 +11,7 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf,
 use openraft::{EntryPayload, RaftNetworkFactory, Vote};
 use replink_openraft::{Client, Encoding, Group, InMemory, InRecord, Network, SnapshotBytes};
 use replink_tokio::transport::config::ConfigBuilder;
+use replink_tokio::transport::handshake::Secret;
 use replink_tokio::turmoil::start_cluster;
 use replink_tokio::{Bytes, Postcard, Raw, Received, ReplicaId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -61,11 +62,20 @@ fn snapshot(size: usize) -> SnapshotOf<Types, Cursor<Vec<u8>>> {
 
 /// Returns a simulation in which host 1 runs group 0 on the returned disk.
 fn with_follower(config: ConfigBuilder) -> (Sim<'static>, Disk) {
-    let (mut sim, disk) = (simulation(), Disk::default());
+    add_follower(simulation(), config, InMemory::default())
+}
+
+fn add_follower(
+    mut sim: Sim<'static>,
+    config: ConfigBuilder,
+    snapshots: impl SnapshotBytes<Data = Cursor<Vec<u8>>>,
+) -> (Sim<'static>, Disk) {
+    let disk = Disk::default();
     let served = disk.clone();
     run_host(&mut sim, 1, async move || {
         let group = connect(config, 1).await.0.group(0);
-        served.start(node_id(1), raft_config(), &group).await;
+        let raft = served.start(node_id(1), raft_config(), &group).await;
+        group.snapshots(snapshots).serve(&raft);
     });
     (sim, disk)
 }
@@ -349,5 +359,108 @@ fn a_stalled_group_holds_a_bounded_backlog_and_recovers() {
         disk.is_stalled.send_replace(false);
         sleep(SECOND).await;
         assert_eq!(send(&mut client, appends()).await, [Ok(Ok(Some(log_id(0))))]);
+    });
+}
+
+#[test]
+fn an_entry_that_outlasts_the_time_limit_on_a_slow_link_is_acknowledged() {
+    // Two segments of 64 KiB are on their way at a time, which makes 256 KiB/s.
+    let sim = turmoil::Builder::new()
+        .rng_seed(0)
+        .tcp_capacity(2)
+        .tick_duration(SECOND / 20)
+        .min_message_latency(SECOND / 2)
+        .max_message_latency(SECOND / 2)
+        .simulation_duration(300 * SECOND)
+        .build();
+    run_test(add_follower(sim, config(2), InMemory::default()).0, 0, async || {
+        let mut client = client(network(config(2)).await.encoding(Encoding::Postcard).group(0)).await;
+        let mut timeouts = 0;
+        loop {
+            match &*send(&mut client, vec![append(0..1, 3 << 20)]).await {
+                [Ok(Ok(_))] => break,
+                [Err(RPCError::Timeout(_))] if timeouts < 4 => timeouts += 1,
+                other => panic!("after {timeouts} timeouts: {other:?}"),
+            }
+        }
+        assert!(timeouts > 0, "the link is too fast for this test");
+    });
+}
+
+/// Takes 15 s to store a snapshot that has arrived.
+struct SlowDisk;
+
+impl SnapshotBytes for SlowDisk {
+    type Data = Cursor<Vec<u8>>;
+
+    async fn send(&self, data: Self::Data, to: &mut (impl AsyncWrite + Unpin + Send)) -> io::Result<()> {
+        InMemory::default().send(data, to).await
+    }
+
+    async fn receive(&self, from: &mut (impl AsyncRead + Unpin + Send)) -> io::Result<Self::Data> {
+        let data = InMemory::default().receive(from).await;
+        sleep(15 * SECOND).await;
+        data
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_slow_to_install_gets_more_time() {
+    let (sim, disk) = add_follower(simulation(), config(2), SlowDisk);
+    run_test(sim, 0, async move || {
+        let mut client = client(network(config(2)).await.group(0)).await;
+        let first = client.full_snapshot(vote(), snapshot(100), pending(), option()).await;
+        assert!(matches!(first, Err(StreamingError::Timeout(_))), "{first:?}");
+        client.full_snapshot(vote(), snapshot(100), pending(), option()).await.unwrap();
+        assert_eq!(disk.lines(), [line(0, 100)]);
+    });
+}
+
+#[test]
+fn a_snapshot_that_loses_its_link_is_not_installed_and_can_be_sent_again() {
+    let (sim, disk) = with_follower(config(2));
+    run_test(sim, 0, async move || {
+        let (network, cluster) = connect(config(2).bulk_rate(128 << 10), 0).await;
+        let mut client = client(network.group(0)).await;
+        sleep(SECOND).await;
+        let (lost, ()) =
+            tokio::join!(client.full_snapshot(vote(), snapshot(512 << 10), pending(), option()), async {
+                sleep(SECOND).await;
+                turmoil::partition("host-0", "host-1");
+            });
+        assert!(matches!(lost, Err(StreamingError::Network(_))), "{lost:?}");
+        turmoil::repair("host-0", "host-1");
+        cluster.wait_for_peer(ReplicaId(1)).await.unwrap();
+        assert!(disk.lines().is_empty());
+        client.full_snapshot(vote(), snapshot(512 << 10), pending(), option()).await.unwrap();
+        assert!(disk.lines() == [line(0, 512 << 10)]);
+    });
+}
+
+#[test]
+fn a_key_rotation_fails_no_append_and_no_snapshot() {
+    let key = |byte| Secret::new(vec![byte; 32]).unwrap();
+    let (sim, disk) = with_follower(config(2).accept_secret(key(8)));
+    run_test(sim, 0, async move || {
+        let config = || config(2).bulk_rate(128 << 10);
+        let (network, cluster) = connect(config(), 0).await;
+        let (mut appends, mut snapshots) = (client(network.group(0)).await, client(network.group(0)).await);
+        sleep(SECOND).await;
+        let paced = stream::iter(0..9).then(async |n| {
+            sleep(SECOND / 4).await;
+            append(n..n + 1, 8)
+        });
+        let (responses, installed, ()) = tokio::join!(
+            appends.stream_append(Box::pin(paced), option()).await.unwrap().collect::<Vec<_>>(),
+            snapshots.full_snapshot(vote(), snapshot(512 << 10), pending(), option()),
+            async {
+                sleep(SECOND).await;
+                cluster.reload(config().shared_secret(key(8)).build().unwrap()).unwrap();
+            },
+        );
+        assert_eq!(cluster.stats().links_renewed, [(ReplicaId(1), 1)]);
+        assert_eq!(responses, (0..9).map(|n| Ok(Ok(Some(log_id(n))))).collect::<Vec<_>>());
+        assert_eq!(installed.unwrap().vote, vote());
+        assert!(disk.lines() == [line(0, 512 << 10)]);
     });
 }

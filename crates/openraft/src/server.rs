@@ -1,5 +1,6 @@
 //! [`Server`]: the task that passes one group's requests to its `Raft`, and the [`Queue`] in front of it.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
@@ -9,9 +10,11 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest};
 use openraft::storage::RaftStateMachine;
-use openraft::type_config::alias::{SnapshotMetaOf, VoteOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
+use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{Raft, RaftTypeConfig, ServerState, Snapshot};
 use replink_tokio::{Body, Bytes, Cluster, CodecError, ReplicaId, Responder};
 use serde::Serialize;
@@ -133,7 +136,34 @@ impl<C: RaftTypeConfig> Rpc<C> {
             Kind::TransferLeader => Self::TransferLeader(encoding.read(bytes)?),
             Kind::Snapshot => Self::Snapshot(encoding.read(bytes)?),
         };
+        if !rpc.is_consistent(&target) {
+            return Err(CodecError::new("its vote and its log IDs contradict each other"));
+        }
         Ok((target, rpc))
+    }
+
+    /// Returns whether a leader could have sent this to `target`. openraft assumes so, and would otherwise panic or
+    /// store a log with gaps.
+    fn is_consistent(&self, target: &C::NodeId) -> bool {
+        let (vote, mut last, entries) = match self {
+            Self::Append(rpc) | Self::Heartbeat(rpc) => (&rpc.vote, rpc.prev_log_id.clone(), &*rpc.entries),
+            Self::Snapshot((vote, meta)) => (vote, meta.last_log_id.clone(), &[][..]),
+            Self::Vote(_) | Self::PreVote(_) | Self::TransferLeader(_) => return true,
+        };
+        let next_index =
+            |last: &Option<LogIdOf<C>>| last.as_ref().map_or(Some(0), |last| last.index().checked_add(1));
+        for entry in entries {
+            let log_id = entry.log_id();
+            if Some(log_id.index()) != next_index(&last) || Some(&log_id) < last.as_ref() {
+                return false;
+            }
+            last = Some(log_id);
+        }
+        let leader = vote.leader_id();
+        vote.is_committed()
+            && leader.node_id() != target
+            && next_index(&last).is_some()
+            && last.is_none_or(|last| *last.committed_leader_id() <= leader.to_committed())
     }
 
     fn decode_append(encoding: Encoding, bytes: &mut &[u8]) -> Result<AppendEntriesRequest<C>, CodecError> {
@@ -149,6 +179,8 @@ impl<C: RaftTypeConfig> Rpc<C> {
 /// The receiving side of one `stream_append` call. Dropping it ends the stream after the appends that it has.
 struct AppendStream<C: RaftTypeConfig> {
     number: u64,
+    /// Sets the stream apart from one with the same number that the peer opened before a restart.
+    vote: VoteOf<C>,
     appends: UnboundedSender<AppendEntriesRequest<C>>,
     replies: UnboundedSender<Reply>,
 }
@@ -161,8 +193,8 @@ pub(crate) struct Server<C: RaftTypeConfig, SM: RaftStateMachine<C>, S> {
     jobs: FuturesUnordered<BoxFuture<'static, ()>>,
     /// The latest stream from each peer.
     streams: BTreeMap<ReplicaId, AppendStream<C>>,
-    /// Ends the job of the latest snapshot. A group receives one at a time.
-    snapshot_job: Option<AbortHandle>,
+    /// The vote of the latest snapshot, and the handle that ends its job. A group receives one at a time.
+    snapshot_job: Option<(VoteOf<C>, AbortHandle)>,
     /// Whether the last request was undecodable. Only the first of a series is logged.
     is_undecodable: bool,
 }
@@ -227,8 +259,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
     fn append(&mut self, number: u64, rpc: AppendEntriesRequest<C>, reply: Reply) {
         let peer = reply.responder.peer();
         let stream = match self.streams.remove(&peer) {
-            Some(stream) if stream.number == number => stream,
-            _ => self.open_stream(number),
+            Some(stream) if stream.number == number && stream.vote == rpc.vote => stream,
+            _ => self.open_stream(number, rpc.vote.clone()),
         };
         // After a rejection the stream is closed, and the leader has abandoned the appends that follow.
         if stream.replies.send(reply).is_ok() {
@@ -237,7 +269,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
         self.streams.insert(peer, stream);
     }
 
-    fn open_stream(&self, number: u64) -> AppendStream<C> {
+    fn open_stream(&self, number: u64, vote: VoteOf<C>) -> AppendStream<C> {
         let ((appends, mut input), (replies, mut waiting)) =
             (unbounded_channel(), unbounded_channel::<Reply>());
         let results = self.raft.stream_append(stream::poll_fn(move |context| input.poll_recv(context)));
@@ -252,7 +284,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
                 }
             }
         }));
-        AppendStream { number, appends, replies }
+        AppendStream { number, vote, appends, replies }
     }
 
     fn receive_snapshot(
@@ -261,10 +293,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
         meta: SnapshotMetaOf<C>,
         mut reply: Reply,
     ) -> BoxFuture<'static, ()> {
+        if let Some(higher) = self.higher_vote(&vote) {
+            return reply.send(Ok(SnapshotResponse::<C>::new(higher))).boxed();
+        }
         let Some(body) = reply.responder.body() else {
             return reply.send::<()>(Err(Refusal::Malformed)).boxed();
         };
         let (raft, snapshots, group) = (self.raft.clone(), Arc::clone(&self.snapshots), self.group);
+        let latest_vote = vote.clone();
         let (job, handle) = abortable(async move {
             match read_snapshot(&*snapshots, body).await {
                 Ok(snapshot) => {
@@ -278,10 +314,21 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
                 }
             }
         });
-        if let Some(earlier) = self.snapshot_job.replace(handle) {
+        if let Some((_, earlier)) = self.snapshot_job.replace((latest_vote, handle)) {
             earlier.abort();
         }
         job.map(drop).boxed()
+    }
+
+    /// Returns a vote that has deposed the owner of `vote`. openraft would reject that owner's snapshot only after the
+    /// transfer, which would have ended the transfer of its successor.
+    fn higher_vote(&self, vote: &VoteOf<C>) -> Option<VoteOf<C>> {
+        let own = self.raft.server_metrics().borrow_watched().vote.clone();
+        let latest = self.snapshot_job.as_ref().map(|(vote, _)| vote.clone());
+        [own]
+            .into_iter()
+            .chain(latest)
+            .find(|other| RaftVote::partial_cmp(other, vote) == Some(Ordering::Greater))
     }
 }
 

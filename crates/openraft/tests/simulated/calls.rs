@@ -417,6 +417,78 @@ fn a_snapshot_that_is_slow_to_install_gets_more_time() {
 }
 
 #[test]
+fn a_deposed_leaders_snapshot_is_rejected_at_once_and_ends_no_other() {
+    let (sim, disk) = with_follower(config(2));
+    run_test(sim, 0, async move || {
+        let network = network(config(2).bulk_rate(128 << 10)).await;
+        let (mut leader, mut deposed) = (client(network.group(0)).await, client(network.group(0)).await);
+        let mut send_stale = async || {
+            let start = Instant::now();
+            let response = deposed.full_snapshot(vote(), snapshot(1 << 20), pending(), option()).await;
+            (response.unwrap().vote, start.elapsed() < 4 * SECOND)
+        };
+        let [second, third] = [2, 3].map(|term| Vote::new_committed(term, node_id(5)));
+
+        // The follower knows of the newer leader only from its snapshot.
+        let (installed, rejected) =
+            tokio::join!(leader.full_snapshot(second, snapshot(512 << 10), pending(), option()), async {
+                sleep(SECOND).await;
+                send_stale().await
+            });
+        assert_eq!((installed.unwrap().vote, rejected), (second, (second, true)));
+        assert!(disk.lines() == [line(0, 512 << 10)]);
+
+        send(&mut leader, vec![AppendEntriesRequest { vote: third, ..append(10..11, 8) }]).await;
+        assert_eq!(send_stale().await, (third, true));
+    });
+}
+
+#[test]
+fn a_restarted_leaders_first_stream_is_not_taken_for_a_closed_one() {
+    run_test(with_follower(config(2)).0, 0, async || {
+        let (network, cluster) = connect(config(2), 0).await;
+        sleep(SECOND).await;
+        let responses = send(&mut client(network.group(0)).await, vec![append(5..6, 8)]).await;
+        assert_eq!(responses, [Ok(Err(StreamAppendError::Conflict(log_id(4))))]);
+
+        // A new network numbers its streams from the start, as that of a new process does.
+        let mut restarted = client(Network::new(cluster).group(0)).await;
+        let append = AppendEntriesRequest { vote: Vote::new_committed(2, node_id(0)), ..append(0..1, 8) };
+        assert_eq!(send(&mut restarted, vec![append]).await, [Ok(Ok(Some(log_id(0))))]);
+    });
+}
+
+#[test]
+fn requests_that_no_leader_would_send_are_refused() {
+    type Change<'a> = &'a dyn Fn(&mut AppendEntriesRequest<Types>);
+    run_test(with_follower(config(2)).0, 0, async || {
+        let mut client = client(network(config(2)).await.group(0)).await;
+        let later = |index| LogIdOf::<Types>::new(Vote::new_committed(2, node_id(0)).leader_id, index);
+        let changes: [Change<'_>; 7] = [
+            &|rpc| rpc.entries[0].log_id.index = 7,
+            &|rpc| rpc.entries[1].log_id.index = 7,
+            &|rpc| rpc.entries[0].log_id = later(0),
+            &|rpc| rpc.entries[1].log_id = later(1),
+            &|rpc| rpc.prev_log_id = Some(log_id(u64::MAX)),
+            &|rpc| rpc.vote.committed = false,
+            &|rpc| rpc.vote.leader_id.node_id = node_id(1),
+        ];
+        for change in changes {
+            let mut rpc = append(0..2, 8);
+            change(&mut rpc);
+            assert_unreachable(&send(&mut client, vec![rpc]).await, "cannot decode");
+        }
+        for last in [later(9), log_id(u64::MAX)] {
+            let mut snapshot = snapshot(100);
+            snapshot.meta.last_log_id = Some(last);
+            let error = client.full_snapshot(vote(), snapshot, pending(), option()).await.unwrap_err();
+            assert!(error.to_string().contains("cannot decode"), "{error}");
+        }
+        assert_eq!(send(&mut client, vec![append(0..2, 8)]).await, [Ok(Ok(Some(log_id(1))))]);
+    });
+}
+
+#[test]
 fn a_snapshot_that_loses_its_link_is_not_installed_and_can_be_sent_again() {
     let (sim, disk) = with_follower(config(2));
     run_test(sim, 0, async move || {

@@ -138,6 +138,20 @@ class BesideTheSecondRelease(StoreTest):
     def test_the_released_store_joins_todays_on_a_single_lane(self) -> None:
         self.check_mixed_cluster(CURRENT, self.RELEASE, lanes=1)
 
+    def test_the_released_store_opens_todays_data_directory_after_a_crash(self) -> None:
+        address, http = free_addresses(2)
+        config = self.write_config([address])
+        current = self.store(CURRENT, config, 0, http, "--snapshot-entries", "42")
+        for key, value in STORED.items():
+            self.put(http, key, value)
+        wait_for((self.directory / "cluster-0/snapshot").exists, "a snapshot")
+        term = self.status(http)["term"]
+        current.kill()
+        self.store(self.RELEASE, config, 0, http)
+        self.assertEqual(self.contents(http), STORED)
+        # A leader of today's store may have sent entries that it never wrote, so its term must not be resumed.
+        self.assertGreater(self.status(http)["term"], term)
+
     def test_hot_upgrade_from_the_released_store_and_back(self) -> None:
         addresses = free_addresses(6)
         config, https = self.write_config(addresses[:3]), addresses[3:]
@@ -160,3 +174,25 @@ class BesideTheThirdRelease(BesideTheSecondRelease):
     """That store runs on a `Cluster`."""
 
     RELEASE = THIRD
+
+    def test_todays_store_finds_released_members_that_only_its_file_names(self) -> None:
+        addresses = free_addresses(10)
+        config, https = self.write_config(addresses[:3]), addresses[5:]
+        founders = [self.store(build, config, id_, https[id_]) for id_, build in enumerate([CURRENT, THIRD, THIRD])]
+        self.put(https[0], "key", b"old")
+        founders[0].kill()
+
+        for new in [3, 4]:
+            listen = f'[cluster]\nlisten = "{addresses[new]}"'.encode()
+            joining = self.write_private(f"joining-{new}.toml", config.read_bytes().replace(b"[cluster]", listen))
+            self.store(THIRD, joining, new, https[new])
+            body = json.dumps({"id": new, "address": addresses[new]}).encode()
+            wait_for(lambda body=body: request(https[1], "POST", "/cluster/replicas", body)[0] == 204, f"replica {new}")
+        for old in [2, 1]:
+            path = f"/cluster/replicas/{old}"
+            wait_for(lambda path=path: request(https[3], "DELETE", path)[0] in (204, 404), f"the removal of {old}")
+            founders[old].kill()
+        self.put(https[3], "key", b"new")
+
+        self.store(CURRENT, self.write_config(addresses[:5]), 0, https[0])
+        self.assertEqual(self.contents(https[0]), {"key": b"new"})

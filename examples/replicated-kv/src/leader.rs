@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{BasicNode, ChangeMembers, ServerState};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError};
+use openraft::{BasicNode, ChangeMembers, ReadPolicy, ServerState};
 use replink_transport::config::Address;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::address::canonical_address;
+use crate::leadership::has_quorum;
 use crate::peers::{Operation, OperationError, OperationOutput};
-use crate::roster::has_quorum;
-use crate::types::{KEY_BYTES_MAX, LogId, Raft, RaftMetrics, VALUE_BYTES_MAX, Write};
+use crate::types::{KEY_BYTES_MAX, LogId, Raft, RaftMetrics, TypeConfig, VALUE_BYTES_MAX, Write};
 
 /// How long a write may take to commit.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,7 +56,7 @@ impl Leader {
     pub(crate) async fn execute(&self, operation: Operation) -> Result<OperationOutput, OperationError> {
         {
             let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             // Without a majority, new entries would only grow the log and leave clients with unknown
             // outcomes.
             let appends = !matches!(operation, Operation::ReadIndex);
@@ -70,14 +71,14 @@ impl Leader {
                 let term = self.metrics().current_term;
                 // This fails if no majority confirms the leadership. It has no side effects, so a retry is
                 // safe.
-                let read = self.raft.get_read_log_id().await.map_err(|_| OperationError::NotLeader)?;
-                let index = read.0.map(|log_id| log_id.index);
+                let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
+                let (read, _applied) = read.map_err(|_| OperationError::NotLeader)?;
                 // A leader that restarted within its term does not know how much of its log was committed
                 // before. Any of those entries may have been acknowledged, and all of them will be committed,
                 // so wait for all.
                 let last_at_startup =
                     self.previous_leadership.filter(|(led_term, _)| *led_term == term).map(|(_, last)| last);
-                Ok(OperationOutput { index: index.max(last_at_startup) })
+                Ok(OperationOutput { index: Some(read.index()).max(last_at_startup) })
             }
             // Membership changes take several steps. Spawn them so that they finish even if the client
             // disconnects.
@@ -96,6 +97,7 @@ impl Leader {
         check(&write).map_err(OperationError::Invalid)?;
         match timeout(WRITE_TIMEOUT, self.raft.client_write(write)).await {
             Ok(Ok(written)) => Ok(OperationOutput { index: Some(written.log_id.index) }),
+            Ok(Err(error)) if is_lease_expired(&error) => Err(OperationError::NotLeader),
             // This replica was the leader when the write arrived. Even if it now reports another leader, the
             // entry may have reached other logs.
             Ok(Err(error)) => Err(OperationError::Unknown(error.to_string())),
@@ -231,12 +233,14 @@ impl Leader {
             let changed = self.raft.change_membership(change.clone(), retain);
             match tokio::time::timeout_at(deadline, changed).await {
                 Ok(Ok(changed)) => return Ok(OperationOutput { index: Some(changed.log_id.index) }),
-                Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => match error {
-                    ChangeMembershipError::InProgress(_) if Instant::now() < deadline => {
-                        sleep(CHANGE_RETRY_INTERVAL).await;
-                    }
-                    error => return Err(OperationError::Failed(error.to_string())),
-                },
+                Ok(Err(error))
+                    if is_transient(&error) && Instant::now() + CHANGE_RETRY_INTERVAL < deadline =>
+                {
+                    sleep(CHANGE_RETRY_INTERVAL).await;
+                }
+                Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => {
+                    return Err(OperationError::Failed(error.to_string()));
+                }
                 Ok(Err(error)) => return Err(OperationError::Unknown(error.to_string())),
                 Err(_) => {
                     return Err(OperationError::Unknown(format!(
@@ -262,8 +266,29 @@ impl Leader {
     }
 
     fn metrics(&self) -> RaftMetrics {
-        self.raft.metrics().borrow().clone()
+        self.raft.metrics().borrow_watched().clone()
     }
+}
+
+type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+
+/// Returns whether the leader refused to append because no majority has acknowledged it lately.
+pub(crate) fn is_lease_expired(error: &WriteError) -> bool {
+    matches!(
+        error,
+        RaftError::APIError(ClientWriteError::ForwardToLeader(refusal)) if refusal.reason == ForwardReason::LeaseExpired
+    )
+}
+
+/// Returns whether the same leader may accept a refused membership change a moment later.
+fn is_transient(error: &WriteError) -> bool {
+    is_lease_expired(error)
+        || matches!(
+            error,
+            RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)
+            ))
+        )
 }
 
 /// Returns the last log index that the leader knows replica `id` to have.
@@ -319,11 +344,17 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::{Arc, Mutex};
 
+    use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+    use openraft::network::RPCOption;
+    use openraft::raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    };
+    use openraft::{RaftNetworkFactory, RaftNetworkV2};
     use tempfile::TempDir;
 
     use super::*;
-    use crate::peers::{CallError, Network, PeerRequest, PeerResponse, Rpc, handle_raft_request};
     use crate::storage::{self, Medium};
+    use crate::types::{Snapshot, Vote};
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -332,10 +363,6 @@ mod tests {
     struct LocalNetwork(Arc<Mutex<BTreeMap<u64, Raft>>>);
 
     impl LocalNetwork {
-        fn get(&self, id: u64) -> Option<Raft> {
-            self.0.lock().unwrap().get(&id).cloned()
-        }
-
         async fn start(&self, id: u64, directory: &TempDir) -> Raft {
             let (log, state) = storage::open(directory.path(), Medium::Memory).unwrap();
             // Long timeouts, so that a busy machine does not cause an election.
@@ -343,8 +370,7 @@ mod tests {
             let config =
                 openraft::Config { election_timeout_min, election_timeout_max, ..Default::default() };
             let config = config.validate().unwrap();
-            let raft =
-                Raft::new(id, Arc::new(config), Network::new(self.clone(), &log), log, state).await.unwrap();
+            let raft = Raft::new(id, Arc::new(config), self.clone(), log, state).await.unwrap();
             self.0.lock().unwrap().insert(id, raft.clone());
             raft
         }
@@ -354,22 +380,58 @@ mod tests {
             let leader = self.start(0, &directories[0]).await;
             let other = self.start(1, &directories[1]).await;
             leader.initialize(BTreeMap::from([(0, BasicNode::new("127.0.0.1:7400"))])).await.unwrap();
-            leader.wait(Some(TIMEOUT)).state(ServerState::Leader, "replica 0 leads").await.unwrap();
+            leader.wait(Some(TIMEOUT)).applied_index_at_least(Some(1), "replica 0 leads").await.unwrap();
             [leader, other]
         }
     }
 
-    impl Rpc for LocalNetwork {
-        async fn call(
-            &self,
-            peer: u64,
-            request: &PeerRequest,
-            _time_limit: Duration,
-        ) -> Result<PeerResponse, CallError> {
-            let raft = self.get(peer).ok_or(CallError::NotSent)?;
-            let request = postcard::to_stdvec(request).map_err(|_| CallError::NotSent)?;
-            let request = postcard::from_bytes(&request).map_err(|_| CallError::Malformed)?;
-            Ok(handle_raft_request(&raft, request).await)
+    struct LocalClient(LocalNetwork, u64);
+
+    impl LocalClient {
+        fn target(&self) -> Result<Raft, Unreachable<TypeConfig>> {
+            self.0.0.lock().unwrap().get(&self.1).cloned().ok_or_else(|| Unreachable::from_string("down"))
+        }
+    }
+
+    impl RaftNetworkFactory<TypeConfig> for LocalNetwork {
+        type Network = LocalClient;
+
+        async fn new_client(&mut self, target: u64, _: &BasicNode) -> LocalClient {
+            LocalClient(self.clone(), target)
+        }
+    }
+
+    impl RaftNetworkV2<TypeConfig> for LocalClient {
+        type SnapshotData = tokio::fs::File;
+
+        async fn append_entries(
+            &mut self,
+            rpc: AppendEntriesRequest<TypeConfig>,
+            _: RPCOption,
+        ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+            Ok(self.target()?.append_entries(rpc).await.map_err(|error| Unreachable::new(&error))?)
+        }
+
+        async fn vote(
+            &mut self,
+            rpc: VoteRequest<TypeConfig>,
+            _: RPCOption,
+        ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+            Ok(self.target()?.vote(rpc).await.map_err(|error| Unreachable::new(&error))?)
+        }
+
+        async fn full_snapshot(
+            &mut self,
+            vote: Vote,
+            snapshot: Snapshot,
+            _: impl Future<Output = ReplicationClosed> + Send + 'static,
+            _: RPCOption,
+        ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+            Ok(self
+                .target()?
+                .install_full_snapshot(vote, snapshot)
+                .await
+                .map_err(|error| Unreachable::new(&error))?)
         }
     }
 

@@ -3,26 +3,29 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`storage`] | The Raft log, the state machine and snapshots |
-//! | `peers` | RPCs between replicas over replink, including openraft's network |
-//! | `roster`, `address`, `search` | Keep the replink node's roster in step with the Raft membership |
-//! | `leader` | Operations that only the leader can execute |
+//! | `network`, `peers` | Raft on `replink-openraft`, and the store's own requests beside it |
+//! | `roster`, `address` | Keep the replink node's roster in step with the Raft membership |
+//! | `leader`, `leadership` | Operations that only the leader can execute |
 //! | `store` | Client operations on any replica, forwarded to the leader where needed |
 //! | `http`, `status` | The HTTP API and the status page |
 //! | `settings` | The flags of `serve`, and the `[store]` table |
 //! | `operations` | Metrics, health checks, reloads and systemd notification |
 //! | `upgrade` | Hot upgrade: hands the links to a new process |
+//! | `compat` | What a cluster with earlier releases of the store needs |
 //! | [`serve`], [`local`] | The `serve` and `local` commands |
 //! | [`bench`](mod@bench) | The `bench` command, which compares replink with other transports |
 
 mod address;
 pub mod bench;
+mod compat;
 mod http;
 mod leader;
+mod leadership;
 pub mod local;
+mod network;
 mod operations;
 mod peers;
 mod roster;
-mod search;
 pub mod serve;
 mod settings;
 mod status;

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use replink_ops::{MetricsServer, Monitor, ReloadFailure, Reloader, RunningReloader, RunningServer, Systemd};
 use replink_transport::config::Address;
 use tokio::sync::{mpsc, oneshot};
@@ -53,7 +54,7 @@ pub(crate) struct ConfigFile {
 impl ConfigFile {
     /// Reads and applies the file. This blocks the reloader's thread, and not Raft's.
     fn reload(&self) -> Result<(), ReloadFailure> {
-        let members = roster::members(&self.raft.server_metrics().borrow().membership_config);
+        let members = roster::members(&self.raft.server_metrics().borrow_watched().membership_config);
         let config = roster::read_for(&self.arguments.config, &members, self.settings.replica)?;
         // Refuse a file with which the next start would fail, or would come up as another replica.
         let settings = Settings::load(&self.arguments, &config)?;

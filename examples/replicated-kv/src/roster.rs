@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use openraft::BasicNode;
+use openraft::async_runtime::WatchReceiver;
 use replink_tokio::ReconfigureError;
 use replink_transport::config::{Address, Config, DriverChoice, NodeConfig};
 use replink_transport::frame::ReplicaId;
@@ -22,9 +23,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use crate::address::canonical_address;
+use crate::compat::{ExtraPeers, LEADERLESS_TIMEOUT, Search};
+use crate::leadership::live_leader;
 use crate::peers::Peers;
-use crate::search::{ExtraPeers, LEADERLESS_TIMEOUT, Search};
-use crate::types::{Raft, RaftMetrics, StoredMembership};
+use crate::types::{Raft, StoredMembership};
 
 /// How long links to a removed replica stay up. It may be a leader that removed itself and needs the
 /// followers' responses to learn that the removal has committed.
@@ -245,15 +247,9 @@ pub(crate) async fn follow(
     let (mut recent, mut search) = (RecentMembers::default(), Search::default());
     let mut attempted = None;
     loop {
-        let (leader, now) = (metrics.borrow_and_update().current_leader, Instant::now());
-        let (leader, recheck_at) = match leader {
-            Some(leader) if leader == metrics.borrow().id => (
-                Some(leader).filter(|_| has_quorum(&raft.metrics().borrow())),
-                Some(now + LEADERLESS_TIMEOUT),
-            ),
-            leader => (leader, None),
-        };
-        recent.update(&members(&metrics.borrow().membership_config), now);
+        let (leader, now) = (live_leader(&raft.metrics().borrow_watched()), Instant::now());
+        let recheck_at = Some(now + LEADERLESS_TIMEOUT / 3);
+        recent.update(&members(&metrics.borrow_and_update().membership_config), now);
         let members = recent.members();
         search.update(leader.map(|leader| members.contains_key(&leader)), now);
         let wanted = (members, search.extra_peers());
@@ -273,14 +269,6 @@ pub(crate) async fn follow(
             () = until(recent.next().into_iter().chain(search.next()).chain(recheck_at).min()) => {}
         }
     }
-}
-
-/// Returns whether a majority has recently acknowledged this leader. A leader that was down while all its
-/// peers were replaced has no followers, but still considers itself the leader.
-pub(crate) fn has_quorum(metrics: &RaftMetrics) -> bool {
-    let is_alone = metrics.membership_config.voter_ids().count() == 1;
-    let heard = metrics.millis_since_quorum_ack.map(Duration::from_millis);
-    is_alone || heard.is_some_and(|ago| ago < LEADERLESS_TIMEOUT)
 }
 
 async fn until(time: Option<Instant>) {

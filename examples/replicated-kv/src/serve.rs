@@ -8,7 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{BasicNode, SnapshotPolicy};
+use openraft::SnapshotPolicy;
+use openraft::async_runtime::WatchReceiver;
+use openraft::storage::RaftLogStorageExt;
 use replink_ops::{Monitor, Observer, Reloader, Systemd};
 use replink_tokio::{ClusterOptions, Config, Incoming, ReplicaId};
 use tokio::net::{TcpListener, UnixStream};
@@ -18,17 +20,18 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::compat::first_entry;
 use crate::http::{self, Http};
-use crate::leader::{CHANGE_STEP_TIMEOUT, Leader};
+use crate::leader::CHANGE_STEP_TIMEOUT;
+use crate::network::{self, Services};
 use crate::operations::{ConfigFile, MetricsAddress, Operations};
-use crate::peers::{Network, Peers, RequestHandler, StoreCodec, answer_requests};
+use crate::peers::Peers;
 use crate::roster::{self, Roster, follow, members};
 pub use crate::settings::ServeArguments;
 use crate::settings::Settings;
-use crate::status::StatusObserver;
 use crate::storage::{self, Medium};
 use crate::store::Store;
-use crate::types::{Raft, RaftMetrics};
+use crate::types::Raft;
 use crate::upgrade::{self, UPGRADE_TIMEOUT, UpgradeListener, retry_until_released, retry_while_connected};
 
 /// The leader's heartbeat interval, in milliseconds.
@@ -45,9 +48,10 @@ pub const SNAPSHOT_ENTRIES: u64 = 5000;
 /// that lag slightly, and a follower that is still receiving an older snapshot.
 const SNAPSHOT_INTERVALS_KEPT: u64 = 2;
 
-/// The size of a snapshot chunk, in bytes.
-const SNAPSHOT_CHUNK_BYTES: u64 = 1024 * 1024;
-/// The timeout for the last chunk of a snapshot, in milliseconds. It includes installing the snapshot.
+/// How long openraft waits before it retries an unreachable peer: always the same time.
+const BACKOFF: &str = "100ms 100ms 100ms";
+
+/// How long a follower may take to install a snapshot, in milliseconds.
 const SNAPSHOT_INSTALL_TIMEOUT_MS: u64 = 60_000;
 
 /// How long shutdown waits for HTTP requests in flight.
@@ -125,7 +129,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
 
     let mut predecessor = if is_successor { Some(upgrade::connect(&directory).await?) } else { None };
     let open = async || storage::open(&directory, Medium::Disk);
-    let (log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
+    let (mut log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
     let stored = match log.last_membership(state.applied()?.0)? {
         Some(membership) => membership,
         None => state.applied()?.1,
@@ -148,15 +152,19 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     };
 
     let (id, reader, ending) = (u64::from(replica.0), state.reader(), state.ending());
-    let config = raft_config(name, settings.snapshot_entries)?;
-    let previous_leadership = log.led_by(id);
-    let raft = Raft::new(id, config, Network::new(peers.clone(), &log), log, state).await?;
-    let leader = Leader::new(raft.clone(), previous_leadership);
+    let is_founder = !seed.is_empty();
+    if is_founder {
+        tracing::info!("the log is empty; initializing the cluster with replicas {:?}", seed.keys());
+        log.blocking_append([first_entry(seed)]).await?;
+    }
+    let config = raft_config(name, settings.snapshot_entries, is_successor)?;
+    let Services { raft, leader, observer } =
+        network::start((peers.clone(), incoming), config, (log, state), &directory, address.to_string())
+            .await?;
+    if is_founder {
+        raft.trigger().elect(false).await?;
+    }
     tokio::spawn(leader.clone().complete_abandoned_changes(CHANGE_STEP_TIMEOUT));
-    let observer = StatusObserver::new(raft.clone(), peers.clone(), address.to_string());
-    let handler = RequestHandler { raft: raft.clone(), leader: leader.clone(), observer: observer.clone() };
-    tokio::spawn(answer_requests(incoming, handler));
-    initialize_if_seeded(&raft, seed).await?;
     let (reloads, requested_reloads) = mpsc::channel(1);
     tokio::spawn(follow(roster, raft.clone(), peers.clone(), requested_reloads));
     let store = Store { id, raft: raft.clone(), peers: peers.clone(), leader, state: reader };
@@ -202,7 +210,7 @@ async fn start_cluster(
     config: Config,
     replica: ReplicaId,
     predecessor: Option<std::os::unix::net::UnixStream>,
-) -> Result<(Peers, Incoming<StoreCodec>, Monitor), Failure> {
+) -> Result<(Peers, Incoming, Monitor), Failure> {
     let observer = Observer::default();
     let hook = observer.clone();
     let mut options = ClusterOptions::new(replica).on_event(move |event| hook.observe(event));
@@ -238,7 +246,11 @@ enum StopReason {
     HandOver(UnixStream),
 }
 
-fn raft_config(name: String, snapshot_entries: u64) -> Result<Arc<openraft::Config>, Failure> {
+fn raft_config(
+    name: String,
+    snapshot_entries: u64,
+    is_successor: bool,
+) -> Result<Arc<openraft::Config>, Failure> {
     // openraft adds this number to log indexes without checking for overflow.
     let snapshot_entries = snapshot_entries.min(u64::MAX / 4);
     let config = openraft::Config {
@@ -249,33 +261,26 @@ fn raft_config(name: String, snapshot_entries: u64) -> Result<Arc<openraft::Conf
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
         max_in_snapshot_log_to_keep: snapshot_entries.saturating_mul(SNAPSHOT_INTERVALS_KEPT),
         replication_lag_threshold: snapshot_entries,
-        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
+        backoff: BACKOFF.to_owned(),
+        // A leader replicates entries before it has written them. Only a predecessor that has handed off is known to
+        // have written them all. After a crash, a leader that resumed its term could reuse their log IDs.
+        enable_leader_restore: Some(is_successor),
         install_snapshot_timeout: SNAPSHOT_INSTALL_TIMEOUT_MS,
         ..openraft::Config::default()
     };
     Ok(Arc::new(config.validate()?))
 }
 
-/// Writes the initial membership as the first entry of an empty log. Every founding replica writes the same
-/// entry.
-async fn initialize_if_seeded(raft: &Raft, seed: BTreeMap<u64, BasicNode>) -> Result<(), Failure> {
-    if !seed.is_empty() {
-        tracing::info!("the log is empty; initializing the cluster with replicas {:?}", seed.keys());
-        raft.initialize(seed).await?;
-    }
-    Ok(())
-}
-
 /// Waits until Raft stops with a fatal error, and returns it.
 async fn failed(raft: &Raft) -> Failure {
     let mut metrics = raft.metrics();
-    let failed = |metrics: &RaftMetrics| metrics.running_state.is_err();
-    match metrics.wait_for(failed).await {
-        Ok(metrics) => match &metrics.running_state {
-            Err(error) => error.to_string().into(),
-            Ok(()) => "Raft stopped".into(),
-        },
-        Err(error) => error.into(),
+    loop {
+        if let Err(error) = &metrics.borrow_watched().running_state {
+            return error.to_string().into();
+        }
+        if metrics.changed().await.is_err() {
+            return "Raft stopped".into();
+        }
     }
 }
 

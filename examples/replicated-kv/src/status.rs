@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 use replink_transport::frame::Flags;
 use replink_transport::node::LinkStats;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::peers::{PeerRequest, PeerResponse, Peers, Rpc};
-use crate::roster::has_quorum;
+use crate::leadership::live_leader;
+use crate::peers::{PeerRequest, PeerResponse, Peers, call};
 use crate::types::Raft;
 
 /// How long a peer may take to report its status. A healthy peer needs one round trip.
@@ -82,13 +83,11 @@ impl StatusObserver {
     /// Returns this replica's status.
     pub(crate) fn own(&self) -> ReplicaStatus {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        // A leader that has lost its majority may not know it yet. Do not report it as the leader.
-        let leader = metrics.current_leader.filter(|&leader| leader != metrics.id || has_quorum(&metrics));
+        let metrics = metrics.borrow_watched();
         ReplicaStatus {
             state: state_name(metrics.state).to_owned(),
             term: metrics.current_term,
-            leader,
+            leader: live_leader(&metrics),
             last_log: metrics.last_log_index,
             applied: metrics.last_applied.map(|applied| applied.index),
             http: self.http.clone(),
@@ -101,13 +100,13 @@ impl StatusObserver {
         let (own, replica) = (self.own(), u64::from(self.peers.replica().0));
         let members: BTreeMap<u64, String> = {
             let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             metrics.membership_config.nodes().map(|(&id, node)| (id, node.addr.clone())).collect()
         };
         let mut queries = JoinSet::new();
         for &id in members.keys().filter(|&&id| id != replica) {
             let peers = self.peers.clone();
-            queries.spawn(async move { (id, peers.call(id, &PeerRequest::Status, STATUS_TIMEOUT).await) });
+            queries.spawn(async move { (id, call(&peers, id, &PeerRequest::Status, STATUS_TIMEOUT).await) });
         }
         let (leader, term) = (own.leader, own.term);
         let mut reported = BTreeMap::from([(replica, own)]);

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::leader::{CHANGE_TIMEOUT, Leader, WRITE_TIMEOUT, check};
 use crate::peers::{
-    CallError, Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Peers, Rpc,
+    CallError, Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Peers, call,
 };
 use crate::storage::StateReader;
 use crate::types::{Raft, Write};
@@ -84,7 +85,7 @@ impl Store {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let retry_at = Instant::now() + RETRY_INTERVAL;
-            let leader = self.raft.metrics().borrow().current_leader;
+            let leader = self.raft.metrics().borrow_watched().current_leader;
             let result = match leader {
                 Some(id) if id == self.id => self.execute_locally(&operation, deadline).await,
                 Some(id) => self.forward(id, &operation).await,
@@ -120,7 +121,7 @@ impl Store {
             Operation::Add { .. } | Operation::Remove { .. } => CHANGE_TIMEOUT,
         };
         let request = PeerRequest::Leader(operation.clone());
-        match self.peers.call(leader, &request, time_limit).await {
+        match call(&self.peers, leader, &request, time_limit).await {
             Ok(PeerResponse::Leader(result)) => result,
             Err(CallError::NotSent) => Err(OperationError::NotLeader),
             _ if matches!(operation, Operation::ReadIndex) => Err(OperationError::NotLeader),

@@ -1,8 +1,13 @@
 //! The replicated commands, their size limits, and openraft's type configuration.
 
+use std::fmt;
+
 use bytes::Bytes;
 use openraft::BasicNode;
+use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
+
+use crate::storage::StateMachine;
 
 /// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
@@ -28,6 +33,15 @@ pub enum Write {
     },
 }
 
+impl fmt::Display for Write {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Put { key, value } => write!(f, "put {key:?} ({} bytes)", value.len()),
+            Self::Delete { key } => write!(f, "delete {key:?}"),
+        }
+    }
+}
+
 /// The state machine's response to an applied entry. It carries no data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(clippy::exhaustive_structs, reason = "a unit response")]
@@ -41,23 +55,23 @@ openraft::declare_raft_types!(
         R = Written,
         NodeId = u64,
         Node = BasicNode,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = tokio::fs::File,
 );
 
 /// A log entry.
-pub type Entry = openraft::Entry<TypeConfig>;
+pub type Entry = alias::EntryOf<TypeConfig>;
 /// The position of a log entry: its leader and index.
-pub type LogId = openraft::LogId<u64>;
+pub type LogId = alias::LogIdOf<TypeConfig>;
 /// A replica's vote: the term and the candidate.
-pub type Vote = openraft::Vote<u64>;
+pub type Vote = alias::VoteOf<TypeConfig>;
 /// A cluster membership, with the ID of the log entry that set it.
-pub type StoredMembership = openraft::StoredMembership<u64, BasicNode>;
+pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 /// The metadata of a snapshot: the last entry and the membership that it includes.
-pub type SnapshotMeta = openraft::SnapshotMeta<u64, BasicNode>;
-/// The error that the storage reports to openraft.
-pub type StorageError = openraft::StorageError<u64>;
+pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+/// A snapshot: its metadata and its open file.
+pub type Snapshot = alias::SnapshotOf<TypeConfig, tokio::fs::File>;
+/// A storage failure, as openraft reports it.
+pub type StorageError = openraft::StorageError<TypeConfig>;
 /// openraft's view of its own state.
-pub type RaftMetrics = openraft::RaftMetrics<u64, BasicNode>;
+pub type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 /// The handle to openraft.
-pub type Raft = openraft::Raft<TypeConfig>;
+pub type Raft = openraft::Raft<TypeConfig, StateMachine>;

@@ -1,12 +1,14 @@
-//! The `bench` command: compares the store's write throughput over sealed replink links, plain TCP and tonic.
+//! The `bench` command: compares the store's write throughput over sealed replink links, plain TCP, and tonic
+//! with TLS.
 //!
-//! The other two transports are neither authenticated nor encrypted. Raft, the storage and the encoding are
-//! the same for all three. Each run ends by killing the leader and timing the failover.
+//! Raft, the storage and the encoding are the same for all three, and all three pipeline their entries.
+//! Each run ends by killing the leader and timing the failover.
 //!
 //! Each replica is a thread with its own runtime, and the clients are tasks on the leader's, so only
 //! replication and the log are measured. Every round runs every transport and the median is reported, so
 //! background load affects all of them alike.
 
+mod pipeline;
 mod replica;
 mod tcp;
 #[cfg(feature = "tonic")]
@@ -20,6 +22,8 @@ use crate::serve::print_line;
 use crate::storage::Medium;
 use replica::run_cluster;
 
+type Failure = Box<dyn Error + Send + Sync>;
+
 /// A transport under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Transport {
@@ -27,6 +31,7 @@ enum Transport {
     Replink,
     /// Length-prefixed frames over plain TCP.
     Tcp,
+    /// gRPC streams over TLS.
     #[cfg(feature = "tonic")]
     Tonic,
 }
@@ -66,7 +71,7 @@ const WORKLOADS: [Workload; 4] = [
 /// # Errors
 ///
 /// Fails if `seconds` is not a valid duration or a cluster fails.
-pub fn bench(rounds: usize, seconds: f64) -> Result<(), Box<dyn Error + Send + Sync>> {
+pub fn bench(rounds: usize, seconds: f64) -> Result<(), Failure> {
     let window = Duration::try_from_secs_f64(seconds)?;
     print_line(&format!("writes per second, medians of {rounds} rounds of {seconds} s"))?;
     for medium in [Medium::Memory, Medium::Disk] {

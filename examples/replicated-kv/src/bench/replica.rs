@@ -18,10 +18,11 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Transport, WORKLOADS, Workload, tcp};
-use crate::leader::Leader;
-use crate::peers::{Network, Peers, RequestHandler, Rpc, answer_requests};
-use crate::status::StatusObserver;
+use super::pipeline::Network;
+use super::{Failure, Transport, WORKLOADS, Workload, tcp};
+use crate::leader::is_lease_expired;
+use crate::network;
+use crate::peers::Peers;
 use crate::storage::{self, Medium};
 use crate::types::{Raft, Write};
 
@@ -42,8 +43,6 @@ const ELECTION_TIMEOUT_MS: u64 = 300;
 
 /// The number of keys that each client cycles through.
 const KEYS: u64 = 256;
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The resources of one replica, and the addresses of all.
 struct ReplicaSetup {
@@ -126,20 +125,19 @@ async fn run(
     let (log, state) = storage::open(setup.directory.path(), medium)?;
     // Only the last replica shuts this down. The others end with their runtime, without a graceful close.
     let mut cluster = None;
+    let raft_config = raft_config(id)?;
     let raft = match transport {
         Transport::Replink => {
             let options = ClusterOptions::new(ReplicaId(id)).listener(setup.listener);
             let (peers, incoming) = Peers::start(config(&addresses)?, options).await?;
-            let raft = start_raft(id, peers.clone(), log, state).await?;
-            let leader = Leader::new(raft.clone(), None);
-            let observer = StatusObserver::new(raft.clone(), peers.clone(), String::new());
-            let handler = RequestHandler { raft: raft.clone(), leader, observer };
-            tokio::spawn(answer_requests(incoming, handler));
-            cluster = Some(peers);
-            raft
+            cluster = Some(peers.clone());
+            let directory = setup.directory.path();
+            network::start((peers, incoming), raft_config, (log, state), directory, String::new()).await?.raft
         }
         Transport::Tcp => {
-            let raft = start_raft(id, tcp::TcpPeers::new(addresses.clone()), log, state).await?;
+            let raft =
+                Raft::new(id.into(), raft_config, Network(tcp::TcpDialer(addresses.clone())), log, state)
+                    .await?;
             setup.listener.set_nonblocking(true)?;
             let listener = tokio::net::TcpListener::from_std(setup.listener)?;
             tokio::spawn(tcp::serve(listener, raft.clone()));
@@ -147,8 +145,8 @@ async fn run(
         }
         #[cfg(feature = "tonic")]
         Transport::Tonic => {
-            let peers = super::tonic::TonicPeers::new(&addresses)?;
-            let raft = start_raft(id, peers, log, state).await?;
+            let dialer = super::tonic::TonicDialer::new(&addresses)?;
+            let raft = Raft::new(id.into(), raft_config, Network(dialer), log, state).await?;
             setup.listener.set_nonblocking(true)?;
             let listener = tokio::net::TcpListener::from_std(setup.listener)?;
             tokio::spawn(super::tonic::serve(listener, raft.clone()));
@@ -172,7 +170,7 @@ async fn run(
         stages.wait_for(|stage| *stage == Stage::LeaderIsGone).await?;
         raft.runtime_config().elect(true);
         raft.wait(Some(WAIT_TIMEOUT)).state(ServerState::Leader, "the successor leads").await?;
-        raft.client_write(Write::Delete { key: "none".to_owned() }).await?;
+        write(&raft, Write::Delete { key: "none".to_owned() }).await?;
         return Ok((rates, Instant::now()));
     }
     stages.wait_for(|stage| *stage == Stage::Finished).await?;
@@ -191,12 +189,7 @@ fn config(addresses: &BTreeMap<u64, SocketAddr>) -> Result<Config, Failure> {
     Ok(builder.shared_secret(Secret::new(vec![b'b'; 32])?).build()?)
 }
 
-async fn start_raft<P: Rpc>(
-    id: u8,
-    peers: P,
-    log: storage::LogStore,
-    state: storage::StateMachine,
-) -> Result<Raft, Failure> {
+fn raft_config(id: u8) -> Result<Arc<openraft::Config>, Failure> {
     let config = openraft::Config {
         heartbeat_interval: 100,
         election_timeout_min: ELECTION_TIMEOUT_MS,
@@ -205,12 +198,28 @@ async fn start_raft<P: Rpc>(
         enable_elect: id == 0,
         ..openraft::Config::default()
     };
-    Ok(Raft::new(id.into(), Arc::new(config.validate()?), Network::new(peers, &log), log, state).await?)
+    Ok(Arc::new(config.validate()?))
+}
+
+/// Commits a write and returns its index. A leader refuses writes while it has not heard from its followers.
+async fn write(raft: &Raft, write: Write) -> Result<u64, Failure> {
+    let mut deadline = None;
+    loop {
+        match raft.client_write(write.clone()).await {
+            Err(error)
+                if is_lease_expired(&error)
+                    && Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + WAIT_TIMEOUT) =>
+            {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            result => return Ok(result?.log_id.index),
+        }
+    }
 }
 
 /// Commits a write and waits until every replica has it, since the followers may still be starting.
 async fn write_to_all(raft: &Raft) -> Result<(), Failure> {
-    let last = raft.client_write(Write::Delete { key: "none".to_owned() }).await?.log_id.index;
+    let last = write(raft, Write::Delete { key: "none".to_owned() }).await?;
     let all = raft.wait(Some(WAIT_TIMEOUT));
     let has = |metrics: &crate::types::RaftMetrics| {
         metrics.replication.as_ref().is_some_and(|replication| {
@@ -233,7 +242,7 @@ async fn measure(raft: &Raft, workload: Workload, window: Duration) -> Result<f6
             let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
                 let key = format!("key-{client}-{}", number % KEYS);
-                raft.client_write(Write::Put { key, value: value.clone() }).await?;
+                write(&raft, Write::Put { key, value: value.clone() }).await?;
                 number += 1;
                 written.fetch_add(1, Ordering::Relaxed);
             }

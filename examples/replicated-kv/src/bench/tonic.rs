@@ -1,72 +1,77 @@
-//! The benchmark's tonic transport: one unary gRPC call per request, with the same postcard bodies as the
-//! others.
+//! The benchmark's tonic transport: two-way gRPC streams over TLS 1.3, on one connection to each peer.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::{self, Ready};
+use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use http::uri::PathAndQuery;
+use rcgen::{CertifiedKey, KeyPair};
 use tokio::net::TcpListener;
-use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::server::{NamedService, UnaryService};
+use tonic::server::{NamedService, StreamingService};
 use tonic::transport::server::TcpIncoming;
-use tonic::transport::{Channel, Endpoint, Error, Server};
-use tonic::{Request, Response, Status};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity, Server, ServerTlsConfig};
+use tonic::{Request, Response, Status, Streaming};
 use tower_service::Service;
 
-use crate::peers::{CallError, PeerRequest, PeerResponse, Rpc, handle_raft_request};
+use super::Failure;
+use super::pipeline::{Dialer, Messages, answer};
 use crate::types::Raft;
 
-const METHOD: &str = "/replicated_kv.Peers/Ask";
+const METHOD: &str = "/replicated_kv.Peers/Stream";
+const SERVER_NAME: &str = "replica";
 
-type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+/// The certificate and key that all replicas of this process use.
+static KEYS: LazyLock<Result<CertifiedKey<KeyPair>, rcgen::Error>> =
+    LazyLock::new(|| rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()]));
 
-/// The RPC client for all other replicas, over HTTP/2.
+/// The channel to each replica.
 #[derive(Clone)]
-pub(super) struct TonicPeers(Arc<BTreeMap<u64, Channel>>);
+pub(super) struct TonicDialer(Arc<BTreeMap<u64, Channel>>);
 
-impl TonicPeers {
-    pub(super) fn new(addresses: &BTreeMap<u64, SocketAddr>) -> Result<Self, Error> {
+impl TonicDialer {
+    pub(super) fn new(addresses: &BTreeMap<u64, SocketAddr>) -> Result<Self, Failure> {
+        let certificate = Certificate::from_pem(KEYS.as_ref()?.cert.pem());
+        let tls = ClientTlsConfig::new().ca_certificate(certificate).domain_name(SERVER_NAME);
         let connect = |(&id, address): (&u64, &SocketAddr)| {
-            let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
-            Ok((id, endpoint.connect_lazy()))
+            let endpoint = Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls.clone())?;
+            Ok((id, endpoint.tcp_nodelay(true).connect_lazy()))
         };
-        Ok(Self(Arc::new(addresses.iter().map(connect).collect::<Result<_, Error>>()?)))
+        Ok(Self(Arc::new(addresses.iter().map(connect).collect::<Result<_, Failure>>()?)))
     }
 }
 
-impl Rpc for TonicPeers {
-    async fn call(
-        &self,
-        peer: u64,
-        request: &PeerRequest,
-        time_limit: Duration,
-    ) -> Result<PeerResponse, CallError> {
-        let body = request.encode().map_err(|_| CallError::NotSent)?;
-        let channel = self.0.get(&peer).ok_or(CallError::NotSent)?.clone();
-        let call = async move {
-            let mut client = tonic::client::Grpc::new(channel);
-            client.ready().await.map_err(|_| CallError::NotSent)?;
-            let request = Request::new(Bytes::from(body));
-            let response = client.unary(request, PathAndQuery::from_static(METHOD), Raw).await;
-            response.map(Response::into_inner).map_err(|_| CallError::Lost)
-        };
-        let body = timeout(time_limit, call).await.map_err(|_| CallError::Lost)??;
-        postcard::from_bytes(&body).map_err(|_| CallError::Malformed)
+impl Dialer for TonicDialer {
+    async fn open(&self, peer: u64, requests: Messages) -> io::Result<Messages> {
+        let mut client = tonic::client::Grpc::new(self.0.get(&peer).ok_or(io::ErrorKind::NotFound)?.clone());
+        client.ready().await.map_err(io::Error::other)?;
+        // Boxing proves to the compiler that this future is `Send`.
+        let call: BoxFuture<'_, _> =
+            Box::pin(client.streaming(Request::new(requests), PathAndQuery::from_static(METHOD), Raw));
+        Ok(until_error(call.await.map_err(io::Error::other)?.into_inner()))
     }
+}
+
+fn until_error(messages: Streaming<Bytes>) -> Messages {
+    messages.scan((), |(), message| future::ready(message.ok())).boxed()
 }
 
 /// Serves Raft RPCs until the runtime shuts down.
-pub(super) async fn serve(listener: TcpListener, raft: Raft) -> Result<(), Error> {
+pub(super) async fn serve(listener: TcpListener, raft: Raft) -> Result<(), Failure> {
+    let keys = KEYS.as_ref()?;
+    let identity = Identity::from_pem(keys.cert.pem(), keys.signing_key.serialize_pem());
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-    Server::builder().serve_with_incoming(Peers(raft), incoming).await
+    let server = Server::builder().tls_config(ServerTlsConfig::new().identity(identity))?;
+    Ok(server.serve_with_incoming(Peers(raft), incoming).await?)
 }
 
 #[derive(Clone)]
@@ -79,7 +84,7 @@ impl NamedService for Peers {
 impl Service<http::Request<Body>> for Peers {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Boxed<Result<Self::Response, Infallible>>;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -87,26 +92,20 @@ impl Service<http::Request<Body>> for Peers {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let method = Method(self.0.clone());
-        Box::pin(async move { Ok(tonic::server::Grpc::new(Raw).unary(method, request).await) })
+        Box::pin(async move { Ok(tonic::server::Grpc::new(Raw).streaming(method, request).await) })
     }
 }
 
 struct Method(Raft);
 
-impl UnaryService<Bytes> for Method {
+impl StreamingService<Bytes> for Method {
     type Response = Bytes;
-    type Future = Boxed<Result<Response<Bytes>, Status>>;
+    type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
+    type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
 
-    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let raft = self.0.clone();
-        Box::pin(async move {
-            let request: PeerRequest = postcard::from_bytes(&request.into_inner())
-                .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let response = postcard::to_stdvec(&handle_raft_request(&raft, request).await);
-            response
-                .map(|body| Response::new(body.into()))
-                .map_err(|error| Status::internal(error.to_string()))
-        })
+    fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
+        let responses = answer(self.0.clone(), until_error(request.into_inner()));
+        future::ready(Ok(Response::new(responses.map(Ok).boxed())))
     }
 }
 

@@ -1,11 +1,11 @@
-//! RPCs between replicas. Only `transport` depends on replink; the benchmark's other transports share the rest.
+//! The store's own requests between replicas. Raft's travel beside them, through `replink-openraft`.
 
 mod handler;
 mod message;
-mod network;
 mod transport;
 
-pub(crate) use self::handler::{RequestHandler, handle_raft_request};
-pub(crate) use self::message::{Operation, OperationError, OperationOutput, PeerRequest, PeerResponse};
-pub(crate) use self::network::{CallError, Network, Rpc};
-pub(crate) use self::transport::{Peers, StoreCodec, answer_requests};
+pub(crate) use self::handler::{RequestHandler, answer_requests};
+pub(crate) use self::message::{
+    Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, encode,
+};
+pub(crate) use self::transport::{CallError, Peers, call, exchange};

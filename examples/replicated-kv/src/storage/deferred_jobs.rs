@@ -12,8 +12,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Log jobs that cannot run yet, in submission order.
 ///
-/// openraft purges the log while the state machine is still installing the snapshot that replaces those
-/// entries. If the purge became durable first, a crash at that moment would leave the replica with neither.
+/// A purge waits until the state machine is durable that far. If the purge became durable first, a crash at that
+/// moment would leave the replica with neither the entries nor their effects.
 pub(super) struct DeferredJobs {
     state: DurableState,
     /// The first job is always a purge.
@@ -55,7 +55,6 @@ impl DeferredJobs {
     fn must_wait(&self, job: &Job) -> bool {
         let after_deferred_write = self.jobs.iter().any(|job| !matches!(job, Job::Purge { .. }));
         match job {
-            Job::Vote { .. } => false,
             Job::Purge { upto } => !self.jobs.is_empty() || !self.state.reaches(*upto),
             // An append that would leave a gap waits for the purge: a restarted replica cannot use such a
             // log.
@@ -63,7 +62,8 @@ impl DeferredJobs {
                 let leaves_gap = entries.first().is_some_and(|&(first, _)| first > self.end);
                 after_deferred_write || (leaves_gap && !self.jobs.is_empty())
             }
-            Job::Truncate { .. } => after_deferred_write,
+            // openraft takes a saved vote as proof that every earlier append is on disk.
+            Job::Vote { .. } | Job::Truncate { .. } => after_deferred_write,
         }
     }
 

@@ -1,5 +1,4 @@
 //! The Raft log and the vote. Recent entries are cached in memory, and `log_writer` does the disk writes.
-#![expect(clippy::result_large_err, reason = "openraft defines the error types")]
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,8 +7,8 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{EntryPayload, LogState, OptionalSend, RaftLogId, RaftLogReader};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogIdOptionExt, LogState, OptionalSend, RaftLogReader};
 use redb::{Database, ReadableDatabase, ReadableTable};
 use tokio::sync::oneshot;
 
@@ -17,8 +16,9 @@ use super::deferred_jobs::DeferredJobs;
 use super::disk::{METADATA, Medium, db_error, get_meta};
 use super::log_writer::{COMMITTED, ENTRIES, Job, LogWriter, PURGED, VOTE};
 use super::state::DurableState;
-use super::{LOG, cannot_read_log, cannot_write_log, decoded, disk, encoded};
-use crate::types::{Entry, LogId, StorageError, StoredMembership, TypeConfig, Vote, Write};
+use super::{LOG, decoded, disk, encoded};
+use crate::compat::decode_vote;
+use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote, Write};
 
 /// The number of entries above which written entries are evicted from the cache. Followers that keep up are
 /// served from the cache without a disk read.
@@ -41,6 +41,7 @@ pub struct LogStore {
 }
 
 /// Reads a log's latest vote without keeping the log open.
+#[doc(hidden)]
 #[derive(Clone)]
 pub struct Votes(Weak<Shared>);
 
@@ -89,7 +90,11 @@ impl LogStore {
             let purged = get_meta(&metadata, PURGED)?.flatten();
             let last = last.map(|entry| entry.log_id).or(purged);
             LogCache {
-                vote: get_meta(&metadata, VOTE)?,
+                vote: metadata
+                    .get(VOTE)
+                    .map_err(db_error)?
+                    .map(|vote| decode_vote(vote.value()))
+                    .transpose()?,
                 committed: get_meta(&metadata, COMMITTED)?.flatten(),
                 purged,
                 last,
@@ -124,6 +129,8 @@ impl LogStore {
     }
 
     /// Returns a reader for the latest vote.
+    #[doc(hidden)]
+    #[deprecated = "openraft itself stops a deposed leader from sending entries"]
     pub fn votes(&self) -> Votes {
         Votes(Arc::downgrade(&self.shared))
     }
@@ -141,18 +148,14 @@ impl LogStore {
         cache.vote.is_none() && cache.last.is_none()
     }
 
-    fn submit(&self, job: Job) -> Result<(), StorageError> {
-        self.writer.submit(job).map_err(|error| cannot_write_log(&error))
+    fn submit(&self, job: Job) -> io::Result<()> {
+        self.writer.submit(job)
     }
 
-    async fn wait_for(
-        &self,
-        job: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Job,
-    ) -> Result<(), StorageError> {
+    async fn wait_for(&self, job: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Job) -> io::Result<()> {
         let (done, answer) = oneshot::channel();
         self.submit(job(done))?;
-        let answer = answer.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-        answer.map_err(|error| cannot_write_log(&error))
+        answer.await.unwrap_or_else(|error| Err(io::Error::other(error)))
     }
 }
 
@@ -276,19 +279,23 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + fmt::Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
-        self.shared.read(range, usize::MAX).map_err(|error| cannot_read_log(&error))
+    ) -> io::Result<Vec<Entry>> {
+        self.shared.read(range, usize::MAX)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
-        self.shared.read(start..end, READ_BYTES_MAX).map_err(|error| cannot_read_log(&error))
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.shared.cache().vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.shared.read(start..end, READ_BYTES_MAX)
     }
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let cache = self.shared.cache();
         Ok(LogState { last_purged_log_id: cache.purged, last_log_id: cache.last })
     }
@@ -297,40 +304,35 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = *vote;
         self.wait_for(|done| Job::Vote { vote, done }).await?;
         self.shared.cache().vote = Some(vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.shared.cache().vote)
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         // The writer stores this with its next transaction.
         self.shared.cache().committed = committed;
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.shared.cache().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let encode = |entry: &Entry| Ok((entry.log_id.index, encoded(entry)?));
-        let job = entries.iter().map(encode).collect::<io::Result<_>>();
-        let job = job.map_err(|error| cannot_write_log(&error))?;
+        let job = entries.iter().map(encode).collect::<io::Result<_>>()?;
         {
             let mut cache = self.shared.cache();
             for entry in entries {
-                cache.last = Some(*entry.get_log_id());
+                cache.last = Some(entry.log_id);
                 cache.recent_bytes += bytes_of(&entry);
                 cache.recent.insert(entry.log_id.index, entry);
             }
@@ -338,8 +340,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.submit(Job::Append { entries: job, flushed })
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let since = log_id.index;
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let since = last.next_index();
         self.wait_for(|done| Job::Truncate { since, done }).await?;
         // No append can interleave here, because openraft waits for this call to return.
         let before = {
@@ -350,8 +352,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         let before = match before {
             None if since > 0 => {
-                let read = self.shared.read(since - 1..since, usize::MAX);
-                let read = read.map_err(|error| cannot_read_log(&error))?;
+                let read = self.shared.read(since - 1..since, usize::MAX)?;
                 read.first().map(|entry| entry.log_id)
             }
             before => before,
@@ -360,7 +361,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         {
             let mut cache = self.shared.cache();
             let kept = cache.recent.split_off(&(log_id.index + 1));

@@ -7,13 +7,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use openraft::storage::LogFlushed;
-use redb::{Durability, TableDefinition};
+use openraft::storage::IOFlushed;
+use redb::{Durability, ReadableTable, TableDefinition};
 use tokio::sync::oneshot;
 
 use super::deferred_jobs::DeferredJobs;
 use super::disk::{METADATA, Medium, db_error, set_meta};
 use super::log::Shared;
+use crate::compat::encode_vote;
 use crate::types::{LogId, TypeConfig, Vote};
 
 /// The encoded log entries, by index.
@@ -34,7 +35,7 @@ const MEMORY_DURABLE_INTERVAL: u64 = 256;
 /// A write to the log.
 pub(super) enum Job {
     /// Appends entries.
-    Append { entries: Vec<(u64, Vec<u8>)>, flushed: LogFlushed<TypeConfig> },
+    Append { entries: Vec<(u64, Vec<u8>)>, flushed: IOFlushed<TypeConfig> },
     /// Saves the vote.
     Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
     /// Deletes the entries from index `since` on.
@@ -134,7 +135,7 @@ fn complete(job: Job, written: &io::Result<()>) {
         Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
     };
     match job {
-        Job::Append { flushed, .. } => flushed.log_io_completed(result),
+        Job::Append { flushed, .. } => flushed.io_completed(result),
         // The receiver is gone if the replica is shutting down.
         Job::Vote { done, .. } | Job::Truncate { done, .. } => drop(done.send(result)),
         // No caller waits for a purge. If this one failed, the next one covers its entries.
@@ -155,7 +156,9 @@ fn write(shared: &Shared, jobs: &[Job], durability: Durability) -> io::Result<()
                         entries.insert(index, bytes.as_slice()).map_err(db_error)?;
                     }
                 }
-                Job::Vote { vote, .. } => set_meta(&mut metadata, VOTE, vote)?,
+                Job::Vote { vote, .. } => {
+                    metadata.insert(VOTE, encode_vote(vote)?.as_slice()).map_err(db_error)?;
+                }
                 Job::Truncate { since, .. } => {
                     entries.retain_in(*since.., |_, _| false).map_err(db_error)?;
                 }
@@ -165,8 +168,13 @@ fn write(shared: &Shared, jobs: &[Job], durability: Durability) -> io::Result<()
                 }
             }
         }
-        // Store the commit index too, since it costs no extra sync. It is allowed to lag.
-        set_meta(&mut metadata, COMMITTED, &shared.committed())?;
+        // Store the commit index too, since it costs no extra sync. It may lag, but must not lead: the other
+        // replicas can commit an entry that is still queued here, and a restart replays up to this index.
+        if let Some(committed) = shared.committed()
+            && entries.get(committed.index).map_err(db_error)?.is_some()
+        {
+            set_meta(&mut metadata, COMMITTED, &Some(committed))?;
+        }
     }
     transaction.commit().map_err(db_error)
 }

@@ -21,7 +21,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use openraft::{AnyError, StorageIOError};
 use replink_transport::config::open_file;
 use replink_transport::frame::ReplicaId;
 use serde::Serialize;
@@ -30,8 +29,6 @@ use serde::de::DeserializeOwned;
 pub use self::disk::Medium;
 pub use self::log::{LogStore, Votes};
 pub use self::state::{Ending, StateMachine, StateReader};
-
-use crate::types::StorageError;
 
 /// The file that names the cluster and the replica that own the directory.
 const OWNER: &str = "owner";
@@ -137,20 +134,4 @@ fn encoded(value: &impl Serialize) -> io::Result<Vec<u8>> {
 
 fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-}
-
-fn cannot_read_log(error: &io::Error) -> StorageError {
-    StorageIOError::read_logs(AnyError::new(error)).into()
-}
-
-fn cannot_write_log(error: &io::Error) -> StorageError {
-    StorageIOError::write_logs(AnyError::new(error)).into()
-}
-
-fn cannot_read_state(error: &io::Error) -> StorageError {
-    StorageIOError::read_state_machine(AnyError::new(error)).into()
-}
-
-fn cannot_write_state(error: &io::Error) -> StorageError {
-    StorageIOError::write_state_machine(AnyError::new(error)).into()
 }

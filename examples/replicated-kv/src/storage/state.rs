@@ -7,10 +7,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex as StandardMutex, PoisonError, Weak};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use openraft::storage::{RaftStateMachine, Snapshot};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
 use tempfile::NamedTempFile;
@@ -20,8 +20,8 @@ use tokio::task::spawn_blocking;
 use super::disk::{METADATA, Medium, db_error, get_meta, remove, remove_temp_files, set_meta};
 use super::disk_full::retry_while_disk_full;
 use super::snapshot::{SnapshotReader, SnapshotWriter};
-use super::{STATE, cannot_read_state, cannot_write_state, descriptors, disk};
-use crate::types::{Entry, LogId, SnapshotMeta, StorageError, StoredMembership, TypeConfig, Write, Written};
+use super::{STATE, descriptors, disk};
+use crate::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Write, Written};
 
 const PAIRS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("pairs");
 
@@ -255,10 +255,7 @@ impl StateFiles {
     /// Writes the state that `transaction` sees to a temporary snapshot file.
     fn build(&self, transaction: &ReadTransaction) -> io::Result<(SnapshotMeta, NamedTempFile)> {
         let (last_log_id, last_membership) = applied(transaction)?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let index = last_log_id.map_or(0, |last| last.index);
-        let snapshot_id = format!("{index}-{}", now.as_nanos());
-        let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id };
+        let meta = SnapshotMeta { last_log_id, last_membership };
         let temp_file = descriptors::temp_file(&self.directory, &self.ending)?;
         let mut writer =
             SnapshotWriter::new(descriptors::duplicate(temp_file.as_file(), &self.ending)?, &meta)?;
@@ -361,8 +358,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-fn snapshot((meta, file): (SnapshotMeta, File)) -> Snapshot<TypeConfig> {
-    Snapshot { meta, snapshot: Box::new(tokio::fs::File::from_std(file)) }
+fn snapshot((meta, file): (SnapshotMeta, File)) -> Snapshot {
+    Snapshot { meta, snapshot: tokio::fs::File::from_std(file) }
 }
 
 /// Builds snapshots of a state machine.
@@ -370,13 +367,14 @@ fn snapshot((meta, file): (SnapshotMeta, File)) -> Snapshot<TypeConfig> {
 pub struct SnapshotBuilder(StateFiles);
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+    type SnapshotData = tokio::fs::File;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let write = || {
             let files = self.0.clone();
             blocking(move || files.build(&files.database.begin_read().map_err(db_error)?))
         };
-        let built = retry_while_disk_full(&self.0.ending, write).await;
-        let (meta, temp_file) = built.map_err(|error| cannot_write_state(&error))?;
+        let (meta, temp_file) = retry_while_disk_full(&self.0.ending, write).await?;
         let (files, write_lock) = (self.0.clone(), self.0.write_lock().await);
         let kept = blocking(move || {
             // The log is purged up to the snapshot, after which it cannot replay what the state loses in a
@@ -387,49 +385,41 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             file.rewind()?;
             Ok((meta, file))
         });
-        kept.await.map(snapshot).map_err(|error| cannot_write_state(&error))
+        kept.await.map(snapshot)
     }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = tokio::fs::File;
     type SnapshotBuilder = SnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
-        self.applied().map_err(|error| cannot_read_state(&error))
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        self.applied()
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Written>, StorageError>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let (entries, responders): (Vec<Entry>, Vec<_>) =
+            entries.try_collect::<Vec<_>>().await?.into_iter().unzip();
         {
             let _write_lock = self.files.write_lock().await;
             // This does not sync, so it can run on the runtime's thread.
-            self.files.apply(&entries).map_err(|error| cannot_write_state(&error))?;
+            self.files.apply(&entries)?;
+        }
+        for responder in responders.into_iter().flatten() {
+            responder.send(Written);
         }
         self.checkpoint(entries.len()).await;
-        Ok(vec![Written; entries.len()])
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder(self.files.clone())
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<tokio::fs::File>, StorageError> {
-        // `into_file` unlinks the file, so that an abandoned transfer leaves nothing behind.
-        let (directory, ending) = (self.files.directory.clone(), self.ending());
-        let file = blocking(move || descriptors::temp_file(&directory, &ending)).await;
-        let file = file.map_err(|error| cannot_write_state(&error))?.into_file();
-        Ok(Box::new(tokio::fs::File::from_std(file)))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        _meta: &SnapshotMeta,
-        snapshot: Box<tokio::fs::File>,
-    ) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: tokio::fs::File) -> io::Result<()> {
         let (files, write_lock) = (self.files.clone(), self.files.write_lock().await);
         let file = snapshot.into_std().await;
         let installed = blocking(move || {
@@ -437,20 +427,20 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             drop(write_lock);
             installed
         });
-        installed.await.map_err(|error| cannot_write_state(&error))
+        installed.await
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let files = self.files.clone();
         match blocking(move || files.current()).await {
             Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
                 // Rebuild it from the state. Remove the corrupt file first, so that its metadata cannot pass
                 // for newer.
                 tracing::warn!("rebuilding an unreadable snapshot: {error}");
-                remove(&self.files.directory.join(SNAPSHOT)).map_err(|error| cannot_write_state(&error))?;
+                remove(&self.files.directory.join(SNAPSHOT))?;
                 SnapshotBuilder(self.files.clone()).build_snapshot().await.map(Some)
             }
-            current => Ok(current.map_err(|error| cannot_read_state(&error))?.map(snapshot)),
+            current => Ok(current?.map(snapshot)),
         }
     }
 }

@@ -6,9 +6,11 @@ use std::mem::MaybeUninit;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id};
-use openraft::{EntryPayload, Membership, RaftLogReader, RaftSnapshotBuilder, Snapshot, StorageHelper};
+use futures_util::stream;
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+use openraft::testing::blank_ent;
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, Membership, RaftLogReader, RaftSnapshotBuilder, StorageHelper};
 use replink_transport::frame::ReplicaId;
 use rustix::fs::inotify;
 use tempfile::TempDir;
@@ -18,7 +20,7 @@ use tokio::time::timeout;
 use super::disk::TEMP_PREFIX;
 use super::snapshot::SnapshotReader;
 use super::{LOG, LogStore, Medium, STATE, StateMachine, claim, is_claimed, open};
-use crate::types::{Entry, StorageError, TypeConfig, Vote, Write};
+use crate::types::{Entry, LogId, Snapshot, StorageError, TypeConfig, Vote, Write};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -32,14 +34,14 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     }
 }
 
-#[test]
-fn openraft_suite_passes_on_disk() {
-    Suite::test_all(Builder(Medium::Disk)).unwrap();
+#[tokio::test]
+async fn openraft_suite_passes_on_disk() {
+    Suite::test_all(Builder(Medium::Disk)).await.unwrap();
 }
 
-#[test]
-fn openraft_suite_passes_in_memory() {
-    Suite::test_all(Builder(Medium::Memory)).unwrap();
+#[tokio::test]
+async fn openraft_suite_passes_in_memory() {
+    Suite::test_all(Builder(Medium::Memory)).await.unwrap();
 }
 
 /// A partly written database cannot be opened, and a crash or a full disk can interrupt its creation.
@@ -62,6 +64,14 @@ fn interrupted_first_start_does_not_block_the_next() {
     assert_eq!(created, 2, "the log and the state");
 }
 
+fn log_id(term: u64, leader: u64, index: u64) -> LogId {
+    openraft::testing::log_id::<TypeConfig>(term, leader, index)
+}
+
+async fn apply(state: &mut StateMachine, entries: impl IntoIterator<Item = Entry, IntoIter: Send>) {
+    state.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
+}
+
 fn put(index: u64, key: &str, value: &'static str) -> Entry {
     let value = Bytes::from_static(value.as_bytes());
     Entry {
@@ -75,12 +85,12 @@ async fn data_survives_reopening() {
     let directory = TempDir::new().unwrap();
     let (mut log, mut state) = open(directory.path(), Medium::Disk).unwrap();
     assert!(log.is_pristine());
-    let members = Membership::new(vec![BTreeSet::from([0, 1])], None);
+    let members = Membership::new_with_defaults(vec![BTreeSet::from([0, 1])], []);
     let membership = Entry { log_id: log_id(1, 0, 2), payload: EntryPayload::Membership(members) };
     let entries = vec![blank_ent::<TypeConfig>(1, 0, 0), put(1, "a", "one"), membership, put(3, "b", "two")];
     log.save_vote(&Vote::new(3, 1)).await.unwrap();
     log.blocking_append(entries.clone()).await.unwrap();
-    state.apply(entries[..2].to_vec()).await.unwrap();
+    apply(&mut state, entries[..2].to_vec()).await;
     drop((log, state));
     let (mut log, state) = open(directory.path(), Medium::Disk).unwrap();
     assert!(!log.is_pristine());
@@ -106,13 +116,28 @@ async fn log_reads_span_disk_and_cache() {
     assert_eq!(log.try_get_log_entries(10..13).await.unwrap(), entries[10..13]);
     assert_eq!(log.try_get_log_entries(9_990..).await.unwrap(), entries[9_990..]);
     log.purge(log_id(1, 0, 99)).await.unwrap();
-    log.truncate(log_id(1, 0, 200)).await.unwrap();
+    log.truncate_after(Some(log_id(1, 0, 199))).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 0, 199)));
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries[100..200]);
     log.blocking_append(entries[200..300].to_vec()).await.unwrap();
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries[100..300]);
-    log.truncate(log_id(1, 0, 100)).await.unwrap();
+    log.truncate_after(Some(log_id(1, 0, 99))).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 0, 99)));
+}
+
+/// The other replicas can commit an entry before this one has written it.
+#[tokio::test]
+async fn stored_commit_index_never_leads_the_log() {
+    let directory = TempDir::new().unwrap();
+    let (mut log, _) = open(directory.path(), Medium::Disk).unwrap();
+    log.append([put(0, "k", "v")], IOFlushed::noop()).await.unwrap();
+    for index in [0, 2] {
+        log.save_committed(Some(log_id(1, 0, index))).await.unwrap();
+        log.save_vote(&Vote::new(index, 1)).await.unwrap();
+    }
+    drop(log);
+    let (mut log, _) = open(directory.path(), Medium::Disk).unwrap();
+    assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 0, 0)));
 }
 
 /// Each batch must fit in one frame.
@@ -133,16 +158,16 @@ async fn large_entries_are_read_a_few_at_a_time() {
 async fn snapshot_transfers_the_state_to_another_replica() {
     let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (_log, mut from) = open(one.path(), Medium::Disk).unwrap();
-    from.apply([put(0, "a", "one"), put(1, "b", "two")]).await.unwrap();
+    apply(&mut from, [put(0, "a", "one"), put(1, "b", "two")]).await;
     let built = from.get_snapshot_builder().await.build_snapshot().await.unwrap();
     // This entry is applied after the snapshot, so it must not be transferred.
-    from.apply([put(2, "c", "three")]).await.unwrap();
+    apply(&mut from, [put(2, "c", "three")]).await;
     let (_log, mut to) = open(two.path(), Medium::Disk).unwrap();
-    to.apply([put(0, "z", "gone")]).await.unwrap();
-    let mut received = to.begin_receiving_snapshot().await.unwrap();
+    apply(&mut to, [put(0, "z", "gone")]).await;
+    let mut received = tokio::fs::File::from_std(tempfile::tempfile().unwrap());
     let mut sent = from.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(sent.meta, built.meta);
-    tokio::io::copy(&mut *sent.snapshot, &mut *received).await.unwrap();
+    tokio::io::copy(&mut sent.snapshot, &mut received).await.unwrap();
     to.install_snapshot(&sent.meta, received).await.unwrap();
     assert_eq!(to.reader().keys().unwrap(), ["a", "b"]);
     assert_eq!(to.reader().get("a").unwrap().unwrap(), "one");
@@ -155,9 +180,9 @@ async fn snapshot_transfers_the_state_to_another_replica() {
 async fn state_is_durable_up_to_the_snapshot() {
     let (running, crashed) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (_log, mut state) = open(running.path(), Medium::Disk).unwrap();
-    state.apply([put(0, "a", "one"), put(1, "b", "two")]).await.unwrap();
+    apply(&mut state, [put(0, "a", "one"), put(1, "b", "two")]).await;
     let built = state.get_snapshot_builder().await.build_snapshot().await.unwrap();
-    state.apply([put(2, "c", "three")]).await.unwrap();
+    apply(&mut state, [put(2, "c", "three")]).await;
     // Copying the open database simulates a crash at this point.
     std::fs::copy(running.path().join("state.redb"), crashed.path().join("state.redb")).unwrap();
     let (_log, state) = open(crashed.path(), Medium::Disk).unwrap();
@@ -165,15 +190,14 @@ async fn state_is_durable_up_to_the_snapshot() {
     assert_eq!(state.reader().get("b").unwrap().unwrap(), "two");
 }
 
-/// openraft purges the log as soon as it starts to install a snapshot. Until the installation finishes, the
-/// log is the replica's only copy of those entries.
+/// Until the installation finishes, the log is the replica's only copy of the entries that a purge covers.
 #[tokio::test]
 async fn replica_restarts_after_a_crash_during_snapshot_installation() {
     let (running, crashed) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (mut log, mut state) = open(running.path(), Medium::Disk).unwrap();
     let entries: Vec<Entry> = (0..=10).map(|index| put(index, "k", "v")).collect();
     log.blocking_append(entries.clone()).await.unwrap();
-    state.apply(entries).await.unwrap();
+    apply(&mut state, entries).await;
     log.save_committed(Some(log_id(1, 0, 10))).await.unwrap();
     log.purge(log_id(1, 0, 50)).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 0, 50)));
@@ -183,7 +207,7 @@ async fn replica_restarts_after_a_crash_during_snapshot_installation() {
         std::fs::copy(running.path().join(file), crashed.path().join(file)).unwrap();
     }
     let (mut log, mut state) = open(crashed.path(), Medium::Disk).unwrap();
-    StorageHelper::new(&mut log, &mut state).get_initial_state().await.unwrap();
+    StorageHelper::new(&mut log, &mut state).with_id(0).get_initial_state().await.unwrap();
     assert_eq!(state.applied().unwrap().0, Some(log_id(1, 0, 10)));
 }
 
@@ -193,10 +217,9 @@ async fn append_after_pending_snapshot(log: &mut LogStore) -> JoinHandle<Result<
     log.purge(log_id(1, 0, 50)).await.unwrap();
     let mut behind = log.clone();
     let appended = tokio::spawn(async move { behind.blocking_append([put(51, "b", "two")]).await });
-    // The first vote yields so that the append is submitted. The second is queued after it.
-    for term in [3, 4] {
-        log.save_vote(&Vote::new(term, 1)).await.unwrap();
-    }
+    tokio::task::yield_now().await;
+    let voted = timeout(Duration::from_millis(100), log.save_vote(&Vote::new(3, 1))).await;
+    assert!(voted.is_err(), "the vote overtook the append");
     assert!(!appended.is_finished(), "the append left a gap in the log");
     appended
 }
@@ -205,7 +228,7 @@ async fn append_after_pending_snapshot(log: &mut LogStore) -> JoinHandle<Result<
 async fn entries_after_a_snapshot_are_written_once_it_is_installed() {
     let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (_log, mut ahead) = open(one.path(), Medium::Disk).unwrap();
-    ahead.apply([put(50, "a", "one")]).await.unwrap();
+    apply(&mut ahead, [put(50, "a", "one")]).await;
     let snapshot = ahead.get_snapshot_builder().await.build_snapshot().await.unwrap();
     let (mut log, mut state) = open(two.path(), Medium::Disk).unwrap();
     let appended = append_after_pending_snapshot(&mut log).await;
@@ -230,9 +253,9 @@ async fn entries_after_a_snapshot_fail_if_the_state_machine_closes() {
 }
 
 /// Builds the snapshot of a replica in `directory` that has applied entry `index`.
-async fn newer_snapshot(directory: &TempDir, index: u64) -> Snapshot<TypeConfig> {
+async fn newer_snapshot(directory: &TempDir, index: u64) -> Snapshot {
     let (_log, mut ahead) = open(directory.path(), Medium::Disk).unwrap();
-    ahead.apply([put(index, "a", "newer")]).await.unwrap();
+    apply(&mut ahead, [put(index, "a", "newer")]).await;
     ahead.get_snapshot_builder().await.build_snapshot().await.unwrap()
 }
 
@@ -245,7 +268,7 @@ async fn building_a_snapshot_does_not_replace_a_newer_installed_one() {
         let payload = Write::Put { key: format!("key-{index}"), value: vec![7; 1000].into() };
         Entry { log_id: log_id(1, 0, index), payload: EntryPayload::Normal(payload) }
     };
-    state.apply((0..3000).map(large).collect::<Vec<_>>()).await.unwrap();
+    apply(&mut state, (0..3000).map(large).collect::<Vec<_>>()).await;
     let mut builder = state.get_snapshot_builder().await;
     let (built, installed) =
         tokio::join!(builder.build_snapshot(), state.install_snapshot(&newer.meta, newer.snapshot));
@@ -264,7 +287,7 @@ async fn shutdown_cancels_snapshot_work() {
     let (directory, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let newer = newer_snapshot(&other, 5).await;
     let (log, mut state) = open(directory.path(), Medium::Disk).unwrap();
-    state.apply([put(0, "a", "one")]).await.unwrap();
+    apply(&mut state, [put(0, "a", "one")]).await;
     let mut builder = state.get_snapshot_builder().await;
     state.ending().begin();
     builder.build_snapshot().await.unwrap_err();
@@ -283,7 +306,7 @@ async fn damaged_snapshot_is_rebuilt() {
     let (mut log, mut state) = open(one.path(), Medium::Disk).unwrap();
     let entries = [put(0, "a", "one"), put(1, "b", "two")];
     log.blocking_append(entries.clone()).await.unwrap();
-    state.apply(entries).await.unwrap();
+    apply(&mut state, entries).await;
     state.get_snapshot_builder().await.build_snapshot().await.unwrap();
     log.purge(log_id(1, 0, 1)).await.unwrap();
     drop((log, state));
@@ -293,7 +316,7 @@ async fn damaged_snapshot_is_rebuilt() {
         damaged[at] ^= 0xa5;
         fs::write(&file, damaged).unwrap();
         let (mut log, mut state) = open(one.path(), Medium::Disk).unwrap();
-        let begun = StorageHelper::new(&mut log, &mut state).get_initial_state().await.unwrap();
+        let begun = StorageHelper::new(&mut log, &mut state).with_id(0).get_initial_state().await.unwrap();
         assert_eq!(begun.snapshot_meta.last_log_id, Some(log_id(1, 0, 1)));
     }
     fs::write(&file, &whole[..whole.len() / 2]).unwrap();
@@ -310,9 +333,9 @@ async fn installing_a_corrupt_snapshot_changes_nothing() {
     use std::io::{Seek, SeekFrom, Write};
     let directory = TempDir::new().unwrap();
     let (_log, mut state) = open(directory.path(), Medium::Disk).unwrap();
-    state.apply([put(0, "a", "one")]).await.unwrap();
+    apply(&mut state, [put(0, "a", "one")]).await;
     let built = state.get_snapshot_builder().await.build_snapshot().await.unwrap();
-    state.apply([put(1, "b", "two")]).await.unwrap();
+    apply(&mut state, [put(1, "b", "two")]).await;
     let len = built.snapshot.metadata().await.unwrap().len();
     for at in [0, 8, len / 2, len - 1] {
         let mut broken = tempfile::tempfile().unwrap();
@@ -320,7 +343,7 @@ async fn installing_a_corrupt_snapshot_changes_nothing() {
         std::io::copy(&mut whole, &mut broken).unwrap();
         broken.seek(SeekFrom::Start(at)).unwrap();
         broken.write_all(&[0xa5]).unwrap();
-        let broken = Box::new(tokio::fs::File::from_std(broken));
+        let broken = tokio::fs::File::from_std(broken);
         state.install_snapshot(&built.meta, broken).await.unwrap_err();
         assert_eq!(state.reader().keys().unwrap(), ["a", "b"]);
     }

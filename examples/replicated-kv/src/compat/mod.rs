@@ -1,0 +1,27 @@
+//! Everything that exists only for earlier releases of the store, which run openraft 0.9.
+//!
+//! A cluster is upgraded and rolled back one replica at a time. Such a replica knows neither `replink-openraft`'s
+//! requests nor introductions, and must be able to open a data directory that this release has written.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `releases` | Finds out which peers run an earlier release |
+//! | `message`, `client`, `server` | Raft's RPCs as openraft 0.9 encodes them |
+//! | `network` | Chooses between those and `replink-openraft` for each call |
+//! | `search` | Finds the present members after a long absence |
+//! | `stored` | Keeps the data directory safe for a rollback |
+
+mod client;
+mod message;
+mod network;
+mod releases;
+mod search;
+mod server;
+mod stored;
+
+pub(crate) use self::message::{RaftResult, SnapshotChunk, SnapshotError, VoteRequest};
+pub(crate) use self::network::MixedNetwork;
+pub(crate) use self::releases::{Releases, encode_response};
+pub(crate) use self::search::{ExtraPeers, LEADERLESS_TIMEOUT, Search};
+pub(crate) use self::server::RaftServer;
+pub(crate) use self::stored::{decode_vote, encode_vote, first_entry};

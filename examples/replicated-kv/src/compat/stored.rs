@@ -1,0 +1,47 @@
+//! Stored values that an earlier release must understand in the same way. postcard ignores bytes after a value, so
+//! this release can add to one.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use openraft::vote::leader_id_adv::LeaderId;
+use openraft::{BasicNode, EntryPayload};
+
+use crate::types::{Entry, LogId, Vote};
+
+/// Encodes a vote so that an earlier release reads it as not committed.
+///
+/// Such a release resumes its term if it finds itself elected. This release replicates entries before it has
+/// written them, so after a crash that leader could give their log IDs to other entries.
+pub(crate) fn encode_vote(vote: &Vote) -> io::Result<Vec<u8>> {
+    postcard::to_stdvec(&(Vote { committed: false, ..*vote }, vote.committed)).map_err(io::Error::other)
+}
+
+/// Decodes a vote that any release has stored.
+pub(crate) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
+    let (vote, rest) = postcard::take_from_bytes::<Vote>(bytes)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    Ok(Vote { committed: vote.committed || rest == [1], ..vote })
+}
+
+/// Returns the entry with which the founders of every release begin their logs. `Raft::initialize` would put each
+/// founder's own ID into the log ID.
+pub(crate) fn first_entry(founders: BTreeMap<u64, BasicNode>) -> Entry {
+    let log_id = LogId::new(LeaderId { term: 0, node_id: 0 }, 0);
+    Entry { log_id, payload: EntryPayload::Membership(founders.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_this_release_reads_its_stored_vote_as_committed() {
+        for vote in [Vote::new(3, 1), Vote::new_committed(3, 1)] {
+            let stored = encode_vote(&vote).unwrap();
+            assert_eq!(decode_vote(&stored).unwrap(), vote);
+            assert_eq!(postcard::from_bytes::<Vote>(&stored).unwrap(), Vote::new(3, 1));
+            assert_eq!(decode_vote(&[3, 1, vote.committed.into()]).unwrap(), vote);
+        }
+    }
+}

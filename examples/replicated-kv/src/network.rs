@@ -1,0 +1,48 @@
+//! Starts Raft on a replink cluster, and answers the peers.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use openraft::errors::Fatal;
+use replink_openraft::{Encoding, IdAsSlot, InFile, Network};
+use replink_tokio::Incoming;
+
+use crate::compat::{MixedNetwork, RaftServer, Releases};
+use crate::leader::Leader;
+use crate::peers::{Peers, RequestHandler, answer_requests};
+use crate::status::StatusObserver;
+use crate::storage::{LogStore, StateMachine};
+use crate::types::{Raft, TypeConfig};
+
+/// The ID of the store's only Raft group.
+const GROUP: u64 = 0;
+
+/// A replica's Raft, and the services on top of it.
+pub(crate) struct Services {
+    pub(crate) raft: Raft,
+    pub(crate) leader: Leader,
+    pub(crate) observer: StatusObserver,
+}
+
+/// Starts Raft. Snapshots are received into `directory`, and `http` is the address that the status reports.
+pub(crate) async fn start(
+    (peers, incoming): (Peers, Incoming),
+    config: Arc<openraft::Config>,
+    (log, state): (LogStore, StateMachine),
+    directory: &Path,
+    http: String,
+) -> Result<Services, Fatal<TypeConfig>> {
+    let id = u64::from(peers.replica().0);
+    let network = Network::new(peers.clone()).encoding(Encoding::Postcard);
+    let group = network.group(GROUP).directory(IdAsSlot).snapshots(InFile::new(directory));
+    let (releases, previous_leadership) = (Releases::new(peers.clone()), log.led_by(id));
+    let raft = Raft::new(id, config, MixedNetwork::new(group.clone(), releases.clone()), log, state).await?;
+    group.serve(&raft);
+
+    let leader = Leader::new(raft.clone(), previous_leadership);
+    let observer = StatusObserver::new(raft.clone(), peers, http);
+    let compat = RaftServer::new(raft.clone(), releases, directory);
+    let handler = RequestHandler { network, compat, leader: leader.clone(), observer: observer.clone() };
+    tokio::spawn(answer_requests(incoming, handler));
+    Ok(Services { raft, leader, observer })
+}

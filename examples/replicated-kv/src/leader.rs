@@ -12,8 +12,10 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::address::canonical_address;
+use crate::join::Joiner;
 use crate::leadership::has_quorum;
 use crate::peers::{Operation, OperationError, OperationOutput};
+use crate::storage::StateReader;
 use crate::types::{KEY_BYTES_MAX, LogId, Raft, RaftMetrics, TypeConfig, VALUE_BYTES_MAX, Write};
 
 /// How long a write may take to commit.
@@ -140,6 +142,56 @@ impl Leader {
             return Err(OperationError::Failed(problem));
         }
         self.change(add_voter, true).await
+    }
+
+    /// Makes the joiner at `address` a learner, unless it is a member already.
+    ///
+    /// A joiner never gets an ID that was used before. Its earlier holder may still be running, and would count as
+    /// the same voter.
+    pub(crate) async fn admit(
+        &self,
+        address: String,
+        joiner: Joiner,
+        state: &StateReader,
+    ) -> Result<(), OperationError> {
+        let refusal = |reason| Err(OperationError::Invalid(reason));
+        let _address_lock = self.address_lock.lock().await;
+        // The used IDs are complete only once every earlier change has been applied.
+        let OperationOutput { index } = self.execute(Operation::ReadIndex).await?;
+        let wait = self.raft.wait(Some(CHANGE_STEP_TIMEOUT));
+        let metrics =
+            wait.applied_index_at_least(index, "a join").await.map_err(|_| OperationError::NotLeader)?;
+        let (membership, wanted) = (&metrics.membership_config, canonical_address(&address));
+        if let Some((&id, _)) = membership.nodes().find(|(_, node)| canonical_address(&node.addr) == wanted) {
+            let had_log =
+                membership.voter_ids().any(|voter| voter == id) || replicated(&metrics, id).is_some();
+            return if joiner.id.is_some_and(|own| u64::from(own) != id) || had_log && !joiner.has_log {
+                refusal(format!(
+                    "replica {id} already has the address {address}; if it has lost its data, remove it first"
+                ))
+            } else {
+                Ok(())
+            };
+        }
+        let mut used = state.used_ids().map_err(|error| OperationError::Failed(error.to_string()))?;
+        used.extend(membership.nodes().map(|(&id, _)| id));
+        let id = match joiner.id.map(u64::from) {
+            Some(id) if used.contains(&id) => {
+                return refusal(format!(
+                    "replica ID {id} has been used; join with an empty directory and without an ID"
+                ));
+            }
+            _ if joiner.has_log => {
+                return refusal("the joiner has another log; join with an empty directory".to_owned());
+            }
+            Some(id) => id,
+            None => match (0..=u8::MAX.into()).find(|id| !used.contains(id)) {
+                Some(id) => id,
+                None => return refusal("all 256 replica IDs have been used".to_owned()),
+            },
+        };
+        check_address(id, &address).map_err(OperationError::Invalid)?;
+        self.change(ChangeMembers::AddNodes([(id, BasicNode::new(address))].into()), true).await.map(drop)
     }
 
     async fn remove(&self, id: u64) -> Result<OperationOutput, OperationError> {

@@ -5,10 +5,11 @@
 //! | [`storage`] | The Raft log, the state machine and snapshots |
 //! | `network`, `peers` | Raft on `replink-openraft`, and the store's own requests beside it |
 //! | `roster`, `address` | Keep the replink node's roster in step with the Raft membership |
+//! | `identity`, `join` | Which replica a process is, and both sides of `serve --join` |
 //! | `leader`, `leadership` | Operations that only the leader can execute |
 //! | `store` | Client operations on any replica, forwarded to the leader where needed |
 //! | `http`, `status` | The HTTP API and the status page |
-//! | `settings` | The flags of `serve`, and the `[store]` table |
+//! | `settings`, `cluster_file` | The flags of `serve`, and the `[store]` and `[cluster]` tables |
 //! | `operations` | Metrics, health checks, reloads and systemd notification |
 //! | `upgrade` | Hot upgrade: hands the links to a new process |
 //! | `compat` | What a cluster with earlier releases of the store needs |
@@ -17,8 +18,11 @@
 
 mod address;
 pub mod bench;
+mod cluster_file;
 mod compat;
 mod http;
+mod identity;
+mod join;
 mod leader;
 mod leadership;
 pub mod local;

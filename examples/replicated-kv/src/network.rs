@@ -8,6 +8,7 @@ use replink_openraft::{Encoding, IdAsSlot, InFile, Network};
 use replink_tokio::Incoming;
 
 use crate::compat::{MixedNetwork, RaftServer, Releases};
+use crate::join::Admission;
 use crate::leader::Leader;
 use crate::peers::{Peers, RequestHandler, answer_requests};
 use crate::status::StatusObserver;
@@ -35,14 +36,17 @@ pub(crate) async fn start(
     let id = u64::from(peers.replica().0);
     let network = Network::new(peers.clone()).encoding(Encoding::Postcard);
     let group = network.group(GROUP).directory(IdAsSlot).snapshots(InFile::new(directory));
-    let (releases, previous_leadership) = (Releases::new(peers.clone()), log.led_by(id));
+    let (releases, previous_leadership, reader) =
+        (Releases::new(peers.clone()), log.led_by(id), state.reader());
     let raft = Raft::new(id, config, MixedNetwork::new(group.clone(), releases.clone()), log, state).await?;
     group.serve(&raft);
 
     let leader = Leader::new(raft.clone(), previous_leadership);
     let observer = StatusObserver::new(raft.clone(), peers, http);
     let compat = RaftServer::new(raft.clone(), releases, directory);
-    let handler = RequestHandler { network, compat, leader: leader.clone(), observer: observer.clone() };
+    let admission = Admission { raft: raft.clone(), leader: leader.clone(), state: reader };
+    let handler =
+        RequestHandler { network, compat, admission, leader: leader.clone(), observer: observer.clone() };
     tokio::spawn(answer_requests(incoming, handler));
     Ok(Services { raft, leader, observer })
 }

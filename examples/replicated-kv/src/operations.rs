@@ -4,15 +4,14 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver;
 use replink_ops::{MetricsServer, Monitor, ReloadFailure, Reloader, RunningReloader, RunningServer, Systemd};
 use replink_transport::config::Address;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::roster::{self, Reload};
+use crate::cluster_file;
+use crate::roster::Reload;
 use crate::settings::{ServeArguments, Settings};
-use crate::types::Raft;
 use crate::upgrade::{check_bind, retry_until_released};
 
 /// How long a successor waits for the metrics port. The predecessor closes it before it hands over the links,
@@ -46,16 +45,14 @@ pub(crate) struct ConfigFile {
     pub(crate) arguments: ServeArguments,
     /// The settings that this process started with.
     pub(crate) settings: Settings,
-    pub(crate) raft: Raft,
-    /// The channel to [`roster::follow`], which alone changes the node's configuration.
+    /// The channel to [`crate::roster::follow`], which alone changes the node's configuration.
     pub(crate) reloads: mpsc::Sender<Reload>,
 }
 
 impl ConfigFile {
     /// Reads and applies the file. This blocks the reloader's thread, and not Raft's.
     fn reload(&self) -> Result<(), ReloadFailure> {
-        let members = roster::members(&self.raft.server_metrics().borrow_watched().membership_config);
-        let config = roster::read_for(&self.arguments.config, &members, self.settings.replica)?;
+        let config = cluster_file::read(&self.arguments.config)?;
         // Refuse a file with which the next start would fail, or would come up as another replica.
         let settings = Settings::load(&self.arguments, &config)?;
         if settings.replica != self.settings.replica {

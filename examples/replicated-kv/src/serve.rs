@@ -1,6 +1,5 @@
 //! The `serve` command: starts one replica, runs it, and shuts it down or hands it to a successor process.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -12,7 +11,7 @@ use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorageExt;
 use replink_ops::{Monitor, Observer, Reloader, Systemd};
-use replink_tokio::{ClusterOptions, Config, Incoming, ReplicaId};
+use replink_tokio::{ClusterOptions, Config, Incoming};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -20,13 +19,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::cluster_file;
 use crate::compat::first_entry;
 use crate::http::{self, Http};
+use crate::identity::{Identity, missing_id};
+use crate::join::become_voter;
 use crate::leader::CHANGE_STEP_TIMEOUT;
 use crate::network::{self, Services};
 use crate::operations::{ConfigFile, MetricsAddress, Operations};
 use crate::peers::Peers;
-use crate::roster::{self, Roster, follow, members};
+use crate::roster::follow;
 pub use crate::settings::ServeArguments;
 use crate::settings::Settings;
 use crate::storage::{self, Medium};
@@ -114,13 +116,16 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let (mut signals, reloader) = (Signals::new(arguments.until_stdin_ends)?, Reloader::new().on_sighup()?);
     // Validate first, before `storage::open` recreates missing files and before the running process is asked
     // to stop.
-    let checked = roster::check(&arguments.config)?;
-    let settings = Settings::load(&arguments, &checked)?;
+    let file = cluster_file::read(&arguments.config)?;
+    let settings = Settings::load(&arguments, &file)?;
     let metrics_address = settings.metrics.as_ref().map(MetricsAddress::resolve).transpose()?;
-    let (directory, replica, is_successor) =
-        (settings.directory.clone(), settings.replica, arguments.take_over);
-    storage::is_claimed(&directory, &checked.name, replica)?;
-    drop(checked); // It holds the keys, which must not outlive a rotation.
+    let (directory, is_successor) = (settings.directory.clone(), arguments.take_over);
+    let replica = settings.replica.or_else(|| storage::owner_id(&directory));
+    match replica {
+        Some(replica) => drop(storage::is_claimed(&directory, &file.name, replica)?),
+        None if arguments.join.is_none() || is_successor => return Err(missing_id(&arguments).into()),
+        None => {}
+    }
     if is_successor {
         upgrade::check_bind(TcpListener::bind(settings.http).await)
             .map_err(|error| format!("cannot serve HTTP on {}: {error}", settings.http))?;
@@ -130,15 +135,13 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let mut predecessor = if is_successor { Some(upgrade::connect(&directory).await?) } else { None };
     let open = async || storage::open(&directory, Medium::Disk);
     let (mut log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
-    let stored = match log.last_membership(state.applied()?.0)? {
-        Some(membership) => membership,
-        None => state.applied()?.1,
+    let Identity { replica, config, options, roster, stored, founders } = tokio::select! {
+        identity = Identity::establish(&arguments, file, replica, (&log, &state)) => identity?,
+        () = signals.stop_requested(), if arguments.join.is_some() && !is_successor => return Ok(()),
     };
-    let mut roster = Roster::new(arguments.config.clone(), replica);
-    let (config, seed) = roster.load(&members(&stored))?;
-    let seed = if log.is_pristine() { seed } else { BTreeMap::new() };
     let name = config.name.clone();
-    let (peers, incoming, monitor) = start_cluster(config, replica, predecessor).await?;
+    let (peers, incoming, monitor) = start_cluster(config, options, predecessor).await?;
+    roster.start(&peers, &stored, &state.applied()?.1);
     // Claim the directory only once the node has started, so that a mistyped ID or name can still be
     // corrected.
     storage::claim(&directory, &name, replica)?;
@@ -152,10 +155,10 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     };
 
     let (id, reader, ending) = (u64::from(replica.0), state.reader(), state.ending());
-    let is_founder = !seed.is_empty();
+    let is_founder = !founders.is_empty();
     if is_founder {
-        tracing::info!("the log is empty; initializing the cluster with replicas {:?}", seed.keys());
-        log.blocking_append([first_entry(seed)]).await?;
+        tracing::info!("the log is empty; initializing the cluster with replicas {:?}", founders.keys());
+        log.blocking_append([first_entry(founders)]).await?;
     }
     let config = raft_config(name, settings.snapshot_entries, is_successor)?;
     let Services { raft, leader, observer } =
@@ -168,12 +171,15 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let (reloads, requested_reloads) = mpsc::channel(1);
     tokio::spawn(follow(roster, raft.clone(), peers.clone(), requested_reloads));
     let store = Store { id, raft: raft.clone(), peers: peers.clone(), leader, state: reader };
+    if arguments.join.is_some() {
+        tokio::spawn(become_voter(store.clone()));
+    }
     let (stop_http, http_stop) = oneshot::channel::<()>();
     let http_stop = async { drop(http_stop.await) };
     let mut http_task = tokio::spawn(http::run(listener, Http { store, observer }, http_stop));
 
     let systemd = Systemd::from_environment();
-    let file = ConfigFile { arguments, settings, raft: raft.clone(), reloads };
+    let file = ConfigFile { arguments, settings, reloads };
     let operations = Operations::start(&monitor, &systemd, metrics, reloader, file)?;
     let upgrades = UpgradeListener::listen(&directory);
     print_line(&format!("replica {replica}: http://{address}/"))?;
@@ -208,12 +214,12 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
 /// Opens the replica's port, or takes it and the links from `predecessor`.
 async fn start_cluster(
     config: Config,
-    replica: ReplicaId,
+    options: ClusterOptions,
     predecessor: Option<std::os::unix::net::UnixStream>,
 ) -> Result<(Peers, Incoming, Monitor), Failure> {
     let observer = Observer::default();
     let hook = observer.clone();
-    let mut options = ClusterOptions::new(replica).on_event(move |event| hook.observe(event));
+    let mut options = options.on_event(move |event| hook.observe(event));
     if let Some(stream) = predecessor {
         options = options.take_over(stream, UPGRADE_TIMEOUT);
     }

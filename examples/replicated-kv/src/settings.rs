@@ -22,9 +22,15 @@ pub struct ServeArguments {
     /// membership.
     #[arg(long)]
     pub config: PathBuf,
-    /// ID of this replica. The default comes from the file.
+    /// ID of this replica. The default comes from the file, or else from the data directory or the join.
     #[arg(long)]
     pub replica_id: Option<u8>,
+    /// Join the cluster through the member at this replink address, unless this replica is a member already.
+    #[arg(long, value_name = "ADDRESS")]
+    pub join: Option<Address>,
+    /// The address at which the members reach this replica. The default is cluster.listen.
+    #[arg(long, value_name = "ADDRESS", requires = "join")]
+    pub advertise: Option<Address>,
     /// Address of the HTTP API. It has no authentication: keep it on loopback or behind an authenticating
     /// proxy. Overrides store.http.
     #[arg(long)]
@@ -54,6 +60,8 @@ impl From<ServeOptions> for ServeArguments {
         Self {
             config: options.config,
             replica_id: Some(options.replica),
+            join: None,
+            advertise: None,
             http: Some(options.http),
             dir: Some(options.directory),
             metrics: None,
@@ -68,7 +76,7 @@ impl From<ServeOptions> for ServeArguments {
 /// The settings that result from the command line and the file.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Settings {
-    pub(crate) replica: ReplicaId,
+    pub(crate) replica: Option<ReplicaId>,
     pub(crate) http: SocketAddr,
     pub(crate) directory: PathBuf,
     pub(crate) metrics: Option<Address>,
@@ -85,7 +93,7 @@ impl Settings {
         // Like the path of a key file, a relative path starts at the file's directory.
         let directory = table.dir.map(|directory| path.parent().unwrap_or(Path::new("")).join(directory));
         Ok(Self {
-            replica: replica.ok_or_else(|| missing("--replica-id", "cluster.replica_id"))?,
+            replica,
             http: arguments.http.or(table.http).ok_or_else(|| missing("--http", "store.http"))?,
             directory: arguments.dir.clone().or(directory).ok_or_else(|| missing("--dir", "store.dir"))?,
             metrics: arguments.metrics.clone().or(table.metrics),
@@ -181,7 +189,7 @@ mod tests {
         let store =
             "http = '127.0.0.1:80'\ndir = 'data'\nmetrics = ':94'\nsnapshot_entries = 7\nwatch = true";
         let from_file = Settings {
-            replica: ReplicaId(1),
+            replica: Some(ReplicaId(1)),
             http: "127.0.0.1:80".parse().unwrap(),
             directory: directory.path().join("data"),
             metrics: Some("[::]:94".parse().unwrap()),
@@ -191,7 +199,7 @@ mod tests {
         assert_eq!(load(&directory, store, ServeArguments::default()), Ok(from_file));
 
         let from_flags = Settings {
-            replica: ReplicaId(2),
+            replica: Some(ReplicaId(2)),
             http: "127.0.0.1:81".parse().unwrap(),
             directory: "other".into(),
             metrics: Some("localhost:95".parse().unwrap()),

@@ -8,7 +8,7 @@
 //! | `releases` | Finds out which peers run an earlier release |
 //! | `message`, `client`, `server` | Raft's RPCs as openraft 0.9 encodes them |
 //! | `network` | Chooses between those and `replink-openraft` for each call |
-//! | `search` | Finds the present members after a long absence |
+//! | `search` | Finds the present members after a long absence, if they answer no introductions |
 //! | `stored` | Keeps the data directory safe for a rollback |
 
 mod client;
@@ -22,6 +22,6 @@ mod stored;
 pub(crate) use self::message::{RaftResult, SnapshotChunk, SnapshotError, VoteRequest};
 pub(crate) use self::network::MixedNetwork;
 pub(crate) use self::releases::{Releases, encode_response};
-pub(crate) use self::search::{ExtraPeers, LEADERLESS_TIMEOUT, Search};
+pub(crate) use self::search::{ExtraPeers, Search};
 pub(crate) use self::server::RaftServer;
 pub(crate) use self::stored::{decode_vote, encode_vote, first_entry};

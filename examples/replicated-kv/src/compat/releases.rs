@@ -5,10 +5,12 @@
 //! announces the change: a later response, or a failed call, has to reveal it.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use crate::peers::{CallError, PeerRequest, PeerResponse, Peers, encode, exchange};
 
@@ -16,6 +18,9 @@ const MARK: [u8; 4] = *b"rkv2";
 
 /// How long a peer may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The least time between two probes of one peer. Calls also fail because it is overloaded.
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Encodes a response, with the mark.
 pub(crate) fn encode_response(response: &PeerResponse) -> postcard::Result<Bytes> {
@@ -27,11 +32,13 @@ pub(crate) fn encode_response(response: &PeerResponse) -> postcard::Result<Bytes
 pub(crate) struct Releases {
     peers: Peers,
     earlier: watch::Sender<BTreeSet<u64>>,
+    /// The peers with a probe in flight, or in the pause after it.
+    probed: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 impl Releases {
     pub(crate) fn new(peers: Peers) -> Self {
-        Self { peers, earlier: watch::Sender::default() }
+        Self { peers, earlier: watch::Sender::default(), probed: Arc::default() }
     }
 
     pub(super) fn is_earlier(&self, peer: u64) -> bool {
@@ -46,8 +53,24 @@ impl Releases {
 
     /// Finds out in the background which release `peer` runs, with a request that every release answers.
     pub(crate) fn probe(&self, peer: u64) {
+        if !self.probed().insert(peer) {
+            return;
+        }
         let releases = self.clone();
-        tokio::spawn(async move { drop(releases.call(peer, &PeerRequest::Status, PROBE_TIMEOUT).await) });
+        tokio::spawn(async move {
+            // A probe of a peer that is down costs nothing, and must not hold up the one after its return.
+            if !matches!(
+                releases.call(peer, &PeerRequest::Status, PROBE_TIMEOUT).await,
+                Err(CallError::NotSent)
+            ) {
+                sleep(PROBE_PAUSE).await;
+            }
+            releases.probed().remove(&peer);
+        });
+    }
+
+    fn probed(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.probed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends `request`, and records what the response says about the peer's release.

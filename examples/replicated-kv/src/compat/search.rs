@@ -1,7 +1,7 @@
 //! Decides when a leaderless replica also connects to the replicas listed in `cluster.toml`.
 //!
-//! After a long absence, the membership in a replica's log may name no replica that still exists. The search
-//! then runs in rounds, until the replica finds a leader that its log names.
+//! After a long absence, a replica's log may lack the present members. Those that run an earlier release answer no
+//! introductions, so they cannot tell it. The search runs in rounds, until the replica has a leader that its log names.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// How long a replica goes without a leader before it starts the search, and the length of each round. An
 /// election takes less time.
-pub(crate) const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of rounds in a cycle. Only one of them prefers the file to the log, so that replicas whose
 /// files are all stale still stay connected most of the time.
@@ -64,11 +64,6 @@ impl Search {
             _ => ExtraPeers::FromFile,
         }
     }
-
-    /// Returns when [`Self::update`] must be called again to start the next round.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.round_end
-    }
 }
 
 #[cfg(test)]
@@ -80,15 +75,15 @@ mod tests {
         let (mut search, start) = (Search::default(), Instant::now());
         search.update(None, start);
         assert_eq!(
-            (search.extra_peers(), search.next()),
+            (search.extra_peers(), search.round_end),
             (ExtraPeers::None, Some(start + LEADERLESS_TIMEOUT))
         );
         search.update(Some(true), start);
-        assert_eq!((search.extra_peers(), search.next()), (ExtraPeers::None, None));
+        assert_eq!((search.extra_peers(), search.round_end), (ExtraPeers::None, None));
         search.update(None, start);
         search.update(None, start + LEADERLESS_TIMEOUT);
         assert_eq!(
-            (search.extra_peers(), search.next()),
+            (search.extra_peers(), search.round_end),
             (ExtraPeers::FromFile, Some(start + 2 * LEADERLESS_TIMEOUT))
         );
         search.update(Some(false), start + LEADERLESS_TIMEOUT);

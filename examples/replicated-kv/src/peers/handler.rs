@@ -7,6 +7,7 @@ use replink_tokio::{Incoming, Received, Responder};
 
 use super::{PeerRequest, PeerResponse};
 use crate::compat::{self, RaftServer};
+use crate::join::Admission;
 use crate::leader::Leader;
 use crate::status::StatusObserver;
 
@@ -14,6 +15,7 @@ use crate::status::StatusObserver;
 pub(crate) struct RequestHandler {
     pub(crate) network: Network,
     pub(crate) compat: RaftServer,
+    pub(crate) admission: Admission,
     pub(crate) leader: Leader,
     pub(crate) observer: StatusObserver,
 }
@@ -48,6 +50,10 @@ pub(crate) async fn answer_requests(mut incoming: Incoming, handler: RequestHand
     let handler = Arc::new(handler);
     while let Some(received) = incoming.recv().await {
         match handler.network.handle(received) {
+            Some(Received::Join(request)) => {
+                let handler = Arc::clone(&handler);
+                tokio::spawn(async move { handler.admission.answer(request).await });
+            }
             Some(Received::Request(body, responder)) => match postcard::from_bytes(&body) {
                 Ok(request) => drop(tokio::spawn(Arc::clone(&handler).answer(request, responder))),
                 Err(error) => tracing::warn!("replica {} sent an unknown request: {error}", responder.peer()),

@@ -114,6 +114,11 @@ pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Re
     }
 }
 
+/// Returns the replica that owns `directory`. [`is_claimed`] reports an owner that cannot be read.
+pub(crate) fn owner_id(directory: &Path) -> Option<ReplicaId> {
+    read_owner(directory, OWNER_SLACK_BYTES).ok()?.split(' ').nth(1)?.parse().ok().map(ReplicaId)
+}
+
 /// Reads at most `limit` bytes of the `OWNER` file.
 fn read_owner(directory: &Path, limit: usize) -> io::Result<String> {
     let (path, mut bytes) = (directory.join(OWNER), Vec::new());

@@ -2,8 +2,10 @@
 //!
 //! A file holds the magic, the metadata, each key followed by its value, an end marker, and a BLAKE3 hash of
 //! all the preceding bytes. The hash detects truncated and damaged files. The metadata, keys and values are
-//! fields with a little-endian `u32` length prefix.
+//! fields with a little-endian `u32` length prefix. The metadata ends with the replica IDs that have been used, which
+//! earlier releases neither write nor read.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Seek, Write};
 
@@ -25,11 +27,11 @@ pub(super) struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn new(file: File, meta: &SnapshotMeta) -> io::Result<Self> {
+    pub(super) fn new(file: File, meta: &SnapshotMeta, used_ids: &BTreeSet<u64>) -> io::Result<Self> {
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut writer = Self { file, hasher: blake3::Hasher::new() };
         writer.put(MAGIC)?;
-        writer.put_field(&encoded(meta)?)?;
+        writer.put_field(&encoded(&(meta, used_ids))?)?;
         Ok(writer)
     }
 
@@ -64,6 +66,7 @@ impl SnapshotWriter {
 pub(super) struct SnapshotReader {
     file: BufReader<File>,
     hasher: blake3::Hasher,
+    used_ids: BTreeSet<u64>,
 }
 
 impl SnapshotReader {
@@ -71,12 +74,20 @@ impl SnapshotReader {
     pub(super) fn new(mut file: File) -> io::Result<(SnapshotMeta, Self)> {
         file.rewind()?;
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let mut reader = Self { file, hasher: blake3::Hasher::new() };
+        let mut reader = Self { file, hasher: blake3::Hasher::new(), used_ids: BTreeSet::new() };
         if reader.take(MAGIC.len())? != MAGIC {
             return Err(corrupt("wrong magic number"));
         }
         let meta = reader.field(META_BYTES_MAX)?.ok_or_else(|| corrupt("missing metadata"))?;
-        Ok((decoded(&meta)?, reader))
+        let (meta, rest) = postcard::take_from_bytes(&meta).map_err(|error| corrupt(&error.to_string()))?;
+        if !rest.is_empty() {
+            reader.used_ids = decoded(rest)?;
+        }
+        Ok((meta, reader))
+    }
+
+    pub(super) fn used_ids(&self) -> &BTreeSet<u64> {
+        &self.used_ids
     }
 
     /// Returns the next key and value, or `None` at the end of a file whose hash is correct.

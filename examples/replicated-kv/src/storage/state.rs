@@ -1,5 +1,6 @@
 //! The state machine: the keys and values, the last applied log ID, and building and installing snapshots.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek};
@@ -27,6 +28,7 @@ const PAIRS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("pairs");
 
 const APPLIED: &str = "applied";
 const MEMBERSHIP: &str = "membership";
+const USED_IDS: &str = "used_ids";
 
 /// The state is made durable after this many applied entries.
 const CHECKPOINT_ENTRIES: usize = 2000;
@@ -190,6 +192,11 @@ impl StateReader {
         Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
+    /// Returns the ID of every replica that has been a member.
+    pub(crate) fn used_ids(&self) -> io::Result<BTreeSet<u64>> {
+        used_ids(&self.database()?.begin_read().map_err(db_error)?.open_table(METADATA).map_err(db_error)?)
+    }
+
     /// Returns all keys in sorted order.
     ///
     /// # Errors
@@ -210,6 +217,13 @@ fn shutdown_error() -> io::Error {
 fn applied(transaction: &ReadTransaction) -> io::Result<(Option<LogId>, StoredMembership)> {
     let metadata = transaction.open_table(METADATA).map_err(db_error)?;
     Ok((get_meta(&metadata, APPLIED)?.flatten(), get_meta(&metadata, MEMBERSHIP)?.unwrap_or_default()))
+}
+
+/// Returns the present members and the recorded earlier ones. Earlier releases of the store record none.
+fn used_ids(metadata: &impl ReadableTable<&'static str, &'static [u8]>) -> io::Result<BTreeSet<u64>> {
+    let earlier: BTreeSet<u64> = get_meta(metadata, USED_IDS)?.unwrap_or_default();
+    let present: StoredMembership = get_meta(metadata, MEMBERSHIP)?.unwrap_or_default();
+    Ok(present.nodes().map(|(&id, _)| id).chain(earlier).collect())
 }
 
 /// Syncs everything applied so far to disk.
@@ -240,6 +254,8 @@ impl StateFiles {
                         pairs.remove(key.as_str()).map_err(db_error)?;
                     }
                     EntryPayload::Membership(membership) => {
+                        let used = used_ids(&metadata)?;
+                        set_meta(&mut metadata, USED_IDS, &used)?;
                         let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
                         set_meta(&mut metadata, MEMBERSHIP, &stored)?;
                     }
@@ -257,8 +273,9 @@ impl StateFiles {
         let (last_log_id, last_membership) = applied(transaction)?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let temp_file = descriptors::temp_file(&self.directory, &self.ending)?;
+        let used = used_ids(&transaction.open_table(METADATA).map_err(db_error)?)?;
         let mut writer =
-            SnapshotWriter::new(descriptors::duplicate(temp_file.as_file(), &self.ending)?, &meta)?;
+            SnapshotWriter::new(descriptors::duplicate(temp_file.as_file(), &self.ending)?, &meta, &used)?;
         let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
         for pair in pairs.iter().map_err(db_error)? {
             self.ending.check()?;
@@ -305,6 +322,8 @@ impl StateFiles {
                 pairs.insert(key.as_str(), value.as_slice()).map_err(db_error)?;
             }
             let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
+            let used = &used_ids(&metadata)? | reader.used_ids();
+            set_meta(&mut metadata, USED_IDS, &used)?;
             set_meta(&mut metadata, APPLIED, &meta.last_log_id)?;
             set_meta(&mut metadata, MEMBERSHIP, &meta.last_membership)?;
         }

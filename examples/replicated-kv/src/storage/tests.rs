@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::blank_ent;
 use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::testing::{blank_ent, membership_ent};
 use openraft::{EntryPayload, Membership, RaftLogReader, RaftSnapshotBuilder, StorageHelper};
 use replink_transport::frame::ReplicaId;
 use rustix::fs::inotify;
@@ -173,6 +173,18 @@ async fn snapshot_transfers_the_state_to_another_replica() {
     assert_eq!(to.reader().get("a").unwrap().unwrap(), "one");
     assert_eq!(to.applied().unwrap().0, Some(log_id(1, 0, 1)));
     assert_eq!(to.get_current_snapshot().await.unwrap().unwrap().meta, built.meta);
+}
+
+#[tokio::test]
+async fn snapshot_carries_the_ids_of_removed_replicas() {
+    let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let (_log, mut from) = open(one.path(), Medium::Disk).unwrap();
+    let entry = |index, voters: [u64; 2]| membership_ent::<TypeConfig>(1, 0, index, vec![voters.into()]);
+    apply(&mut from, [entry(0, [0, 1]), entry(1, [0, 7]), entry(2, [0, 2])]).await;
+    let built = from.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    let (_log, mut to) = open(two.path(), Medium::Disk).unwrap();
+    to.install_snapshot(&built.meta, built.snapshot).await.unwrap();
+    assert_eq!(to.reader().used_ids().unwrap(), BTreeSet::from([0, 1, 2, 7]));
 }
 
 /// The log is purged up to a snapshot, so the state must survive a crash that far.

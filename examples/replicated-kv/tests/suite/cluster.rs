@@ -164,7 +164,19 @@ impl Cluster {
 
     /// Starts a replica's process and waits until it prints its HTTP address.
     pub(crate) fn launch(&mut self, id: u8) {
-        let (child, http) = spawn(self.directory.path(), &self.config_path(id), id, &[]);
+        self.launch_with(id, &["--replica-id", &id.to_string()]);
+    }
+
+    /// Starts a replica that joins through replica `member`. It is not told its ID, and must be given `id`.
+    pub(crate) fn launch_joining(&mut self, id: u8, member: u8) {
+        self.launch_with(
+            id,
+            &["--join", &self.address(member).to_string(), "--advertise", &self.address(id).to_string()],
+        );
+    }
+
+    fn launch_with(&mut self, id: u8, arguments: &[&str]) {
+        let (child, http) = spawn(self.directory.path(), &self.config_path(id), id, arguments);
         match self.replicas.iter_mut().find(|replica| replica.id == id) {
             Some(replica) => (replica.child, replica.http) = (Some(child), http),
             None => self.replicas.push(Replica { id, http, child: Some(child) }),
@@ -173,7 +185,12 @@ impl Cluster {
 
     /// Hot-upgrades replica `id` and waits for the old process to exit.
     pub(crate) fn upgrade(&mut self, id: u8) {
-        let (child, http) = spawn(self.directory.path(), &self.config_path(id), id, &["--take-over"]);
+        let (child, http) = spawn(
+            self.directory.path(),
+            &self.config_path(id),
+            id,
+            &["--take-over", "--replica-id", &id.to_string()],
+        );
         let log = self.log(id);
         let replica = self.replica(id);
         replica.http = http;
@@ -287,16 +304,7 @@ fn spawn(directory: &Path, config: &Path, id: u8, more: &[&str]) -> (Guarded, So
     let log = directory.join(format!("replica-{id}.log"));
     let log = File::options().create(true).append(true).open(log).unwrap();
     let mut child = Command::new(env!("CARGO_BIN_EXE_replicated-kv"))
-        .args([
-            "serve",
-            "--until-stdin-ends",
-            "--snapshot-entries",
-            "100",
-            "--http",
-            "127.0.0.1:0",
-            "--replica-id",
-            &id.to_string(),
-        ])
+        .args(["serve", "--until-stdin-ends", "--snapshot-entries", "100", "--http", "127.0.0.1:0"])
         .args(more)
         .arg("--config")
         .arg(config)

@@ -11,6 +11,7 @@ mod client;
 mod cluster;
 mod faults;
 mod history;
+mod joining;
 mod limits;
 mod linearizability;
 mod load;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{Cluster, Load, TIMEOUT, exclusive, wait_for};
 
-const KEY: &str = "shared_secret_file = \"cluster.key\"";
+pub(crate) const KEY: &str = "shared_secret_file = \"cluster.key\"";
 
 fn join(cluster: &mut Cluster, id: u8, at: u8) {
     cluster.configure(id, KEY, true);
@@ -40,7 +40,7 @@ fn change(cluster: &Cluster, at: u8, method: &str, path: &str, body: &[u8]) {
     }
 }
 
-fn remove(cluster: &Cluster, id: u8, at: u8) {
+pub(crate) fn remove(cluster: &Cluster, id: u8, at: u8) {
     change(cluster, at, "DELETE", &format!("/cluster/replicas/{id}"), b"");
 }
 
@@ -115,6 +115,30 @@ fn restarted_replica_needs_no_roster() {
     }
     cluster.wait_until_healthy(&[0, 2, 3]);
     assert_eq!(cluster.send(2, "GET", "/kv/kept", b"").text(), "by the log");
+}
+
+/// It has the lower ID, so it has to dial the leader, but neither its log nor its file names that replica.
+#[test]
+fn returning_replica_learns_of_a_leader_that_joined_in_its_absence() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    cluster.kill(0);
+    join(&mut cluster, 3, 1);
+    join(&mut cluster, 4, 1);
+    wait_for("a new replica to lead", TIMEOUT, || {
+        let leader = cluster.leader();
+        if leader < 3 {
+            cluster.kill(leader);
+            cluster.leader();
+            cluster.launch(leader);
+        }
+        (leader >= 3).then_some(())
+    });
+    cluster.configure(0, KEY, false);
+    cluster.launch(0);
+    cluster.wait_until_healthy(&[0, 1, 2, 3, 4]);
+    assert!(cluster.log(0).contains("has the newer roster"), "{}", cluster.log(0));
 }
 
 /// A replica was down while all others were replaced, so only its file names the current members. It was the

@@ -35,11 +35,11 @@ mod tests {
 
     const NODES: &str = "[[cluster.nodes]]\nid = 0\naddress = '127.0.0.1:7400'\n";
 
-    fn load(more: &str, mode: u32) -> Result<Config, String> {
+    fn load(extra: &str, mode: u32) -> Result<Config, String> {
         let directory = tempfile::TempDir::new().unwrap();
         let path = directory.path().join("cluster.toml");
         let key = "a secret of a test, of 32 bytes or more";
-        fs::write(&path, format!("[cluster]\nname = 'test'\nauth.shared_secret = '{key}'\n{more}")).unwrap();
+        fs::write(&path, format!("[cluster]\nname = 'test'\nauth.shared_secret = '{key}'\n{extra}")).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         read(&path)
     }

@@ -38,8 +38,8 @@ impl Identity {
         let (replica, options) = match &arguments.join {
             // A predecessor has stopped by now, so its successor must not wait for the other members.
             Some(member) if !is_member && !arguments.take_over => {
-                let joiner = Joiner { id: replica.map(|replica| replica.0), has_log: !log.is_pristine() };
-                let joined = join(&file, member, arguments.advertise.as_ref(), joiner).await?;
+                let request = Joiner { id: replica.map(|replica| replica.0), has_log: !log.is_pristine() };
+                let joined = join(&file, member, arguments.advertise.as_ref(), request).await?;
                 file = file.with_nodes(joined.roster.nodes()).map_err(|errors| errors.to_string())?;
                 // The members from the join are newer than any in the log.
                 stored = StoredMembership::default();

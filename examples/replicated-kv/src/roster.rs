@@ -149,7 +149,7 @@ pub(crate) async fn follow(
             applied = wanted;
         }
         tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
+            result = changes.changed() => if result.is_err() { return },
             () = sleep(SEARCH_INTERVAL) => {}
             Some(Reload { config, respond }) = reloads.recv() => {
                 let listed = config.nodes.clone();

@@ -7,6 +7,7 @@ import json
 import re
 import shlex
 import socket
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -77,7 +78,7 @@ class Manager:
         return wait_for(receive, line)
 
     def discard_pending(self) -> None:
-        """Empties the socket. It holds few messages, and the replica drops those that do not fit."""
+        """Empties the socket. The messages that did not fit into it still arrive later."""
         self.socket.setblocking(False)
         try:
             while True:
@@ -112,12 +113,13 @@ class StoreOperations(support.TestCase):
 
     def exec_reload(self, replica: int, process: Process) -> str:
         """Reloads as `systemctl reload` does, and returns the notification that ends the reload."""
-        manager = self.managers[replica]
-        manager.discard_pending()
+        manager, start = self.managers[replica], time.monotonic_ns() // 1000
         # Not every machine has /bin/kill, but every shell has the same command.
         line = unit_setting("ExecReload").removeprefix("/bin/").replace("$MAINPID", str(process.child.pid))
         self.assertEqual(run("sh", "-c", line).returncode, 0)
-        manager.expect("RELOADING=1")
+        # Skip the notifications of earlier reloads by their time, as systemd does.
+        while int(manager.expect("RELOADING=1").partition("MONOTONIC_USEC=")[2]) < start:
+            pass
         return manager.expect("READY=1")
 
     def page(self, replica: int) -> str:
@@ -169,7 +171,6 @@ class StoreOperations(support.TestCase):
         self.configs[1].write_text(valid)
         self.assertEqual(self.exec_reload(1, replicas[1]), "READY=1\nSTATUS=")
 
-        self.managers[2].discard_pending()
         self.assertEqual(replicas[2].stop(), 0)
         self.managers[2].expect("STOPPING=1")
         wait_for(lambda: 'replink_peer_last_down_seconds{peer="2"' in self.page(0), "the reason for the lost link")
@@ -178,7 +179,6 @@ class StoreOperations(support.TestCase):
         predecessor, *_ = [self.exec_start(replica) for replica in range(3)]
         self.assert_replicates(b"first")
         manager = self.managers[0]
-        manager.discard_pending()
         successor = self.exec_start(0, "--take-over", "--watch")
         manager.expect(f"MAINPID={successor.child.pid}")
         manager.expect("READY=1")

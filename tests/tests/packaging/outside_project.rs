@@ -1,4 +1,4 @@
-//! Builds and runs the tutorial's project outside the checkout, from the packages and from a git URL.
+//! Builds and runs the tutorial's project and the openraft example outside the checkout, from the packages and from a git URL.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -13,9 +13,13 @@ use crate::packages::create_packages;
 /// How the tutorial's manifest refers to replink.
 const PATH_SOURCE: &str = "path = \"../replink/crates/tokio\"";
 
-/// The two projects share a target directory, so that their other dependencies are built once.
+/// How the manual refers to the openraft adapter.
+const ADAPTER_PATH_SOURCE: &str = "path = \"../replink/crates/openraft\"";
+
+/// The projects share a target directory, so that their other dependencies are built once. For the same reason the
+/// openraft example is a second program in each project.
 #[test]
-fn the_tutorial_runs_from_the_packages_and_from_git() {
+fn the_tutorial_and_the_openraft_example_run_from_the_packages_and_from_git() {
     let outside = tempfile::tempdir().unwrap();
     let outside = outside.path();
     assert!(!outside.starts_with(root().canonicalize().unwrap()), "TMPDIR is inside the checkout");
@@ -25,11 +29,15 @@ fn the_tutorial_runs_from_the_packages_and_from_git() {
     let from_packages = write_project(outside, "from-packages", &version, &patches);
     build_and_run(outside, &from_packages);
     run(cargo(outside, &from_packages, "test").arg("--offline"));
+    add_openraft_example(&from_packages, &version);
+    build_and_run_openraft_example(outside, &from_packages);
 
     let git = format!("git = \"{}\"", commit_checkout(outside));
     fetch_repository(outside, &git);
     let from_git = write_project(outside, "from-git", &git, "");
+    add_openraft_example(&from_git, &git);
     build_and_run(outside, &from_git);
+    build_and_run_openraft_example(outside, &from_git);
     assert!(fs::read_to_string(outside.join("from-git/Cargo.lock")).unwrap().contains("git+file://"));
 }
 
@@ -100,6 +108,35 @@ fn build_and_run(outside: &Path, project: &Path) {
     two.wait_for("stored 0: hello");
     leader.end_input();
     assert!(leader.succeeds());
+}
+
+/// Adds the example as the program `raft-log`, with the manual's dependencies and the adapter from `source`.
+fn add_openraft_example(project: &Path, source: &str) {
+    let program = project.join("src/bin/raft-log");
+    fs::create_dir_all(&program).unwrap();
+    for file in ["main.rs", "network.rs", "storage.rs"] {
+        fs::copy(root().join("examples/raft-log/src").join(file), program.join(file)).unwrap();
+    }
+    // A build has pruned the lock file of what it did not need.
+    fs::copy(root().join("Cargo.lock"), project.join("Cargo.lock")).unwrap();
+    let manual = fs::read_to_string(root().join("docs/openraft.md")).unwrap();
+    let mut dependencies =
+        "[dependencies]\nfutures-util = { version = \"0.3\", default-features = false }\n".to_owned();
+    for line in manual.lines().filter(|line| line.contains("openraft = {")) {
+        writeln!(dependencies, "{}", line.replace(ADAPTER_PATH_SOURCE, source)).unwrap();
+    }
+    let manifest = fs::read_to_string(project.join("Cargo.toml")).unwrap();
+    fs::write(project.join("Cargo.toml"), manifest.replace("[dependencies]\n", &dependencies)).unwrap();
+}
+
+fn build_and_run_openraft_example(outside: &Path, project: &Path) {
+    run(cargo(outside, project, "build").args(["--offline", "--bin", "raft-log"]));
+    let directory = tempfile::tempdir_in(outside).unwrap();
+    let project = Project::configure(directory.path(), &outside.join("target/debug/raft-log"));
+    let [mut writer, one, two] = [0, 1, 2].map(|id| project.start(id));
+    writer.enter_until_committed("hello");
+    one.wait_for("line 0: hello");
+    two.wait_for("line 0: hello");
 }
 
 fn cargo(outside: &Path, project: &Path, subcommand: &str) -> Command {

@@ -64,7 +64,7 @@ jobs:
       - run: rustup toolchain install --profile minimal nightly
       - run: .ci/published | RUSTDOCFLAGS="--cfg docsrs -D warnings" xargs cargo +nightly doc --locked --no-deps --all-features
 
-  # Runs weekly and on request. A crash fails the job, and its input is uploaded.
+  # Runs weekly and on request.
   aarch64:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
@@ -76,6 +76,7 @@ jobs:
       - run: rustup toolchain install
       - run: .ci/run tools aarch64
 
+  # Runs weekly and on request. A crash fails the job, and its input is uploaded.
   fuzz:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04

@@ -98,7 +98,7 @@ pub enum Defect {
     /// A replica that has joined starts as if it were a founder.
     JoinedAtForgotten,
     /// The client without the key gets the current one.
-    StrangerHasKey,
+    ClientHasKey,
     /// A refused join resets the member's links.
     JoinResetsLink,
     /// The client that forges rosters has the pair secrets of a voter.
@@ -157,7 +157,7 @@ impl Defect {
         Self::EmptyLogUnannounced,
         Self::RemovalUnreported,
         Self::JoinedAtForgotten,
-        Self::StrangerHasKey,
+        Self::ClientHasKey,
         Self::JoinResetsLink,
         Self::VoterSecretsLeak,
         Self::JoinerChangesPort,
@@ -209,7 +209,7 @@ impl Defect {
             Self::RemainingHalved => Rule::Remaining,
             Self::EmptyLogUnannounced => Rule::Healing,
             Self::RemovalUnreported | Self::JoinedAtForgotten => Rule::Removal,
-            Self::StrangerHasKey => Rule::Strangers,
+            Self::ClientHasKey => Rule::KeylessClients,
             Self::JoinResetsLink => Rule::Undisturbed,
             Self::VoterSecretsLeak => Rule::Forgery,
             Self::JoinerChangesPort => Rule::Joins,

@@ -73,7 +73,7 @@ pub enum Rule {
     /// A removed replica that runs is told so, and a member never is.
     Removal = 33,
     /// A client without the key learns no roster, and causes only the rate-limited reports of refusals.
-    Strangers = 34,
+    KeylessClients = 34,
     /// Introductions never end, replace or delay a link.
     Undisturbed = 35,
     /// With pair secrets, a replica that is no voter gets no forged roster learned.
@@ -135,7 +135,7 @@ impl Rule {
         Self::Remaining,
         Self::Healing,
         Self::Removal,
-        Self::Strangers,
+        Self::KeylessClients,
         Self::Undisturbed,
         Self::Forgery,
         Self::Joins,

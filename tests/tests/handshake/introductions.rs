@@ -177,11 +177,11 @@ fn with_a_shared_key_any_id_may_dial_and_any_may_answer() {
 
 #[test]
 fn both_ends_of_an_introduction_need_the_key() {
-    let (stranger, member) = (RawPeer::new(9, OTHER_SECRET), RawPeer::new(9, SECRET));
+    let (keyless, member) = (RawPeer::new(9, OTHER_SECRET), RawPeer::new(9, SECRET));
 
-    // The key id is public, so the stranger gets as far as the Finish.
+    // The key id is public, so a client without the key gets as far as the Finish.
     let hello = raw_hello(9, INTRODUCED, PROBE_LANE);
-    for (peer, expected) in [(member, Ok(())), (stranger, Err(Status::MAC_MISMATCH))] {
+    for (peer, expected) in [(member, Ok(())), (keyless, Err(Status::MAC_MISMATCH))] {
         let waiting = Acceptor::new(opted_in(1)).begin((), ChannelBinding::None);
         let (waiting, challenge) = waiting.receive(&hello, Availability::Open, fresh(2)).unwrap();
         let mut finish = member.finish(&hello, challenge.bytes());
@@ -192,7 +192,7 @@ fn both_ends_of_an_introduction_need_the_key() {
     }
 
     let (waiting, hello) = begin(&introducer(2), target(1));
-    let forged = stranger.sign_challenge(&hello, answer(&opted_in(1), &hello));
+    let forged = keyless.sign_challenge(&hello, answer(&opted_in(1), &hello));
     assert_eq!(waiting.receive(&forged).unwrap_err().error, DialError::Mac);
 }
 

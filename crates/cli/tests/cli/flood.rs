@@ -95,7 +95,7 @@ fn flood_does_not_disrupt_links_metrics_or_logs() {
             accepted = samples.get("replink_accepted_total");
             assert_eq!(samples.find("replink_links"), Some(1.0));
             scrapes += 1;
-            link.exchange_prepare(scrapes, b"while strangers are at it");
+            link.exchange_prepare(scrapes, b"during the flood");
             if let (Some((descriptors, memory)), Some((_, at_first))) = (resource_usage(process), before) {
                 assert!(descriptors <= DESCRIPTORS_MAX, "{descriptors} descriptors");
                 assert!(memory <= at_first + MEMORY_MAX, "memory grew from {at_first} to {memory} bytes");

@@ -304,8 +304,8 @@ fn broadcast_reaches_the_peers_that_are_up_and_names_the_others() {
     assert!(matches!([c.next(), c.next()], [Received::PeerUp(_), Received::PeerUp(_)]));
     assert_eq!(broadcast("second"), []);
     assert_eq!([b.next_message(), c.next_message()], [(A, "second".into()), (A, "second".into())]);
-    for stranger in [A, ReplicaId(9)] {
-        assert_eq!(a.send(stranger, Class::Ordered, "").unwrap_err().kind(), ErrorKind::UnknownPeer);
+    for unknown in [A, ReplicaId(9)] {
+        assert_eq!(a.send(unknown, Class::Ordered, "").unwrap_err().kind(), ErrorKind::UnknownPeer);
     }
 }
 

@@ -222,7 +222,7 @@ impl Gate {
         if self.roster.contains_key(&address) || self.recent_peers.contains(address, now) {
             Source::Address(address)
         } else {
-            Source::of_stranger(address)
+            Source::of_unknown(address)
         }
     }
 
@@ -276,7 +276,7 @@ impl Gate {
         for connection in pending.values_mut() {
             let source = match connection.address {
                 address if self.roster.contains_key(&address) => Source::Address(address),
-                address => Source::of_stranger(address),
+                address => Source::of_unknown(address),
             };
             connection.source = source;
             self.add(source);

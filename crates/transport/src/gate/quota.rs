@@ -19,7 +19,7 @@ pub(crate) enum Source {
 impl Source {
     /// Groups an unknown address. One host may own a whole /64, so all of it counts as one source. `address`
     /// must be canonical.
-    pub(crate) fn of_stranger(address: IpAddr) -> Self {
+    pub(crate) fn of_unknown(address: IpAddr) -> Self {
         match address {
             IpAddr::V4(_) => Self::Address(address),
             IpAddr::V6(v6) => Self::Network(Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64)),

@@ -95,8 +95,8 @@ fn a_join_needs_the_key_and_a_member_that_has_opted_in() {
             assert!(error.contains("has not called set_roster"), "{error}");
 
             let builder = Config::builder("orders").node(ReplicaId(0), address("unused"));
-            let stranger = builder.shared_secret(Secret::new(vec![8; 32])?).build()?;
-            let error = join(&stranger, request("a")).await.unwrap_err().to_string();
+            let keyless = builder.shared_secret(Secret::new(vec![8; 32])?).build()?;
+            let error = join(&keyless, request("a")).await.unwrap_err().to_string();
             assert!(error.contains("unknown_key"), "{error}");
             Ok(())
         });

@@ -14,21 +14,21 @@ use crate::handshake::{ACCEPTOR, BOTH, DIALER, KEY, PAIR_02, PAIR_12, scenario};
 const MEMBER: Acceptor = Acceptor { supports: BOTH | INTRODUCTION, ..ACCEPTOR };
 
 /// Replica 2 introduces itself to replica 1, which H-1 forbids for a link.
-const STRANGER: Dialer =
+const UNLISTED: Dialer =
     Dialer { replica: 2, incarnation: 2, lane: PROBE_LANE, offers: BOTH | INTRODUCTION, ..DIALER };
-const STRANGER_ACCEPTS: Acceptor = Acceptor { replica: 2, incarnation: 2, ..MEMBER };
+const UNLISTED_ACCEPTS: Acceptor = Acceptor { replica: 2, incarnation: 2, ..MEMBER };
 
 /// Replica 0 introduces itself to replica 1, which would also accept its links.
-const LOWER: Dialer = Dialer { replica: 0, incarnation: 3, ..STRANGER };
+const LOWER: Dialer = Dialer { replica: 0, incarnation: 3, ..UNLISTED };
 
 /// The attacker can pass one Hello to two sessions of the acceptor.
 fn replayed() -> Scenario {
-    scenario(&[STRANGER], &[MEMBER; 2])
+    scenario(&[UNLISTED], &[MEMBER; 2])
 }
 
 /// The attacker can pass the Hello to the dialer's own acceptor.
 fn reflected() -> Scenario {
-    scenario(&[STRANGER], &[MEMBER, STRANGER_ACCEPTS])
+    scenario(&[UNLISTED], &[MEMBER, UNLISTED_ACCEPTS])
 }
 
 /// An introduction and a probe between the same replicas, which differ only in flag 16.
@@ -48,13 +48,13 @@ fn released() -> Scenario {
 
 /// The acceptor does not seal its links.
 fn unsealed() -> Scenario {
-    scenario(&[STRANGER], &[Acceptor { supports: EPHEMERAL | INTRODUCTION, ..MEMBER }])
+    scenario(&[UNLISTED], &[Acceptor { supports: EPHEMERAL | INTRODUCTION, ..MEMBER }])
 }
 
 /// The attacker controls replica 0, and replica 2 introduces itself both to it and to replica 1.
 fn pair_secrets() -> Scenario {
     const PAIR_01: &[u8] = &[1];
-    let dialers = [Dialer { ring: PAIR_12, ..STRANGER }, Dialer { to: 0, ring: PAIR_02, ..STRANGER }];
+    let dialers = [Dialer { ring: PAIR_12, ..UNLISTED }, Dialer { to: 0, ring: PAIR_02, ..UNLISTED }];
     let scenario = scenario(&dialers, &[Acceptor { rings: &[(0, PAIR_01), (2, PAIR_12)], ..MEMBER }]);
     Scenario { pair_secrets: true, leaked: [PAIR_01, PAIR_02].concat(), owned: Some(0), ..scenario }
 }
@@ -77,10 +77,10 @@ fn introductions_hold() {
 /// These attacks are documented in `docs/security.md`.
 #[test]
 fn documented_attacks_are_found() {
-    let shared = Scenario { leaked: KEY.to_vec(), ..scenario(&[STRANGER], &[MEMBER]) };
+    let shared = Scenario { leaked: KEY.to_vec(), ..scenario(&[UNLISTED], &[MEMBER]) };
     assert_broken("a holder of the shared key", shared, ROSTER);
 
-    let dialer = Dialer { offers: SEALED | INTRODUCTION, ..STRANGER };
+    let dialer = Dialer { offers: SEALED | INTRODUCTION, ..UNLISTED };
     let recorded = Scenario { leaks_later: true, ..scenario(&[dialer], &[MEMBER]) };
     assert_eq!(broken("a recording without flag 4", recorded), BTreeSet::from([ROSTER, SECRECY]));
 }

@@ -23,7 +23,7 @@ use crate::defects::Defect;
 use crate::rules::{Broken, Rule, broken};
 
 /// The machine of the client without the key.
-pub(super) const STRANGER: HostId = HostId(100);
+pub(super) const KEYLESS: HostId = HostId(100);
 
 /// The machine of the client that has the shared key, or the pair secrets of a replica that is no voter.
 pub(super) const KEY_HOLDER: HostId = HostId(101);
@@ -64,13 +64,13 @@ impl Clients {
     ) {
         let (target, world) = (cluster.draw_contact(), &mut cluster.world);
         let step = match key_step {
-            _ if world.plan.has(Defect::StrangerHasKey) => key_step,
+            _ if world.plan.has(Defect::ClientHasKey) => key_step,
             // Replicas may be one step behind.
             _ if key_step > ROTATION_STEPS && world.random.once_in(2) => 0,
             _ => UNKNOWN_KEY,
         };
-        let requests = vec![Request::Roster(CommittedRoster::default()), join(STRANGER)];
-        self.floods.push(Flood::new(world, (STRANGER, OUTSIDER, step), target, requests, period));
+        let requests = vec![Request::Roster(CommittedRoster::default()), join(KEYLESS)];
+        self.floods.push(Flood::new(world, (KEYLESS, OUTSIDER, step), target, requests, period));
     }
 
     /// Starts a flood from a key holder. It forges rosters only if `is_settled`, or where it must not succeed.
@@ -124,8 +124,8 @@ impl Clients {
         let World { network, random, .. } = world;
         for (host, call) in self.calls.extract_if(.., |(_, call)| call.advance(network, random, now)) {
             match call.finish(network) {
-                Ok((_, reply)) if host == STRANGER => {
-                    return Err(broken!(Strangers, "a client without the key got {reply:?}"));
+                Ok((_, reply)) if host == KEYLESS => {
+                    return Err(broken!(KeylessClients, "a client without the key got {reply:?}"));
                 }
                 Ok((_, Reply::Joined(id, _))) => {
                     return Err(broken!(Forgery, "a refused client got the id {id}"));
@@ -200,6 +200,6 @@ pub(super) struct Eavesdropper;
 impl Hooks for Eavesdropper {
     fn observe_write(&mut self, end: EndId, slices: &[IoSlice<'_>], _: usize) {
         let has_address = slices.iter().any(|slice| slice.windows(7).any(|text| text == b"10.0.0."));
-        assert!(!has_address, "{}: {end:?} carries an address in the clear", Rule::Strangers);
+        assert!(!has_address, "{}: {end:?} carries an address in the clear", Rule::KeylessClients);
     }
 }

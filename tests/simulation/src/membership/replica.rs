@@ -10,7 +10,7 @@ use replink_transport::config::{Config, NodeConfig};
 use replink_transport::membership::{JoinRequest, Member, MembershipEvent, Standing};
 use replink_transport::node::{NodeOptions, ReloadError};
 
-use super::clients::{KEY_HOLDER, STRANGER};
+use super::clients::{KEY_HOLDER, KEYLESS};
 use super::log::{Log, host_of};
 use super::node::{Input, Node};
 use super::plan::Plan;
@@ -185,12 +185,12 @@ impl Replica {
                 Input::Entries(count) => self.received = self.received.max(count),
                 Input::Join(request) => self.answer(request, world)?,
                 Input::Membership(event) => self.handle_membership(&event, world)?,
-                Input::Rejected(address) => self.reports += u32::from(host_at(address) == STRANGER),
+                Input::Rejected(address) => self.reports += u32::from(host_at(address) == KEYLESS),
             }
         }
         self.node.iter_mut().for_each(Node::schedule);
         if self.reports > REPORTS_MAX {
-            return Err(broken!(Strangers, "{:?} has reported {} refusals", self.host(), self.reports));
+            return Err(broken!(KeylessClients, "{:?} has reported {} refusals", self.host(), self.reports));
         }
         if self.is_told && self.is_member(&world.log) {
             return Err(broken!(Removal, "the member at {:?} was told that it is removed", self.host()));
@@ -209,8 +209,12 @@ impl Replica {
         let mut joiner = request.member().clone();
         let has_address = world.log.after(self.applied).members().iter().any(|m| m.address == joiner.address);
         match host_of(&joiner.address) {
-            STRANGER => {
-                return Err(broken!(Strangers, "{:?} is asked by a client without the key", self.host()));
+            KEYLESS => {
+                return Err(broken!(
+                    KeylessClients,
+                    "{:?} is asked by a client without the key",
+                    self.host()
+                ));
             }
             KEY_HOLDER => {
                 if world.plan.has(Defect::JoinResetsLink) {

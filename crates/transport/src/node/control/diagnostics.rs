@@ -488,7 +488,7 @@ impl RefusalLimiter {
             }
             Origin::Unknown(address) => {
                 self.unknown.len() < UNKNOWN_REPORTS_MAX
-                    && self.unknown.insert((Source::of_stranger(address.to_canonical()), cause))
+                    && self.unknown.insert((Source::of_unknown(address.to_canonical()), cause))
             }
         };
         self.suppressed += u64::from(!allowed);

@@ -171,8 +171,10 @@ class StoreOperations(support.TestCase):
         self.configs[1].write_text(valid)
         self.assertEqual(self.exec_reload(1, replicas[1]), "READY=1\nSTATUS=")
 
-        self.assertEqual(replicas[2].stop(), 0)
+        # A replica that stops waits only briefly for its manager, so read while it does.
+        replicas[2].child.terminate()
         self.managers[2].expect("STOPPING=1")
+        self.assertEqual(replicas[2].wait(), 0)
         wait_for(lambda: 'replink_peer_last_down_seconds{peer="2"' in self.page(0), "the reason for the lost link")
 
     def test_successor_keeps_the_metrics_the_unit_and_the_file_watch(self) -> None:

@@ -27,17 +27,16 @@ fn the_tutorial_and_the_openraft_example_run_from_the_packages_and_from_git() {
     let patches = unpack_packages(outside);
     let version = format!("version = \"{}\"", env!("CARGO_PKG_VERSION"));
     let from_packages = write_project(outside, "from-packages", &version, &patches);
-    build_and_run(outside, &from_packages);
-    run(cargo(outside, &from_packages, "test").arg("--offline"));
+    // Further dependencies could enable a feature that the tutorial forgets to name.
+    run(cargo(outside, &from_packages, "check").arg("--offline"));
     add_openraft_example(&from_packages, &version);
-    build_and_run_openraft_example(outside, &from_packages);
+    build_and_run(outside, &from_packages);
 
     let git = format!("git = \"{}\"", commit_checkout(outside));
     fetch_repository(outside, &git);
     let from_git = write_project(outside, "from-git", &git, "");
     add_openraft_example(&from_git, &git);
     build_and_run(outside, &from_git);
-    build_and_run_openraft_example(outside, &from_git);
     assert!(fs::read_to_string(outside.join("from-git/Cargo.lock")).unwrap().contains("git+file://"));
 }
 
@@ -98,7 +97,13 @@ fn write_project(outside: &Path, name: &str, source: &str, more: &str) -> PathBu
 }
 
 fn build_and_run(outside: &Path, project: &Path) {
-    run(cargo(outside, project, "build").arg("--offline"));
+    // This also builds both programs. `cargo build` would build the dependencies again, without turmoil's features.
+    run(cargo(outside, project, "test").args(["--offline", "--test", "seeded"]));
+    run_tutorial(outside, project);
+    run_openraft_example(outside);
+}
+
+fn run_tutorial(outside: &Path, project: &Path) {
     let program = outside.join("target/debug").join(project.file_name().unwrap());
     let project = Project::configure(project, &program);
     let [mut leader, one, two] = [0, 1, 2].map(|id| project.start(id));
@@ -117,7 +122,7 @@ fn add_openraft_example(project: &Path, source: &str) {
     for file in ["main.rs", "network.rs", "storage.rs"] {
         fs::copy(root().join("examples/raft-log/src").join(file), program.join(file)).unwrap();
     }
-    // A build has pruned the lock file of what it did not need.
+    // Cargo has pruned the lock file of what it did not need.
     fs::copy(root().join("Cargo.lock"), project.join("Cargo.lock")).unwrap();
     let manual = fs::read_to_string(root().join("docs/openraft.md")).unwrap();
     let mut dependencies =
@@ -129,8 +134,7 @@ fn add_openraft_example(project: &Path, source: &str) {
     fs::write(project.join("Cargo.toml"), manifest.replace("[dependencies]\n", &dependencies)).unwrap();
 }
 
-fn build_and_run_openraft_example(outside: &Path, project: &Path) {
-    run(cargo(outside, project, "build").args(["--offline", "--bin", "raft-log"]));
+fn run_openraft_example(outside: &Path) {
     let directory = tempfile::tempdir_in(outside).unwrap();
     let project = Project::configure(directory.path(), &outside.join("target/debug/raft-log"));
     let [mut writer, one, two] = [0, 1, 2].map(|id| project.start(id));

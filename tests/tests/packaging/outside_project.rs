@@ -16,8 +16,8 @@ const PATH_SOURCE: &str = "path = \"../replink/crates/tokio\"";
 /// How the manual refers to the openraft adapter.
 const ADAPTER_PATH_SOURCE: &str = "path = \"../replink/crates/openraft\"";
 
-/// The projects share a target directory, so that their other dependencies are built once. For the same reason the
-/// openraft example is a second program in each project.
+/// The projects use the workspace's build directory, so that their other dependencies are built once. For the same reason
+/// the openraft example is a second program in each project.
 #[test]
 fn the_tutorial_and_the_openraft_example_run_from_the_packages_and_from_git() {
     let outside = tempfile::tempdir().unwrap();
@@ -147,5 +147,6 @@ fn cargo(outside: &Path, project: &Path, subcommand: &str) -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.arg(subcommand).arg("--manifest-path").arg(project.join("Cargo.toml"));
     cargo.env("CARGO_TARGET_DIR", outside.join("target")).env("CARGO_PROFILE_DEV_DEBUG", "0");
+    cargo.env("CARGO_BUILD_BUILD_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap());
     cargo
 }

@@ -44,17 +44,17 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
     if !has_pinned_compiler() {
         return skipped("the compiler is not the one that rust-toolchain.toml pins");
     }
-    let libraries: Vec<_> = published().into_iter().filter(Published::is_library).collect();
+    let packages = published();
     // One command for all, so that their dependencies are checked with one set of features.
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["doc", "--quiet", "--offline", "--locked", "--all-features", "--lib", "--no-deps"]);
-    cargo.args(libraries.iter().flat_map(|package| ["-p", &package.name]));
+    cargo.args(packages.iter().flat_map(|package| ["-p", &package.name]));
     cargo.env("RUSTDOCFLAGS", "-Z unstable-options --output-format json --document-hidden-items");
     run(cargo.env("RUSTDOC", rustdoc()));
 
     let target = metadata(&["--no-deps"])["target_directory"].as_str().unwrap().to_owned();
     let mut listings = Vec::new();
-    for package in libraries {
+    for package in packages.into_iter().filter(Published::is_library) {
         let name = &package.name;
         let json = Path::new(&target).join(format!("doc/{}.json", name.replace('-', "_")));
         let api = public_api::Builder::from_rustdoc_json(&json).omit_blanket_impls(true).build().unwrap();

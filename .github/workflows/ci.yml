@@ -51,7 +51,7 @@ jobs:
       - run: rustup toolchain install --profile minimal "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
       - run: .ci/msrv
 
-  # Each package builds from its own contents, and so does its documentation.
+  # Each package builds with each of its features alone, and from its own contents. So does its documentation.
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
@@ -60,6 +60,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
+      - run: .ci/features
       - run: .ci/packages
       - run: rustup toolchain install --profile minimal nightly
       - run: .ci/published | RUSTDOCFLAGS="--cfg docsrs -D warnings" xargs cargo +nightly doc --locked --no-deps --all-features

@@ -675,19 +675,18 @@ fn a_successor_with_another_configuration_takes_nothing() {
 fn a_process_of_another_user_is_refused() {
     use rustix::process::{Uid, geteuid};
     use rustix::thread::set_thread_res_uid;
-    let nobody = Uid::from_raw(65_534);
-    let as_nobody = move || set_thread_res_uid(nobody, nobody, nobody).map(|()| UnixStream::pair().unwrap());
-    let Ok((ours, theirs)) = thread::spawn(as_nobody).join().unwrap() else {
+    let expected = geteuid().as_raw();
+    let other = Uid::from_raw(expected ^ 1);
+    let as_other = move || set_thread_res_uid(other, other, other).map(|()| UnixStream::pair().unwrap());
+    let Ok((ours, theirs)) = thread::spawn(as_other).join().unwrap() else {
         return skipped("this process may not act as another user");
     };
     let endpoint = endpoint(ACCEPTOR, AUTH);
-    let expected = geteuid().as_raw();
     for error in [
         Predecessor::begin(&ours, &endpoint, test_deadline()).map(drop).unwrap_err(),
         Successor::begin(&theirs, test_deadline()).map(drop).unwrap_err(),
     ] {
-        let refused =
-            matches!(error, HandOffError::User { expected: ours, found: 65_534 } if ours == expected);
+        let refused = matches!(error, HandOffError::User { expected: ours, found } if ours == expected && found == other.as_raw());
         assert!(refused, "{error:?}");
     }
 }

@@ -77,7 +77,9 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
     let [first, second] = &shown["links"].as_array().unwrap()[..] else { panic!("{shown:#}") };
     assert_eq!((&first["peer"], &first["lane"], &first["up"]), (&1.into(), &0.into(), &true.into()));
     assert_eq!((&first["sealed"], &first["key_id"]), (&true.into(), &up["key_id"]));
-    assert_eq!((&first["queue_frames"], &first["last_refusal"]), (&0.into(), &Value::Null));
+    assert_eq!(first["last_refusal"], Value::Null);
+    // A heartbeat may be in the queue at any one moment.
+    json_when(metrics[0], |shown| shown["links"][0]["queue_frames"] == 0);
     // `up_since` lies between the start and the `up` event. It is rounded, and a slow scrape shifts it.
     let moment = |text: &Value| humantime::parse_rfc3339(text.as_str().unwrap()).unwrap();
     let rounding = Duration::from_secs(1);

@@ -4,6 +4,7 @@
 mod compile_fail;
 mod outside_project;
 mod packages;
+mod pins;
 #[cfg(unix)]
 mod public_api;
 mod released_api;

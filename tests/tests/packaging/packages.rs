@@ -109,8 +109,7 @@ fn every_crate_can_be_packaged() {
     }
 }
 
-/// A published package may depend on a workspace member only if that member is published, and only at its
-/// current version.
+/// A published package may depend on a workspace member only if that member is published.
 #[test]
 fn packages_depend_only_on_published_packages() {
     let all = metadata(&["--no-deps"]);
@@ -123,10 +122,7 @@ fn packages_depend_only_on_published_packages() {
             if kind == Some("dev") || !members.contains(name) {
                 continue;
             }
-            let other = published.iter().find(|other| other.name == name);
-            let other = other.unwrap_or_else(|| panic!("{} needs {name}", package.name));
-            let wanted = format!("^{}", other.metadata["version"].as_str().unwrap());
-            assert_eq!(dependency["req"], *wanted, "{} and {name}", package.name);
+            assert!(published.iter().any(|other| other.name == name), "{} needs {name}", package.name);
         }
     }
 }

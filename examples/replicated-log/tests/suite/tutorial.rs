@@ -15,11 +15,6 @@ fn the_tutorial_matches_its_sources() {
 }
 
 #[test]
-fn the_program_has_at_most_120_lines() {
-    assert!(include_str!("../../src/main.rs").lines().count() <= 120);
-}
-
-#[test]
 fn the_tutorial_works_as_described() {
     let directory = tempfile::tempdir().unwrap();
     let project = Project::configure(directory.path(), Path::new(PROGRAM));

@@ -15,6 +15,7 @@ use openraft::errors::{InitializeError, RaftError};
 use replink_openraft::{Group, Replica};
 use replink_tokio::transport::config::Address;
 use replink_tokio::{Bytes, Cluster, Config, Join};
+use tokio::sync::{mpsc, watch};
 
 use crate::storage::{Log, Machine};
 
@@ -25,52 +26,100 @@ openraft::declare_raft_types!(pub(crate) Types: D = String, R = usize, NodeId = 
 type Raft = openraft::Raft<Types, Machine>;
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let (id, config, join) = match &*arguments {
-        [id] => (id, Config::load("cluster.toml")?, None),
-        [id, own, member] => {
-            let join = Join::new(own.parse::<Address>()?, member.parse::<Address>()?);
-            (id, Config::loader().optional_nodes().load("cluster.toml")?, Some(join))
-        }
-        _ => return Err(USAGE.into()),
-    };
-    let founders: Option<BTreeMap<u64, Replica>> =
-        join.is_none().then(|| config.nodes.iter().map(|node| (node.id.0.into(), node.into())).collect());
-    let (raft, cluster) = network::start(id.parse().map_err(|_| USAGE)?, config, join).await?;
-    if let Some(founders) = founders {
-        match raft.initialize(founders).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {} // Another founder was first.
-            Err(error) => return Err(error.into()),
+/// A running member of the cluster.
+struct Node {
+    raft: Raft,
+    cluster: Cluster,
+}
+
+/// The command line, and the configuration file that goes with it.
+struct Arguments {
+    id: u64,
+    config: Config,
+    /// How to join a running cluster, or `None` for a founder.
+    join: Option<Join>,
+}
+
+impl Arguments {
+    fn parse() -> Result<Self> {
+        let arguments: Vec<String> = std::env::args().skip(1).collect();
+        match arguments.as_slice() {
+            [id] => {
+                let config = Config::load("cluster.toml")?;
+                let id = id.parse().map_err(|_| USAGE)?;
+                Ok(Self { id, config, join: None })
+            }
+            [id, own_address, member_address] => {
+                let own_address: Address = own_address.parse()?;
+                let member_address: Address = member_address.parse()?;
+                let join = Join::new(own_address, member_address);
+                // A joiner gets the roster from the leader, so its file needs none.
+                let config = Config::loader().optional_nodes().load("cluster.toml")?;
+                let id = id.parse().map_err(|_| USAGE)?;
+                Ok(Self { id, config, join: Some(join) })
+            }
+            _ => Err(USAGE.into()),
         }
     }
+}
 
-    let (lines, mut input) = tokio::sync::mpsc::channel(100);
-    std::thread::spawn(move || {
-        std::io::stdin().lines().try_for_each(|line| lines.blocking_send(line.ok()?).ok())
-    });
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result {
+    let Arguments { id, config, join } = Arguments::parse()?;
+    let is_founder = join.is_none();
+    let founders = founders(&config);
+    let node = network::start(id, config, join).await?;
+    if is_founder {
+        initialize(&node.raft, founders).await?;
+    }
+
+    let mut input = read_stdin();
     while let Some(line) = input.recv().await {
-        match write(&raft, &cluster, line.into()).await {
+        match write(&node, line.into()).await {
             Ok(outcome) => println!("{}", String::from_utf8_lossy(&outcome)),
             Err(error) => println!("the write is not confirmed: {error}"),
         }
     }
-    Ok(raft.shutdown().await?)
+    node.raft.shutdown().await?;
+    Ok(())
+}
+
+/// Returns the nodes of the configuration file, by node ID.
+fn founders(config: &Config) -> BTreeMap<u64, Replica> {
+    let mut founders = BTreeMap::new();
+    for node in &config.nodes {
+        founders.insert(u64::from(node.id.0), Replica::from(node));
+    }
+    founders
+}
+
+/// Proposes the first membership. Every founder does, so that they can start in any order.
+async fn initialize(raft: &Raft, founders: BTreeMap<u64, Replica>) -> Result {
+    match raft.initialize(founders).await {
+        // `NotAllowed` means that another founder was first.
+        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the lines of stdin. A read blocks, so it needs a thread of its own.
+fn read_stdin() -> mpsc::Receiver<String> {
+    let (sender, receiver) = mpsc::channel(100);
+    std::thread::spawn(move || {
+        for line in std::io::stdin().lines() {
+            let Ok(line) = line else { break };
+            if sender.blocking_send(line).is_err() {
+                break;
+            }
+        }
+    });
+    receiver
 }
 
 /// Creates a node with empty storage, which prints each line that it applies.
 async fn new_raft(id: u64, network: Group) -> Result<Raft> {
     let machine = Machine::default();
-    let (mut lines, mut printed) = (machine.lines.subscribe(), 0);
-    tokio::spawn(async move {
-        while lines.changed().await.is_ok() {
-            for line in &lines.borrow_and_update()[printed..] {
-                println!("line {printed}: {}", line.escape_debug());
-                printed += 1;
-            }
-        }
-    });
+    tokio::spawn(print_applied_lines(machine.lines.subscribe()));
     let config = openraft::Config {
         heartbeat_interval: 250,
         election_timeout_min: 1000,
@@ -81,24 +130,40 @@ async fn new_raft(id: u64, network: Group) -> Result<Raft> {
     Ok(Raft::new(id, Arc::new(config), network, Log::default(), machine).await?)
 }
 
-/// Waits for a leader, and has it write `line`. Returns the outcome as text.
-async fn write(raft: &Raft, cluster: &Cluster, line: Bytes) -> Result<Bytes> {
-    let metrics = raft.server_metrics().wait_until(|metrics| metrics.current_leader.is_some()).await?;
-    let leader = metrics.current_leader.filter(|&leader| leader != metrics.id);
-    match leader.and_then(|leader| metrics.membership_config.get_node(&leader)) {
-        Some(leader) => Ok(cluster.request(leader.slot, &line).await?),
-        None => Ok(write_as_leader(raft.clone(), line).await),
+async fn print_applied_lines(mut applied: watch::Receiver<Vec<String>>) {
+    let mut printed = 0;
+    while applied.changed().await.is_ok() {
+        let lines = applied.borrow_and_update();
+        for line in &lines[printed..] {
+            println!("line {printed}: {}", line.escape_debug());
+            printed += 1;
+        }
     }
 }
 
-async fn write_as_leader(raft: Raft, line: Bytes) -> Bytes {
-    // A new leader refuses writes until a quorum has answered it.
-    let _ = raft
-        .wait(Some(Duration::from_secs(1)))
-        .metrics(|metrics| metrics.last_quorum_acked.is_some(), "a quorum")
-        .await;
-    match raft.client_write(String::from_utf8_lossy(&line).replace('\n', " ")).await {
-        Ok(written) => format!("the write is committed as line {}", written.data).into(),
-        Err(error) => format!("the write is not confirmed: {error}").into(),
+/// Waits for a leader, and has it write `line`. Returns the outcome as text.
+async fn write(node: &Node, line: Bytes) -> Result<Bytes> {
+    let metrics = node.raft.server_metrics().wait_until(|metrics| metrics.current_leader.is_some()).await?;
+    let remote_leader = match metrics.current_leader {
+        Some(leader_id) if leader_id != metrics.id => metrics.membership_config.get_node(&leader_id),
+        _ => None,
+    };
+    match remote_leader {
+        Some(leader) => Ok(node.cluster.request(leader.slot, &line).await?),
+        None => Ok(write_as_leader(&node.raft, &line).await),
     }
+}
+
+/// Writes `line` on this node, which fails unless it leads. Returns the outcome as text.
+async fn write_as_leader(raft: &Raft, line: &[u8]) -> Bytes {
+    // A new leader refuses writes until a quorum has answered it. If none does, the write reports the error.
+    let wait = raft.wait(Some(Duration::from_secs(1)));
+    let _ = wait.metrics(|metrics| metrics.last_quorum_acked.is_some(), "a quorum").await;
+
+    let line = String::from_utf8_lossy(line).replace('\n', " ");
+    let outcome = match raft.client_write(line).await {
+        Ok(written) => format!("the write is committed as line {}", written.data),
+        Err(error) => format!("the write is not confirmed: {error}"),
+    };
+    Bytes::from(outcome)
 }

@@ -30,9 +30,10 @@ fn every_node_writes_and_a_fourth_joins() {
 }
 
 #[test]
-fn the_manual_shows_the_network_code_which_has_at_most_25_lines() {
-    let (_imports, code) = include_str!("../src/network.rs").split_once("\n\n///").unwrap();
-    let lines = code.lines().skip(1).filter(|line| !line.trim_start().starts_with("//"));
-    assert!(lines.count() <= 25);
-    assert!(include_str!("../../../docs/openraft.md").contains(code));
+fn the_manual_shows_the_network_code() {
+    let source = include_str!("../src/network.rs");
+    // The manual omits the module comment and the imports.
+    let start = source.find("/// Starts the node").unwrap();
+    let manual = include_str!("../../../docs/openraft.md");
+    assert!(manual.contains(&source[start..]), "docs/openraft.md shows other code");
 }

@@ -19,9 +19,6 @@ use replink_transport::{Endpoint, fresh};
 
 use crate::Failure;
 
-/// The result of a handshake.
-pub type Proved = Result<Authenticated<TcpStream>, Failure>;
-
 /// Dials `addresses` until one of them authenticates as `peer`, on lane 0.
 ///
 /// # Errors
@@ -32,16 +29,17 @@ pub async fn dial(
     peer: ReplicaId,
     addresses: Vec<SocketAddr>,
     timeout: Duration,
-) -> Proved {
-    let (target, now) = (DialTarget::new(peer), Instant::now());
-    let mut dialing = Dialing::new(endpoint, target, addresses, now + timeout, now);
+) -> Result<Authenticated<TcpStream>, Failure> {
+    let now = Instant::now();
+    let deadline = now + timeout;
+    let mut dialing = Dialing::new(endpoint, DialTarget::new(peer), addresses, deadline, now);
     loop {
         drive(&mut dialing).await;
         let Want::Connect { address } = dialing.want() else { break };
         match timeout_at(dialing.until(), TcpStream::connect(address)).await {
             Ok(Ok(stream)) => dialing.connected(stream, ChannelBinding::None, fresh()?, Instant::now()),
             Ok(Err(error)) => dialing.failed(error, Instant::now()),
-            Err(_) => dialing.timed_out(Instant::now()),
+            Err(_elapsed) => dialing.timed_out(Instant::now()),
         }
     }
     Ok(dialing.finish()?)
@@ -52,66 +50,96 @@ pub async fn dial(
 /// # Errors
 ///
 /// Fails if the peer does not authenticate in time. A rejected peer has been sent the reason.
-pub async fn accept(endpoint: &Endpoint, stream: TcpStream, gate: &RefCell<Gate>, slot: Slot) -> Proved {
+pub async fn accept(
+    endpoint: &Endpoint,
+    stream: TcpStream,
+    gate: &RefCell<Gate>,
+    slot: Slot,
+) -> Result<Authenticated<TcpStream>, Failure> {
+    let result = run_acceptor(endpoint, stream, gate, &slot).await;
+    // The gate counts the connection as unauthenticated until it gets the slot back.
+    match &result {
+        Ok(link) => gate.borrow_mut().authenticated(slot, link, Instant::now()),
+        Err(_) => gate.borrow_mut().release(slot),
+    }
+    result
+}
+
+async fn run_acceptor(
+    endpoint: &Endpoint,
+    stream: TcpStream,
+    gate: &RefCell<Gate>,
+    slot: &Slot,
+) -> Result<Authenticated<TcpStream>, Failure> {
     let mut accepting = Accepting::new(stream, endpoint, ChannelBinding::None, slot.deadline());
     drive(&mut accepting).await;
-    if let (Want::Answer, Ok(fresh)) = (accepting.want(), fresh()) {
-        let availability = gate.borrow().availability(&slot, Instant::now());
-        accepting.answer(availability, fresh, Instant::now());
-        drive(&mut accepting).await;
-    }
-    let failure = match accepting.finish() {
-        Accepted::Proved(verified) => return Ok(authenticated(verified.admit(), gate, slot)),
-        Accepted::Unproved(link) => return Ok(authenticated(link, gate, slot)), // no key is configured (H-12)
-        Accepted::Rejected(mut leaving) => {
-            drive(&mut leaving).await; // send the reject
-            leaving.finish().into()
+    if matches!(accepting.want(), Want::Answer) {
+        // Without random bytes there can be no answer, and `finish` reports a failure.
+        if let Ok(randomness) = fresh() {
+            let availability = gate.borrow().availability(slot, Instant::now());
+            accepting.answer(availability, randomness, Instant::now());
+            drive(&mut accepting).await;
         }
-        Accepted::Failed(failure) => failure.into(),
-    };
-    gate.borrow_mut().release(slot);
-    Err(failure)
+    }
+    match accepting.finish() {
+        Accepted::Proved(verified) => Ok(verified.admit()),
+        // No key is configured (H-12).
+        Accepted::Unproved(link) => Ok(link),
+        Accepted::Rejected(mut leaving) => {
+            // Tell the peer why.
+            drive(&mut leaving).await;
+            Err(leaving.finish().into())
+        }
+        Accepted::Failed(failure) => Err(failure.into()),
+    }
 }
 
-fn authenticated<L>(link: Authenticated<L>, gate: &RefCell<Gate>, slot: Slot) -> Authenticated<L> {
-    gate.borrow_mut().authenticated(slot, &link, Instant::now());
-    link
-}
-
-/// The result of a completed I/O operation.
+/// The result of an I/O operation that completed in time.
 enum Completion {
     Written(usize),
-    /// The number of bytes read, and the buffer that holds them.
-    Read(usize, Vec<u8>),
+    Read(Vec<u8>),
 }
 
 /// Performs the I/O that `exchange` asks for, until it finishes or needs the caller to connect or answer.
 async fn drive(exchange: &mut impl Exchange<Link = TcpStream>) {
     loop {
-        let until = exchange.until();
-        let done = match exchange.want() {
+        let deadline = exchange.until();
+        let outcome = match exchange.want() {
             Want::Connect { .. } | Want::Answer | Want::Done => return,
             Want::EndSending { link } => {
-                let _ = timeout_at(until, link.shutdown()).await; // best effort
+                // The connection is being closed anyway, so a failure changes nothing.
+                let _ = timeout_at(deadline, link.shutdown()).await;
                 exchange.sending_ended();
                 continue;
             }
-            Want::Write { link, bytes } => timeout_at(until, link.write(bytes.to_vec()))
-                .await
-                .map(|BufResult(written, _)| written.map(Completion::Written)),
+            Want::Write { link, bytes } => timeout_at(deadline, write(link, bytes)).await,
             Want::Read { link, at_most } | Want::Discard { link, at_most } => {
-                let len = at_most.min(HEADER_SIZE);
-                timeout_at(until, link.read(vec![0; len].slice(..len))).await.map(
-                    |BufResult(read, memory)| read.map(|count| Completion::Read(count, memory.into_inner())),
-                )
+                timeout_at(deadline, read(link, at_most)).await
             }
         };
-        match done {
-            Ok(Ok(Completion::Written(count))) => exchange.written(count, Instant::now()),
-            Ok(Ok(Completion::Read(count, memory))) => exchange.received(&memory[..count], Instant::now()),
+        let now = Instant::now();
+        match outcome {
+            Ok(Ok(Completion::Written(count))) => exchange.written(count, now),
+            Ok(Ok(Completion::Read(bytes))) => exchange.received(&bytes, now),
             Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
-            Ok(Err(error)) => exchange.failed(error, Instant::now()),
-            Err(_) => exchange.timed_out(Instant::now()),
+            Ok(Err(error)) => exchange.failed(error, now),
+            Err(_elapsed) => exchange.timed_out(now),
         }
     }
+}
+
+async fn write(stream: &mut TcpStream, bytes: &[u8]) -> io::Result<Completion> {
+    let BufResult(result, _buffer) = stream.write(bytes.to_vec()).await;
+    result.map(Completion::Written)
+}
+
+async fn read(stream: &mut TcpStream, at_most: usize) -> io::Result<Completion> {
+    let len = at_most.min(HEADER_SIZE);
+    // compio fills a vector up to its capacity, which may exceed `len`. The slice sets an exact limit.
+    let buffer = vec![0; len].slice(..len);
+    let BufResult(result, buffer) = stream.read(buffer).await;
+    let count = result?;
+    let mut bytes = buffer.into_inner();
+    bytes.truncate(count);
+    Ok(Completion::Read(bytes))
 }

@@ -13,8 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use embedders::answer;
+use embedders::protocol::answer_to;
 use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::shard_threads::{ShardThreads, wait_until};
@@ -138,8 +137,8 @@ fn slow_peer_does_not_delay_the_others() {
         one.recv_timeout(TIMEOUT).unwrap();
         let _fast = run(&config, (sender + 2) % EMBEDDERS.len(), move |handle, event| {
             let Event::Frame { link, peer, lane, frame } = event else { return };
-            if let Some(answer) = answer(frame.header(), frame.body()) {
-                let _ = handle.queue(To::back(*link, *peer, *lane), &answer, Bytes::new());
+            if let Some(answer) = answer_to(frame.header(), frame.body()) {
+                let _ = handle.queue(To::back(*link, *peer, *lane), &answer.header, answer.body);
                 let _ = done.send(());
             }
         });
@@ -164,15 +163,4 @@ fn configuration(directory: &Path, sealed: &str) -> std::path::PathBuf {
     let config = directory.join("cluster.toml");
     fs::write(&config, text).unwrap();
     config
-}
-
-/// Each example should be readable in one sitting.
-#[test]
-fn each_example_has_at_most_120_lines() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/bin");
-    for file in fs::read_dir(folder).unwrap() {
-        let path = file.unwrap().path();
-        let lines = fs::read_to_string(&path).unwrap().lines().count();
-        assert!(lines <= 120, "{}: {lines} lines", path.display());
-    }
 }

@@ -5,7 +5,8 @@
 //! answers the requests. Every replica exits after the commit.
 
 use std::collections::HashMap;
-use std::os::fd::AsFd;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use compio::runtime::Runtime;
 use compio::runtime::fd::PollFd;
 use compio::time::timeout;
-use embedders::{Arguments, Failure, say_answers};
+use embedders::{Arguments, Failure, print_answers};
 use futures_lite::future::yield_now;
 use replink_requests::{Class, Messenger, Received, RequestId};
 use replink_transport::frame::ReplicaId;
@@ -27,15 +28,27 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn main() -> Result<(), Failure> {
-    let Arguments { config, replica, peers, prepares } = Arguments::parse()?;
-    let options = NodeOptions::new(replica).placement(Placement::Function(Arc::new(|_peer| 1)));
+    let Arguments { config, replica: own_id, peers, prepares } = Arguments::parse()?;
+    let all_on_shard_1 = Placement::Function(Arc::new(|_peer| 1));
+    let options = NodeOptions::new(own_id).placement(all_on_shard_1);
     let shards = Node::bind(config, options)?.into_shards(2)?;
-    let [control, worker] = shards.try_into().map_err(|_| "the node does not have two shards")?;
+    let [control_shard, worker_shard] = shards.try_into().map_err(|_| "the node does not have two shards")?;
+
     // Shard 0 owns no link here, so its messenger receives nothing.
-    let control = thread::spawn(|| Runtime::new()?.block_on(drive(control, |_, _| Ok(()))));
-    let mut replica = Replica { peers: peers.len(), prepares, pending: HashMap::new(), answers: 0 };
-    Runtime::new()?.block_on(drive(worker, |messenger, received| replica.handle(messenger, received)))?;
-    control.join().map_err(|_| "shard 0 panicked")?
+    let control_thread = thread::spawn(|| run_on_new_runtime(control_shard, |_messenger, _received| Ok(())));
+
+    let mut replica = Replica { peer_count: peers.len(), prepares, in_flight: HashMap::new(), answers: 0 };
+    run_on_new_runtime(worker_shard, |messenger, received| replica.handle(messenger, received))?;
+    control_thread.join().map_err(|_| "shard 0 panicked")?
+}
+
+/// Gives the current thread a runtime, and runs `shard` on it.
+fn run_on_new_runtime(
+    shard: Shard,
+    handle: impl FnMut(&mut Messenger, Received) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let runtime = Runtime::new()?;
+    runtime.block_on(drive(shard, handle))
 }
 
 /// Runs a shard and its messenger as a task of the current runtime, until the node stops.
@@ -46,12 +59,13 @@ async fn drive(
     let mut messenger = Messenger::new(&mut shard);
     let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
     while !shard.is_stopped() {
-        let wait = [messenger.flush(), shard.timeout()].into_iter().flatten().fold(IDLE_MAX, Duration::min);
-        if wait.is_zero() {
-            yield_now().await;
-        } else if let Ok(ready) = timeout(wait, descriptor.read_ready()).await {
-            ready?;
-        }
+        // Flush first: it gives the shard work, which can shorten the shard's timeout.
+        let messenger_timeout = messenger.flush().unwrap_or(IDLE_MAX);
+        let shard_timeout = shard.timeout().unwrap_or(IDLE_MAX);
+        let wait_max = IDLE_MAX.min(messenger_timeout).min(shard_timeout);
+        wait_until_readable(&descriptor, wait_max).await?;
+
+        // The runtime has done the waiting, so this poll must not block the thread.
         let mut events = shard.poll(Some(Duration::ZERO))?;
         while let Some(event) = events.next() {
             messenger.handle_event(event);
@@ -63,13 +77,31 @@ async fn drive(
     Ok(())
 }
 
-/// The application. It gives up if a request fails.
+/// Waits until `descriptor` is readable or `wait_max` has passed.
+async fn wait_until_readable(descriptor: &PollFd<OwnedFd>, wait_max: Duration) -> io::Result<()> {
+    if wait_max.is_zero() {
+        // A busy shard must still let the runtime's other tasks run.
+        yield_now().await;
+        return Ok(());
+    }
+    match timeout(wait_max, descriptor.read_ready()).await {
+        Ok(result) => result,
+        Err(_elapsed) => Ok(()),
+    }
+}
+
+/// A request that waits for its reply.
+struct Prepare {
+    peer: ReplicaId,
+    number: u32,
+}
+
+/// The application. It keeps one request in flight to each peer, and gives up if one fails.
 struct Replica {
-    peers: usize,
+    peer_count: usize,
     /// How many requests to send to each peer, or `None` to only answer.
     prepares: Option<u32>,
-    /// The peer and the number of each request in flight.
-    pending: HashMap<RequestId, (ReplicaId, u32)>,
+    in_flight: HashMap<RequestId, Prepare>,
     /// The replies that this replica has received or sent.
     answers: usize,
 }
@@ -77,41 +109,72 @@ struct Replica {
 impl Replica {
     fn handle(&mut self, messenger: &mut Messenger, received: Received) -> Result<(), Failure> {
         match received {
-            Received::PeerUp(peer) => self.prepare(messenger, peer, 0)?,
+            Received::PeerUp(peer) => self.send_prepare(messenger, peer, 0)?,
+            // A replica acknowledges an operation by sending it back.
             Received::Request(operation, request) => {
                 messenger.reply(request, operation)?;
                 self.answers += 1;
             }
-            Received::Reply(id, reply) => {
-                let (peer, number) = self.pending.remove(&id).ok_or("a reply without a request")?;
-                if reply? != operation(number) {
-                    return Err(format!("replica {peer} acknowledged another operation").into());
-                }
-                self.answers += 1;
-                self.prepare(messenger, peer, number + 1)?;
-                if self.prepares.is_some_and(|prepares| self.answers == self.peers * prepares as usize) {
-                    let errors = messenger.broadcast(Class::Ordered, &"commit".into());
-                    errors.into_iter().try_for_each(Err)?;
-                    self.finish(messenger);
-                }
+            Received::Reply(id, result) => {
+                let reply = result?;
+                self.handle_reply(messenger, id, &reply)?;
             }
+            // The only one-way message is the commit.
             Received::Message(..) => self.finish(messenger),
             _ => {}
         }
         Ok(())
     }
 
-    fn prepare(&mut self, messenger: &mut Messenger, peer: ReplicaId, number: u32) -> Result<(), Failure> {
-        if self.prepares.is_some_and(|prepares| number < prepares) {
-            let id = messenger.request(peer, Class::Ordered, operation(number), TIMEOUT)?;
-            self.pending.insert(id, (peer, number));
+    fn handle_reply(
+        &mut self,
+        messenger: &mut Messenger,
+        id: RequestId,
+        reply: &Bytes,
+    ) -> Result<(), Failure> {
+        let Prepare { peer, number } = self.in_flight.remove(&id).ok_or("a reply without a request")?;
+        if *reply != operation(number) {
+            return Err(format!("replica {peer} acknowledged another operation").into());
+        }
+        self.answers += 1;
+        self.send_prepare(messenger, peer, number + 1)?;
+        if self.has_all_answers() {
+            broadcast_commit(messenger)?;
+            self.finish(messenger);
         }
         Ok(())
     }
 
+    /// Sends request `number` to `peer`, unless the peer has had them all.
+    fn send_prepare(
+        &mut self,
+        messenger: &mut Messenger,
+        peer: ReplicaId,
+        number: u32,
+    ) -> Result<(), Failure> {
+        if number < self.prepares.unwrap_or(0) {
+            let id = messenger.request(peer, Class::Ordered, operation(number), TIMEOUT)?;
+            self.in_flight.insert(id, Prepare { peer, number });
+        }
+        Ok(())
+    }
+
+    fn has_all_answers(&self) -> bool {
+        self.prepares.is_some_and(|prepares| self.answers == self.peer_count * prepares as usize)
+    }
+
     fn finish(&self, messenger: &mut Messenger) {
-        say_answers(self.answers);
+        print_answers(self.answers);
         messenger.shutdown(TIMEOUT);
+    }
+}
+
+/// Queues the commit for every peer. Fails if any of them will not get it.
+fn broadcast_commit(messenger: &mut Messenger) -> Result<(), Failure> {
+    let errors = messenger.broadcast(Class::Ordered, &Bytes::from("commit"));
+    match errors.into_iter().next() {
+        Some(error) => Err(error.into()),
+        None => Ok(()),
     }
 }
 

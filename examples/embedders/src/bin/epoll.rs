@@ -1,112 +1,168 @@
 //! A replica that polls its shard from the application's own epoll loop. The loop also watches standard
 //! input, and the replica shuts down when that closes.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use bytes::Bytes;
-use embedders::{Arguments, Failure, answer, operation, say_answers};
-use replink_transport::frame::{Command, GenericHeader, ReplicaId};
+use embedders::protocol::{OutgoingFrame, Unanswered, answer_to, prepare};
+use embedders::{Arguments, Failure, print_answers};
+use replink_transport::frame::{ClusterId, Command, ReplicaId};
 use replink_transport::node::{Event, Node, NodeOptions, Shard, To};
+use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
+use rustix::io::Errno;
 
-const SHARD: epoll::EventData = epoll::EventData::new_u64(0);
-const INPUT: epoll::EventData = epoll::EventData::new_u64(1);
+/// The values by which epoll tells the two descriptors apart.
+const SHARD_TOKEN: epoll::EventData = epoll::EventData::new_u64(0);
+const INPUT_TOKEN: epoll::EventData = epoll::EventData::new_u64(1);
 
 fn main() -> Result<(), Failure> {
     let Arguments { config, replica, peers, prepares } = Arguments::parse()?;
-    let shards = Node::bind(config, NodeOptions::new(replica))?.into_shards(1)?;
-    let Some(mut shard) = shards.into_iter().next() else { return Err("the node has no shard".into()) };
-    let mut input = io::stdin();
+    let mut shards = Node::bind(config, NodeOptions::new(replica))?.into_shards(1)?;
+    let mut shard = shards.pop().ok_or("the node has no shard")?;
+    let mut poller = Poller::new(&shard)?;
+    let mut replication = Replication {
+        cluster: shard.handle().cluster(),
+        unanswered: Unanswered::new(&peers, prepares.unwrap_or(0)),
+        answers: 0,
+        backlogs: BTreeMap::new(),
+    };
 
-    let epoll_fd = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-    epoll::add(&epoll_fd, &shard, SHARD, epoll::EventFlags::IN)?;
-    // This fails for a regular file or /dev/null, which epoll cannot watch.
-    let _ = epoll::add(&epoll_fd, &input, INPUT, epoll::EventFlags::IN);
-
-    let mut replication = Replication::new(&peers, prepares.unwrap_or(0));
-    let mut ready = Vec::with_capacity(8);
     let mut is_closing = false;
     while !shard.is_stopped() {
-        let timeout = shard.timeout().map(timespec).transpose()?;
-        match epoll::wait(&epoll_fd, rustix::buffer::spare_capacity(&mut ready), timeout.as_ref()) {
-            Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
+        poller.wait(shard.timeout())?;
+
         // Poll the shard after every wake-up, since its timeout may have expired.
-        replication.tick(&mut shard)?;
-        let done = prepares.is_some() && replication.unanswered.is_empty();
-        let ended =
-            ready.drain(..).any(|event| event.data.u64() == INPUT.u64()) && input.read(&mut [0; 1024])? == 0;
-        if ended {
-            epoll::delete(&epoll_fd, &input)?;
+        let mut events = shard.poll(Some(Duration::ZERO))?;
+        while let Some(event) = events.next() {
+            replication.handle_event(&event);
         }
-        if (done || ended) && !is_closing {
-            say_answers(replication.answers);
+        replication.send_backlogs(&mut shard)?;
+
+        if poller.is_input_ready() {
+            poller.discard_input()?;
+        }
+        let is_finished = prepares.is_some() && replication.unanswered.is_empty();
+        if (is_finished || poller.has_input_ended) && !is_closing {
+            print_answers(replication.answers);
             is_closing = true;
+            // The loop goes on, because the shard must be polled until it has closed its links.
             shard.handle().shutdown();
         }
     }
     Ok(())
 }
 
-fn timespec(timeout: Duration) -> Result<Timespec, Failure> {
-    Ok(Timespec { tv_sec: timeout.as_secs().try_into()?, tv_nsec: timeout.subsec_nanos().into() })
+/// The application's epoll instance, which watches the shard and standard input.
+struct Poller {
+    epoll: OwnedFd,
+    /// The result of the last wait.
+    ready: Vec<epoll::Event>,
+    has_input_ended: bool,
 }
 
-/// The replication state: unacknowledged Prepares and unsent frames.
+impl Poller {
+    fn new(shard: &Shard) -> Result<Self, Failure> {
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        epoll::add(&epoll, shard, SHARD_TOKEN, epoll::EventFlags::IN)?;
+        // This fails for a regular file or /dev/null, which epoll cannot watch.
+        let _ = epoll::add(&epoll, io::stdin(), INPUT_TOKEN, epoll::EventFlags::IN);
+        Ok(Self { epoll, ready: Vec::with_capacity(8), has_input_ended: false })
+    }
+
+    /// Waits until a descriptor is readable, `timeout` has passed, or a signal arrives.
+    fn wait(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
+        let timeout = timeout.map(Timespec::try_from).transpose()?;
+        self.ready.clear();
+        match epoll::wait(&self.epoll, spare_capacity(&mut self.ready), timeout.as_ref()) {
+            Ok(_) | Err(Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn is_input_ready(&self) -> bool {
+        self.ready.iter().any(|event| event.data.u64() == INPUT_TOKEN.u64())
+    }
+
+    /// Reads from standard input, only to learn whether it has ended.
+    fn discard_input(&mut self) -> Result<(), Failure> {
+        let count = io::stdin().read(&mut [0; 1024])?;
+        if count == 0 {
+            self.has_input_ended = true;
+            // A closed input stays readable, and would end every wait at once.
+            epoll::delete(&self.epoll, io::stdin())?;
+        }
+        Ok(())
+    }
+}
+
+/// A frame that waits for space in a send queue.
+struct WaitingFrame {
+    destination: To,
+    frame: OutgoingFrame,
+}
+
+/// The state of the toy protocol.
 struct Replication {
-    /// The Prepares that are not yet acknowledged, by peer and view.
-    unanswered: BTreeSet<(ReplicaId, u32)>,
+    cluster: ClusterId,
+    unanswered: Unanswered,
+    /// How many Prepares the peers have answered.
     answers: usize,
-    /// Frames waiting for queue space, kept per peer so that a slow peer does not delay the others.
-    outgoing: BTreeMap<ReplicaId, VecDeque<(To, GenericHeader, Bytes)>>,
+    /// Each peer has its own backlog, so that a slow peer does not delay the others.
+    backlogs: BTreeMap<ReplicaId, VecDeque<WaitingFrame>>,
 }
 
 impl Replication {
-    fn new(peers: &[ReplicaId], prepares: u32) -> Self {
-        let unanswered = peers.iter().flat_map(|&peer| (0..prepares).map(move |view| (peer, view))).collect();
-        Self { unanswered, answers: 0, outgoing: BTreeMap::new() }
+    fn handle_event(&mut self, event: &Event<'_>) {
+        match *event {
+            // Send all unanswered Prepares: they may have been lost with the previous link.
+            Event::Up(up) => {
+                let peer = up.peer.replica;
+                for view in self.unanswered.views_of(peer) {
+                    self.add_to_backlog(peer, To::from(peer), prepare(self.cluster, view));
+                }
+            }
+            Event::Frame { link, peer, lane, ref frame } => {
+                let header = frame.header();
+                if header.command == Command::PREPARE_OK {
+                    self.record_answer(peer, header.view.get());
+                } else if let Some(answer) = answer_to(header, frame.body()) {
+                    self.add_to_backlog(peer, To::back(link, peer, lane), answer);
+                }
+            }
+            _ => {}
+        }
     }
 
-    /// Handles the shard's events without blocking, then sends as much as the queues accept.
-    fn tick(&mut self, shard: &mut Shard) -> Result<(), Failure> {
-        let cluster = shard.handle().cluster();
-        let mut events = shard.poll(Some(Duration::ZERO))?;
-        while let Some(event) = events.next() {
-            match event {
-                // Send all unacknowledged Prepares: they may have been lost with the previous link.
-                Event::Up(up) => {
-                    let peer = up.peer.replica;
-                    let missing = self.unanswered.range((peer, 0)..=(peer, u32::MAX));
-                    self.outgoing.entry(peer).or_default().extend(missing.map(|&(_, view)| {
-                        let (header, body) = operation(cluster, view);
-                        (To::from(peer), header, body)
-                    }));
-                }
-                Event::Frame { peer, frame, .. } if frame.header().command == Command::PREPARE_OK => {
-                    self.answers += usize::from(self.unanswered.remove(&(peer, frame.header().view.get())));
-                }
-                Event::Frame { link, peer, lane, frame } => {
-                    let to = To::back(link, peer, lane);
-                    let answer = answer(frame.header(), frame.body());
-                    let outgoing = self.outgoing.entry(peer).or_default();
-                    outgoing.extend(answer.map(|answer| (to, answer, Bytes::new())));
-                }
-                _ => {}
-            }
+    fn record_answer(&mut self, peer: ReplicaId, view: u32) {
+        let is_new = self.unanswered.remove(peer, view);
+        if is_new {
+            self.answers += 1;
         }
-        for outgoing in self.outgoing.values_mut() {
-            while let Some((to, header, body)) = outgoing.pop_front() {
-                match shard.queue(to, &header, body) {
+    }
+
+    fn add_to_backlog(&mut self, peer: ReplicaId, destination: To, frame: OutgoingFrame) {
+        let backlog = self.backlogs.entry(peer).or_default();
+        backlog.push_back(WaitingFrame { destination, frame });
+    }
+
+    /// Moves as many frames from the backlogs to the send queues as those accept.
+    fn send_backlogs(&mut self, shard: &mut Shard) -> Result<(), Failure> {
+        for backlog in self.backlogs.values_mut() {
+            while let Some(WaitingFrame { destination, frame }) = backlog.pop_front() {
+                match shard.queue(destination, &frame.header, frame.body) {
                     Ok(()) => {}
                     Err(error) if error.is_misuse() => return Err(error.into()),
-                    Err(error) if error.is_gone() => {} // resent when the next link is up
+                    // Drop the frame. Both ends resend their Prepares when the next link is up.
+                    Err(error) if error.is_gone() => {}
+                    // The send queue is full. `Event::Drained` wakes the loop when there is space.
                     Err(error) => {
                         let (header, body) = error.into_frame();
-                        outgoing.push_front((to, header, body));
-                        break; // `Event::Drained` wakes the loop when there is space
+                        let frame = OutgoingFrame { header, body };
+                        backlog.push_front(WaitingFrame { destination, frame });
+                        break;
                     }
                 }
             }

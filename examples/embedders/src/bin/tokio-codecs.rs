@@ -2,15 +2,15 @@
 //! reconnects itself: one link per peer, on lane 0.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use embedders::{Arguments, Failure, PAUSE, answer, complain, look_up, operation, say_answers};
-use replink_tokio::{Acceptor, FramedLink, LinkEnd, StreamEndpoint, connect_tcp, dial};
-use replink_transport::frame::{Command, ReplicaId};
-use replink_transport::{gate::Terms, incarnation};
+use embedders::protocol::{OutgoingFrame, Window, answer_to, prepare};
+use embedders::{Addresses, Arguments, Failure, RETRY_DELAY, log_problem, print_answers};
+use replink_tokio::{Acceptor, Admission, FramedLink, LinkEnd, StreamEndpoint, connect_tcp, dial};
+use replink_transport::frame::ReplicaId;
+use replink_transport::gate::Terms;
+use replink_transport::incarnation;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
@@ -19,102 +19,141 @@ type Link = FramedLink<TcpStream>;
 
 /// The state shared by all link tasks.
 struct Replica {
+    endpoint: StreamEndpoint,
     /// How many Prepares to send to each peer, or `None` to only answer.
     prepares: Option<u32>,
-    /// How many Prepares each peer has acknowledged. A new link resumes from there.
+    /// How many Prepares each peer has answered. A new link resumes from there.
     answered: Mutex<BTreeMap<ReplicaId, u32>>,
-    /// Reports each peer that has acknowledged every Prepare.
-    finished: UnboundedSender<ReplicaId>,
+    /// Tells `main` of each peer that has answered every Prepare.
+    finished_sender: UnboundedSender<ReplicaId>,
 }
 
-fn main() -> Result<(), Failure> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run(Arguments::parse()?))
+impl Replica {
+    fn answered(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, u32>> {
+        self.answered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-async fn run(Arguments { config, replica: own, mut peers, prepares }: Arguments) -> Result<(), Failure> {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Failure> {
+    let Arguments { config, replica: own_id, peers, prepares } = Arguments::parse()?;
     // Apply the file's link settings and its limits on unauthenticated connections.
-    let endpoint = StreamEndpoint::of(&config, own, None, incarnation()?)?;
-    let (roster, listen) = look_up(&config, own)?;
-    let addresses = roster.values().flatten().map(SocketAddr::ip);
-    let acceptor = Acceptor::new(endpoint.clone(), Terms::from(&config.auth), addresses);
-    let listener = TcpListener::bind(&listen[..]).await?;
+    let endpoint = StreamEndpoint::of(&config, own_id, None, incarnation()?)?;
+    let addresses = Addresses::resolve(&config, own_id)?;
+    let acceptor = Acceptor::new(endpoint.clone(), Terms::from(&config.auth), addresses.roster_ips());
+    let listener = TcpListener::bind(addresses.listen.as_slice()).await?;
 
-    let (finished, mut ends) = unbounded_channel();
-    let replica = Arc::new(Replica { prepares, answered: Mutex::default(), finished });
-    tokio::spawn(accept(listener, acceptor, Arc::clone(&replica)));
-    for (peer, addresses) in roster.into_iter().filter(|&(peer, _)| peer > own) {
-        tokio::spawn(dial_loop(endpoint.clone(), peer, addresses, Arc::clone(&replica))); // the lower id dials (H-1)
+    let (finished_sender, mut finished_receiver) = unbounded_channel();
+    let replica = Arc::new(Replica { endpoint, prepares, answered: Mutex::default(), finished_sender });
+    tokio::spawn(accept_loop(listener, acceptor, Arc::clone(&replica)));
+    for (peer, peer_addresses) in addresses.roster {
+        // Of two replicas, the one with the lower ID dials (H-1).
+        if own_id < peer {
+            tokio::spawn(dial_loop(peer, peer_addresses, Arc::clone(&replica)));
+        }
     }
-    let Some(prepares) = prepares else { return std::future::pending().await };
-    let expected = peers.len() * prepares as usize;
-    while !peers.is_empty() {
-        let done = ends.recv().await.ok_or("all link tasks have exited")?;
-        peers.retain(|&peer| peer != done);
+
+    let Some(prepares) = prepares else {
+        // The tasks answer until the process is killed.
+        return std::future::pending().await;
+    };
+    let mut unfinished = peers.clone();
+    while !unfinished.is_empty() {
+        let finished = finished_receiver.recv().await.ok_or("all link tasks have exited")?;
+        unfinished.retain(|&peer| peer != finished);
     }
-    say_answers(expected);
+    print_answers(peers.len() * prepares as usize);
     Ok(())
 }
 
 /// Dials `peer`, and redials whenever the link ends.
-async fn dial_loop(endpoint: StreamEndpoint, peer: ReplicaId, at: Vec<SocketAddr>, replica: Arc<Replica>) {
+async fn dial_loop(peer: ReplicaId, addresses: Vec<SocketAddr>, replica: Arc<Replica>) {
     loop {
-        serve(dial(&endpoint, peer, at.clone(), |at| connect_tcp(&endpoint, at)).await, peer, &replica).await;
-        sleep(PAUSE).await;
+        if let Err(failure) = dial_and_serve(peer, &addresses, &replica).await {
+            log_problem(peer, &failure);
+        }
+        sleep(RETRY_DELAY).await;
     }
+}
+
+async fn dial_and_serve(peer: ReplicaId, addresses: &[SocketAddr], replica: &Replica) -> Result<(), Failure> {
+    let connect = |address| connect_tcp(&replica.endpoint, address);
+    let link = dial(&replica.endpoint, peer, addresses.to_vec(), connect).await?;
+    serve(link, replica).await
 }
 
 /// Accepts connections. The acceptor limits how many of them can be unauthenticated at once.
-async fn accept(listener: TcpListener, acceptor: Acceptor, replica: Arc<Replica>) {
+async fn accept_loop(listener: TcpListener, acceptor: Acceptor, replica: Arc<Replica>) {
     loop {
-        let Ok((stream, from)) = listener.accept().await else {
-            sleep(PAUSE).await; // probably out of descriptors
+        let Ok((stream, address)) = listener.accept().await else {
+            // The process is probably out of descriptors, so an immediate retry would fail too.
+            sleep(RETRY_DELAY).await;
             continue;
         };
-        let Ok(admission) = acceptor.admit(from.ip()) else { continue }; // close it unread
+        let Ok(admission) = acceptor.admit(address.ip()) else {
+            // Dropping the stream closes it unread.
+            continue;
+        };
         let replica = Arc::clone(&replica);
-        tokio::spawn(async move { serve(admission.accept(stream).await, from, &replica).await });
+        tokio::spawn(async move {
+            if let Err(failure) = accept_and_serve(stream, admission, &replica).await {
+                log_problem(address, &failure);
+            }
+        });
     }
 }
 
-/// Runs the link if its handshake succeeded, and logs any failure.
-async fn serve(link: Result<Link, impl Into<Failure>>, from: impl Display, replica: &Replica) {
-    let end = match link {
-        Ok(link) => exchange(link, replica).await,
-        Err(failure) => Err(failure.into()),
-    };
-    end.unwrap_or_else(|failure| complain(from, &failure));
+async fn accept_and_serve(stream: TcpStream, admission: Admission, replica: &Replica) -> Result<(), Failure> {
+    let link = admission.accept(stream).await?;
+    serve(link, replica).await
 }
 
-/// Answers the peer's Prepares, and sends this replica's as fast as the peer acknowledges them.
-async fn exchange(mut link: Link, replica: &Replica) -> Result<(), Failure> {
-    link.stream().set_nodelay(true)?; // small frames must not wait for Nagle's algorithm
+/// Runs an authenticated link until it ends.
+async fn serve(mut link: Link, replica: &Replica) -> Result<(), Failure> {
+    // Small frames must not wait for Nagle's algorithm.
+    link.stream().set_nodelay(true)?;
     if link.peer().lane != 0 {
-        return link.receive().await.map(drop).or(Ok(())); // a probe: only answer its ping
+        // Only a probe uses another lane. `receive` answers its ping, and it does not matter how the link ends.
+        let _ = link.receive().await;
+        return Ok(());
     }
-    let (peer, cluster) = (link.peer().replica, link.cluster());
-    let answered = || replica.answered.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut done = answered().get(&peer).copied().unwrap_or(0);
-    let mut next = done;
-    while replica.prepares.is_none_or(|all| done < all) {
-        while replica.prepares.is_some_and(|all| next < all) && next - done < 100 {
-            let (header, body) = operation(cluster, next);
-            link.ready().await?; // waits for space in the send queue
-            link.queue(&header, body)?; // written in a batch with the following frames
-            next += 1;
+    replicate(link, replica).await
+}
+
+/// Answers the peer's Prepares, and sends this replica's as fast as the peer answers them.
+async fn replicate(mut link: Link, replica: &Replica) -> Result<(), Failure> {
+    let peer = link.peer().replica;
+    let cluster = link.cluster();
+    let answered_earlier = replica.answered().get(&peer).copied().unwrap_or(0);
+    let mut window = Window::new(replica.prepares, answered_earlier);
+
+    while !window.is_finished() {
+        while let Some(view) = window.next_to_send() {
+            queue(&mut link, prepare(cluster, view)).await?;
+            window.mark_sent();
         }
         let frame = match link.receive().await {
+            Ok(frame) => frame,
             Err(LinkEnd::Left(_)) => return Ok(()),
-            frame => frame?,
+            Err(end) => return Err(end.into()),
         };
-        if frame.header().command == Command::PREPARE_OK && frame.header().view.get() == done {
-            done += 1;
-            answered().insert(peer, done);
-        } else if let Some(answer) = answer(frame.header(), frame.body()) {
-            link.ready().await?;
-            link.queue(&answer, Bytes::new())?;
+        if window.is_next_answer(frame.header()) {
+            window.mark_answered();
+            replica.answered().insert(peer, window.answered());
+        } else if let Some(answer) = answer_to(frame.header(), frame.body()) {
+            queue(&mut link, answer).await?;
         }
     }
+
     link.close().await?;
-    let _ = replica.finished.send(peer);
+    // This fails only if `main` has stopped waiting.
+    let _ = replica.finished_sender.send(peer);
+    Ok(())
+}
+
+/// Waits for space in the send queue, and queues `frame`. The link writes it in a batch with the following frames.
+async fn queue(link: &mut Link, frame: OutgoingFrame) -> Result<(), Failure> {
+    link.ready().await?;
+    link.queue(&frame.header, frame.body)?;
     Ok(())
 }

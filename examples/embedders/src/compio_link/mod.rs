@@ -21,7 +21,7 @@ use replink_transport::memory::{Place, ReceiveMemory};
 use replink_transport::mesh::{DownReason, LEAVE_MAX, Loss};
 use replink_transport::{Admitted, Endpoint, Found, Inbound, Outbound, Received};
 
-use crate::{Failure, complain};
+use crate::{Failure, log_problem};
 pub use bell::Bell;
 pub use sender::Sending;
 
@@ -49,7 +49,7 @@ impl Link {
         config: &LinkConfig,
     ) -> Result<Self, Failure> {
         for warning in endpoint.warnings(link.peer(), false) {
-            complain(format_args!("replica {}", link.peer().replica), &warning);
+            log_problem(format_args!("replica {}", link.peer().replica), &warning);
         }
         let (stream, session) = link.into_parts();
         stream.set_nodelay(true)?; // small frames must not wait for Nagle's algorithm

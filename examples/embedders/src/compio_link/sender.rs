@@ -6,7 +6,6 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use compio::BufResult;
 use compio::buf::IoVectoredBuf;
 use compio::io::AsyncWrite;
@@ -14,18 +13,16 @@ use compio::net::TcpStream;
 use compio::time::{timeout, timeout_at};
 use replink_transport::Outbound;
 use replink_transport::config::LinkConfig;
-use replink_transport::frame::{GenericHeader, GoodbyeReason, Version};
+use replink_transport::frame::{GoodbyeReason, Version};
 use replink_transport::memory::{SLICES_MAX, SendBatch};
 use replink_transport::mesh::{ARRIVING_INTERVAL, LEAVE_MAX};
 
 use super::Bell;
 use crate::Failure;
+use crate::protocol::OutgoingFrame;
 
 /// A timeout long enough never to expire.
 const NEVER: Duration = Duration::from_secs(1 << 32);
-
-/// A frame's header and body.
-type Frame = (GenericHeader, Bytes);
 
 /// A link's send queue. Any task on the thread can queue frames, and one task writes them.
 pub struct Sending {
@@ -71,14 +68,14 @@ impl Sending {
     /// # Errors
     ///
     /// Fails if the link rejects the frame or has failed.
-    pub fn try_queue(&self, frame: &Frame) -> Result<bool, Failure> {
+    pub fn try_queue(&self, frame: &OutgoingFrame) -> Result<bool, Failure> {
         if self.is_closing.get() {
             return Ok(true);
         }
         if self.is_finished.get() {
             return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
         }
-        match self.outbound.borrow_mut().push(&frame.0, frame.1.clone()) {
+        match self.outbound.borrow_mut().push(&frame.header, frame.body.clone()) {
             Err(error) if error.is_backpressure() => return Ok(false),
             result => result?,
         }
@@ -92,7 +89,7 @@ impl Sending {
     ///
     /// Fails if the link rejects the frame or has failed, or if the queue stays full for the heartbeat
     /// timeout.
-    pub async fn queue(&self, frame: &Frame) -> Result<(), Failure> {
+    pub async fn queue(&self, frame: &OutgoingFrame) -> Result<(), Failure> {
         let queued = self
             .space_available
             .until(|| self.try_queue(frame).map(|queued| queued.then_some(())).transpose());

@@ -42,7 +42,10 @@ fn a_joiner_that_crashes_halfway_becomes_one_member() {
         world.log("b").lose_identity();
         world.sim.bounce("b");
         world.await_current(&["b"]);
-        assert_eq!((world.history.last().members().len(), world.log("b").identity().0.id), (2, ReplicaId(2)));
+        assert_eq!(
+            (world.history.last().members().len(), world.log("b").identity().member.id),
+            (2, ReplicaId(2))
+        );
     });
 }
 

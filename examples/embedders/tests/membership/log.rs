@@ -29,13 +29,21 @@ impl History {
     }
 }
 
+/// What a replica must remember about itself.
+#[derive(Clone)]
+pub(crate) struct Identity {
+    pub(crate) member: Member,
+    /// The version of the roster with which it joined.
+    pub(crate) joined_at: u64,
+}
+
 /// The disk of one replica. It survives a crash.
 #[derive(Clone)]
 pub(crate) struct Log(Rc<Disk>);
 
 struct Disk {
     history: Rc<History>,
-    identity: RefCell<Option<(Member, u64)>>,
+    identity: RefCell<Option<Identity>>,
     /// How many entries the replica has received, and how many it has applied.
     received: Cell<usize>,
     applied: Cell<usize>,
@@ -64,7 +72,7 @@ impl Log {
     }
 
     pub(crate) fn store_identity(&self, member: Member, joined_at: u64) {
-        self.0.identity.replace(Some((member, joined_at)));
+        self.0.identity.replace(Some(Identity { member, joined_at }));
     }
 
     pub(crate) fn lose_identity(&self) {
@@ -75,7 +83,7 @@ impl Log {
         self.0.identity.borrow().is_some()
     }
 
-    pub(crate) fn identity(&self) -> (Member, u64) {
+    pub(crate) fn identity(&self) -> Identity {
         self.0.identity.borrow().clone().unwrap()
     }
 
@@ -103,7 +111,7 @@ impl Log {
     pub(crate) async fn roster_changed(&self) {
         let disk = &self.0;
         loop {
-            if self.leader() == Some(self.identity().0.id) {
+            if self.leader() == Some(self.identity().member.id) {
                 disk.received.set(disk.history.rosters.borrow().len());
                 if let Some(cluster) = &*disk.cluster.borrow() {
                     cluster.broadcast(&Bytes::from(disk.received.get().to_string()));

@@ -1,4 +1,4 @@
-//! Compares the libraries' public items with `snapshots/public-api`, and with the released commit.
+//! Compares the libraries' public items with `snapshots/public-api`, and with the released commits.
 //!
 //! The snapshots make every change of the API visible in review. `just public-api` updates them.
 
@@ -12,7 +12,7 @@ use replink_tests::skip::skipped;
 use replink_tests::{rules, snapshot};
 use serde_json::Value;
 
-use crate::released_api;
+use crate::released_api::{self, Listings};
 
 /// Auto traits that nearly every type has and that callers do not rely on.
 const OMITTED: [&str; 4] = [
@@ -53,7 +53,7 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
     run(cargo.env("RUSTDOC", rustdoc()));
 
     let target = metadata(&["--no-deps"])["target_directory"].as_str().unwrap().to_owned();
-    let mut listings = Vec::new();
+    let mut listings = Listings::new();
     for package in packages.into_iter().filter(Published::is_library) {
         let name = &package.name;
         let json = Path::new(&target).join(format!("doc/{}.json", name.replace('-', "_")));
@@ -63,7 +63,7 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
         let listing: String = lines.collect();
         snapshot::check(&format!("public-api/{name}.txt"), &listing);
         check_rules(name, &serde_json::from_slice(&fs::read(json).unwrap()).unwrap());
-        listings.push((package.name, listing));
+        listings.insert(package.name, listing);
     }
     released_api::check(&listings);
 }

@@ -139,8 +139,12 @@ packages:
 docs-rs:
     RUSTDOCFLAGS="--cfg docsrs -D warnings" cargo +nightly doc --no-deps --all-features $(.ci/published) --target-dir target/docs-rs
 
+# Check that the dependencies that compare MACs and tags are locked at reviewed versions.
+reviewed:
+    .ci/reviewed
+
 # Run the checks for a release that `.ci/run` does not include. RELEASING.md has the other steps.
-release-check: features msrv packages docs-rs
+release-check: reviewed features msrv packages docs-rs
     ! grep -n '^repository = "https://example' Cargo.toml
 
 # Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 12 minutes. See --help, or try: just workloads quorum --rounds 5

@@ -79,15 +79,6 @@ pub fn metadata(arguments: &[&str]) -> Value {
     serde_json::from_slice(&cargo(&[&common, arguments].concat()).stdout).unwrap()
 }
 
-/// Returns the source directory of a workspace member or dependency.
-pub fn sources(package: &str) -> PathBuf {
-    let metadata = metadata(&[]);
-    let mut packages = metadata["packages"].as_array().unwrap().iter();
-    let found =
-        packages.find(|found| found["name"] == package).expect("the package is not in the dependency graph");
-    Path::new(found["manifest_path"].as_str().unwrap()).parent().unwrap().to_owned()
-}
-
 /// Returns the packages that are published.
 pub fn published() -> Vec<Published> {
     let metadata = metadata(&["--no-deps"]);

@@ -191,7 +191,7 @@ impl<L> AwaitHello<L> {
                 acceptor_v2(&local.app, &key, hello.bytes(), &challenge, &self.binding)
             }
         };
-        challenge.fields_mut().mac = mac.into_bytes();
+        mac.write_to(&mut challenge.fields_mut().mac);
         let state = AwaitFinish {
             link: self.link,
             handshake: Handshake { config: self.config, binding: self.binding, key, hello, challenge },

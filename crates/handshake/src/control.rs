@@ -106,8 +106,8 @@ impl ControlSigner {
         fields.counter = self.last_counter.into();
         fields.echo = echo.into();
         fields.reason = reason;
-        let mac = control_mac(&self.key, &frame).into_bytes();
-        frame.fields_mut().mac = mac;
+        let mac = control_mac(&self.key, &frame);
+        mac.write_to(&mut frame.fields_mut().mac);
         (self.last_counter, frame)
     }
 }

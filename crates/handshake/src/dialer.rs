@@ -398,7 +398,8 @@ impl<L> AwaitChallenge<L> {
         let mut finish = Finish::new(local.cluster, local.replica, config.version);
         match config.version {
             Version::V1 => {
-                finish.fields_mut().mac = self.v1(challenge).mac(&self.key, Direction::Dialer).into_bytes();
+                let mac = self.v1(challenge).mac(&self.key, Direction::Dialer);
+                mac.write_to(&mut finish.fields_mut().mac);
             }
             Version::V2 => {
                 finish.set_release(local.release);
@@ -409,7 +410,7 @@ impl<L> AwaitChallenge<L> {
                 fields.lane = hello.fields().lane;
                 let binding = &self.context.binding;
                 let mac = dialer_v2(&local.app, &self.key, hello, challenge, &finish, binding);
-                finish.fields_mut().mac = mac.into_bytes();
+                mac.write_to(&mut finish.fields_mut().mac);
             }
         }
         let peer = Peer {

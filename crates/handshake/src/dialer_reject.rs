@@ -43,7 +43,7 @@ impl DialerRejectContext<'_> {
         fields.incarnation = self.local.incarnation.into();
         fields.lane = hello.lane;
         let mac = self.mac(&reject);
-        reject.fields_mut().mac = mac.into_bytes();
+        mac.write_to(&mut reject.fields_mut().mac);
         *reject.bytes()
     }
 

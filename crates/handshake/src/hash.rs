@@ -11,17 +11,21 @@ use zeroize::Zeroize;
 use crate::App;
 use crate::key_bytes::KeyBytes;
 
-/// A computed MAC, which is compared in constant time (H-3).
+/// A computed MAC. It can be checked against a received one, or written to an outgoing message.
+///
+/// It has no `==` and does not convert to bytes, so the only comparison is the constant-time one (H-3).
 pub(crate) struct Mac(Hash);
 
 impl Mac {
+    /// Returns whether `received` is this MAC.
     pub(crate) fn matches(&self, received: &[u8; 32]) -> bool {
         // H-3: `blake3::Hash` compares in constant time.
         self.0 == Hash::from_bytes(*received)
     }
 
-    pub(crate) fn into_bytes(self) -> [u8; 32] {
-        self.0.into()
+    /// Writes the MAC to its field in an outgoing message.
+    pub(crate) fn write_to(self, field: &mut [u8; 32]) {
+        *field = self.0.into();
     }
 }
 
@@ -65,4 +69,29 @@ pub(crate) fn finish(hasher: &mut Hasher, parts: &[&[u8]]) -> Hash {
         hasher.update(part);
     }
     hasher.finalize()
+}
+
+#[cfg(test)]
+mod tests {
+    use core::ops::Deref;
+
+    use static_assertions::assert_not_impl_any;
+
+    use super::*;
+
+    // H-3: each of these would allow a comparison that stops at the first wrong byte.
+    assert_not_impl_any!(Mac: PartialEq, PartialEq<[u8; 32]>, Into<[u8; 32]>, AsRef<[u8]>, Deref);
+
+    #[test]
+    fn a_mac_matches_only_if_every_bit_does() {
+        let compute = || keyed_mac(&[7; 32], &[b"message"]);
+        let mut received = [0; 32];
+        compute().write_to(&mut received);
+        assert!(compute().matches(&received));
+        for bit in 0..256 {
+            let mut forged = received;
+            forged[bit / 8] ^= 1 << (bit % 8);
+            assert!(!compute().matches(&forged), "bit {bit}");
+        }
+    }
 }

@@ -75,6 +75,7 @@ mod acceptor;
 mod agreement;
 mod app;
 mod binding;
+mod cipher;
 mod cluster;
 mod control;
 mod dialer;

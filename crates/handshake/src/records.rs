@@ -2,9 +2,9 @@
 
 use core::fmt;
 
-use aegis::aegis128x2::Aegis128X2;
 use thiserror::Error;
 
+use crate::cipher::{Cipher, TAG_LEN, WrongTag};
 use crate::hash::{keyed_in_place, keyed_secret};
 use crate::key_bytes::{KeyBytes, with_record_stack_wipe, with_stack_wipe};
 
@@ -16,12 +16,10 @@ pub const RECORD_CIPHERTEXT_MAX: usize = 65_536;
 pub const RECORD_HEAD_LEN: usize = 4;
 
 /// The size of the authentication tag that follows a record's ciphertext.
-pub const RECORD_TAG_LEN: usize = 16;
+pub const RECORD_TAG_LEN: usize = TAG_LEN;
 
 /// The bytes that a record adds to its plaintext.
 pub const RECORD_OVERHEAD: usize = RECORD_HEAD_LEN + RECORD_TAG_LEN;
-
-type Cipher = Aegis128X2<RECORD_TAG_LEN>;
 
 /// The reason why a record could not be sealed or opened. That direction of the link is then unusable.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,20 +94,12 @@ impl RecordSealer {
         let len = record.len().saturating_sub(RECORD_OVERHEAD);
         assert!((1..=RECORD_CIPHERTEXT_MAX).contains(&len), "invalid record length");
         let head = u32::try_from(len).expect("a record length fits in 32 bits").to_le_bytes();
-        let (into_head, rest) = record.split_at_mut(RECORD_HEAD_LEN);
-        let (mut ciphertext, tag) = rest.split_at_mut(len);
+        let (into_head, sealed) = record.split_at_mut(RECORD_HEAD_LEN);
         into_head.copy_from_slice(&head);
         with_record_stack_wipe(|| {
             let cipher = self.0.cipher()?;
             self.0.advance(); // S-4: advance first, so that a caught panic in `pieces` cannot reuse the nonce.
-            let mut encryptor = cipher.encryptor(&[]);
-            for piece in pieces {
-                let (into, rest) = ciphertext.split_at_mut(piece.len());
-                encryptor.update(piece, into);
-                ciphertext = rest;
-            }
-            assert!(ciphertext.is_empty(), "the pieces do not fill the record");
-            tag.copy_from_slice(&encryptor.finalize());
+            cipher.seal(pieces, sealed);
             Ok(())
         })
     }
@@ -170,11 +160,8 @@ impl RecordOpener {
         }
         self.broken = true; // Cleared below, on success only.
         with_record_stack_wipe(|| {
-            let mut decryptor = self.direction.cipher()?.decryptor(&[], plaintext);
-            // The lengths are equal, so `update` cannot overflow. On a bad tag the cipher zeroes the
-            // plaintext.
-            let opened = decryptor.update(ciphertext).and_then(|()| decryptor.finalize(tag).map(|_| ()));
-            opened.map_err(|_| RecordError::Tag)
+            let cipher = self.direction.cipher()?;
+            cipher.open(ciphertext, tag, plaintext).map_err(|WrongTag| RecordError::Tag)
         })?;
         self.direction.advance();
         self.broken = false;

@@ -71,7 +71,7 @@ pub(crate) fn reject<'a>(
                 authenticated = true;
                 reject.fields_mut().nonce = proof.nonce;
                 let mac = acceptor_v2(&local.app, proof.key, first_frame, &reject, proof.binding);
-                reject.fields_mut().mac = mac.into_bytes();
+                mac.write_to(&mut reject.fields_mut().mac);
             }
         }
         None => {} // The layout of an unknown version is unknown.

@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod attacks;
-mod constant_time;
 mod dialer_reject;
 mod introductions;
 mod pairwise;

@@ -145,8 +145,8 @@ impl TicketIssuer {
         let mac = with_stack_wipe(|| {
             ticket_mac(app, key, &self.nonce, index, binding.socket, &bytes, binding.payload)
         });
-        bytes.extend_from_slice(&mac.into_bytes());
-        debug_assert_eq!(bytes.len(), TICKET_LEN);
+        bytes.resize(TICKET_LEN, 0);
+        mac.write_to(bytes.last_chunk_mut().expect("a ticket ends with its MAC"));
         Ticket(bytes)
     }
 }

@@ -9,16 +9,22 @@ use std::process::{Command, Stdio};
 use replink_tests::c_programs::{Language, Linked};
 use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
+use replink_tests::shard_threads::wait_until;
 use replink_tests::watchdog::with_watchdog;
 use tempfile::TempDir;
 
+const AUTH: &str = "shared_secret_file = \"cluster.key\"";
+
+/// The drivers differ in how many frames one poll delivers. `auto` selects `io_uring` where it is available.
+const DRIVERS: [&str; 2] = ["auto", "poll"];
+
 /// Creates a directory with a key file and a `cluster.toml` for two replicas on loopback.
 fn cluster() -> TempDir {
-    cluster_with("shared_secret_file = \"cluster.key\"")
+    cluster_with(AUTH, "auto")
 }
 
-/// Like [`cluster`], with these lines in `[cluster.auth]`.
-fn cluster_with(auth: &str) -> TempDir {
+/// Like [`cluster`], with these lines in `[cluster.auth]`, and on this driver.
+fn cluster_with(auth: &str, driver: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let addresses = free_addresses(2);
     let key = folder.path().join("cluster.key");
@@ -26,7 +32,8 @@ fn cluster_with(auth: &str) -> TempDir {
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     let config = format!(
         "[cluster]\nname = \"orders\"\n[cluster.auth]\n{auth}\n\
-         [cluster.link]\nsend_queue_frames = 16\nreconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n\
+         [cluster.link]\ndriver = \"{driver}\"\n\
+         send_queue_frames = 16\nreconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n\
          [[cluster.nodes]]\nid = 0\naddress = \"{}\"\n[[cluster.nodes]]\nid = 1\naddress = \"{}\"\n",
         addresses[0], addresses[1]
     );
@@ -44,12 +51,29 @@ impl Running {
         Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn_guarded().unwrap())
     }
 
+    fn has_exited(&mut self) -> bool {
+        self.0.try_wait().unwrap().is_some()
+    }
+
     /// Waits for a successful exit and returns stdout.
     fn finish(self) -> String {
         let output = self.0.wait_with_output().unwrap();
         let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
         assert!(output.status.success(), "{:?}\n{out}\n{error}", output.status);
         out
+    }
+}
+
+/// Waits for a successful exit of both, and returns the stdout of each.
+///
+/// A replica waits forever for a peer that has failed, so the first to exit is checked first.
+fn finish_both(mut leader: Running, mut follower: Running) -> (String, String) {
+    wait_until("a replica has exited", || leader.has_exited() || follower.has_exited());
+    if follower.has_exited() {
+        let follower_output = follower.finish();
+        (leader.finish(), follower_output)
+    } else {
+        (leader.finish(), follower.finish())
     }
 }
 
@@ -72,14 +96,23 @@ fn programs(folder: &Path, linked: Linked) -> Option<[PathBuf; 2]> {
 }
 
 fn against_each_other(linked: Linked) {
-    let folder = cluster();
-    let Some([c, cpp]) = programs(folder.path(), linked) else { return };
-    for [leads, follows] in [[&c, &cpp], [&cpp, &c]] {
-        let follower = Running::start(follows, folder.path(), &["1", "follow"]);
-        let leader = Running::start(leads, folder.path(), &["0", "lead", "100"]);
-        let (leader_output, follower_output) = (leader.finish(), follower.finish());
-        assert!(leader_output.contains("done: 100 acknowledged, 0 answered"), "{leader_output}");
-        assert!(follower_output.contains("done: 0 acknowledged, 100 answered"), "{follower_output}");
+    let binaries = tempfile::tempdir().unwrap();
+    let Some([c, cpp]) = programs(binaries.path(), linked) else { return };
+    for driver in DRIVERS {
+        let folder = cluster_with(AUTH, driver);
+        for [leads, follows] in [[&c, &cpp], [&cpp, &c]] {
+            let follower = Running::start(follows, folder.path(), &["1", "follow"]);
+            let leader = Running::start(leads, folder.path(), &["0", "lead", "100"]);
+            let (leader_output, follower_output) = finish_both(leader, follower);
+            assert!(
+                leader_output.contains("done: 100 acknowledged, 0 answered"),
+                "{driver}: {leader_output}"
+            );
+            assert!(
+                follower_output.contains("done: 0 acknowledged, 100 answered"),
+                "{driver}: {follower_output}"
+            );
+        }
     }
 }
 
@@ -105,21 +138,24 @@ fn example(folder: &Path) -> Option<PathBuf> {
 #[test]
 fn readme_example_works() {
     with_watchdog(|| {
-        let folder = cluster();
-        let Some(example) = example(folder.path()) else { return };
-        let Some([_, cpp]) = programs(folder.path(), Linked::Dynamically) else { return };
-        let example = Running::start(&example, folder.path(), &["1"]);
-        let led = Running::start(&cpp, folder.path(), &["0", "lead", "20"]).finish();
-        assert!(led.contains("done: 20 acknowledged"), "{led}");
-        let output = example.finish();
-        assert!(output.contains("replica 0 authenticated"), "{output}");
+        let binaries = tempfile::tempdir().unwrap();
+        let Some(example) = example(binaries.path()) else { return };
+        let Some([_, cpp]) = programs(binaries.path(), Linked::Dynamically) else { return };
+        for driver in DRIVERS {
+            let folder = cluster_with(AUTH, driver);
+            let follower = Running::start(&example, folder.path(), &["1"]);
+            let leader = Running::start(&cpp, folder.path(), &["0", "lead", "20"]);
+            let (leader_output, follower_output) = finish_both(leader, follower);
+            assert!(leader_output.contains("done: 20 acknowledged"), "{driver}: {leader_output}");
+            assert!(follower_output.contains("replica 0 authenticated"), "{driver}: {follower_output}");
+        }
     });
 }
 
 #[test]
 fn warnings_go_to_stderr_without_a_log_callback() {
     with_watchdog(|| {
-        let folder = cluster_with("enabled = false");
+        let folder = cluster_with("enabled = false", "auto");
         let Some(example) = example(folder.path()) else { return };
         let mut running = Running::start(&example, folder.path(), &["1"]);
         let stderr = running.0.stderr.take().unwrap();

@@ -30,7 +30,10 @@ struct replica {
     struct ReplinkHandle *handle;
     uint8_t peer;
     bool leads, is_up, is_leaving, has_left;
-    uint32_t count, sent, acknowledged, answered;
+    /* A leader's Prepares. */
+    uint32_t count, sent, acknowledged;
+    /* A follower's Prepares. */
+    uint32_t received, answered;
     /* The number of bodies sent in place, and of those released again. */
     uint32_t lent, released;
     uint32_t full;
@@ -99,12 +102,20 @@ static void send_more(struct replica *replica) {
     }
 }
 
-static void acknowledge(struct replica *replica, const struct ReplinkEvent *event) {
-    struct ReplinkHeader header;
-    check(replink_header_init(replica->handle, &header, PREPARE_OK, 0), "header");
-    replink_header_set_view(&header, replink_header_view(event->header));
-    check(replink_queue(replica->handle, event->peer, event->lane, &header, NULL, 0, NULL, NULL), "acknowledge");
-    replica->answered++;
+/* One poll can deliver more Prepares than the send queue holds answers. */
+static void answer_more(struct replica *replica) {
+    while (replica->answered < replica->received) {
+        struct ReplinkHeader header;
+        check(replink_header_init(replica->handle, &header, PREPARE_OK, 0), "header");
+        replink_header_set_view(&header, replica->answered);
+        enum ReplinkStatus status = replink_queue(replica->handle, replica->peer, 0, &header, NULL, 0, NULL, NULL);
+        if (status == REPLINK_STATUS_BACKPRESSURE) {
+            replica->full++;
+            return; /* resume on DRAINED */
+        }
+        check(status, "acknowledge");
+        replica->answered++;
+    }
 }
 
 static int on_event(void *user, const struct ReplinkEvent *event) {
@@ -118,6 +129,7 @@ static int on_event(void *user, const struct ReplinkEvent *event) {
         break;
     case REPLINK_EVENT_KIND_DRAINED:
         send_more(replica);
+        answer_more(replica);
         break;
     case REPLINK_EVENT_KIND_FRAME:
         if (event->header->command == PREPARE_OK) {
@@ -126,10 +138,12 @@ static int on_event(void *user, const struct ReplinkEvent *event) {
         } else {
             require(event->header->command == PREPARE, "the frame is a Prepare");
             uint32_t view = replink_header_view(event->header);
+            require(view == replica->received, "Prepares arrive in order");
             size_t len = view % 3 == 0 ? LARGE : view % 1000;
             require(event->body_len == len && replink_header_size(event->header) == 256 + len, "the frame has the expected size");
             require(len == 0 || event->body[len - 1] == (unsigned char)view, "the body is intact");
-            acknowledge(replica, event);
+            replica->received++;
+            answer_more(replica);
         }
         break;
     case REPLINK_EVENT_KIND_DOWN:

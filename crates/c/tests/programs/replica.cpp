@@ -132,23 +132,22 @@ private:
             break;
         case REPLINK_EVENT_KIND_DRAINED:
             send_more();
+            answer_more();
             break;
         case REPLINK_EVENT_KIND_FRAME: {
             std::uint32_t view = replink_header_view(event.header);
             if (event.header->command == prepare_ok) {
-                require(view == acknowledged, "acknowledgements arrive in order");
-                acknowledged++;
+                // The README's example lets one acknowledgement cover the earlier Prepares.
+                require(view >= acknowledged && view < sent, "acknowledgements arrive in order");
+                acknowledged = view + 1;
                 break;
             }
+            require(view == received, "Prepares arrive in order");
             require(event.body_len == length_of(view), "the frame has the expected size");
             Memory expected(event.body_len, static_cast<std::uint8_t>(view));
             require(expected == Memory(event.body, event.body + event.body_len), "the body is intact");
-            ReplinkHeader header;
-            check(replink_header_init(handle.get(), &header, prepare_ok, 0), "header");
-            replink_header_set_view(&header, view);
-            check(replink_queue(handle.get(), event.peer, event.lane, &header, nullptr, 0, nullptr, nullptr),
-                  "acknowledge");
-            answered++;
+            received++;
+            answer_more();
             break;
         }
         case REPLINK_EVENT_KIND_DOWN:
@@ -178,9 +177,24 @@ private:
         }
     }
 
+    // One poll can deliver more Prepares than the send queue holds answers.
+    void answer_more() {
+        while (answered < received) {
+            ReplinkHeader header;
+            check(replink_header_init(handle.get(), &header, prepare_ok, 0), "header");
+            replink_header_set_view(&header, answered);
+            ReplinkStatus status = replink_queue(handle.get(), peer, 0, &header, nullptr, 0, nullptr, nullptr);
+            if (status == REPLINK_STATUS_BACKPRESSURE) {
+                return; // resume on DRAINED
+            }
+            check(status, "acknowledge");
+            answered++;
+        }
+    }
+
     std::uint8_t peer;
     bool leads, is_up = false, is_leaving = false, has_left = false;
-    std::uint32_t count, sent = 0, acknowledged = 0, answered = 0, lent = 0, released = 0;
+    std::uint32_t count, sent = 0, acknowledged = 0, received = 0, answered = 0, lent = 0, released = 0;
     std::string failure;
     std::vector<Owned<ReplinkShard>> shards;
     Owned<ReplinkHandle> handle;

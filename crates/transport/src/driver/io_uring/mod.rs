@@ -133,6 +133,7 @@ impl IoUringDriver {
     fn with_features(features: Features, busy_poll: Duration, faults: Option<Faults>) -> io::Result<Self> {
         let mut ring = Ring::new(features, faults)?;
         let waker = Waker::new(&mut ring)?;
+        let outer_loop = OuterLoop::new(&waker)?;
         Ok(Self {
             waker,
             ring,
@@ -144,7 +145,7 @@ impl IoUringDriver {
             accepts_next: false,
             remainder_next: false,
             sends: 0,
-            outer_loop: OuterLoop::new()?,
+            outer_loop,
             busy_poll: BusyPoll::new(busy_poll),
             active: ActiveSet::default(),
             polled: Vec::new(),
@@ -354,7 +355,7 @@ impl IoUringDriver {
 
     /// Switches to serving an outer event loop that waits on this driver's descriptor.
     fn serve_outer_loop(&mut self) -> io::Result<()> {
-        self.outer_loop.set_up(&mut self.ring, self.waker.switch_to_eventfd())?;
+        self.outer_loop.set_up(&mut self.ring, &self.waker)?;
         self.stop_polling();
         for registered in self.registered.values_mut() {
             if let Registered::Connected(connection) = registered {
@@ -667,8 +668,8 @@ impl Driver for IoUringDriver {
     }
 }
 
-/// The descriptor becomes readable when the driver has work. This takes effect at the first wait after the
-/// descriptor is requested.
+/// The descriptor becomes readable when the driver has work. It is also readable from the first request for it
+/// until the next wait.
 impl AsFd for IoUringDriver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.outer_loop.descriptor()

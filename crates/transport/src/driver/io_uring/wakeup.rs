@@ -53,10 +53,13 @@ impl Waker {
         Arc::new(move || shared.wake())
     }
 
-    /// Makes all later wake-ups use the eventfd, and returns it.
-    pub(super) fn switch_to_eventfd(&self) -> BorrowedFd<'_> {
-        self.shared.for_outer_loop.store(true, Ordering::SeqCst);
+    pub(super) fn eventfd(&self) -> BorrowedFd<'_> {
         self.shared.event.as_fd()
+    }
+
+    /// Makes all later wake-ups use the eventfd.
+    pub(super) fn switch_to_eventfd(&self) {
+        self.shared.for_outer_loop.store(true, Ordering::SeqCst);
     }
 
     /// Records that the driver has seen the wake-up.
@@ -101,6 +104,9 @@ const ENDED: epoll::EventFlags =
 /// ms. So the sockets are added to the `epoll` too, and are read directly when it reports them. The eventfd
 /// covers everything else. Both add a cost to every completion, so they are set up only once the descriptor
 /// has been requested.
+///
+/// The setup is part of the driver's next wait. Until then the descriptor is always readable, so that a loop
+/// that requests it just before it sleeps returns to that wait.
 pub(super) struct OuterLoop {
     epoll: OwnedFd,
     wanted: AtomicBool,
@@ -109,8 +115,10 @@ pub(super) struct OuterLoop {
 }
 
 impl OuterLoop {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(super) fn new(waker: &Waker) -> io::Result<Self> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        // An eventfd is always writable, so this keeps the `epoll` readable until `set_up` changes the flags.
+        epoll::add(&epoll, waker.eventfd(), epoll::EventData::new_u64(RING), epoll::EventFlags::OUT)?;
         Ok(Self { epoll, wanted: AtomicBool::new(false), event: None })
     }
 
@@ -130,12 +138,14 @@ impl OuterLoop {
         self.event.is_none() && self.is_wanted()
     }
 
-    /// Adds an eventfd for the ring, and the waker's eventfd `wakes`. The caller must [watch](Self::watch)
-    /// the sockets.
-    pub(super) fn set_up(&mut self, ring: &mut Ring, wakes: BorrowedFd<'_>) -> io::Result<()> {
+    /// Makes the descriptor report the ring's completions and the wake-ups of `waker`. The caller must
+    /// [watch](Self::watch) the sockets.
+    pub(super) fn set_up(&mut self, ring: &mut Ring, waker: &Waker) -> io::Result<()> {
+        waker.switch_to_eventfd();
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         self.add(event.as_fd(), RING, epoll::EventFlags::IN)?;
-        self.add(wakes, RING, epoll::EventFlags::IN)?;
+        let on_wake_up = epoll::EventFlags::IN | epoll::EventFlags::ET;
+        epoll::modify(&self.epoll, waker.eventfd(), epoll::EventData::new_u64(RING), on_wake_up)?;
         ring.register_eventfd(event.as_fd())?;
         self.event = Some(event);
         Ok(())

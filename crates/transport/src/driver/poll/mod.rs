@@ -528,7 +528,8 @@ impl<P: Poller> Driver for PollDriver<P> {
     }
 }
 
-/// The descriptor becomes readable when the driver has work.
+/// The descriptor becomes readable when the driver has work. It is also readable from the first request for it
+/// until the next wait.
 impl AsFd for PollDriver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.waker.set_outer_loop();
@@ -588,7 +589,11 @@ impl Waker {
 
     /// Records that an outer event loop may wait on the driver's descriptor from now on.
     fn set_outer_loop(&self) {
-        self.0.outer_loop.store(true, Ordering::SeqCst);
+        if !self.0.outer_loop.swap(true, Ordering::SeqCst) {
+            // Earlier wake-ups and unwatched connections left no trace in the poller, and the loop may
+            // already have asked whether the driver is busy.
+            (self.0.poller)();
+        }
     }
 
     #[inline]

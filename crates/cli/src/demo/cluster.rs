@@ -14,7 +14,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use replink_transport::config::Config;
+use replink_transport::config::DriverChoice;
+use replink_transport::driver::SystemDriver;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -95,10 +96,17 @@ impl Cluster {
             std::fs::write(cluster.config_path(replica), toml)
                 .map_err(DemoError::io("can't write cluster.toml"))?;
         }
-        // Report an unavailable driver once here, instead of once per replica.
-        let driver = driver.as_str();
-        Config::load(cluster.config_path(0)).map_err(|problem| DemoError::Driver { driver, problem })?;
+        cluster.check_driver()?;
         Ok(cluster)
+    }
+
+    /// Reports an unavailable driver before any replica starts. Only creating one shows whether the kernel
+    /// allows it.
+    fn check_driver(&self) -> Result<(), DemoError> {
+        if matches!(self.driver, Driver::IoUring) {
+            SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).map_err(DemoError::NoIoUring)?;
+        }
+        Ok(())
     }
 
     /// Starts a capturing relay in front of each backup. Returns the roster for replica 0, which dials all

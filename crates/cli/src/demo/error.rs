@@ -2,7 +2,6 @@
 
 use std::io;
 
-use replink_transport::config::ConfigErrors;
 use thiserror::Error;
 
 /// The ways in which the demo can fail.
@@ -12,8 +11,8 @@ pub(super) enum DemoError {
     Io { what: String, source: io::Error },
     #[error("can't get random bytes from the operating system: {0}")]
     Entropy(#[from] replink_transport::EntropyError),
-    #[error("with --driver {driver}: {problem}")]
-    Driver { driver: &'static str, problem: ConfigErrors },
+    #[error("with --driver io_uring: {0}")]
+    NoIoUring(io::Error),
     #[error("replica {replica} ended unexpectedly ({status}), the replication is incomplete")]
     Died { replica: u8, status: String },
     #[error("replica {replica}: {message}")]

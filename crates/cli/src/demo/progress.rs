@@ -1,5 +1,6 @@
 //! Follows the replicas' reports, draws the progress bar, and detects failure.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -54,27 +55,35 @@ pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {
                     as_f64(bytes) / as_f64(micros)
                 ));
             }
-            Some("failed") => {
-                // Report a dead backup rather than the lost link that it causes. The deadline is fixed
-                // because the other replicas keep sending reports.
-                let deadline = Instant::now() + EXIT_REPORT_TIMEOUT;
-                let left = || deadline.saturating_duration_since(Instant::now());
-                while let Some((other, report)) = cluster.next_report(left()) {
-                    match report {
-                        Report::Ended if other != replica => {
-                            let status = cluster.exit_status(other);
-                            return Err(DemoError::Died { replica: other, status });
-                        }
-                        Report::Interrupted => return Err(DemoError::Interrupted),
-                        Report::Ended | Report::Event(_) => {}
-                    }
-                }
-                let message = event.get("message").and_then(Value::as_str).unwrap_or("failed").to_owned();
-                return Err(DemoError::Replica { replica, message });
-            }
+            Some("failed") => return Err(first_cause(cluster, replica, &event)),
             _ => {}
         }
     }
+}
+
+/// Returns the error to show after `replica` has sent the report `failure`.
+///
+/// A replica that dies without a report makes the others fail, so it is the better explanation. One that has
+/// reported a failure of its own exits as expected.
+fn first_cause(cluster: &mut Cluster, replica: u8, failure: &Value) -> DemoError {
+    let mut failed = BTreeSet::from([replica]);
+    // The deadline is fixed, because the other replicas keep sending reports.
+    let deadline = Instant::now() + EXIT_REPORT_TIMEOUT;
+    let left = || deadline.saturating_duration_since(Instant::now());
+    while let Some((other, report)) = cluster.next_report(left()) {
+        match report {
+            Report::Event(event) if event["event"] == "failed" => {
+                failed.insert(other);
+            }
+            Report::Ended if !failed.contains(&other) => {
+                return DemoError::Died { replica: other, status: cluster.exit_status(other) };
+            }
+            Report::Interrupted => return DemoError::Interrupted,
+            Report::Ended | Report::Event(_) => {}
+        }
+    }
+    let message = failure["message"].as_str().unwrap_or("failed").to_owned();
+    DemoError::Replica { replica, message }
 }
 
 /// Prints one line of the demo's narration.

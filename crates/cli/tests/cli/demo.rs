@@ -2,10 +2,16 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use crate::support::process::{Running, finish, replink};
 use replink_tests::children::Guard;
 use replink_tests::skip::skipped;
+use replink_transport::config::DriverChoice;
+use replink_transport::driver::SystemDriver;
+
+use crate::support::process::{Running, finish, replink};
+#[cfg(target_os = "linux")]
+use crate::support::{process::Finished, sandbox::Sandbox};
 
 #[test]
 fn replicates_its_own_executable_and_rejects_impostors() {
@@ -86,14 +92,41 @@ fn invalid_arguments_are_refused() {
     }
 }
 
-/// An unavailable driver must be reported before any replica starts.
 #[test]
-fn io_uring_works_or_is_reported_as_unavailable() {
-    let demo = finish(replink().args(["demo", "--replicas", "2", "--driver", "io_uring"]));
-    if !demo.status.success() {
-        assert!(demo.stderr.contains("demo failed: with --driver io_uring: "), "{}", demo.stderr);
-        assert!(!demo.stdout.contains("replicating"), "{}", demo.stdout);
+fn runs_on_io_uring() {
+    if let Err(error) = SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1) {
+        return skipped(error);
     }
+    let demo = finish(replink().args(["demo", "--replicas", "2", "--driver", "io_uring"]));
+    assert!(demo.status.success(), "{}", demo.stderr);
+}
+
+/// Runs the demo under a seccomp filter that denies these system calls.
+#[cfg(target_os = "linux")]
+fn demo_without(calls: &[&str], driver: &str) -> Finished {
+    let mut demo = replink();
+    demo.args(["demo", "--driver", driver]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    Running::new(Sandbox::denying(calls).spawn(&mut demo)).finish()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn forbidden_io_uring_is_reported_before_any_replica_starts() {
+    let demo = demo_without(&["io_uring_setup"], "io_uring");
+    assert_eq!(demo.status.code(), Some(1), "{}", demo.stderr);
+    let expected =
+        "demo failed: with --driver io_uring: io_uring can't be used here: Operation not permitted";
+    assert!(demo.stderr.contains(expected), "{}", demo.stderr);
+    assert!(!demo.stdout.contains("replicating"), "{}", demo.stdout);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn replicas_that_all_fail_to_start_give_their_reason() {
+    // Only the replicas create a poller.
+    let demo = demo_without(&["epoll_create1"], "poll");
+    assert_eq!(demo.status.code(), Some(1), "{}", demo.stderr);
+    assert!(demo.stderr.contains("Operation not permitted"), "{}", demo.stderr);
 }
 
 /// Uses a small tmpfs in a private mount namespace.

@@ -56,7 +56,7 @@ impl SystemDriver {
             }),
             Choice::IoUring => {
                 let explain = |error: io::Error| {
-                    let advice = "set cluster.link.driver to \"auto\" or \"poll\"";
+                    let advice = "choose the driver \"auto\" or \"poll\" instead (cluster.link.driver)";
                     io::Error::new(error.kind(), format!("io_uring can't be used here: {error}; {advice}"))
                 };
                 Self::io_uring(busy_poll, count).map_err(explain)

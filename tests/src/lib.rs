@@ -4,6 +4,7 @@
 pub mod alone;
 pub mod c_programs;
 pub mod children;
+pub mod descriptors;
 pub mod drivers;
 pub mod fixtures;
 pub mod forge;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{Write, stderr};
 use std::sync::Mutex;
-use std::thread;
+use std::{env, thread};
 
 /// The prefix of a line that reports a skipped test.
 const PREFIX: &str = "skipped: ";
@@ -18,6 +18,17 @@ pub fn skipped(why: impl Display) {
     let thread = thread::current();
     let test = thread.name().unwrap_or_default();
     pass_on(&format!("{PREFIX}{test}: {why}"));
+}
+
+/// Returns whether all of these programs are on `PATH`. If not, reports the current test as skipped.
+pub fn has_programs(programs: &[&str]) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let is_installed = |program| env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    let missing = programs.iter().find(|&program| !is_installed(program));
+    if let Some(program) = missing {
+        skipped(format_args!("{program} is not installed"));
+    }
+    missing.is_none()
 }
 
 /// Prints each line of `log` that reports a skipped test, once. Also used for the output of child test

@@ -6,6 +6,8 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::descriptors::Reservation;
+
 /// The time limit for one test. It is generous, so that only a hang exceeds it.
 pub const TEST_TIME_MAX: Duration = Duration::from_secs(240);
 
@@ -16,13 +18,17 @@ pub fn test_deadline() -> Instant {
 
 /// Runs `test` on its own thread, and fails if it takes longer than [`TEST_TIME_MAX`].
 ///
+/// The time starts once the process has enough [descriptors](crate::descriptors) for another test.
+///
 /// # Panics
 ///
 /// If `test` panics or times out.
 pub fn with_watchdog<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> T {
+    let _descriptors = Reservation::ordinary();
     let (done, wait) = channel();
     let name = thread::current().name().unwrap_or("test").to_owned();
     let spawned = thread::Builder::new().name(name).spawn(move || {
+        Reservation::inherit();
         let result = test();
         let _ = done.send(());
         result

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
+use replink_tests::descriptors::with_descriptors;
 use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, plain, wire};
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{
@@ -255,9 +256,11 @@ fn idle_links_need_about_as_much_memory_with_io_uring_as_with_poll() {
     if SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).is_err() {
         return skipped("io_uring is unavailable");
     }
-    let [poll, io_uring] = ["poll", "io_uring"].map(peak_memory_of_idle_links);
-    assert!(io_uring <= 2 * poll, "{io_uring} bytes with io_uring, {poll} with poll");
-    assert!(poll < 3 << 20, "{poll} bytes with poll");
+    with_descriptors(250, || {
+        let [poll, io_uring] = ["poll", "io_uring"].map(peak_memory_of_idle_links);
+        assert!(io_uring <= 2 * poll, "{io_uring} bytes with io_uring, {poll} with poll");
+        assert!(poll < 3 << 20, "{poll} bytes with poll");
+    });
 }
 
 /// Connects two nodes with 100 links and sends a few frames on each. Once the links are idle, returns the most

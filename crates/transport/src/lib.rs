@@ -105,7 +105,15 @@ mod socket_options;
 mod sync;
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
-// `replink-tests` depends on this crate with all its features, so the unit tests include only this file of it.
+// `replink-tests` depends on this crate with all its features, so the unit tests include only these files of it.
+#[cfg(test)]
+#[path = "../../../tests/src/descriptors.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the file is also a module of `replink-tests`")]
+mod descriptors;
+#[cfg(test)]
+#[path = "../../../tests/src/skip.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the file is also a module of `replink-tests`")]
+mod skip;
 #[cfg(test)]
 #[path = "../../../tests/src/watchdog.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the file is also a module of `replink-tests`")]

@@ -14,6 +14,7 @@ use replink_tests::alone::alone;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, prepare, start_all};
+use replink_tests::skip::skipped;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::node::{Node, NodeOptions, Shard};
 
@@ -178,7 +179,7 @@ fn a_waker_ends_a_poll_without_timeout() {
 fn node_starts_no_thread_except_for_busy_keepalives() {
     alone(None, || {
         let threads = || fs::read_dir("/proc/self/task").map(Iterator::count);
-        let Ok(before) = threads() else { return }; // no `/proc` on this system
+        let Ok(before) = threads() else { return skipped("needs /proc") };
         let fixture = ClusterFixture::new(3, "");
         let mut replicas = start_all(&fixture, AUTH, FAST_RECONNECT, 4);
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 2));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use replink_frame::{GoodbyeReason, ReplicaId, Status};
 use replink_handshake::{DialError, DialTarget};
+use replink_tests::descriptors::with_descriptors;
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{
@@ -271,43 +272,51 @@ fn dialer_refuses_a_node_with_the_wrong_id() {
 /// A normal start must not trip the flood limits, even with many lanes and all replicas on one address.
 #[test]
 fn all_lanes_come_up_without_a_refusal() {
-    with_watchdog(|| {
-        for lanes in [17, 64] {
-            let fixture = ClusterFixture::new(3, "");
-            // One thread runs hundreds of handshakes at once, and none may time out.
-            let auth = format!("{AUTH}\nhandshake_timeout = \"1h\"");
-            let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\nlanes = {lanes}");
-            let mut replicas = start_all(&fixture, &auth, &link, 1);
-            poll_until(&mut replicas, "all lanes are up", |all| {
-                all.iter().all(|one| one.links() == 2 * lanes)
-            });
-            for replica in &replicas {
-                let stats = replica.handle().stats();
-                assert_eq!((stats.closed_unread, stats.broken), (0, 0), "{lanes} lanes");
-                assert_eq!((replica.refusals().count(), replica.warnings().count()), (0, 0), "{lanes} lanes");
+    with_descriptors(450, || {
+        with_watchdog(|| {
+            for lanes in [17, 64] {
+                let fixture = ClusterFixture::new(3, "");
+                // One thread runs hundreds of handshakes at once, and none may time out.
+                let auth = format!("{AUTH}\nhandshake_timeout = \"1h\"");
+                let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\nlanes = {lanes}");
+                let mut replicas = start_all(&fixture, &auth, &link, 1);
+                poll_until(&mut replicas, "all lanes are up", |all| {
+                    all.iter().all(|one| one.links() == 2 * lanes)
+                });
+                for replica in &replicas {
+                    let stats = replica.handle().stats();
+                    assert_eq!((stats.closed_unread, stats.broken), (0, 0), "{lanes} lanes");
+                    assert_eq!(
+                        (replica.refusals().count(), replica.warnings().count()),
+                        (0, 0),
+                        "{lanes} lanes"
+                    );
+                }
             }
-        }
+        });
     });
 }
 
 /// Accepting in batches lets established links make progress in between, and bounds the descriptors held.
 #[test]
 fn one_poll_accepts_at_most_64_connections() {
-    with_watchdog(|| {
-        for driver in ["poll", "auto"] {
-            let fixture = ClusterFixture::new(3, "");
-            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}driver = \"{driver}\"\n"));
-            let mut node = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(2)), 1)];
-            let clients: Vec<_> = (0..300).map(|_| fixture.raw(2, 9)).collect();
-            let (mut before, mut polls) = (0, 0);
-            while before < clients.len() as u64 {
-                node[0].poll(Duration::from_millis(10));
-                let accepted = node[0].handle().stats().accepted;
-                assert!(accepted - before <= 64, "{} in one poll of {driver}", accepted - before);
-                polls += usize::from(accepted > before);
-                before = accepted;
+    with_descriptors(400, || {
+        with_watchdog(|| {
+            for driver in ["poll", "auto"] {
+                let fixture = ClusterFixture::new(3, "");
+                let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}driver = \"{driver}\"\n"));
+                let mut node = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(2)), 1)];
+                let clients: Vec<_> = (0..300).map(|_| fixture.raw(2, 9)).collect();
+                let (mut before, mut polls) = (0, 0);
+                while before < clients.len() as u64 {
+                    node[0].poll(Duration::from_millis(10));
+                    let accepted = node[0].handle().stats().accepted;
+                    assert!(accepted - before <= 64, "{} in one poll of {driver}", accepted - before);
+                    polls += usize::from(accepted > before);
+                    before = accepted;
+                }
+                assert!(polls > 300 / 64);
             }
-            assert!(polls > 300 / 64);
-        }
+        });
     });
 }

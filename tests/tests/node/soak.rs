@@ -1,6 +1,7 @@
 //! A short soak test for descriptor and memory leaks. `just soak` runs a longer one.
 
 use replink_tests::alone::alone;
+use replink_tests::skip::skipped;
 use replink_tests::soak::Soak;
 
 #[test]
@@ -9,7 +10,7 @@ fn soak_of_links_and_failed_handshakes_leaks_nothing() {
     alone(None, || {
         let mut soak = Soak::new();
         soak.run(200);
-        let Some(before) = soak.held() else { return }; // no `/proc` on this system
+        let Some(before) = soak.held() else { return skipped("needs /proc") };
         soak.run(1000);
         let after = soak.held().unwrap();
         assert_eq!(soak.counts(), (1200, 600));

@@ -206,10 +206,10 @@ fn cycle_detection_works() {
 #[test]
 fn committed_files_are_text_except_corpora_fixtures_and_images() {
     let listed = Command::new("git").arg("-C").arg(root()).args(["ls-files", "-z"]).output_guarded();
-    let Ok(listed) = listed.map(|output| String::from_utf8(output.stdout).unwrap()) else {
-        skipped("git is not available");
-        return;
-    };
+    let listed = listed.map(|output| String::from_utf8(output.stdout).unwrap()).unwrap_or_default();
+    if listed.is_empty() {
+        return skipped("needs git and a checkout");
+    }
     let may_be_binary = |file: &str| {
         ["fuzz/corpus/", "tests/compat/fixtures/"].iter().any(|folder| file.starts_with(folder))
             || Path::new(file).extension().is_some_and(|extension| extension == "png")

@@ -407,8 +407,8 @@ fn modified_ticket_or_state_is_refused() {
         let fixed = HEAD_LEN..STATE_AT + 40 + 256;
         let offsets: Vec<_> = fixed.map(Some).chain([None; 20]).collect();
         for make in [link, sealed_link] {
-            // Work in chunks to stay below the file descriptor limit.
-            for offsets in offsets.chunks(48) {
+            // Work in chunks to hold fewer than 128 descriptors.
+            for offsets in offsets.chunks(32) {
                 let (links, peers): (Vec<_>, Vec<_>) = (0..=offsets.len()).map(|_| make()).unzip();
                 let outcome = hand_off_via_proxy(links, |proxy| {
                     for &offset in offsets {

@@ -10,10 +10,10 @@ use std::thread;
 use replink_tests::children::{Guard, Guarded};
 use replink_tests::process::{children_of, is_running};
 use replink_tests::shard_threads::wait_until;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::support::process::replink;
+use crate::support::process::{pid, replink};
 
 /// A demo that cannot finish. Replica 0 has a link to replica 1, and waits for replica 2, which is blocked.
 struct HeldDemo {
@@ -74,7 +74,7 @@ impl HeldDemo {
 }
 
 fn send(signal: Signal, process: u32) {
-    kill_process(Pid::from_raw(process.try_into().unwrap()).unwrap(), signal).unwrap();
+    kill_process(pid(process), signal).unwrap();
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::support::cluster::Cluster;
 use crate::support::peer;
 use crate::support::process::{Running, TEST_TIMEOUT, serve_command};
 use crate::support::scrape::Samples;
+use replink_tests::descriptors::with_descriptors;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::nodes::connect_from;
@@ -20,6 +21,9 @@ use replink_tests::skip::skipped;
 
 /// The minimum duration of the flood.
 const FLOOD: Duration = Duration::from_secs(4);
+
+/// The most connections that each of the two flooding threads keeps open.
+const OPEN_PER_FLOODER_MAX: usize = 500;
 
 /// The limits on resource use, from `docs/security.md`.
 const LOG_BYTES_MAX: usize = 32 * 1024;
@@ -46,6 +50,10 @@ fn resource_usage(process: u32) -> Option<(usize, usize)> {
 
 #[test]
 fn flood_does_not_disrupt_links_metrics_or_logs() {
+    with_descriptors(2 * OPEN_PER_FLOODER_MAX + 32, flood_a_replica);
+}
+
+fn flood_a_replica() {
     // The flood comes from 127.0.0.10 and up, which are not in the roster.
     let cluster = Cluster::new("", "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"1h\"");
     let metrics = free_addresses(1)[0];
@@ -80,7 +88,7 @@ fn flood_does_not_disrupt_links_metrics_or_logs() {
                     if count % 4 == 0 {
                         open.push(stream);
                     }
-                    if open.len() > 500 {
+                    if open.len() > OPEN_PER_FLOODER_MAX {
                         open.clear();
                     }
                 }

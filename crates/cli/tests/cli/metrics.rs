@@ -27,6 +27,10 @@ use replink_tests::raw_peer::{RawPeer, command};
 #[test]
 #[cfg(target_os = "linux")]
 fn health_check_answers_when_descriptors_are_exhausted() {
+    use rustix::process::{Resource, Rlimit, prlimit};
+
+    use crate::support::process::pid;
+
     let cluster = Cluster::new("handshake_timeout = \"1h\"\nmax_pending_per_address = 100", "");
     let address = free_addresses(1)[0];
     // Replica 2 dials no peer, so its descriptors are stable once it has fully started.
@@ -45,10 +49,8 @@ fn health_check_answers_when_descriptors_are_exhausted() {
         numbers.filter(|&number| number < 100).collect()
     };
     let limit = open().into_iter().max().unwrap() + 1;
-    let limited = std::process::Command::new("prlimit")
-        .args(["--pid", &process.to_string(), &format!("--nofile={limit}:")])
-        .status_guarded();
-    assert!(limited.unwrap().success());
+    let lowered = Rlimit { current: Some(limit as u64), maximum: Some(limit as u64) };
+    prlimit(Some(pid(process)), Resource::Nofile, lowered).unwrap();
     // Use up the remaining descriptors with handshakes that outlast the test.
     let (mut idle, begun) = (Vec::new(), Instant::now());
     for taken in open().len()..limit {
@@ -74,8 +76,8 @@ fn replica_does_not_start_without_a_working_health_check() {
     let mut started = Vec::new();
     for limit in 6..32 {
         let serve = serve_command(&cluster.config(), 2);
-        let mut serve = std::process::Command::new("prlimit")
-            .arg(format!("--nofile={limit}"))
+        let mut serve = std::process::Command::new("sh")
+            .args(["-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"])
             .arg(serve.get_program())
             .args(serve.get_args())
             .args(["--metrics", &address.to_string()])

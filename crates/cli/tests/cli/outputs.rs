@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::peer;
-use crate::support::process::{Running, TEST_TIMEOUT, finish, replink, serve_command};
+use crate::support::process::{Running, TEST_TIMEOUT, finish, replink, send_signal, serve_command};
 use crate::support::scrape::Samples;
 use crate::support::terminal::Terminal;
 use nix::sys::fanotify::{EventFFlags, Fanotify, InitFlags, MarkFlags, MaskFlags};
@@ -58,8 +58,7 @@ impl Serve {
     }
 
     fn signal(&self, name: &str) {
-        let kill = Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status();
-        assert!(kill.unwrap().success());
+        send_signal(self.child.id(), name);
     }
 
     fn terminate(&mut self) -> ExitStatus {
@@ -284,8 +283,7 @@ fn log_on_a_terminal(cluster: &Cluster, no_color: Option<&str>) -> String {
     drop(command);
     let mut started = BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(started.next().unwrap().unwrap().contains("listening"));
-    let kill = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
-    assert!(kill.unwrap().success());
+    send_signal(child.id(), "TERM");
     let log = terminal.read_to_end();
     assert!(child.wait().unwrap().success());
     log
@@ -358,7 +356,7 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
                   ip addr add 192.0.2.2/24 dev swallow && ip link set nobody up && ip link set swallow up && \
                   ip neigh add 192.0.2.1 lladdr 02:00:00:00:00:01 dev swallow && \
                   mount --bind \"$1\" /etc/resolv.conf || exit 99; shift; echo prepared; exec \"$@\"";
-    let mut child = Command::new("unshare")
+    let started = Command::new("unshare")
         .args(["--net", "--mount", "sh", "-c", script, "sh"])
         .arg(&resolver)
         .args([env!("CARGO_BIN_EXE_replink"), "serve", "--events", "json", "--replica-id", "1", "--config"])
@@ -367,8 +365,11 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
         .env_remove("RES_OPTIONS")
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
-        .spawn_guarded()
-        .unwrap();
+        .spawn_guarded();
+    let Ok(mut child) = started else {
+        skipped("unshare is not installed");
+        return None;
+    };
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     if lines.next().and_then(Result::ok).as_deref() != Some("prepared") {
         skipped("cannot create namespaces");

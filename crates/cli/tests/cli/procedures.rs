@@ -4,10 +4,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use replink_tests::skip::has_programs;
+
 use crate::support::operator::Operator;
 
-/// Starts a cluster by following "First start".
-fn started() -> Operator {
+/// Starts a cluster by following "First start". Returns `None` if a program that the manual uses is missing.
+fn started() -> Option<Operator> {
+    if !has_programs(&["awk", "grep", "sed"]) {
+        return None;
+    }
     let mut operator = Operator::new();
     operator.follow("First start");
     assert_linked(&operator, 3);
@@ -20,7 +25,7 @@ fn started() -> Operator {
         });
         assert!(values.iter().all(|value| *value == values[0]), "{values:?}");
     }
-    operator
+    Some(operator)
 }
 
 /// Asserts that every replica has a sealed link to each of the others, and expects no further peer.
@@ -82,7 +87,7 @@ fn probe(operator: &mut Operator, auth: &str) -> String {
 
 #[test]
 fn a_replica_is_added_and_removed() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     operator.machine("replica 3", 3, 4);
     operator.follow("Add a replica");
     assert_linked(&operator, 4);
@@ -96,7 +101,7 @@ fn a_replica_is_added_and_removed() {
 
 #[test]
 fn a_machine_is_replaced() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     operator.rename("replica 2", "the old machine");
     operator.machine("the new machine", 2, 4);
     operator.follow("Replace a machine");
@@ -108,7 +113,7 @@ fn a_machine_is_replaced() {
 
 #[test]
 fn a_replica_moves_to_another_address() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     // `linked` must read the links and their keys from a single status report.
     let count = "replink() { [ \"$1\" != status ] || echo >> asked; command replink \"$@\"; }";
     operator.run("replica 0", &format!("({count}; linked 2)\n[ \"$(wc -l < asked)\" = 1 ]\n"));
@@ -123,7 +128,7 @@ fn a_replica_moves_to_another_address() {
 /// Under systemd the key is a service credential, which the operator's shell cannot read directly.
 #[test]
 fn linked_works_with_systemd_credentials() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     operator.run("replica 2", "stop\n");
     let as_service = r#"
         stop
@@ -151,7 +156,7 @@ fn linked_works_with_systemd_credentials() {
 
 #[test]
 fn lost_key_files_are_restored() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     operator.run("replica 2", "rm cluster.key\nif reload; then exit 1; fi\n");
     // Without the key file, `linked` cannot tell which keys are valid.
     operator.run("replica 2", "if linked 2; then exit 1; fi\n");
@@ -174,7 +179,7 @@ fn lost_key_files_are_restored() {
 
 #[test]
 fn a_leaked_key_is_retired() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     let before = key_ids(&operator, 3);
     operator.run("replica 0", "cp -p cluster.key stolen.key\n");
     let stolen = "shared_secret_file = \"stolen.key\"";
@@ -219,7 +224,7 @@ fn rotate_by_hand(operator: &mut Operator, steps: usize) {
 
 #[test]
 fn a_key_is_rotated_by_hand() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     let before = key_ids(&operator, 3);
     operator.run("replica 0", "cp -p cluster.key old.key\n");
     rotate_by_hand(&mut operator, 3);
@@ -256,7 +261,7 @@ fn a_key_is_rotated_by_hand() {
 
 #[test]
 fn a_cluster_without_authentication_gets_a_key_and_is_upgraded() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     for replica in 0..3 {
         let off =
             "stop\nrm cluster.key\nsed -i 's/^shared_secret_file.*/enabled = false/' cluster.toml\nstart\n";
@@ -281,7 +286,7 @@ fn a_cluster_without_authentication_gets_a_key_and_is_upgraded() {
 
 #[test]
 fn pair_secrets_are_introduced_restored_and_rotated() {
-    let mut operator = started();
+    let Some(mut operator) = started() else { return };
     operator.run("replica 0", "cp -p cluster.key old.key\n");
     operator.follow("Switch to pair secrets");
     assert_linked(&operator, 3);

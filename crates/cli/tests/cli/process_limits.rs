@@ -16,11 +16,7 @@ use replink_tests::skip::skipped;
 
 use crate::support::cluster::Cluster;
 use crate::support::peer;
-use crate::support::process::{Running, TEST_TIMEOUT, replink, serve_command};
-
-fn kill(signal: &str, pid: &str) {
-    assert!(Command::new("kill").args([signal, pid]).status().unwrap().success());
-}
+use crate::support::process::{Running, TEST_TIMEOUT, replink, send_signal, serve_command};
 
 /// Returns the exit code of `child`, or kills it and returns `None` if it is still running after `timeout`.
 fn exit_code_within(child: &mut Guarded, timeout: Duration) -> Option<i32> {
@@ -55,12 +51,12 @@ fn one_shot_commands_end_on_a_signal_as_process_1() {
         &["probe", "--config", config, "--replica-id", "0", "--peer", "1"],
         &["rotate", "--config", config, "--new-key", key, "--metrics", &address],
     ] {
-        for (signal, code) in [("-INT", 130), ("-TERM", 143)] {
+        for (signal, code) in [("INT", 130), ("TERM", 143)] {
             let mut child =
                 unshare().arg(env!("CARGO_BIN_EXE_replink")).args(arguments).spawn_guarded().unwrap();
             let _connection = peer::accept(&silent);
             let pid = fs::read_to_string(format!("/proc/{0}/task/{0}/children", child.id())).unwrap();
-            kill(signal, pid.trim());
+            send_signal(pid.trim().parse().unwrap(), signal);
             assert_eq!(exit_code_within(&mut child, TEST_TIMEOUT), Some(code), "{arguments:?} {signal}");
         }
     }
@@ -80,7 +76,7 @@ fn watch_ends_on_a_signal_while_stdout_is_full() {
     for _ in 0..2 {
         let _ = peer::accept(&listener).read(&mut [0; 4096]);
     }
-    kill("-TERM", &child.id().to_string());
+    send_signal(child.id(), "TERM");
     assert_eq!(exit_code_within(&mut child, TEST_TIMEOUT), Some(143));
 }
 
@@ -89,9 +85,9 @@ fn serve_raises_its_soft_limit_on_descriptors() {
     let cluster = Cluster::new("", "");
     let serve = serve_command(&cluster.config(), 0);
     let mut command = Command::new("sh");
-    command.args(["-c", "ulimit -Sn 100 && ulimit -Hn 500 && exec \"$@\"", "sh"]);
+    command.args(["-c", "ulimit -Sn 100 && ulimit -Hn 200 && exec \"$@\"", "sh"]);
     let serve = Running::listening(command.arg(serve.get_program()).args(serve.get_args()));
     let limits = fs::read_to_string(format!("/proc/{}/limits", serve.id())).unwrap();
     let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
-    assert_eq!(line.split_whitespace().collect::<Vec<_>>()[3..5], ["500", "500"]);
+    assert_eq!(line.split_whitespace().collect::<Vec<_>>()[3..5], ["200", "200"]);
 }

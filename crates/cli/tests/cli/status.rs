@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::support::cluster::Cluster;
 use crate::support::peer::{connect, read_frame};
-use crate::support::process::{Running, TEST_TIMEOUT, finish, replink};
+use crate::support::process::{Running, TEST_TIMEOUT, finish, replink, send_signal};
 use crate::support::terminal::Terminal;
 use replink_tests::children::Guard;
 use replink_tests::fixtures::OTHER_SECRET;
@@ -325,8 +325,7 @@ fn watch_runs_until_interrupted() {
     let terminal = Terminal::new(80);
     let mut child = watch(terminal.stdio());
     let mut shown = terminal.read_until(|shown| shown.matches("\x1b[H").count() >= 2);
-    let kill = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
-    assert!(kill.unwrap().success());
+    send_signal(child.id(), "INT");
     shown += &terminal.read_to_end();
     assert!(child.wait().unwrap().success());
     let (watched, left) = shown.split_once("\x1b[?1049l").unwrap();

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use replink_tests::children::{Guard, Guarded};
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::watchdog::TEST_TIME_MAX;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// The deadline for a wait in a test. Anything that takes longer is considered stuck.
@@ -31,6 +32,25 @@ pub fn serve_command(config: &Path, replica: u8) -> Command {
     let mut command = replink();
     command.args(["serve", "--events", "json", "--replica-id", &replica.to_string(), "--config"]).arg(config);
     command
+}
+
+/// Sends `process` the signal with this name, such as `"TERM"`.
+pub fn send_signal(process: u32, name: &str) {
+    let signal = match name {
+        "ABRT" => Signal::ABORT,
+        "CONT" => Signal::CONT,
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        _ => panic!("unknown signal {name}"),
+    };
+    kill_process(pid(process), signal).unwrap();
+}
+
+pub fn pid(process: u32) -> Pid {
+    Pid::from_raw(process.try_into().unwrap()).unwrap()
 }
 
 /// The exit status and output of a process.
@@ -145,8 +165,7 @@ impl Running {
     }
 
     pub fn signal(&self, name: &str) {
-        let status = Command::new("kill").args([format!("-{name}"), self.id().to_string()]).status();
-        assert!(status.unwrap().success());
+        send_signal(self.id(), name);
     }
 
     /// Waits for the process to exit and returns its output.

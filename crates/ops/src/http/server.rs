@@ -199,6 +199,8 @@ mod tests {
     use std::net::{Shutdown, SocketAddr, TcpStream as Stream};
     use std::thread;
 
+    use replink_tests::descriptors::with_descriptors;
+
     use super::*;
 
     struct FixedPages;
@@ -280,23 +282,25 @@ mod tests {
 
     #[test]
     fn idle_connections_are_evicted_and_do_not_block_a_scrape() {
-        let (address, _stop) = start_server();
-        let deadline = Instant::now() + Duration::from_secs(120);
-        // Repeat if a stalled machine lets the idle connections time out before the scrape has finished.
-        let mut idle = loop {
-            let idle: Vec<_> = (0..CONNECTIONS_MAX + 100).map(|_| connect(address)).collect();
-            let answer = exchange(address, b"GET /metrics HTTP/1.1\r\n\r\n");
-            assert!(answer.ends_with("a_metric 1\n"), "{answer}");
-            // The scrape evicts one more connection, so this is the oldest survivor.
-            if is_open(&idle[101]) {
-                break idle;
+        with_descriptors(2 * (CONNECTIONS_MAX + 100) + 16, || {
+            let (address, _stop) = start_server();
+            let deadline = Instant::now() + Duration::from_secs(120);
+            // Repeat if a stalled machine lets the idle connections time out before the scrape has finished.
+            let mut idle = loop {
+                let idle: Vec<_> = (0..CONNECTIONS_MAX + 100).map(|_| connect(address)).collect();
+                let answer = exchange(address, b"GET /metrics HTTP/1.1\r\n\r\n");
+                assert!(answer.ends_with("a_metric 1\n"), "{answer}");
+                // The scrape evicts one more connection, so this is the oldest survivor.
+                if is_open(&idle[101]) {
+                    break idle;
+                }
+                assert!(Instant::now() < deadline, "scrapes wait for idle connections to time out");
+            };
+            // The oldest connections were evicted, and the rest time out.
+            for connection in &mut idle {
+                let read = connection.read(&mut [0]).map_err(|error| error.kind());
+                assert!(matches!(read, Ok(0) | Err(io::ErrorKind::ConnectionReset)), "{read:?}");
             }
-            assert!(Instant::now() < deadline, "scrapes wait for idle connections to time out");
-        };
-        // The oldest connections were evicted, and the rest time out.
-        for connection in &mut idle {
-            let read = connection.read(&mut [0]).map_err(|error| error.kind());
-            assert!(matches!(read, Ok(0) | Err(io::ErrorKind::ConnectionReset)), "{read:?}");
-        }
+        });
     }
 }

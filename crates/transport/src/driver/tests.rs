@@ -15,7 +15,10 @@ use super::io_uring::IoUringDriver;
 use super::poll::PollDriver;
 use super::{Completion, Driver, Registration, SystemDriver, Table, Token};
 use crate::Link;
+use crate::descriptors::with_descriptors;
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
+#[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
+use crate::skip::{pass_on, skipped};
 use crate::watchdog::with_watchdog;
 
 /// The timeout after which a test fails. A passing test never waits this long.
@@ -38,35 +41,59 @@ struct End {
     registration: Registration,
 }
 
+/// Creates one variant of a driver.
+type Variant = fn() -> io::Result<SystemDriver>;
+
+/// The `busy_poll` of the variants that spin.
+const SPIN: Duration = Duration::from_micros(50);
+
 /// Runs `test` once per driver variant, on a thread named after the variant.
 fn on_every_driver(test: fn(Rig)) {
-    let drivers = drivers();
-    for (name, driver) in drivers {
-        let rig = Rig { name, driver, arrived: Vec::new(), next_token: 1 };
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || test(rig)).unwrap();
-        assert!(with_watchdog(|| thread.join().is_ok()), "failed with {name}");
+    let mut variants: Vec<(_, Variant)> = vec![
+        ("poll", || PollDriver::new(Duration::ZERO).map(SystemDriver::Poll)),
+        ("poll, spinning", || PollDriver::new(SPIN).map(SystemDriver::Poll)),
+    ];
+    variants.extend(io_uring_variants());
+    for (name, create) in variants {
+        let has_passed = with_watchdog(move || {
+            let rig = Rig { name, driver: create().unwrap(), arrived: Vec::new(), next_token: 1 };
+            let thread = thread::Builder::new().name(name.to_owned()).spawn(move || test(rig)).unwrap();
+            thread.join().is_ok()
+        });
+        assert!(has_passed, "failed with {name}");
     }
 }
 
-fn drivers() -> Vec<(&'static str, SystemDriver)> {
-    let spin = Duration::from_micros(50);
-    let poll = |busy_poll| SystemDriver::Poll(PollDriver::new(busy_poll).unwrap());
-    #[allow(unused_mut, reason = "only Linux has more")]
-    let mut drivers = vec![("poll", poll(Duration::ZERO)), ("poll, spinning", poll(spin))];
-    // Skip the remaining variants if `io_uring` is unavailable.
-    #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
-    if let Ok(newest) = IoUringDriver::new(Duration::ZERO) {
-        let rings = [
-            ("io_uring", newest),
-            ("io_uring, spinning", IoUringDriver::new(spin).unwrap()),
-            ("io_uring, oldest", IoUringDriver::as_on_the_oldest_kernel().unwrap()),
-            ("io_uring, no blocks provided", IoUringDriver::without_provided_blocks().unwrap()),
-            ("io_uring, faults 1", IoUringDriver::with_faults(1).unwrap()),
-            ("io_uring, faults 2", IoUringDriver::with_faults(0x5EED_0F00).unwrap()),
-        ];
-        drivers.extend(rings.map(|(name, driver)| (name, SystemDriver::IoUring(Box::new(driver)))));
+#[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
+fn io_uring_variants() -> Vec<(&'static str, Variant)> {
+    fn boxed(driver: IoUringDriver) -> SystemDriver {
+        SystemDriver::IoUring(Box::new(driver))
     }
-    drivers
+    if let Err(error) = IoUringDriver::new(Duration::ZERO) {
+        // One line covers all of these tests.
+        pass_on(&format!("skipped: driver::tests on io_uring: {error}"));
+        return Vec::new();
+    }
+    vec![
+        ("io_uring", || IoUringDriver::new(Duration::ZERO).map(boxed)),
+        ("io_uring, spinning", || IoUringDriver::new(SPIN).map(boxed)),
+        ("io_uring, oldest", || IoUringDriver::as_on_the_oldest_kernel().map(boxed)),
+        ("io_uring, no blocks provided", || IoUringDriver::without_provided_blocks().map(boxed)),
+        ("io_uring, faults 1", || IoUringDriver::with_faults(1).map(boxed)),
+        ("io_uring, faults 2", || IoUringDriver::with_faults(0x5EED_0F00).map(boxed)),
+    ]
+}
+
+#[cfg(not(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64")))]
+fn io_uring_variants() -> Vec<(&'static str, Variant)> {
+    Vec::new()
+}
+
+/// Like [`on_every_driver`], for a test that holds up to `sockets` descriptors at once.
+fn on_every_driver_with_sockets(sockets: usize, test: fn(Rig)) {
+    /// Enough for a driver and a listener.
+    const OTHERS: usize = 16;
+    with_descriptors(sockets + OTHERS, || on_every_driver(test));
 }
 
 impl Rig {
@@ -91,6 +118,13 @@ impl Rig {
             }
             assert!(began.elapsed() < DEADLINE, "timed out waiting for a completion");
             self.driver.wait(Some(DEADLINE), &mut self.arrived).unwrap();
+        }
+    }
+
+    /// Lets the driver work until it has nothing more to do without new input.
+    fn settle(&mut self) {
+        while self.driver.is_busy() {
+            self.driver.wait(Some(Duration::ZERO), &mut self.arrived).unwrap();
         }
     }
 
@@ -290,7 +324,7 @@ fn abandoned_connect_produces_no_completion() {
 
 #[test]
 fn accept_respects_its_quota() {
-    on_every_driver(|mut rig| {
+    on_every_driver_with_sockets(204, |mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let listening = rig.driver.listen(LISTENER, &listener).unwrap();
@@ -336,7 +370,7 @@ fn accept_respects_its_quota() {
 /// Clients connect while the shard is busy. The driver must hold only a bounded number of them.
 #[test]
 fn connection_flood_holds_few_descriptors_while_the_shard_is_stalled() {
-    on_every_driver(|mut rig| {
+    on_every_driver_with_sockets(600, |mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let _listening = rig.driver.listen(LISTENER, &listener).unwrap();
         rig.driver.accept(LISTENER, 1000);
@@ -455,7 +489,7 @@ fn receive_reports_a_reset() {
 
 #[test]
 fn more_operations_than_the_submission_queue_holds_all_complete() {
-    on_every_driver(|mut rig| {
+    on_every_driver_with_sockets(600, |mut rig| {
         let (end, mut peer) = rig.connection();
         // The driver treats each duplicate descriptor as a connection, with its own operation.
         let handles: Vec<_> = (0..600)
@@ -573,7 +607,7 @@ fn leftover_data_is_received_into_the_most_recently_used_block() {
 
 #[test]
 fn idle_connections_hold_no_blocks() {
-    on_every_driver(|mut rig| {
+    on_every_driver_with_sockets(400, |mut rig| {
         let mut ends: Vec<_> = (0..200).map(|_| rig.connection()).collect();
         for (end, _) in &ends {
             rig.driver.receive(end.token, None, BLOCK_SIZE);
@@ -645,7 +679,7 @@ fn sends_on_many_connections_between_two_waits_all_complete() {
 
 #[test]
 fn simultaneous_heartbeats_share_one_block() {
-    on_every_driver(|mut rig| {
+    on_every_driver_with_sockets(200, |mut rig| {
         let mut ends: Vec<_> = (0..100).map(|_| rig.connection()).collect();
         for (end, _) in &ends {
             rig.driver.receive_idle(end.token, BLOCK_SIZE);
@@ -1010,7 +1044,7 @@ const MANY: usize = 100;
 /// consider any other peer silent.
 #[test]
 fn one_wait_reports_every_connection_with_data() {
-    on_every_driver(|mut rig| {
+    on_every_driver_with_sockets(2 * MANY, |mut rig| {
         if rig.has_faults() {
             return; // a failed operation is restarted, which takes another wait
         }
@@ -1018,9 +1052,7 @@ fn one_wait_reports_every_connection_with_data() {
         for end in &ends {
             rig.driver.receive(end.token, None, BLOCK_SIZE);
         }
-        while rig.driver.is_busy() {
-            rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
-        }
+        rig.settle();
         for mut peer in &peers {
             peer.write_all(&[1]).unwrap();
         }
@@ -1083,7 +1115,7 @@ fn displaced_connection_is_served_without_sleeping() {
 /// The descriptor is edge-triggered, and many connections may become writable at once.
 #[test]
 fn outer_event_loop_sees_every_connection_become_writable() {
-    on_every_driver(|mut rig| {
+    on_every_driver_with_sockets(2 * MANY, |mut rig| {
         let mut outer = outer_loop(&rig.driver);
         let (ends, mut peers): (Vec<_>, Vec<_>) = (0..MANY).map(|_| rig.connection()).unzip();
         let all = numbered(8 << 20);
@@ -1279,7 +1311,9 @@ fn dropped_driver_releases_the_socket_of_a_blocked_send() {
 #[test]
 fn ring_belongs_to_the_first_thread_that_waits() {
     with_watchdog(|| {
-        let Ok(mut driver) = IoUringDriver::new(Duration::ZERO) else { return };
+        let Ok(mut driver) = IoUringDriver::new(Duration::ZERO) else {
+            return skipped("io_uring is unavailable");
+        };
         driver.waker()();
         driver.wait(None, &mut Vec::new()).unwrap();
         thread::spawn(move || {
@@ -1331,20 +1365,42 @@ fn an_outer_event_loop_waits_for_the_descriptor() {
     });
 }
 
+/// A loop may ask whether the driver is busy, and only then borrow the descriptor for the first time.
+#[test]
+fn descriptor_that_is_borrowed_late_reports_an_earlier_wake_up() {
+    on_every_driver(|mut rig| {
+        rig.settle();
+        rig.driver.waker()();
+        wait_outside(&mut outer_loop(&rig.driver), "the wake-up was lost");
+    });
+}
+
+#[test]
+fn descriptor_that_is_borrowed_late_reports_later_data() {
+    on_every_driver(|mut rig| {
+        let (end, mut peer) = rig.connection();
+        rig.driver.receive(end.token, None, 100);
+        rig.settle();
+        let mut outer = outer_loop(&rig.driver);
+        peer.write_all(&[1]).unwrap();
+        wait_outside(&mut outer, "data did not wake the outer loop");
+        let (token, _, received) = rig.received();
+        assert_eq!((token, received), (end.token, 1));
+    });
+}
+
 /// The descriptor is edge-triggered. Nothing may be missed when many connections are ready at once, each with
 /// more data than one receive takes, followed by end of stream.
 #[test]
 fn outer_event_loop_misses_no_simultaneous_events() {
     const CONNECTIONS: usize = 100;
-    on_every_driver(|mut rig| {
+    on_every_driver_with_sockets(2 * CONNECTIONS, |mut rig| {
         let mut outer = outer_loop(&rig.driver);
         let (ends, peers): (Vec<_>, Vec<_>) = (0..CONNECTIONS).map(|_| rig.connection()).unzip();
         for end in &ends {
             rig.driver.receive(end.token, None, 100);
         }
-        while rig.driver.is_busy() {
-            rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
-        }
+        rig.settle();
         for mut peer in peers {
             peer.write_all(&[1; 150]).unwrap();
         }
@@ -1379,9 +1435,7 @@ fn outer_event_loop_is_notified_immediately() {
         let mut immediate = 0;
         for round in 1..=50 {
             rig.driver.receive(end.token, None, 100);
-            while rig.driver.is_busy() {
-                rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
-            }
+            rig.settle();
             peer.write_all(&[1]).unwrap();
             // Loopback delivers the data during the write, unless the machine is overloaded.
             let mut polled = [PollFd::new(&descriptor, PollFlags::IN)];

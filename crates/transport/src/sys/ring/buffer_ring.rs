@@ -144,11 +144,10 @@ impl Drop for ProvidedBlocks {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
+    use crate::skip::skipped;
 
     fn provided() -> Option<(IoUring, ProvidedBlocks)> {
-        // Skip the test if buffer rings are unavailable.
         let ring = IoUring::new(8).ok()?;
         let provided = ProvidedBlocks::register(&ring).ok()?;
         Some((ring, provided))
@@ -156,7 +155,7 @@ mod tests {
 
     #[test]
     fn provided_blocks_grow_to_the_limit_and_shrink_again() {
-        let Some((ring, mut provided)) = provided() else { return };
+        let Some((ring, mut provided)) = provided() else { return skipped("buffer rings are unavailable") };
         let mut spare = SpareBlocks::default();
         assert_eq!(provided.waiting(), 0, "no receive has started");
         provided.fill(&mut spare, 1);

@@ -588,10 +588,10 @@ mod tests {
 
     use super::*;
     use crate::memory::ReceiveMemory;
+    use crate::skip::skipped;
 
-    /// Returns a ring and an idle connection.
+    /// Returns a ring and an idle connection, or `None` if `io_uring` is unavailable.
     fn ring() -> Option<(Ring, Arc<TcpStream>, TcpStream)> {
-        // Skip the test if `io_uring` is unavailable.
         let ring = Ring::new(Features::find().ok()?, None).ok()?;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -607,7 +607,7 @@ mod tests {
     /// closes.
     #[test]
     fn ring_dropped_on_another_thread_leaks_its_receive_buffers() {
-        let Some((mut ring, socket, _peer)) = ring() else { return };
+        let Some((mut ring, socket, _peer)) = ring() else { return skipped("io_uring is unavailable") };
         let ids = [
             ring.start(1, receive(&socket)),
             ring.start(
@@ -625,7 +625,7 @@ mod tests {
     /// A kernel that is out of memory drops completions, and reports that only once.
     #[test]
     fn stop_times_out_if_the_completion_is_lost() {
-        let Some((mut ring, socket, _peer)) = ring() else { return };
+        let Some((mut ring, socket, _peer)) = ring() else { return skipped("io_uring is unavailable") };
         let id = ring.start(1, receive(&socket));
         ring.unsubmitted.clear(); // it is never submitted, so it never completes
         let error = ring.stop(id).err().expect("the operation cannot complete");

@@ -24,11 +24,15 @@ impl Sandbox {
         Self(compile("allow", "errno", calls).unwrap())
     }
 
-    /// Spawns a process under the filter.
+    /// Applies the filter to the calling thread and to all that it starts. This cannot be undone.
+    pub fn enter(&self) {
+        seccompiler::apply_filter(&self.0).unwrap();
+    }
+
+    /// Spawns a process under the filter, from a temporary thread.
     pub fn spawn(&self, command: &mut Command) -> Guarded {
-        // A filter applies to the calling thread and its children, so use a temporary thread.
         let start = || {
-            seccompiler::apply_filter(&self.0).unwrap();
+            self.enter();
             command.spawn_guarded().unwrap()
         };
         thread::scope(|scope| scope.spawn(start).join().unwrap())

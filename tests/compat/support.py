@@ -1,7 +1,7 @@
 """Processes, configurations and comparisons that the compatibility tests share.
 
 `.ci/compat` builds the released binaries and names their directories in the environment. Each release passed these
-tests against the earlier ones. A test that observes the same behaviour in any release therefore needs only the latest.
+tests against the earlier ones.
 """
 
 import atexit
@@ -25,8 +25,9 @@ FIXTURES = Path(__file__).resolve().parent / "fixtures"
 FIRST = Path(os.environ["FIRST_RELEASE"])
 SECOND = Path(os.environ["SECOND_RELEASE"])
 THIRD = Path(os.environ["THIRD_RELEASE"])
+FOURTH = Path(os.environ["FOURTH_RELEASE"])
 CURRENT = Path(os.environ["CURRENT_BUILD"])
-RELEASES = [FIRST, SECOND, THIRD]
+RELEASES = [FIRST, SECOND, THIRD, FOURTH]
 
 # Only a broken build reaches this deadline.
 DEADLINE_SECONDS = 60

@@ -4,9 +4,8 @@ import re
 from pathlib import Path
 
 import support
-from support import CURRENT, ROOT, THIRD, free_addresses, run
+from support import CURRENT, FOURTH, ROOT, THIRD, free_addresses, run
 
-RELEASED = THIRD / "source/crates/c"
 INCLUDE = ROOT / "crates/c/include"
 
 
@@ -14,7 +13,9 @@ def without_comments(header: Path) -> str:
     return re.sub(r"/\*.*?\*/|//[^\n]*", "", header.read_text(), flags=re.DOTALL)
 
 
-class C(support.TestCase):
+class ThirdRelease(support.TestCase):
+    RELEASED = THIRD / "source/crates/c"
+
     def compile(self, source: Path, include: Path = INCLUDE) -> Path:
         compiler = ["c++", "-std=c++17"] if source.suffix == ".cpp" else ["cc", "-std=gnu11"]
         program = self.directory / source.name.replace(".", "_")
@@ -24,16 +25,16 @@ class C(support.TestCase):
         return program
 
     def test_the_released_programs_build_and_replicate(self) -> None:
-        readme = (RELEASED / "README.md").read_text().split("```c\n")[1].split("```")[0]
+        readme = (self.RELEASED / "README.md").read_text().split("```c\n")[1].split("```")[0]
         self.compile(self.write_private("readme.c", readme.encode()))
-        c, cpp = (self.compile(RELEASED / "tests/programs" / name) for name in ["replica.c", "replica.cpp"])
+        c, cpp = (self.compile(self.RELEASED / "tests/programs" / name) for name in ["replica.c", "replica.cpp"])
         config = self.write_config(free_addresses(2), link="send_queue_frames = 16")
         follower = self.start(cpp, config, 1, "follow")
         self.assertIn("done: 100 acknowledged", run(c, config, 0, "lead", 100).stdout)
         self.assertEqual(follower.wait(), 0)
 
     def test_every_function_constant_and_field_is_unchanged(self) -> None:
-        header = without_comments(RELEASED / "include/replink.h")
+        header = without_comments(self.RELEASED / "include/replink.h")
         functions = re.findall(r"^(\w[\w *]*\b(replink_\w+)\([^;]*\);)", header, re.MULTILINE)
         self.assertGreater(len(functions), 20)
         numbers = sorted(set(re.findall(r"\bREPLINK_\w+", header)) - {"REPLINK_H"})
@@ -47,5 +48,10 @@ class C(support.TestCase):
         source += "".join(f"void *address_of_{name} = {name};\n{declaration}\n" for declaration, name in functions)
         prints = "".join(f'printf("{number} = %lld\\n", (long long)({number}));\n' for number in numbers)
         file = self.write_private("abi.c", f"{source}int main(void) {{\n{prints}}}\n".encode())
-        released, current = (run(self.compile(file, include)).stdout for include in [RELEASED / "include", INCLUDE])
+        released = run(self.compile(file, self.RELEASED / "include")).stdout
+        current = run(self.compile(file)).stdout
         self.assert_kept(set(released.splitlines()), set(current.splitlines()))
+
+
+class FourthRelease(ThirdRelease):
+    RELEASED = FOURTH / "source/crates/c"

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIRST, RELEASES, ROOT, SECOND, THIRD, fields, free_addresses, request, run
+from support import CURRENT, FIRST, FOURTH, RELEASES, ROOT, SECOND, THIRD, fields, free_addresses, request, run
 
 TEST_MODULES = {"tests", "documented", "manual_tests"}
 
@@ -43,10 +43,18 @@ def string_literals(checkout: Path, *patterns: str) -> set[str]:
     return {word for source in sources for word in re.findall(r'"([a-z][a-z0-9_]+)"', source)}
 
 
+class Builds(support.TestCase):
+    def test_no_release_is_a_copy_of_todays_build(self) -> None:
+        """`.ci/compat` adds a release's commit to its version, so that cargo builds its crates separately."""
+        for release in RELEASES:
+            self.assertIn(f"+{release.name}", run(release / "replink", "--version").stdout)
+        self.assertNotIn("+", run(CURRENT / "replink", "--version").stdout)
+
+
 class Options(support.TestCase):
     def test_every_subcommand_flag_and_value_is_accepted(self) -> None:
         # The help of a later release omits deprecated flags, so every release counts.
-        stores = [release / "replicated-kv" for release in [SECOND, THIRD]]
+        stores = [release / "replicated-kv" for release in [SECOND, THIRD, FOURTH]]
         for program in [release / "replink" for release in RELEASES] + stores:
             lines = list(documented_options(program))
             self.assertGreater(len(lines), 10)
@@ -58,7 +66,7 @@ class Options(support.TestCase):
 
     def test_every_documented_word_is_still_in_the_source(self) -> None:
         """Covers the events, reasons, statuses and warning kinds that are too rare for the scenario below."""
-        for released in [SECOND / "source", THIRD / "source"]:
+        for released in [SECOND / "source", THIRD / "source", FOURTH / "source"]:
             manual = "".join(page.read_text() for page in (released / "docs").glob("*.md"))
             words = string_literals(released, "crates/*/src/**/*.rs") & set(re.findall(r"`\"?(\w+)\"?`", manual))
             self.assertGreater(len(words), 100)
@@ -124,7 +132,7 @@ class Scenario(support.TestCase):
         return seen
 
     def test_exit_codes_json_fields_events_and_metrics_are_kept(self) -> None:
-        self.assert_kept(self.observe(THIRD), self.observe(CURRENT))
+        self.assert_kept(self.observe(THIRD) | self.observe(FOURTH), self.observe(CURRENT))
 
 
 class Links(support.TestCase):
@@ -139,8 +147,9 @@ class Links(support.TestCase):
         return [up["sealed"] for up in ups]
 
     def test_the_later_releases_form_a_sealed_link_in_both_roles(self) -> None:
-        for builds in [(SECOND, CURRENT), (CURRENT, SECOND), (THIRD, CURRENT), (CURRENT, THIRD)]:
-            self.assertEqual(self.link(builds, "required"), [True, True])
+        for release in [SECOND, THIRD, FOURTH]:
+            for builds in [(release, CURRENT), (CURRENT, release)]:
+                self.assertEqual(self.link(builds, "required"), [True, True])
 
     def test_the_first_release_forms_an_unsealed_link_in_both_roles(self) -> None:
         for builds in [(FIRST, CURRENT), (CURRENT, FIRST)]:

@@ -3,157 +3,23 @@
 Both run `replica/main.rs`, which documents the commands and the output.
 """
 
-import socket
-from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-import support
-from support import CURRENT, DEADLINE_SECONDS, THIRD, Process, free_addresses, wait_for
+from replicas import BURST, PAYLOAD_MAX, SCRIPTED, SIZES, URGENT_TRAFFIC, ClusterTest, Pair, Replica, items
+from support import DEADLINE_SECONDS, FOURTH, THIRD
 
-OLD = THIRD / "compat-replica"
-NEW = CURRENT / "examples/compat-replica"
-
-# Four times the program's receive window.
-FRAME_MAX = 2**20
-PAYLOAD_MAX = FRAME_MAX - 256
-
-# These lie on both sides of the largest payload in a pack (4 KiB) and of the size of a piece (64 KiB).
-SIZES = [0, 9, 4096, 4097, 65_535, 65_536, 65_537, 300_000, PAYLOAD_MAX]
-
-# Small messages that fill several packs, and more than one receive window.
-BURST = [f"broadcast:{8 + number % 400}" for number in range(1500)]
+THIRD_REPLICA = THIRD / "compat-replica"
+FOURTH_REPLICA = FOURTH / "compat-replica"
+NEW = SCRIPTED / "compat-replica"
 
 ORDERED_TRAFFIC = ["broadcast:20"] * 10 + ["message:5000", "request:100", "message:30"]
 BULK_TRAFFIC = ["bulk-message:150000", "bulk-request:70000"]
 FLOWS = [ORDERED_TRAFFIC, BULK_TRAFFIC]
 
 
-def items(kind: str, sizes: list[int]) -> list[str]:
-    return [f"{kind}:{size}" for size in sizes]
-
-
-class Replica(Process):
-    """A process of the program."""
-
-    def __init__(self, directory: Path, program: Path, *arguments: object) -> None:
-        # Unlike a pipe, a socket has a timeout.
-        self.input, stdin = socket.socketpair()
-        self.input.settimeout(DEADLINE_SECONDS)
-        with stdin:
-            super().__init__(directory, program, *arguments, stdin=stdin.fileno())
-        self.name = f"the {'old' if program == OLD else 'new'} replica {arguments[1]} (process {self.child.pid})"
-        self.commands = 0
-        self.bytes_read = 0
-        self.output: dict[str, list[str]] = {}
-
-    def lines(self, first_word: str) -> list[str]:
-        """Returns the rest of each line of output that starts with `first_word`."""
-        with self.stdout.open("rb") as stdout:
-            stdout.seek(self.bytes_read)
-            *complete, _ = stdout.read().split(b"\n")
-        for line in complete:
-            self.bytes_read += len(line) + 1
-            word, _, rest = line.decode().partition(" ")
-            self.output.setdefault(word, []).append(rest)
-        return self.output.get(first_word, []).copy()
-
-    def wait_until(self, condition: Callable[[], object], subject: str) -> None:
-        def holds() -> object:
-            assert self.child.poll() is None, f"{self.name} has exited: {self.stderr.read_text()}"
-            return condition()
-
-        try:
-            wait_for(holds, subject)
-        except AssertionError as error:
-            error.add_note(f"{self.name} saw its peer go {self.lines('peer')}, and logged:\n{self.stderr.read_text()}")
-            raise
-
-    def wait_for_lines(self, first_word: str, count: int = 1) -> list[str]:
-        self.wait_until(lambda: len(self.lines(first_word)) >= count, f"{count} lines of `{first_word}`")
-        return self.lines(first_word)
-
-    def begin(self, *command: object) -> int:
-        """Starts a command, and returns its ID."""
-        self.commands += 1
-        self.input.sendall(" ".join(map(str, [self.commands, *command])).encode() + b"\n")
-        return self.commands
-
-    def result(self, command_id: int) -> str | None:
-        return dict(line.split() for line in self.lines("done")).get(str(command_id))
-
-    def finish(self, command_id: int, expected: str = "ok") -> None:
-        self.wait_until(lambda: self.result(command_id), f"the end of command {command_id}")
-        result = self.result(command_id)
-        assert result == expected, f"command {command_id} of {self.name} ended with {result}, not {expected}"
-
-    def run(self, *command: object, expected: str = "ok") -> None:
-        self.finish(self.begin(*command), expected)
-
-    def kill(self) -> None:
-        super().kill()
-        self.input.close()
-
-
-class ClusterTest(support.TestCase):
-    def start_replica(self, program: Path, *arguments: object) -> Replica:
-        replica = Replica(self.directory, program, self.config, *arguments)
-        self.addCleanup(replica.kill)
-        return replica
-
-    def link(self, dialer: Path, acceptor: Path, lanes: int, link: str = "") -> list[Replica]:
-        """Starts replicas 0 and 1, and waits until all their lanes are up."""
-        # No timer may end a link on a slow machine.
-        link += f'\nlanes = {lanes}\nmax_frame_size = {FRAME_MAX}\nheartbeat_timeout = "1h"\nreconnect_max = "100ms"'
-        self.config = self.write_config(free_addresses(2), link=link, auth='handshake_timeout = "1h"')
-        replicas = [self.start_replica(dialer, 0), self.start_replica(acceptor, 1)]
-        for replica in replicas:
-            replica.wait_for_lines("link", lanes)
-            replica.wait_for_lines("peer")
-        return replicas
-
-    def assert_delivered(self, senders: list[Replica], receivers: list[Replica]) -> None:
-        """Checks that every item arrived once and intact, the ordered ones in order, and that no loss was reported.
-
-        Each list has the successive processes of one replica.
-        """
-        ordered = [label for sender in senders for label in sender.lines("sent-ordered")]
-        sent = Counter(ordered + [label for sender in senders for label in sender.lines("sent-unordered")])
-        self.assertTrue(sent)
-
-        def received() -> list[str]:
-            return [label for receiver in receivers for label in receiver.lines("received")]
-
-        def has_ended() -> bool:
-            return len(received()) >= sent.total() or "down" in receivers[-1].lines("peer")
-
-        receivers[-1].wait_until(has_ended, f"all {sent.total()} items")
-        arrived = Counter(received())
-        self.assertEqual(list(sent - arrived)[:5], [], f"{senders[-1].name} sent items that were lost")
-        self.assertEqual(list(arrived - sent)[:5], [], f"{receivers[-1].name} received extra items")
-        is_ordered = set(ordered)
-        for expected, actual in zip(ordered, (label for label in received() if label in is_ordered), strict=True):
-            self.assertEqual(actual, expected, f"{receivers[-1].name} received items out of order")
-
-    def assert_never_down(self, *replicas: Replica) -> None:
-        for replica in replicas:
-            self.assertEqual(replica.lines("peer"), ["up"], replica.name)
-
-
-class Exchanges:
-    """Tests of two linked replicas. The subclasses give `a` and `b` each combination of version and role."""
-
-    A: Path
-    B: Path
-    A_DIALS: bool
-    LANES: int
-
-    def pair(self, link: str = "") -> tuple[Replica, Replica]:
-        if self.A_DIALS:
-            a, b = self.link(self.A, self.B, self.LANES, link)
-        else:
-            b, a = self.link(self.B, self.A, self.LANES, link)
-        return a, b
+class Exchanges(Pair):
+    """Tests of two linked replicas, for each combination of version and role."""
 
     def test_messages_and_requests_of_every_size_arrive_in_order(self) -> None:
         a, b = self.pair()
@@ -277,24 +143,86 @@ class Exchanges:
         self.assert_never_down(a, b)
 
 
-class OldDialsOnOneLane(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = OLD, NEW, True, 1
+class ExtendedExchanges(Exchanges):
+    """Adds the tests of the extension of rule M-9, which the fourth release introduced."""
+
+    def test_a_pushed_body_arrives_whole(self) -> None:
+        a, b = self.pair()
+        # The parts need many grants of credit.
+        a.run("push", 1000, "finish", *SIZES, *[100] * 40, *[300_000] * 10)
+        a.run("push", 1000, "finish")
+        self.assertEqual(b.wait_for_lines("answered", 2), ["ok", "ok"])
+        self.assertEqual(b.lines("received-part"), a.lines("sent-part"))
+        self.assert_never_down(a, b)
+
+    def test_an_abandoned_body_does_not_look_complete(self) -> None:
+        a, b = self.pair()
+        a.run("push", 1000, "drop", 100, 100_000)
+        self.assertEqual(b.wait_for_lines("answered"), ["Dropped"])
+        self.assertEqual(b.lines("received-part"), a.lines("sent-part"))
+        self.assert_never_down(a, b)
+
+    def test_a_responder_stops_a_body(self) -> None:
+        a, b = self.pair()
+        a.run("push", 20, "never", 100, 100_000, expected="StreamClosed")
+        self.assertEqual(b.lines("received-part"), a.lines("sent-part")[:20])
+        b.run("release")
+        b.wait_for_lines("answered")
+        self.assert_never_down(a, b)
+
+    def test_urgent_items_keep_their_class(self) -> None:
+        a, b = self.pair()
+        # Until the peer's first status has arrived, urgent items travel as ordered ones.
+        a.run("send", "message:8", "request:8")
+        a.run("send", *URGENT_TRAFFIC)
+        self.assert_delivered([a], [b])
+        self.assertIn("urgent on lane 0", b.lines("frame"))
+        self.assert_never_down(a, b)
+
+    def test_a_request_carries_its_remaining_time(self) -> None:
+        a, b = self.pair()
+        a.run("send", "message:8", "request:8")
+        a.run("ask", "report-time")
+        # The program's time limit is one hour.
+        self.assertAlmostEqual(int(b.lines("seconds-left")[0]), 3600, delta=DEADLINE_SECONDS)
 
 
-class OldAcceptsOnTwoLanes(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = OLD, NEW, False, 2
+class ThirdDialsOnOneLane(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = THIRD_REPLICA, NEW, True, 1
 
 
-class NewDialsOnOneLane(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = NEW, OLD, True, 1
+class ThirdAcceptsOnTwoLanes(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = THIRD_REPLICA, NEW, False, 2
 
 
-class NewAcceptsOnTwoLanes(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = NEW, OLD, False, 2
+class NewDialsThirdOnOneLane(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = NEW, THIRD_REPLICA, True, 1
 
 
-class HandOffs(ClusterTest):
+class NewAcceptsThirdOnTwoLanes(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = NEW, THIRD_REPLICA, False, 2
+
+
+class FourthDialsOnOneLane(ExtendedExchanges, ClusterTest):
+    A, B, A_DIALS, LANES = FOURTH_REPLICA, NEW, True, 1
+
+
+class FourthAcceptsOnTwoLanes(ExtendedExchanges, ClusterTest):
+    A, B, A_DIALS, LANES = FOURTH_REPLICA, NEW, False, 2
+
+
+class NewDialsFourthOnOneLane(ExtendedExchanges, ClusterTest):
+    A, B, A_DIALS, LANES = NEW, FOURTH_REPLICA, True, 1
+
+
+class NewAcceptsFourthOnTwoLanes(ExtendedExchanges, ClusterTest):
+    A, B, A_DIALS, LANES = NEW, FOURTH_REPLICA, False, 2
+
+
+class HandOffs:
     """One replica hands off from the old program to the new one and back. Its peer must not notice."""
+
+    OLD: Path
 
     def hand_off(
         self, predecessor: Replica, program: Path, replica_id: int, while_paused: Callable[[], None]
@@ -314,10 +242,10 @@ class HandOffs(ClusterTest):
         return successor
 
     def check_under_traffic(self, peer_program: Path, replica_id: int, lanes: int) -> None:
-        replicas = self.link(*([OLD, peer_program] if replica_id == 0 else [peer_program, OLD]), lanes)
+        replicas = self.link(*([self.OLD, peer_program] if replica_id == 0 else [peer_program, self.OLD]), lanes)
         chain, peer = [replicas[replica_id]], replicas[1 - replica_id]
         flows = [peer.begin("repeat", *flow) for flow in FLOWS]
-        for program in [NEW, OLD, None]:
+        for program in [NEW, self.OLD, None]:
             chain[-1].run("send", *ORDERED_TRAFFIC * 5, *BULK_TRAFFIC * 3)
             chain[-1].run("read-stream", 1000, "stream", *[30_000] * 20)
             # Every process must answer a whole round of each of the peer's flows.
@@ -333,7 +261,7 @@ class HandOffs(ClusterTest):
         self.assert_never_down(peer, chain[-1])
 
     def check_items_sent_during_the_pause(self, peer_program: Path) -> None:
-        first, peer = self.link(OLD, peer_program, lanes=1)
+        first, peer = self.link(self.OLD, peer_program, lanes=1)
         chain, requests = [first], []
 
         def send() -> None:
@@ -341,7 +269,7 @@ class HandOffs(ClusterTest):
             peer.run("send", *BURST)
             chain[-1].run("unstall")
 
-        for program in [NEW, OLD]:
+        for program in [NEW, self.OLD]:
             chain[-1].run("send", "request:8")
             # The pause finds the peer with packs that wait for credit.
             chain[-1].run("stall")
@@ -354,10 +282,10 @@ class HandOffs(ClusterTest):
         self.assert_never_down(peer, chain[-1])
 
     def test_hand_off_of_a_dialer_with_an_old_peer(self) -> None:
-        self.check_under_traffic(OLD, replica_id=0, lanes=1)
+        self.check_under_traffic(self.OLD, replica_id=0, lanes=1)
 
     def test_hand_off_of_an_acceptor_with_an_old_peer(self) -> None:
-        self.check_under_traffic(OLD, replica_id=1, lanes=2)
+        self.check_under_traffic(self.OLD, replica_id=1, lanes=2)
 
     def test_hand_off_of_a_dialer_with_a_new_peer(self) -> None:
         self.check_under_traffic(NEW, replica_id=0, lanes=2)
@@ -366,7 +294,15 @@ class HandOffs(ClusterTest):
         self.check_under_traffic(NEW, replica_id=1, lanes=1)
 
     def test_hand_off_keeps_what_an_old_peer_sends_during_the_pause(self) -> None:
-        self.check_items_sent_during_the_pause(OLD)
+        self.check_items_sent_during_the_pause(self.OLD)
 
     def test_hand_off_keeps_what_a_new_peer_sends_during_the_pause(self) -> None:
         self.check_items_sent_during_the_pause(NEW)
+
+
+class HandOffsWithThird(HandOffs, ClusterTest):
+    OLD = THIRD_REPLICA
+
+
+class HandOffsWithFourth(HandOffs, ClusterTest):
+    OLD = FOURTH_REPLICA

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIXTURES, RELEASES, THIRD, leaves, run
+from support import CURRENT, FIXTURES, FOURTH, RELEASES, THIRD, leaves, run
 
 
 class ConfigFiles(support.TestCase):
@@ -23,7 +23,9 @@ class ConfigFiles(support.TestCase):
             copies = [self.write_private(file.name, file.read_bytes()) for file in files]
             for config in (copy for copy in copies if copy.suffix == ".toml"):
                 with self.subTest(release=release.name, config=config.name):
-                    released = self.effective_settings(release, config) | self.effective_settings(THIRD, config)
+                    # The later releases report more values.
+                    readers = {FOURTH} if release == FOURTH else {release, THIRD, FOURTH}
+                    released = {leaf for reader in readers for leaf in self.effective_settings(reader, config)}
                     self.assert_kept(released, self.effective_settings(CURRENT, config))
 
     def test_the_fixtures_set_every_documented_key(self) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIXTURES, SECOND, THIRD, Process, fields, free_addresses, request, run, wait_for
+from support import CURRENT, FIXTURES, FOURTH, SECOND, THIRD, Process, fields, free_addresses, request, run, wait_for
 
 # The contents of the data directory in the fixtures. Its README says how it was written.
 STORED = {f"key/{number}": f"value {number} ".encode() * number for number in range(1, 181) if number % 10}
@@ -63,7 +63,7 @@ class Store(StoreTest):
         return {*routes, *fields(json.loads(request(http, "GET", "/cluster")[1])), *exported}
 
     def test_every_route_json_field_and_metric_is_kept(self) -> None:
-        self.assert_kept(self.observe(THIRD), self.observe(CURRENT))
+        self.assert_kept(self.observe(THIRD) | self.observe(FOURTH), self.observe(CURRENT))
 
     def test_the_data_directory_of_the_second_release_opens_whole(self) -> None:
         run("tar", "-xzf", FIXTURES / "343b9b0e/store.tar.gz", "-C", self.directory).check_returncode()
@@ -80,12 +80,18 @@ class Store(StoreTest):
         self.assertEqual(self.contents(new_http), STORED)
 
     def test_the_data_directory_and_settings_of_the_third_release_work_after_a_crash(self) -> None:
+        self.check_data_directory_and_settings(THIRD)
+
+    def test_the_data_directory_and_settings_of_the_fourth_release_work_after_a_crash(self) -> None:
+        self.check_data_directory_and_settings(FOURTH)
+
+    def check_data_directory_and_settings(self, release: Path) -> None:
         address, http, metrics = free_addresses(3)
         settings = f'http = "{http}"\ndir = "data"\nmetrics = "{metrics}"\nsnapshot_entries = 42\nwatch = true\n'
         config = self.write_config([address])
         config.write_text(f"{config.read_text()}[store]\n{settings}")
         arguments = ["serve", "--config", config, "--replica-id", 0]
-        released = self.start(THIRD / "replicated-kv", *arguments)
+        released = self.start(release / "replicated-kv", *arguments)
         for key, value in STORED.items():
             self.put(http, key, value)
         wait_for((self.directory / "data/snapshot").exists, "a snapshot")
@@ -178,14 +184,15 @@ class BesideTheThirdRelease(BesideTheSecondRelease):
     def test_todays_store_finds_released_members_that_only_its_file_names(self) -> None:
         addresses = free_addresses(10)
         config, https = self.write_config(addresses[:3]), addresses[5:]
-        founders = [self.store(build, config, id_, https[id_]) for id_, build in enumerate([CURRENT, THIRD, THIRD])]
+        builds = [CURRENT, self.RELEASE, self.RELEASE]
+        founders = [self.store(build, config, id_, https[id_]) for id_, build in enumerate(builds)]
         self.put(https[0], "key", b"old")
         founders[0].kill()
 
         for new in [3, 4]:
             listen = f'[cluster]\nlisten = "{addresses[new]}"'.encode()
             joining = self.write_private(f"joining-{new}.toml", config.read_bytes().replace(b"[cluster]", listen))
-            self.store(THIRD, joining, new, https[new])
+            self.store(self.RELEASE, joining, new, https[new])
             body = json.dumps({"id": new, "address": addresses[new]}).encode()
             wait_for(lambda body=body: request(https[1], "POST", "/cluster/replicas", body)[0] == 204, f"replica {new}")
         for old in [2, 1]:
@@ -196,3 +203,48 @@ class BesideTheThirdRelease(BesideTheSecondRelease):
 
         self.store(CURRENT, self.write_config(addresses[:5]), 0, https[0])
         self.assertEqual(self.contents(https[0]), {"key": b"new"})
+
+
+class BesideTheFourthRelease(BesideTheThirdRelease):
+    """That store runs on `replink-openraft`, and has `--join`."""
+
+    RELEASE = FOURTH
+
+    def check_join(self, founder: Path, joiner: Path, successor: Path) -> None:
+        """A replica joins with the build `joiner`. After crashes it runs `successor`, and then `joiner` again."""
+        member, advertised, founder_http, http = free_addresses(4)
+        self.store(founder, self.write_config([member]), 0, founder_http, "--snapshot-entries", "5")
+        written = {f"key-{number}": b"value" * number for number in range(40)}
+        for key, value in written.items():
+            self.put(founder_http, key, value)
+
+        # The file has no roster and no ID, so each restart has to find both in the data directory.
+        config = self.write_config([], name="joining")
+        config.write_text(config.read_text().replace("[cluster]", f'[cluster]\nlisten = "{advertised}"'))
+        serve = ["serve", "--config", config, "--http", http, "--dir", self.directory / "joined"]
+        running = self.start(joiner / "replicated-kv", *serve, "--join", member, "--advertise", advertised)
+        wait_for(lambda: self.state_of(founder_http, 1) in ("follower", "leader"), "the joiner to become a voter")
+        self.assertEqual(self.contents(http), written)
+        self.assertTrue((self.directory / "joined/snapshot").exists())
+
+        # An operator may leave `--join` on the command line, or remove it.
+        for build, more in [(successor, []), (joiner, []), (successor, ["--join", member])]:
+            running.kill()
+            running = self.start(build / "replicated-kv", *serve, *more)
+            # Both replicas vote, so a write shows that the restarted one takes part.
+            key = f"restart-{len(written)}"
+            written[key] = key.encode()
+            self.put(http, key, written[key])
+            self.assertEqual(self.contents(http), written)
+            status = self.status(http)
+            self.assertEqual(status["replica"], 1)
+            self.assertEqual([replica["address"] for replica in status["replicas"]], [member, advertised])
+
+    def state_of(self, http: str, replica: int) -> str | None:
+        return next((view["state"] for view in self.status(http)["replicas"] if view["id"] == replica), None)
+
+    def test_the_released_store_asks_todays_to_join_and_is_upgraded_and_rolled_back(self) -> None:
+        self.check_join(founder=CURRENT, joiner=FOURTH, successor=CURRENT)
+
+    def test_todays_store_asks_the_released_one_to_join_and_is_rolled_back_and_upgraded(self) -> None:
+        self.check_join(founder=FOURTH, joiner=CURRENT, successor=FOURTH)

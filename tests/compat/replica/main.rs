@@ -1,12 +1,12 @@
-//! One of two replicas on a `Cluster`, driven by `test_cluster.py`. It may use only the API of commit 268c8e3b.
+//! One of two replicas on a `Cluster`, driven by `test_cluster.py`. It may use only the API of commit 268c8e3b, or
+//! with the feature `extensions` that of bf38dc8a.
 //!
 //! ```text
 //! compat-replica CONFIG REPLICA_ID [SOCKET]
 //! ```
 //!
-//! With `SOCKET`, it takes over from the process that connects there. Each line of its input is an ID and a command
-//! (see [`Replica::execute`]). Commands run concurrently, and each ends with the output `done ID RESULT`. The other
-//! lines of output report what was sent and received. The program exits when its input ends.
+//! With `SOCKET`, it takes over from the process that connects there. [`Replica::execute`] has the commands, which run
+//! concurrently. The output reports what was sent and received.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -14,23 +14,26 @@
     reason = "the test reads the output, and notices a panic"
 )]
 
+mod payload;
+mod script;
+
 use std::collections::BTreeSet;
+use std::env;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{env, io, panic, process, thread};
 
 use replink_tokio::transport::Event;
 use replink_tokio::{
     Bytes, Cluster, ClusterOptions, Codec, CodecError, Config, Incoming, PeerError, Received, ReplicaId,
     Responder,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Every timeout and grace period. It outlasts the test's deadline, so a wait that only a timer ends fails the test.
-const FOREVER: Duration = Duration::from_secs(3600);
+use crate::payload::{is_numbered, label, numbered_payload, outcome, report_sent};
+use crate::script::FOREVER;
 
 /// Small windows, so that little traffic uses up the credit many times.
 const RECEIVE_WINDOW: u64 = 256 << 10;
@@ -73,27 +76,6 @@ impl Codec for TestCodec {
     }
 }
 
-/// Returns a new payload of `size` bytes: the process ID, a serial number, and noise that depends on both.
-fn numbered_payload(size: &str) -> Bytes {
-    static SERIAL: AtomicU32 = AtomicU32::new(0);
-    let number = [process::id(), SERIAL.fetch_add(1, Ordering::Relaxed)].map(u32::to_be_bytes).concat();
-    let mut payload = vec![0; size.parse().unwrap()];
-    blake3::Hasher::new().update(&number).finalize_xof().fill(&mut payload);
-    payload.iter_mut().zip(number).for_each(|(byte, digit)| *byte = digit);
-    payload.into()
-}
-
-/// Returns `PROCESS/SERIAL/SIZE/HASH`, by which the test matches what was received with what was sent.
-fn label(payload: &[u8]) -> String {
-    let word =
-        |at| payload.get(at..at + 4).map_or(0, |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().unwrap()));
-    format!("{}/{}/{}/{}", word(0), word(4), payload.len(), &blake3::hash(payload).to_hex()[..12])
-}
-
-fn outcome(result: Result<(), PeerError>) -> String {
-    result.map_or_else(|error| format!("{:?}", error.kind()), |()| "ok".to_owned())
-}
-
 struct Replica {
     cluster: Cluster<TestCodec>,
     peer: ReplicaId,
@@ -118,6 +100,8 @@ impl Replica {
             "stop-repeating" => self.is_repeating.store(false, Ordering::Relaxed),
             "ask" => drop(self.cluster.request(self.peer, &arguments.join(" ").into()).await?),
             "read-stream" => self.read_stream(arguments[0].parse().unwrap(), &arguments[1..]).await?,
+            #[cfg(feature = "extensions")]
+            "push" => self.push(arguments[0], arguments[1], &arguments[2..]).await?,
             "stall" => drop(self.is_stalled.send_replace(true)),
             "unstall" => drop(self.is_stalled.send_replace(false)),
             "release" => drop(self.is_holding.send_replace(false)),
@@ -150,6 +134,12 @@ impl Replica {
             "bulk-request" => {
                 assert_eq!(label(&cluster.request(peer, &payload).bulk().await?), label(&payload));
             }
+            #[cfg(feature = "extensions")]
+            "urgent-message" => cluster.send_urgent(peer, &payload).await?,
+            #[cfg(feature = "extensions")]
+            "urgent-request" => {
+                assert_eq!(label(&cluster.request(peer, &payload).urgent().await?), label(&payload));
+            }
             _ => panic!("unknown kind {kind}"),
         }
         Ok(label(&payload))
@@ -157,8 +147,7 @@ impl Replica {
 
     async fn send_in_order(&self, items: &[&str]) -> Result<(), PeerError> {
         for item in items {
-            let label = self.send(item).await?;
-            println!("{} {label}", if item.starts_with("bulk") { "sent-unordered" } else { "sent-ordered" });
+            report_sent(item, &self.send(item).await?);
         }
         Ok(())
     }
@@ -185,6 +174,45 @@ impl Replica {
         Ok(())
     }
 
+    /// Sends the request `read-body PARTS_MAX` with a body, whose `end` is `finish`, `drop` or `never`.
+    #[cfg(feature = "extensions")]
+    async fn push(&self, parts_max: &str, end: &str, sizes: &[&str]) -> Result<(), PeerError> {
+        let request = format!("read-body {parts_max}").into();
+        let mut body = self.cluster.request(self.peer, &request).push().await?;
+        let count = if end == "never" { usize::MAX } else { sizes.len() };
+        for size in sizes.iter().cycle().take(count) {
+            let part = numbered_payload(size);
+            body.send(&part).await?;
+            println!("sent-part {}", label(&part));
+        }
+        if end == "finish" {
+            assert_eq!(body.finish().await?, "read");
+        }
+        Ok(())
+    }
+
+    /// Reads the body of a request, and replies at its end. If the body has `parts_max` parts, stops it there, and
+    /// replies only after the command `release`.
+    #[cfg(feature = "extensions")]
+    async fn read_body(
+        &self,
+        parts_max: usize,
+        mut responder: Responder<TestCodec>,
+    ) -> Result<(), PeerError> {
+        let mut body = responder.body().unwrap();
+        for _ in 0..parts_max {
+            let Some(part) = body.next().await else { return responder.reply(&"read".into()).await };
+            println!("received-part {}", label(&part?));
+        }
+        drop(body);
+        self.wait_for_release().await;
+        responder.reply(&"stopped".into()).await
+    }
+
+    async fn wait_for_release(&self) {
+        self.is_holding.subscribe().wait_for(|is_holding| !is_holding).await.unwrap();
+    }
+
     async fn receive(self: Arc<Self>, mut incoming: Incoming<TestCodec>) {
         let mut is_stalled = self.is_stalled.subscribe();
         while let Some(received) = incoming.recv().await {
@@ -203,8 +231,7 @@ impl Replica {
 
     /// Echoes a numbered payload. Any other request is text that says how to answer it.
     fn handle_request(self: &Arc<Self>, request: Bytes, responder: Responder<TestCodec>) {
-        // A process ID is below 2^24, so a numbered payload starts with 0.
-        if request.first().is_none_or(|&byte| byte == 0) {
+        if is_numbered(&request) {
             println!("received {}", label(&request));
             tokio::spawn(responder.reply(&request));
         } else {
@@ -228,7 +255,14 @@ impl Replica {
             "drop" => Ok(()),
             "reply" => responder.reply(&numbered_payload(sizes[0])).await,
             "hold" => {
-                self.is_holding.subscribe().wait_for(|is_holding| !is_holding).await.unwrap();
+                self.wait_for_release().await;
+                responder.reply(&Bytes::new()).await
+            }
+            #[cfg(feature = "extensions")]
+            "read-body" => self.read_body(sizes[0].parse().unwrap(), responder).await,
+            #[cfg(feature = "extensions")]
+            "report-time" => {
+                println!("seconds-left {}", responder.remaining().unwrap().as_secs());
                 responder.reply(&Bytes::new()).await
             }
             "stream" | "stream-and-drop" | "stream-forever" => {
@@ -254,6 +288,7 @@ fn report_links_and_frames() -> impl FnMut(&Event<'_>) + Send {
         Event::Renewed { .. } => println!("renewed"),
         Event::Frame { lane, frame, .. } => {
             let name = match (frame.header().command.0, frame.header().reserved_command[0]) {
+                (247, 2 | 3) if frame.header().reserved_command[1] == 2 => "urgent",
                 (247, 2) => "pack",
                 (247, 3) => "message",
                 (247, 4) => "piece",
@@ -267,24 +302,9 @@ fn report_links_and_frames() -> impl FnMut(&Event<'_>) + Send {
     }
 }
 
-fn input_lines() -> mpsc::UnboundedReceiver<String> {
-    let (sender, lines) = mpsc::unbounded_channel();
-    thread::spawn(move || {
-        io::stdin().lines().map_while(Result::ok).for_each(|line| sender.send(line).unwrap());
-        process::exit(0);
-    });
-    lines
-}
-
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    // Tokio would contain a task's panic, and the test would wait for that task until its deadline.
-    panic::set_hook(Box::new(|panic| {
-        eprintln!("{panic}");
-        process::exit(101);
-    }));
-    tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let mut lines = input_lines();
+    let mut commands = script::start(|| ());
     let arguments: Vec<String> = env::args().skip(1).collect();
     let (config, id) = (Config::load(&arguments[0]).unwrap(), arguments[1].parse().unwrap());
     let mut options = ClusterOptions::new(ReplicaId(id))
@@ -306,12 +326,11 @@ async fn main() {
         is_holding: watch::Sender::new(true),
     });
     tokio::spawn(Arc::clone(&replica).receive(incoming));
-    while let Some(line) = lines.recv().await {
+    while let Some(command) = commands.recv().await {
         let replica = Arc::clone(&replica);
         tokio::spawn(async move {
-            let words: Vec<_> = line.split(' ').collect();
-            let result = replica.execute(words[1], &words[2..]).await;
-            println!("done {} {}", words[0], outcome(result));
+            let result = replica.execute(command.name(), &command.arguments()).await;
+            command.finish(&outcome(result));
         });
     }
 }

@@ -1,0 +1,136 @@
+//! A member or a joiner, driven by `test_cluster_joining.py`. It may use only the API of commit bf38dc8a.
+//!
+//! ```text
+//! compat-member CONFIG
+//! ```
+//!
+//! The test acts as the replica's log: it supplies each roster, and decides each join. A member is written as
+//! `ID,ADDRESS,ROLE,JOINED`, and a roster as its version and then its members.
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    clippy::unwrap_used,
+    reason = "the test reads the output, and notices a panic"
+)]
+
+mod script;
+
+use std::env;
+
+use replink_tokio::transport::Event;
+use replink_tokio::transport::config::Address;
+use replink_tokio::transport::membership::{self, MembershipEvent};
+use replink_tokio::{
+    Cluster, ClusterOptions, CommittedRoster, Config, Incoming, Join, JoinError, JoinRequest, Joined, Member,
+    Received, ReplicaId, Role,
+};
+use tokio::sync::mpsc;
+
+use crate::script::FOREVER;
+
+fn parse_id(text: &str) -> ReplicaId {
+    ReplicaId(text.parse().unwrap())
+}
+
+fn parse_address(text: &str) -> Address {
+    text.parse().unwrap()
+}
+
+fn parse_member(text: &str) -> Member {
+    let fields: Vec<&str> = text.split(',').collect();
+    let role = if fields[2] == "voter" { Role::Voter } else { Role::Standby };
+    Member::new(parse_id(fields[0]), parse_address(fields[1]), role, fields[3].parse().unwrap())
+}
+
+fn parse_roster(words: &[&str]) -> CommittedRoster {
+    CommittedRoster::new(words[0].parse().unwrap(), words[1..].iter().copied().map(parse_member))
+}
+
+fn format_member(member: &Member) -> String {
+    let role = if member.role == Role::Voter { "voter" } else { "standby" };
+    format!("{},{},{role},{}", member.id.0, member.address, member.joined)
+}
+
+fn format_roster(roster: &CommittedRoster) -> String {
+    let members: Vec<String> = roster.members().iter().map(format_member).collect();
+    format!("{} {}", roster.version(), members.join(" "))
+}
+
+/// Parses `OWN_ADDRESS MEMBER_ADDRESS DATA [MEMBER_ID]`.
+fn parse_join(words: &[&str]) -> Join {
+    let join = Join::new(parse_address(words[0]), parse_address(words[1]));
+    let join = join.data(words[2].to_owned()).timeout(FOREVER);
+    match words.get(3) {
+        Some(id) => join.member_id(parse_id(id)),
+        None => join,
+    }
+}
+
+fn report_join(result: Result<Joined, JoinError>) {
+    match result {
+        Ok(joined) => println!("joined as {} in {}", joined.member.id.0, format_roster(&joined.roster)),
+        Err(JoinError::Refused(reason)) => println!("refused {reason}"),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+fn report_learned_roster(event: &Event<'_>) {
+    if let Event::Membership(MembershipEvent::Learned { roster, .. }) = event {
+        println!("learned {}", format_roster(roster));
+    }
+}
+
+async fn receive(mut incoming: Incoming, joins: mpsc::UnboundedSender<JoinRequest>) {
+    while let Some(received) = incoming.recv().await {
+        match received {
+            Received::PeerUp(peer) => println!("peer {} up", peer.0),
+            Received::Removed(version) => println!("removed {version}"),
+            Received::Join(request) => {
+                let member = request.member();
+                let data = String::from_utf8_lossy(request.data());
+                let status = if request.is_known() { "known" } else { "new" };
+                println!("join {} {} {data} {status}", member.id.0, member.address);
+                joins.send(request).unwrap();
+            }
+            _ => {}
+        }
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let mut commands = script::start(|| ());
+    let config = Config::loader().optional_nodes().load(env::args().nth(1).unwrap()).unwrap();
+    let (join_sender, mut joins) = mpsc::unbounded_channel();
+    let mut running: Option<Cluster> = None;
+    while let Some(command) = commands.recv().await {
+        let arguments = command.arguments();
+        match command.name() {
+            "join" => report_join(replink_tokio::join(&config, parse_join(&arguments)).await),
+            "join-blocking" => report_join(membership::join(&config, parse_join(&arguments))),
+            // The arguments are this replica's ID and its roster.
+            "start" => {
+                let id = parse_id(arguments[0]);
+                let roster = parse_roster(&arguments[1..]);
+                let joined = roster.get(id).unwrap().joined;
+                let options = ClusterOptions::new(id).joined_at(joined).on_event(report_learned_roster);
+                let config = config.clone().with_nodes(roster.nodes()).unwrap();
+                let (cluster, incoming) = Cluster::start(config, options).await.unwrap();
+                cluster.set_roster(roster.nodes(), roster).unwrap();
+                tokio::spawn(receive(incoming, join_sender.clone()));
+                running = Some(cluster);
+            }
+            "set-roster" => {
+                let roster = parse_roster(&arguments);
+                running.as_ref().unwrap().set_roster(roster.nodes(), roster).unwrap();
+            }
+            // These wait for the next joiner, and answer it.
+            "accept" => joins.recv().await.unwrap().accept(),
+            "redirect" => joins.recv().await.unwrap().redirect(parse_id(arguments[0])),
+            "refuse" => joins.recv().await.unwrap().refuse(&arguments.join(" ")),
+            "drop" => drop(joins.recv().await),
+            name => panic!("unknown command {name}"),
+        }
+        command.finish("ok");
+    }
+}

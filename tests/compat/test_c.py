@@ -28,7 +28,8 @@ class ThirdRelease(support.TestCase):
         readme = (self.RELEASED / "README.md").read_text().split("```c\n")[1].split("```")[0]
         self.compile(self.write_private("readme.c", readme.encode()))
         c, cpp = (self.compile(self.RELEASED / "tests/programs" / name) for name in ["replica.c", "replica.cpp"])
-        config = self.write_config(free_addresses(2), link="send_queue_frames = 16")
+        # The released follower exits if its send queue fills, so the queue must hold all the answers.
+        config = self.write_config(free_addresses(2), link="send_queue_frames = 128")
         follower = self.start(cpp, config, 1, "follow")
         self.assertIn("done: 100 acknowledged", run(c, config, 0, "lead", 100).stdout)
         self.assertEqual(follower.wait(), 0)

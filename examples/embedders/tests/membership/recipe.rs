@@ -36,7 +36,7 @@ async fn run(log: &Log, mut config: Config, first_start: Option<Join>) -> Result
             received = incoming.recv() => match received {
                 Some(Received::Join(request)) => match log.leader() {
                     Some(leader) => answer_joiner(log, request, own_id, leader),
-                    // Nobody can decide yet. If the request is dropped, the joiner asks again.
+                    // There is no leader yet. If the request is dropped, the joiner asks again.
                     None => log.handle(&cluster, Received::Join(request)),
                 },
                 Some(Received::Removed(_)) | None => break,

@@ -1,6 +1,7 @@
 //! The liveness and readiness checks behind `/healthz`, `/readyz` and the systemd watchdog.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use replink_transport::config::Config;
@@ -23,15 +24,28 @@ pub struct Unhealthy {
     pub stalled_for: Duration,
 }
 
-/// The error of [`ready`]: too few voters are reachable.
+/// The error of [`ready`]: too few voters are reachable, or another history claims this replica.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
-#[error("no majority: {reachable} of {voters} voters are reachable")]
 #[non_exhaustive]
 pub struct NotReady {
     /// The number of linked voters, plus this replica if it votes.
     pub reachable: usize,
     /// The number of voters in the roster.
     pub voters: usize,
+    /// Whether a cluster with the same name and key but another history counts this replica as a member.
+    pub is_contested: bool,
+}
+
+impl fmt::Display for NotReady {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_contested {
+            return f.write_str(
+                "another history of this cluster counts this replica as a member; if this replica has lost its disk, stop it, \
+                 and otherwise stop the replicas that its log names",
+            );
+        }
+        write!(f, "no majority: {} of {} voters are reachable", self.reachable, self.voters)
+    }
 }
 
 /// Checks that every shard has polled within `heartbeat_timeout`, or 5 seconds if that is 0.
@@ -48,7 +62,7 @@ pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
 ///
 /// # Errors
 ///
-/// Fails if they are not. Restarting this replica does not help.
+/// Fails if they are not, or if another history [contests](NotReady::is_contested) this replica. Restarting this replica does not help.
 pub fn ready(handle: &Handle) -> Result<(), NotReady> {
     Criteria::new(&handle.config(), handle.replica()).ready(&handle.stats())
 }
@@ -85,7 +99,12 @@ impl Criteria {
         let own = usize::from(self.is_voter);
         let linked = peers.values().filter(|&&up| up).count();
         let (reachable, voters) = (own + linked, own + peers.len());
-        if 2 * reachable > voters { Ok(()) } else { Err(NotReady { reachable, voters }) }
+        let is_contested = stats.membership.as_ref().is_some_and(|membership| membership.is_contested);
+        if 2 * reachable > voters && !is_contested {
+            Ok(())
+        } else {
+            Err(NotReady { reachable, voters, is_contested })
+        }
     }
 }
 

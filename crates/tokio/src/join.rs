@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout_at};
 use crate::exchange::{drive, now};
 
 /// Asks a cluster for an id, before [`Cluster::start`](crate::Cluster::start). It follows redirects, and retries until
-/// the [timeout](Join::timeout). A member gets the request as [`Received::Join`](crate::Received::Join).
+/// the [timeout](Join::timeout). It logs each new reason for a retry. A member gets the request as [`Received::Join`](crate::Received::Join).
 ///
 /// `config` supplies the cluster's name and the keys. Its `nodes` are not used, and
 /// [may be missing](replink_transport::config::ConfigLoader::optional_nodes).
@@ -52,7 +52,12 @@ pub(crate) async fn run(
     loop {
         let result = attempt(&mut environment, &joiner).await;
         match joiner.handle(result, now(), environment.random().map_err(unusable)?) {
-            ControlFlow::Continue(wait) => sleep(wait).await,
+            ControlFlow::Continue(wait) => {
+                if let Some(notice) = joiner.poll_notice() {
+                    tracing::warn!("{notice}");
+                }
+                sleep(wait).await;
+            }
             ControlFlow::Break(outcome) => return outcome,
         }
     }

@@ -64,7 +64,7 @@ pub use replink_transport::Config;
 #[cfg(feature = "cluster")]
 #[doc(no_inline)]
 pub use replink_transport::membership::{
-    CommittedRoster, Join, JoinError, JoinRequest, Joined, Member, Standing,
+    CommittedRoster, HistoryId, Join, JoinError, JoinRequest, Joined, Member, Standing,
 };
 #[cfg(feature = "cluster")]
 #[doc(no_inline)]

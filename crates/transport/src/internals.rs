@@ -69,6 +69,8 @@ pub struct HostSettings {
     pub members: Vec<(ReplicaId, Role)>,
     /// The members that only a peer's roster has. They exchange items, but are in no broadcast or quorum.
     pub learned: Vec<ReplicaId>,
+    /// The voters of the committed roster, if the embedder has set one. A quorum needs a majority of these too.
+    pub committed_voters: Vec<ReplicaId>,
     /// The largest body that a new link carries.
     pub payload_max: usize,
     /// The limit on bulk traffic, in bytes per second.

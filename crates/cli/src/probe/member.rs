@@ -53,7 +53,7 @@ pub(super) fn probe(
             let explanation = format!("replica {} answered where {replica} was expected", found.replica);
             refusal(Status::NOT_ALLOWED, true, true, explanation)
         }
-        Ok((peer, Reply::Roster(roster))) => Outcome::Member { peer, roster },
+        Ok((peer, Reply::Roster(roster) | Reply::Confirmed(roster))) => Outcome::Member { peer, roster },
         Ok(_) => ended("the member did not answer with its roster".to_owned()),
         Err(CallError::Dial(failure)) if failure.reason() != UnreachableReason::Rejected => {
             unreachable(&failure)

@@ -27,10 +27,15 @@ pub(super) fn add(page: &mut Page, stats: &NodeStats) {
         "1 if a link is up to this member, which only a peer's newer roster has.",
         learned.map(|node| (vec![("peer", node.id.to_string())], u32::from(is_up(node.id)))),
     );
-    let kinds = ["joined", "join_refused", "learned", "removed"];
+    page.gauge(
+        "replink_other_history_peers",
+        "Peers that have lately announced a roster of another history of this cluster.",
+        membership.map(|membership| (Labels::new(), membership.other_history.len() as u64)),
+    );
+    let kinds = ["joined", "join_refused", "learned", "removed", "other_history"];
     page.counter(
         "replink_membership_events_total",
-        "Joins, refused joins, learned rosters and reports of this replica's removal.",
+        "Joins, refused joins, learned rosters, reports of this replica's removal, and peers of other histories.",
         membership.into_iter().flat_map(|membership| counts("kind", &kinds, &membership.events)),
     );
     let results = ["answered", "unsupported", "failed"];

@@ -666,6 +666,11 @@ impl Layer {
         self.cx.settings.members.iter().copied().filter(|&(id, _)| id != self.cx.replica)
     }
 
+    /// Returns the voters of the committed roster, which may include this replica. There are none without `set_roster`.
+    pub fn committed_voters(&self) -> &[ReplicaId] {
+        &self.cx.settings.committed_voters
+    }
+
     /// Returns the time on the node's clock.
     pub fn node_time(&self) -> Instant {
         self.cx.host.now()

@@ -17,6 +17,7 @@ mod notices;
 mod options;
 mod origin;
 mod parts;
+mod quorum;
 mod replies;
 mod responder;
 mod shared;
@@ -360,8 +361,8 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.reload(config).inspect(|()| self.shared.with_time(Layer::refresh))
     }
 
-    /// Sets the members to link with and the last committed roster, for a server whose log defines the membership. Call
-    /// it at the start, and whenever either has changed. [`Handle::set_roster`] describes the arguments.
+    /// Sets the members to link with and the last committed roster, for a server whose log defines the membership. Pass
+    /// the first ones to [`ClusterOptions::roster`], and call this whenever either has changed. [`Handle::set_roster`] describes the arguments.
     ///
     /// From the first call on, replicas can [join](crate::join()) through this one, and it finds the members that its
     /// roster lacks. Such a learned member comes up and exchanges messages like any other, but is not in

@@ -7,7 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use replink_requests::internals::Options;
+use replink_transport::config::NodeConfig;
 use replink_transport::frame::ReplicaId;
+use replink_transport::membership::CommittedRoster;
 use replink_transport::{Event, NodeOptions};
 
 use super::origin::Origin;
@@ -44,10 +46,26 @@ impl ClusterOptions {
         self.has_own_thread || !matches!(self.origin, Origin::Bind)
     }
 
-    /// Passes the version of [`Joined::roster`](crate::Joined::roster), which a replica that has joined must do at every
-    /// start. See [`NodeOptions::joined_at`](NodeOptions::joined_at()).
+    /// Passes the version at which this replica joined, or 0 for a founder. A replica that has joined should use
+    /// [`joined_in`](Self::joined_in). See [`NodeOptions::joined_at`](NodeOptions::joined_at()).
     pub fn joined_at(self, version: u64) -> Self {
         Self { node: self.node.joined_at(version), ..self }
+    }
+
+    /// Passes [`Joined::roster`](crate::Joined::roster), which a replica that has joined must do at every start. See
+    /// [`NodeOptions::joined_in`].
+    pub fn joined_in(self, roster: CommittedRoster) -> Self {
+        Self { node: self.node.joined_in(roster), ..self }
+    }
+
+    /// Makes the first call of [`Cluster::set_roster`](super::Cluster::set_roster) before the cluster accepts, dials or takes
+    /// over any link.
+    pub fn roster(
+        self,
+        linked: impl IntoIterator<Item: Into<NodeConfig>>,
+        committed: CommittedRoster,
+    ) -> Self {
+        Self { node: self.node.roster(linked, committed), ..self }
     }
 
     /// Sets the time limit of requests that set none of their own. The default is 10 seconds.

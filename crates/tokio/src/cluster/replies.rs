@@ -14,10 +14,10 @@ use futures_core::Stream;
 use replink_requests::Class;
 use replink_requests::internals::{CallOptions, Mode, Token};
 use replink_transport::frame::ReplicaId;
-use replink_transport::mesh::Role;
 use smallvec::SmallVec;
 use tokio::task::coop;
 
+use super::quorum::{Quorum, Tally, Voters};
 use super::shared::{Shared, State};
 use super::{Codec, CodecError, ErrorKind, PeerError, Raw};
 
@@ -35,15 +35,13 @@ pub struct Replies<C: Codec = Raw> {
     options: CallOptions,
     /// The peers whose result has not been returned.
     left: Vec<Recipient>,
-    /// The number of voters when the requests were sent, and whether this replica was one of them.
-    voters: usize,
-    is_voter: bool,
+    /// The voters when the requests were sent.
+    quorum: Quorum,
     codec: PhantomData<fn() -> C>,
 }
 
 struct Recipient {
     peer: ReplicaId,
-    role: Role,
     call: Result<Token, PeerError>,
 }
 
@@ -59,8 +57,7 @@ impl<C: Codec> Replies<C> {
             payload: Some(payload),
             options,
             left: Vec::new(),
-            voters: 0,
-            is_voter: false,
+            quorum: Quorum::default(),
             codec: PhantomData,
         }
     }
@@ -88,6 +85,9 @@ impl<C: Codec> Replies<C> {
     /// The voters are those of the roster when the requests are sent. Call this instead of [`next`](Self::next): a
     /// voter whose result has been taken does not count as agreeing.
     ///
+    /// With [`set_roster`](super::Cluster::set_roster), a majority of the committed roster's voters must agree too. So while
+    /// the voters change, the two sides of a partition cannot both have a majority.
+    ///
     /// ```no_run
     /// # use replink_tokio::{Bytes, Cluster, NoMajority};
     /// async fn replicate(cluster: &Cluster, entry: &Bytes) -> Result<(), NoMajority> {
@@ -105,16 +105,22 @@ impl<C: Codec> Replies<C> {
     ) -> Result<Vec<(ReplicaId, C::Reply)>, NoMajority> {
         coop::consume_budget().await;
         self.send();
-        let (voters, own_vote) = (self.voters, usize::from(self.is_voter));
-        let (mut agreed, mut errors) = (Vec::new(), Vec::new());
-        while own_vote + agreed.len() <= voters / 2 {
-            let undecided = self.left.iter().filter(|recipient| recipient.role == Role::Voter).count();
-            if own_vote + agreed.len() + undecided <= voters / 2 {
-                return Err(NoMajority { agreed: own_vote + agreed.len(), voters, errors });
+        let mut agreeing = Voters::default().with([self.shared.replica]);
+        let mut agreed = Vec::new();
+        let mut errors = Vec::new();
+        while self.quorum.shortfall(agreeing).is_some() {
+            let possible = agreeing.with(self.left.iter().map(|recipient| recipient.peer));
+            if let Some(voters) = self.quorum.shortfall(possible) {
+                let Tally { agreed, voters } = voters.tally(agreeing);
+                return Err(NoMajority { agreed, voters, errors });
             }
-            match poll_fn(|context| self.poll_result(context)).await {
-                Some((peer, Role::Voter, Ok(reply))) if accepts(peer, &reply) => agreed.push((peer, reply)),
-                Some((_, Role::Voter, Err(error))) => errors.push(error),
+            let answer = poll_fn(|context| self.poll_result(context)).await;
+            match answer.filter(|&(peer, _)| self.quorum.has_voter(peer)) {
+                Some((peer, Ok(reply))) if accepts(peer, &reply) => {
+                    agreeing = agreeing.with([peer]);
+                    agreed.push((peer, reply));
+                }
+                Some((_, Err(error))) => errors.push(error),
                 _ => {}
             }
         }
@@ -125,23 +131,20 @@ impl<C: Codec> Replies<C> {
     #[inline]
     fn send(&mut self) {
         let Some(payload) = self.payload.take() else { return };
-        let Self { shared, options, left, voters, is_voter, .. } = self;
+        let Self { shared, options, left, quorum, .. } = self;
         let now = shared.clock.now();
         shared.with(|State { layer, .. }| {
             options.notifies = Some(layer.group_token());
             let members: SmallVec<[_; 16]> = layer.members().collect();
-            left.extend(members.into_iter().map(|(peer, role)| {
+            left.extend(members.into_iter().map(|(peer, _)| {
                 let payload = payload.clone().map_err(|error| error.for_peer(peer, ErrorKind::Encode));
                 Recipient {
                     peer,
-                    role,
                     call: payload.and_then(|payload| layer.request(peer, payload, options, now)),
                 }
             }));
-            *is_voter = layer.local().1 == Role::Voter;
+            *quorum = Quorum::of(layer);
         });
-        *voters =
-            usize::from(*is_voter) + left.iter().filter(|recipient| recipient.role == Role::Voter).count();
     }
 
     #[inline]
@@ -157,15 +160,15 @@ impl<C: Codec> Replies<C> {
             });
             state.wait_if_pending(ended.map_or(Poll::Pending, Poll::Ready), group, context)
         }));
-        let Recipient { peer, role, .. } = self.left.remove(index);
+        let Recipient { peer, .. } = self.left.remove(index);
         let decode =
             |payload| C::decode_reply(payload).map_err(|error| self.shared.decode_error(peer, error));
-        Poll::Ready(Some((peer, role, result.and_then(decode))))
+        Poll::Ready(Some((peer, result.and_then(decode))))
     }
 }
 
-/// A peer, its role, and its result.
-type Answer<C> = (ReplicaId, Role, Result<<C as Codec>::Reply, PeerError>);
+/// A peer and its result.
+type Answer<C> = (ReplicaId, Result<<C as Codec>::Reply, PeerError>);
 
 impl<C: Codec> Stream for Replies<C> {
     type Item = (ReplicaId, Result<C::Reply, PeerError>);
@@ -176,7 +179,7 @@ impl<C: Codec> Stream for Replies<C> {
         let budget = ready!(coop::poll_proceed(context));
         let answer = ready!(this.poll_result(context));
         budget.made_progress();
-        Poll::Ready(answer.map(|(peer, _, result)| (peer, result)))
+        Poll::Ready(answer)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -212,7 +215,7 @@ impl<C: Codec> fmt::Debug for Replies<C> {
 pub struct NoMajority {
     /// The number of voters that had agreed, including this replica if it is one.
     pub agreed: usize,
-    /// The number of voters in the roster.
+    /// The number of voters in the roster that has no majority: the latest one, or else the committed one.
     pub voters: usize,
     /// The errors of the voters that had failed. A voter that disagreed has none.
     pub errors: Vec<PeerError>,

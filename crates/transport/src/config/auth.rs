@@ -231,8 +231,8 @@ pub(super) fn check_keys(config: &AuthConfig, members: &Members<'_>, reporter: &
     }
     match (&config.keys, &config.pairwise) {
         (None, _) if config.enabled => secrets::report_no_secret(&auth),
-        (Some(ring), Some(Pairwise { replica, .. })) => {
-            let has_secret = |peer| ring.ids_of_pair(*replica, peer).next().is_some();
+        (Some(ring), Some(Pairwise { replica, may_lack_secrets, .. })) => {
+            let has_secret = |peer| *may_lack_secrets || ring.ids_of_pair(*replica, peer).next().is_some();
             pairwise::check(*replica, has_secret, members, config.secret_source.as_ref(), &auth);
         }
         _ => {}

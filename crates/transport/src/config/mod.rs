@@ -42,8 +42,7 @@ use replink_frame::{ClusterId, KeyId, ReplicaId, Version};
 use replink_handshake::{App, Local, Roster, cluster_id};
 
 pub(crate) use self::host_name::host_disagrees;
-#[cfg(feature = "node")]
-pub(crate) use self::nodes::check_rosters;
+pub(crate) use self::nodes::check_roster;
 use self::nodes::{Members, NodeDraft};
 use self::reader::{Collector, Reporter};
 use crate::mesh::{CommandPolicy, MeshSettings};
@@ -226,6 +225,16 @@ impl Config {
         changed.nodes = nodes;
         changed.validate()?;
         Ok(changed)
+    }
+
+    /// Like [`Config::with_nodes`], for a roster that a log has decided. The log cannot be corrected, so a member may lack a
+    /// pair secret. Only that member then gets no link.
+    #[cfg(feature = "node")]
+    pub(crate) fn with_logged_nodes(mut self, nodes: Vec<NodeConfig>) -> Result<Self, ConfigErrors> {
+        if let Some(pairwise) = &mut self.auth.pairwise {
+            pairwise.may_lack_secrets = true;
+        }
+        self.with_nodes(nodes)
     }
 
     /// Runs the validation that a file gets, for use after fields were changed in code. Creating an endpoint

@@ -137,20 +137,19 @@ pub(super) fn check(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &
     check_replica(nodes, replica, reporter);
 }
 
-/// Validates the `rosters` of `set_roster`, which may be empty or lack this replica. The committed one has `version`,
+/// Validates a roster from the embedder's log or from a peer, which may be empty or lack this replica. It has `version`,
 /// and its members have `joined` at these versions.
-#[cfg(feature = "node")]
-pub(crate) fn check_rosters(
-    rosters: [&[NodeConfig]; 2],
+pub(crate) fn check_roster(
+    nodes: &[NodeConfig],
     version: u64,
-    joined: impl Iterator<Item = (ReplicaId, u64)>,
+    joined: impl IntoIterator<Item = (ReplicaId, u64)>,
 ) -> Result<(), super::ConfigErrors> {
     let collector = super::reader::Collector::without_file();
     let reporter = Reporter::new(&collector, None);
-    for nodes in rosters.into_iter().filter(|nodes| !nodes.is_empty()) {
+    if !nodes.is_empty() {
         check(&nodes.iter().map(NodeDraft::from).collect::<Vec<_>>(), None, &reporter);
     }
-    for (id, joined) in joined.filter(|&(_, joined)| joined > version) {
+    for (id, joined) in joined.into_iter().filter(|&(_, joined)| joined > version) {
         let problem = format!("has version {version}, but replica {id} joined at {joined}");
         reporter.conflict(["nodes"], problem, "a member cannot join after the version of its roster");
     }

@@ -30,6 +30,8 @@ pub struct Pairwise {
     /// Replicas that have a secret in the file but are not in `cluster.nodes`. Their keys take effect when
     /// [`Config::with_nodes`](super::Config::with_nodes) adds them.
     pub unused: Vec<ReplicaId>,
+    /// Whether the roster comes from a log, and so may have members without a secret.
+    pub(super) may_lack_secrets: bool,
 }
 
 pub(super) const HINT: &str = "must be a string with the path of this replica's file of pair secrets";
@@ -51,7 +53,7 @@ pub(super) fn ring(path: &Path, accepted: Vec<Key>, loader: &KeyLoader<'_>) -> O
     let has_secret = |id| file.keys.iter().any(|key| key.peer == id);
     check(file.replica, has_secret, members, Some(&source), reporter);
     let (keys, unused): (Vec<_>, Vec<_>) = file.keys.into_iter().partition(|key| !members.excludes(key.peer));
-    let pairwise = Pairwise { replica: file.replica, unused: peers(&unused) };
+    let pairwise = Pairwise { replica: file.replica, unused: peers(&unused), may_lack_secrets: false };
     // Keep the keys of replicas outside the roster: an embedder may add them later without reloading the
     // file.
     let mut keys = keys.into_iter().chain(unused).map(|entry| entry.key).chain(accepted);

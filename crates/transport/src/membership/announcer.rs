@@ -50,7 +50,7 @@ impl Announcer {
     /// Lists the addresses of the members, of the `learned` roster and of the file. Each new member gets one
     /// announcement.
     pub(super) fn reconfigure(&mut self, view: View<'_>, learned: Option<&CommittedRoster>) {
-        let learned = learned.map(CommittedRoster::nodes).unwrap_or_default();
+        let learned = learned.map(|roster| view.learned_nodes(roster)).unwrap_or_default();
         let members = view.config.nodes.iter().chain(&learned).filter(|node| node.id != view.local());
         let own_address = view.config.node(view.local()).map(|node| &node.address);
         let nodes = members
@@ -60,6 +60,7 @@ impl Announcer {
         let mut previous = std::mem::take(&mut self.schedules);
         for (NodeConfig { id, address, .. }, source) in nodes {
             if Some(address) == own_address
+                || !view.has_key_for(*id)
                 || self.schedules.iter().any(|other| other.contact.address == *address)
             {
                 continue;
@@ -97,6 +98,15 @@ impl Announcer {
             if schedule.source == Source::Roster && is_selected(&schedule.contact) {
                 schedule.attempts = ATTEMPTS;
             }
+        }
+    }
+
+    /// Like [`Announcer::ask`], without the backoff that earlier announcements have built up.
+    pub(super) fn ask_soon(&mut self, is_selected: impl Fn(&Contact) -> bool) {
+        self.ask(&is_selected);
+        for schedule in self.schedules.iter_mut().filter(|schedule| is_selected(&schedule.contact)) {
+            schedule.backoff.reset();
+            schedule.due = None;
         }
     }
 

@@ -14,7 +14,7 @@ use crate::exchange::{DialFailure, Exchange, Want};
 use crate::{Config, Endpoint, Link, fresh, incarnation};
 
 /// Asks a cluster for an id, and blocks until it has one. It follows redirects, and retries until the
-/// [timeout](Join::timeout).
+/// [timeout](Join::timeout). It logs each new reason for a retry.
 ///
 /// `config` supplies the cluster's name and the keys. Its `nodes` are not used, and
 /// [may be missing](crate::config::ConfigLoader::optional_nodes).
@@ -31,7 +31,12 @@ pub fn join(config: &Config, join: Join) -> Result<Joined, JoinError> {
             Err(error) => Err(CallError::Lookup(error)),
         };
         match joiner.handle(result, Instant::now(), random()?) {
-            ControlFlow::Continue(wait) => thread::sleep(wait),
+            ControlFlow::Continue(wait) => {
+                if let Some(notice) = joiner.poll_notice() {
+                    tracing::warn!("{notice}");
+                }
+                thread::sleep(wait);
+            }
             ControlFlow::Break(outcome) => return outcome,
         }
     }

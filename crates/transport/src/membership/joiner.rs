@@ -21,6 +21,9 @@ use crate::{Backoff, DURATION_MAX, Endpoint};
 /// The id in the Hello of a joiner that has none yet, and that it expects of a member that it does not know (I-2).
 const NO_ID: ReplicaId = ReplicaId(u8::MAX);
 
+/// The most distinct failures that a joiner reports while it waits.
+const NOTICES_MAX: usize = 16;
+
 /// A new replica's request for an id. Repeating it, also after a crash, yields the same member.
 #[derive(Clone, Debug)]
 pub struct Join {
@@ -54,13 +57,14 @@ impl Join {
     }
 }
 
-/// The result of a [`Join`]. Store it before the replica starts.
+/// The result of a [`Join`]. Store it before the replica starts, for example with the `serde` feature.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Joined {
     /// The new replica's entry.
     pub member: Member,
-    /// A committed roster that has it. Pass its version to `joined_at` at every start.
+    /// A committed roster that has it. Pass it to `joined_in` at every start.
     pub roster: CommittedRoster,
 }
 
@@ -97,6 +101,9 @@ pub struct Joiner {
     attempt_timeout: Duration,
     deadline: Instant,
     last_failure: Option<String>,
+    /// The distinct failures so far, and how many of them [`Joiner::poll_notice`] has returned.
+    notices: Vec<String>,
+    notices_taken: usize,
 }
 
 impl Joiner {
@@ -110,6 +117,11 @@ impl Joiner {
         let unusable = |reason: String| Err(JoinError::Unusable(reason));
         if let Some(address) = [&address, &member].into_iter().find(|address| !address.is_dialable()) {
             return unusable(format!("{address} has a wildcard address or port 0, which cannot be dialed"));
+        }
+        if address.canonical() == member.canonical() {
+            return unusable(format!(
+                "{member} is this replica's own address; name a replica that is a member"
+            ));
         }
         if data.len() > JOIN_DATA_MAX {
             return unusable(format!("the data has {} bytes, and the limit is {JOIN_DATA_MAX}", data.len()));
@@ -133,6 +145,8 @@ impl Joiner {
             attempt_timeout: config.auth.handshake_timeout,
             deadline: now + timeout.min(DURATION_MAX),
             last_failure: None,
+            notices: Vec::new(),
+            notices_taken: 0,
         })
     }
 
@@ -178,7 +192,9 @@ impl Joiner {
         random: u64,
     ) -> ControlFlow<Result<Joined, JoinError>, Duration> {
         let asked = std::mem::replace(&mut self.next, self.first.clone()).address;
+        let is_redirect = matches!(result, Ok((_, Reply::Redirect(..))));
         let failure = match result.map(|(_, reply)| reply) {
+            Ok(Reply::Joined(_, roster)) if roster.check().is_err() => "its roster is invalid".to_owned(), // I-4
             Ok(Reply::Joined(id, roster)) => match roster.get(id).cloned() {
                 Some(member) if member.address.canonical() == self.address.canonical() => {
                     return ControlFlow::Break(Ok(Joined { member, roster }));
@@ -191,7 +207,7 @@ impl Joiner {
                 format!("it referred to replica {replica}")
             }
             Ok(Reply::Retry) => "its application has not decided".to_owned(),
-            Ok(Reply::Roster(_)) => "it did not answer the request".to_owned(),
+            Ok(Reply::Roster(_) | Reply::Confirmed(_)) => "it did not answer the request".to_owned(),
             Err(error) if is_final(&error) => {
                 return ControlFlow::Break(Err(JoinError::Unusable(format!("{asked}: {error}"))));
             }
@@ -206,7 +222,18 @@ impl Joiner {
                 self.last_failure.take().unwrap_or_default(),
             )));
         }
+        let notice = format!("waiting to join the cluster; asked {asked}: {failure}");
+        if !is_redirect && self.notices.len() < NOTICES_MAX && !self.notices.contains(&notice) {
+            self.notices.push(notice);
+        }
         ControlFlow::Continue(self.backoff.next_wait(random).min(self.deadline - now))
+    }
+
+    /// Returns a new reason why the join is waiting, for the driver to log.
+    pub fn poll_notice(&mut self) -> Option<&str> {
+        let notice = self.notices.get(self.notices_taken)?;
+        self.notices_taken += 1;
+        Some(notice)
     }
 }
 

@@ -7,6 +7,8 @@
 //!
 //! - An *announcement* exchanges [committed rosters](CommittedRoster). A replica with an older one links with the members
 //!   that it has *learned*, until its own log catches up.
+//! - A replica believes its own voters. If any other peer announces a newer roster, the replica asks them first. A roster
+//!   of another [history](HistoryId) is never believed.
 //! - A [`Join`] asks for an id. The member's embedder answers the [`JoinRequest`].
 
 #[cfg(feature = "node")]
@@ -14,13 +16,24 @@ mod announcer;
 #[cfg(feature = "blocking")]
 mod blocking;
 mod caller;
+#[cfg(feature = "node")]
+mod claims;
 mod conversation;
+#[cfg(feature = "node")]
+mod event;
+#[cfg(feature = "node")]
+mod foreigners;
+mod history;
+#[cfg(feature = "node")]
+mod inquiry;
 mod joiner;
 #[cfg(feature = "node")]
 mod joins;
 #[cfg(feature = "node")]
 mod request;
 mod roster;
+#[cfg(feature = "serde")]
+mod stored;
 #[cfg(all(test, feature = "node"))]
 mod tests;
 #[cfg(feature = "node")]
@@ -31,12 +44,13 @@ mod wire;
 
 #[cfg(feature = "blocking")]
 pub use blocking::join;
+#[cfg(feature = "node")]
+pub use event::MembershipEvent;
+pub use history::{HistoryId, InvalidHistoryId};
 pub use joiner::{Join, JoinError, Joined};
 #[cfg(feature = "node")]
 pub use request::JoinRequest;
 pub use roster::{CommittedRoster, Member, Standing};
-#[cfg(feature = "node")]
-pub use tracker::MembershipEvent;
 
 /// The sans-I/O parts of an introduction, for the other crates of this workspace. They may change in any release.
 #[doc(hidden)]
@@ -54,6 +68,6 @@ pub mod internals {
 pub(crate) use {
     conversation::Conversation,
     request::Decision,
-    tracker::{Action, Tracker},
-    view::{Rosters, View},
+    tracker::{Action, Findings, Tracker},
+    view::{Rosters, Sender, View},
 };

@@ -2,7 +2,8 @@
 
 use replink_frame::ReplicaId;
 
-use crate::config::{Address, NodeConfig};
+use super::HistoryId;
+use crate::config::{Address, ConfigErrors, NodeConfig, check_roster};
 use crate::mesh::Role;
 
 /// One entry of a [`CommittedRoster`].
@@ -44,9 +45,12 @@ impl From<Member> for NodeConfig {
 }
 
 /// A roster that the embedder has committed, with its version. The default is empty, and has version 0.
+///
+/// With the `serde` feature, it can be stored in any format.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CommittedRoster {
     version: u64,
+    history: Option<HistoryId>,
     /// In the order of their ids.
     members: Vec<Member>,
 }
@@ -57,7 +61,17 @@ impl CommittedRoster {
     pub fn new(version: u64, members: impl IntoIterator<Item: Into<Member>>) -> Self {
         let mut members: Vec<Member> = members.into_iter().map(Into::into).collect();
         members.sort_by_key(|member| member.id);
-        Self { version, members }
+        Self { version, history: None, members }
+    }
+
+    /// Names the history that this roster belongs to. Versions can be compared only within one history.
+    pub fn with_history(self, history: impl Into<Option<HistoryId>>) -> Self {
+        Self { history: history.into(), ..self }
+    }
+
+    /// Returns the history, if the embedder names one.
+    pub fn history(&self) -> Option<HistoryId> {
+        self.history
     }
 
     /// Returns the version.
@@ -78,6 +92,15 @@ impl CommittedRoster {
     /// Returns the members as entries for [`Config::with_nodes`](crate::Config::with_nodes).
     pub fn nodes(&self) -> Vec<NodeConfig> {
         self.members.iter().cloned().map(NodeConfig::from).collect()
+    }
+
+    /// I-4: checks that ids and addresses are unique and usable, and that no member has joined after this version.
+    pub(crate) fn check(&self) -> Result<(), ConfigErrors> {
+        check_roster(
+            &self.nodes(),
+            self.version,
+            self.members.iter().map(|member| (member.id, member.joined)),
+        )
     }
 }
 

@@ -1,7 +1,9 @@
 //! [`Tracker`]: what a node does with the rosters and joins that reach it. It does no I/O.
+//!
+//! The tracker decides whom to believe. It leaves the schedule of announcements to the [`Announcer`], the examination of
+//! doubtful rosters to [`Claims`], and the record of other histories to [`Foreigners`].
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,81 +11,18 @@ use replink_frame::ReplicaId;
 
 use super::announcer::Announcer;
 use super::caller::Contact;
+use super::claims::{Claim, Claims, Verdict};
 use super::conversation::CallError;
+use super::foreigners::Foreigners;
+use super::inquiry::Answer;
 use super::joins::Joins;
 use super::wire::{Reply, Request};
-use super::{CommittedRoster, Decision, Member, View};
+use super::{CommittedRoster, Decision, Member, MembershipEvent, Sender, View};
 use crate::config::Address;
 use crate::mesh::Jitter;
 
-/// The shortest lifetime of a learned roster that no peer confirms.
-const LEARNED_LIFETIME_MIN: Duration = Duration::from_secs(60);
-
-/// A change of the membership that an introduction has brought about. Its `Display` text is for an operator.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum MembershipEvent {
-    /// This node has given a joiner its id.
-    Joined(Member),
-    /// This node has refused a joiner.
-    JoinRefused {
-        /// The address that the joiner gave as its own.
-        address: Address,
-        /// The reason that the joiner got.
-        reason: String,
-    },
-    /// A peer has a newer roster. This node links with its members too, until its own roster is as new.
-    Learned {
-        /// The peer.
-        from: ReplicaId,
-        /// Its committed roster.
-        roster: CommittedRoster,
-    },
-    /// A peer has a newer roster that lacks this replica, or gives its id to another. The node keeps running until the
-    /// embedder stops it.
-    Removed {
-        /// The peer.
-        from: ReplicaId,
-        /// The version of its committed roster.
-        version: u64,
-    },
-}
-
-impl MembershipEvent {
-    /// Returns a stable one-word name for the kind of event.
-    pub fn kind(&self) -> &'static str {
-        match self {
-            Self::Joined(_) => "joined",
-            Self::JoinRefused { .. } => "join_refused",
-            Self::Learned { .. } => "learned",
-            Self::Removed { .. } => "removed",
-        }
-    }
-}
-
-impl fmt::Display for MembershipEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Joined(member) => write!(f, "{} has joined as replica {}", member.address, member.id),
-            Self::JoinRefused { address, reason } => {
-                write!(f, "refused the join of {address}: {}", reason.escape_debug())
-            }
-            Self::Learned { from, roster } => {
-                let ids: Vec<_> = roster.members().iter().map(|member| member.id.to_string()).collect();
-                let (version, ids) = (roster.version(), ids.join(", "));
-                write!(
-                    f,
-                    "replica {from} has the newer roster {version}; linking with its members too: {ids}"
-                )
-            }
-            Self::Removed { from, version } => write!(
-                f,
-                "this replica is not a member in roster {version}, which replica {from} has committed; stop it, or join \
-                 again with an empty log"
-            ),
-        }
-    }
-}
+/// The shortest time for which a peer's roster counts unless a peer repeats it.
+const LIFETIME_MIN: Duration = Duration::from_secs(60);
 
 /// What the node must do for a [`Tracker`]. A `u64` is the token of an incoming introduction.
 #[derive(PartialEq, Eq, Debug)]
@@ -102,6 +41,17 @@ pub(crate) enum Action {
     Report(MembershipEvent),
 }
 
+/// What a node has found out from its peers, for its statistics.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Findings {
+    /// The version of the roster that showed this replica's removal.
+    pub(crate) removed_at: Option<u64>,
+    /// The newest roster that a key holder has announced, while the committed one is older.
+    pub(crate) announced: Option<CommittedRoster>,
+    pub(crate) foreign: Vec<ReplicaId>,
+    pub(crate) is_contested: bool,
+}
+
 /// The membership state of a node that answers introductions.
 ///
 /// After each input the node calls [`Tracker::poll`], and then carries out every [`Tracker::next_action`].
@@ -109,15 +59,18 @@ pub(crate) enum Action {
 pub(crate) struct Tracker {
     announcer: Announcer,
     joins: Joins,
+    claims: Claims,
+    foreigners: Foreigners,
     learned: Option<Learned>,
-    /// The version of the roster that showed this replica's removal.
-    removed_at: Option<u64>,
+    /// The version of the committed roster as of the last [`Tracker::reconfigure`].
+    committed_version: u64,
+    findings: Findings,
     actions: VecDeque<Action>,
 }
 
-/// The newest roster that a peer has announced, while the embedder's is older.
+/// The newest roster that this replica believes, while the embedder's is older.
 struct Learned {
-    roster: CommittedRoster,
+    claim: Claim,
     /// When to ask the members whether it still holds.
     confirm_at: Option<Instant>,
     expires: Instant,
@@ -127,31 +80,53 @@ impl Tracker {
     /// Applies a new roster or configuration.
     pub(crate) fn reconfigure(&mut self, view: View<'_>) {
         let committed = &view.rosters.committed;
-        self.removed_at
-            .take_if(|version| committed.version() >= *version && view.rosters.has_local(committed));
-        if self.learned.take_if(|learned| !view.rosters.is_newer(&learned.roster)).is_some() {
-            self.actions.push_back(Action::Learn(None)); // I-6
+        let Findings { removed_at, announced, .. } = &mut self.findings;
+        removed_at.take_if(|version| committed.version() >= *version && view.rosters.has_local(committed));
+        announced.take_if(|roster| roster.version() <= committed.version());
+        if committed.version() != self.committed_version {
+            self.committed_version = committed.version();
+            self.claims.restart(view);
         }
+        self.foreigners.reconfigure(view);
         self.joins.reconfigure(view);
-        self.announcer.reconfigure(view, self.learned.as_ref().map(|learned| &learned.roster));
+        match self.learned.as_ref().map(|learned| &learned.claim) {
+            Some(claim) if !view.rosters.is_newer(&claim.roster) => self.unlearn(view), // I-6
+            // I-6: trust ends with the role or the key of its source. Another peer may still vouch for the roster.
+            Some(claim) if !view.is_credible(claim.from) => {
+                self.unlearn(view);
+                self.announcer.ask_soon(|_| true);
+            }
+            claim => self.announcer.reconfigure(view, claim.map(|claim| &claim.roster)),
+        }
     }
 
     /// Handles the request of an incoming introduction.
     pub(crate) fn handle_request(
         &mut self,
-        (token, from): (u64, ReplicaId),
+        token: u64,
+        from: Sender,
         request: Request,
         view: View<'_>,
         now: Instant,
     ) {
         match request {
             Request::Roster(roster) => {
-                self.actions.push_back(Action::Reply(token, Reply::Roster(view.rosters.committed.clone())));
-                self.handle_roster(from, roster, view, now);
+                let own = view.rosters.committed.clone();
+                let confirms = roster.version() == own.version()
+                    && view.rosters.is_settled()
+                    && !view.rosters.is_foreign(&roster); // I-10
+                let reply = if confirms { Reply::Confirmed(own) } else { Reply::Roster(own) };
+                self.actions.push_back(Action::Reply(token, reply));
+                self.handle_claim(Claim { from, roster, is_vouched: false }, view, now);
+            }
+            // I-8: the members would have no secret for the id that this joiner would get.
+            Request::Join { address, .. } if view.has_pair_secrets() && !view.has_proved_id(from) => {
+                let reason = "this cluster uses pair secrets; give the new replica a pair file";
+                self.reply_to_joiner(token, address, Reply::refused(reason));
             }
             Request::Join { address, data } => {
-                let id = view.has_pair_secrets().then_some(from); // I-2
-                let learned = self.learned.as_ref().map(|learned| &learned.roster);
+                let id = view.has_pair_secrets().then_some(from.replica); // I-2
+                let learned = self.learned.as_ref().map(|learned| &learned.claim.roster);
                 match self.joins.open(token, (&address, id), (view, learned), now) {
                     Ok(proposal) => self.actions.push_back(Action::Ask { token, proposal, data }),
                     Err(reply) => self.reply_to_joiner(token, address, reply),
@@ -168,7 +143,7 @@ impl Tracker {
     /// Handles the embedder's decision about a join.
     pub(crate) fn handle_decision(&mut self, token: u64, decision: Decision, view: View<'_>) {
         let address_of = |id| {
-            let learned = self.learned.as_ref().and_then(|learned| learned.roster.get(id));
+            let learned = self.learned.as_ref().and_then(|learned| learned.claim.roster.get(id));
             let linked = || view.config.node(id).map(|node| node.address.clone());
             learned.map(|member| member.address.clone()).or_else(linked)
         };
@@ -190,7 +165,7 @@ impl Tracker {
     /// A replaced member gets the learned one. Its link keeps out the new owner of its id, who may be the only source of
     /// the log, so the committed roster might never advance.
     pub(crate) fn roster_for<'a>(&'a self, contact: &Contact, view: View<'a>) -> &'a CommittedRoster {
-        let learned = self.learned.as_ref().map(|learned| &learned.roster);
+        let learned = self.learned.as_ref().map(|learned| &learned.claim.roster);
         learned.filter(|roster| view.is_replaced(contact, roster)).unwrap_or(&view.rosters.committed)
     }
 
@@ -198,45 +173,145 @@ impl Tracker {
     pub(crate) fn handle_announced(
         &mut self,
         contact: &Contact,
-        result: Result<(ReplicaId, Reply), CallError>,
+        result: Result<(Sender, Reply), CallError>,
         view: View<'_>,
         now: Instant,
     ) {
         self.announcer.handle_end(contact, result.as_ref().err());
-        if let Ok((from, Reply::Roster(roster))) = result {
-            self.handle_roster(from, roster, view, now);
+        let is_voter = view.is_voter_contact(contact);
+        let is_confirmation = matches!(result, Ok((_, Reply::Confirmed(_))));
+        let mut answer = Answer::Inconclusive;
+        if let Ok((from, Reply::Roster(roster) | Reply::Confirmed(roster))) = result {
+            // I-10: only a reply is sure to come from the voter's own address, and to carry its own roster.
+            let is_vouched = is_voter && from.replica == contact.replica && view.is_credible(from);
+            if is_vouched && !view.rosters.is_foreign(&roster) {
+                let own_version = view.rosters.committed.version();
+                if roster.version() > own_version {
+                    answer = Answer::IsAhead;
+                } else {
+                    self.foreigners.acquit(from.replica);
+                    if is_confirmation && roster.version() == own_version {
+                        answer = Answer::Confirms;
+                    }
+                }
+            }
+            self.handle_claim(Claim { from, roster, is_vouched }, view, now);
+        }
+        if is_voter && self.claims.handle_answer(contact.replica, answer) {
+            self.announcer.ask(|other| other == contact);
         }
     }
 
-    /// I-6, I-7: handles a peer's committed roster.
-    fn handle_roster(&mut self, from: ReplicaId, roster: CommittedRoster, view: View<'_>, now: Instant) {
-        let version = roster.version();
-        let newest = self.learned.as_ref().map(|learned| learned.roster.version());
-        if !view.rosters.is_newer(&roster) || Some(version) < newest {
+    /// I-6, I-7, I-9: handles a peer's committed roster.
+    fn handle_claim(&mut self, claim: Claim, view: View<'_>, now: Instant) {
+        let roster = &claim.roster;
+        if roster.check().is_err() {
+            return; // I-4
+        }
+        let newest = self.findings.announced.as_ref().unwrap_or(&view.rosters.committed);
+        if roster.version() > newest.version() {
+            self.findings.announced = Some(roster.clone());
+        }
+        if view.rosters.is_foreign(roster) {
+            return self.report_foreign(claim, view, now);
+        }
+        if !view.rosters.is_newer(roster) || self.findings.removed_at.is_some() {
             return;
         }
-        if view.has_pair_secrets() && !view.is_voter(from) {
-            if Some(version) > newest {
-                self.announcer.ask(|contact| view.is_voter(contact.replica));
+        let learned = self.learned.as_ref().map(|learned| &learned.claim);
+        let is_older = |other: &Claim| roster.version() < other.roster.version();
+        if !view.rosters.has_local(roster) {
+            // A hint must not hide a removal, but a voter may know that the embedder has added this replica again.
+            let is_overtaken = learned.is_some_and(|learned| learned.is_vouched && is_older(learned));
+            if view.rosters.is_removal(roster) && !is_overtaken {
+                self.claims.add(claim, view);
             }
             return;
         }
-        if !view.rosters.has_local(&roster) {
-            if view.rosters.is_removal(&roster) && self.removed_at.is_none() {
-                self.removed_at = Some(version);
-                self.actions.push_back(Action::Report(MembershipEvent::Removed { from, version }));
-            }
+        let is_repeated = learned.is_some_and(|learned| learned.roster == *roster);
+        // A replica without a roster of its own has no voters that could refute a hint.
+        let needs_no_inquiry = claim.is_vouched || is_repeated || !view.rosters.is_established();
+        if learned.is_some_and(is_older) {
             return;
         }
-        if self.learned.as_ref().is_none_or(|learned| learned.roster != roster) {
-            self.announcer.reconfigure(view, Some(&roster));
-            self.actions.push_back(Action::Learn(Some(roster.clone())));
-            self.actions.push_back(Action::Report(MembershipEvent::Learned { from, roster: roster.clone() }));
+        if needs_no_inquiry && view.is_credible(claim.from) {
+            self.learn(claim, view, now);
+        } else {
+            self.claims.add(claim, view);
         }
-        self.announcer.ask(|contact| view.is_replaced(contact, &roster));
-        let lifetime = LEARNED_LIFETIME_MIN.max(view.config.link.reconnect_max * 16);
-        self.learned =
-            Some(Learned { roster, confirm_at: Some(now + lifetime / 2), expires: now + lifetime });
+    }
+
+    /// I-6: links with the members of a roster that has this replica, or extends that roster's life.
+    fn learn(&mut self, mut claim: Claim, view: View<'_>, now: Instant) {
+        match self.learned.take() {
+            Some(previous) if previous.claim.roster == claim.roster => {
+                claim.is_vouched |= previous.claim.is_vouched;
+            }
+            _ => {
+                let roster = claim.roster.clone();
+                self.announcer.reconfigure(view, Some(&roster));
+                self.actions.push_back(Action::Learn(Some(roster.clone())));
+                let from = claim.from.replica;
+                self.actions.push_back(Action::Report(MembershipEvent::Learned { from, roster }));
+            }
+        }
+        if claim.is_vouched {
+            self.claims.forget_up_to(claim.roster.version());
+        }
+        self.announcer.ask(|contact| view.is_replaced(contact, &claim.roster));
+        let lifetime = lifetime(view);
+        self.learned = Some(Learned { claim, confirm_at: Some(now + lifetime / 2), expires: now + lifetime });
+    }
+
+    fn unlearn(&mut self, view: View<'_>) {
+        self.learned = None;
+        self.announcer.reconfigure(view, None);
+        self.actions.push_back(Action::Learn(None));
+    }
+
+    fn report_foreign(&mut self, claim: Claim, view: View<'_>, now: Instant) {
+        if self.foreigners.add(&claim, view, now, lifetime(view)) {
+            self.actions.push_back(Action::Report(MembershipEvent::OtherHistory {
+                from: claim.from.replica,
+                roster: claim.roster,
+                own: view.rosters.committed.history(),
+            }));
+        }
+    }
+
+    /// Returns the learned roster's claim if no voter has vouched for it, and the voters are able to refute it.
+    fn learned_hint(&self, view: View<'_>) -> Option<&Claim> {
+        let claim = &self.learned.as_ref()?.claim;
+        (!claim.is_vouched && view.rosters.is_established()).then_some(claim)
+    }
+
+    /// I-10: acts on the inquiry's progress.
+    fn handle_verdict(&mut self, verdict: Verdict, view: View<'_>, now: Instant) {
+        match verdict {
+            Verdict::AskVoters => self.announcer.ask_soon(|contact| view.is_voter_contact(contact)),
+            Verdict::Refuted if self.learned_hint(view).is_some() => self.unlearn(view),
+            Verdict::Foreign(claim) => self.report_foreign(claim, view, now),
+            // The embedder may have changed the history meanwhile.
+            Verdict::Believed(claim) if view.rosters.is_newer(&claim.roster) => {
+                self.believe(claim, view, now);
+            }
+            Verdict::Refuted | Verdict::Believed(_) => {}
+        }
+    }
+
+    fn believe(&mut self, claim: Claim, view: View<'_>, now: Instant) {
+        if self.findings.removed_at.is_some() {
+            return; // I-7
+        }
+        let version = claim.roster.version();
+        if view.rosters.is_removal(&claim.roster) {
+            self.findings.removed_at = Some(version);
+            self.actions
+                .push_back(Action::Report(MembershipEvent::Removed { from: claim.from.replica, version }));
+        } else if self.learned.as_ref().is_none_or(|learned| learned.claim.roster.version() < version) {
+            // A hint that is examined again does not extend its own life.
+            self.learn(claim, view, now);
+        }
     }
 
     /// Runs the timers, and reacts to the links that are up.
@@ -247,14 +322,15 @@ impl Tracker {
         now: Instant,
         random: u64,
     ) {
-        if self.learned.take_if(|learned| learned.expires <= now).is_some() {
-            self.announcer.reconfigure(view, None);
-            self.actions.push_back(Action::Learn(None));
+        self.poll_learned(view, now);
+        while let Some(verdict) = self.poll_verdict(view, now) {
+            self.handle_verdict(verdict, view, now);
         }
-        if self.learned.as_mut().is_some_and(|learned| learned.confirm_at.take_if(|at| *at <= now).is_some())
-        {
-            self.announcer.ask(|_| true);
-        }
+        let due = self.foreigners.poll(now);
+        self.announcer.ask(|contact| due.contains(&contact.replica));
+        self.findings.foreign = self.foreigners.ids();
+        self.findings.is_contested = self.foreigners.contest(view, &is_up);
+
         let committed = &view.rosters.committed;
         while let Some((token, member)) = self.joins.poll_joined(committed) {
             self.actions.push_back(Action::Reply(token, Reply::Joined(member.id, committed.clone())));
@@ -264,6 +340,26 @@ impl Tracker {
         self.actions.extend(contacts.into_iter().map(Action::Announce));
     }
 
+    fn poll_learned(&mut self, view: View<'_>, now: Instant) {
+        let Some(learned) = &mut self.learned else { return };
+        if learned.expires <= now {
+            self.claims.forget_up_to(learned.claim.roster.version());
+            self.unlearn(view);
+        } else if learned.confirm_at.take_if(|at| *at <= now).is_some() {
+            self.announcer.ask(|_| true);
+        }
+    }
+
+    fn poll_verdict(&mut self, view: View<'_>, now: Instant) -> Option<Verdict> {
+        // I-10: the voters may return at any time, so a hint stays under examination for as long as it is believed.
+        if self.claims.is_idle()
+            && let Some(hint) = self.learned_hint(view)
+        {
+            self.claims.add(hint.clone(), view);
+        }
+        self.claims.poll(view, now)
+    }
+
     pub(crate) fn next_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
@@ -271,11 +367,22 @@ impl Tracker {
     /// Returns when to call [`Tracker::poll`].
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
         let learned = self.learned.as_ref().map(|learned| learned.confirm_at.unwrap_or(learned.expires));
-        learned.into_iter().chain(self.announcer.next_timeout()).min()
+        let timeouts = [
+            learned,
+            self.announcer.next_timeout(),
+            self.claims.next_timeout(),
+            self.foreigners.next_timeout(),
+        ];
+        timeouts.into_iter().flatten().min()
     }
 
-    /// Returns the version of the roster that showed this replica's removal.
-    pub(crate) fn removed_at(&self) -> Option<u64> {
-        self.removed_at
+    /// Returns what the node has found out, as of the last [`Tracker::poll`].
+    pub(crate) fn findings(&self) -> &Findings {
+        &self.findings
     }
+}
+
+/// Returns how long a peer's roster counts unless a peer repeats it (I-6).
+fn lifetime(view: View<'_>) -> Duration {
+    LIFETIME_MIN.max(view.config.link.reconnect_max * 16)
 }

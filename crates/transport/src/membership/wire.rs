@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, TryGetError};
 use replink_frame::ReplicaId;
 use thiserror::Error;
 
-use super::{CommittedRoster, Member};
+use super::{CommittedRoster, HistoryId, Member};
 use crate::config::Address;
 use crate::mesh::Role;
 
@@ -23,6 +23,12 @@ const JOINED: u8 = 3;
 const REDIRECT: u8 = 4;
 const REFUSED: u8 = 5;
 const RETRY: u8 = 6;
+
+/// The flag in a roster's trailer with which a reply confirms the dialer's roster.
+const CONFIRMS: u8 = 1;
+
+/// The size of a roster's trailer: its history and the flags.
+const TRAILER_SIZE: usize = 9;
 
 /// What the dialer of an introduction sends.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +51,9 @@ pub enum Request {
 pub enum Reply {
     /// The acceptor's committed roster, in reply to an announcement.
     Roster(CommittedRoster),
+    /// The same, from an acceptor that has the dialer's version and no change pending
+    /// ([I-10](crate::protocol#i-10)).
+    Confirmed(CommittedRoster),
     /// The joiner has this id in this roster.
     Joined(ReplicaId, CommittedRoster),
     /// The joiner should ask this member.
@@ -73,7 +82,7 @@ impl Request {
         match self {
             Self::Roster(roster) => {
                 out.put_u8(ROSTER);
-                put_roster(&mut out, roster);
+                put_roster(&mut out, roster, 0);
             }
             Self::Join { address, data } => {
                 out.put_u8(JOIN);
@@ -92,7 +101,7 @@ impl Request {
     pub fn decode(mut body: &[u8]) -> Result<Self, Malformed> {
         let body = &mut body;
         match body.try_get_u8()? {
-            ROSTER => Ok(Self::Roster(get_roster(body)?)),
+            ROSTER => Ok(Self::Roster(get_roster(body)?.0)),
             JOIN => Ok(Self::Join {
                 address: get_address(body)?,
                 data: Bytes::copy_from_slice(get_bytes(body, JOIN_DATA_MAX)?),
@@ -115,11 +124,15 @@ impl Reply {
         match self {
             Self::Roster(roster) => {
                 out.put_u8(ROSTER);
-                put_roster(&mut out, roster);
+                put_roster(&mut out, roster, 0);
+            }
+            Self::Confirmed(roster) => {
+                out.put_u8(ROSTER);
+                put_roster(&mut out, roster, CONFIRMS);
             }
             Self::Joined(id, roster) => {
                 out.put_slice(&[JOINED, id.0]);
-                put_roster(&mut out, roster);
+                put_roster(&mut out, roster, 0);
             }
             Self::Redirect(id, address) => {
                 out.put_slice(&[REDIRECT, id.0]);
@@ -142,8 +155,11 @@ impl Reply {
     pub fn decode(mut body: &[u8]) -> Result<Self, Malformed> {
         let body = &mut body;
         match body.try_get_u8()? {
-            ROSTER => Ok(Self::Roster(get_roster(body)?)),
-            JOINED => Ok(Self::Joined(ReplicaId(body.try_get_u8()?), get_roster(body)?)),
+            ROSTER => {
+                let (roster, flags) = get_roster(body)?;
+                Ok(if flags & CONFIRMS == 0 { Self::Roster(roster) } else { Self::Confirmed(roster) })
+            }
+            JOINED => Ok(Self::Joined(ReplicaId(body.try_get_u8()?), get_roster(body)?.0)),
             REDIRECT => Ok(Self::Redirect(ReplicaId(body.try_get_u8()?), get_address(body)?)),
             REFUSED => Ok(Self::Refused(get_text(body, REASON_MAX)?.to_owned())),
             RETRY => Ok(Self::Retry),
@@ -152,7 +168,7 @@ impl Reply {
     }
 }
 
-fn put_roster(out: &mut Vec<u8>, roster: &CommittedRoster) {
+fn put_roster(out: &mut Vec<u8>, roster: &CommittedRoster, flags: u8) {
     out.put_u64_le(roster.version());
     put_len(out, roster.members().len());
     for member in roster.members() {
@@ -160,9 +176,14 @@ fn put_roster(out: &mut Vec<u8>, roster: &CommittedRoster) {
         out.put_u64_le(member.joined);
         put_address(out, &member.address);
     }
+    if roster.history().is_some() || flags != 0 {
+        out.put_u64_le(roster.history().map_or(0, HistoryId::get));
+        out.put_u8(flags);
+    }
 }
 
-fn get_roster(body: &mut &[u8]) -> Result<CommittedRoster, Malformed> {
+/// Returns a roster and the flags of its trailer.
+fn get_roster(body: &mut &[u8]) -> Result<(CommittedRoster, u8), Malformed> {
     let version = body.try_get_u64_le()?;
     let mut members: Vec<Member> = Vec::new();
     // Ascending ids limit the roster to 256 members, whatever the count says.
@@ -179,7 +200,12 @@ fn get_roster(body: &mut &[u8]) -> Result<CommittedRoster, Malformed> {
         let joined = body.try_get_u64_le()?;
         members.push(Member::new(id, get_address(body)?, role, joined));
     }
-    Ok(CommittedRoster::new(version, members))
+    let roster = CommittedRoster::new(version, members);
+    if body.len() < TRAILER_SIZE {
+        return Ok((roster, 0));
+    }
+    let history = HistoryId::new(body.try_get_u64_le()?);
+    Ok((roster.with_history(history), body.try_get_u8()?))
 }
 
 fn put_address(out: &mut Vec<u8>, address: &Address) {
@@ -232,6 +258,17 @@ mod tests {
     }
 
     #[test]
+    fn the_history_and_a_confirmation_follow_the_members() {
+        let roster = CommittedRoster::new(9, [member(3, "a:1")]);
+        let plain = Reply::Roster(roster.clone()).encode();
+        let reply = Reply::Confirmed(roster.clone().with_history(HistoryId::new(0x0102)));
+        let body = reply.encode();
+        assert_eq!(body, [&plain[..], b"\x02\x01\0\0\0\0\0\0\x01"].concat());
+        assert_eq!(Reply::decode(&body), Ok(reply));
+        assert_eq!(Reply::decode(&body[..body.len() - 1]), Ok(Reply::Roster(roster)));
+    }
+
+    #[test]
     fn every_truncated_reply_is_refused() {
         let roster = CommittedRoster::new(9, [member(3, "[fe80::1%2]:1"), member(1, "10.0.0.1:2")]);
         for reply in [
@@ -258,7 +295,8 @@ mod tests {
     fn the_largest_roster_fits_a_frame() {
         let label = "a".repeat(63);
         let address = format!("{label}.{label}.{label}.{}:65535", &label[..61]);
-        let roster = CommittedRoster::new(9, (0..=u8::MAX).map(|id| member(id, &address)));
+        let roster = CommittedRoster::new(9, (0..=u8::MAX).map(|id| member(id, &address)))
+            .with_history(HistoryId::new(1));
         assert!(HEADER_SIZE + Reply::Joined(ReplicaId(0), roster).encode().len() <= FRAME_SIZE_MAX as usize);
     }
 

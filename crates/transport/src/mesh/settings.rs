@@ -53,6 +53,8 @@ pub struct MeshSettings {
     pub commands: CommandPolicy,
     /// The `members` that only a peer's roster has (I-6).
     pub(crate) learned: BTreeSet<ReplicaId>,
+    /// The replicas that count as voters for `commands`, whatever their role in `members` (I-6).
+    pub(crate) acting_voters: BTreeSet<ReplicaId>,
 }
 
 impl MeshSettings {
@@ -76,6 +78,7 @@ impl MeshSettings {
             link_max_age: Duration::ZERO,
             commands: CommandPolicy::default(),
             learned: BTreeSet::new(),
+            acting_voters: BTreeSet::new(),
         }
     }
 
@@ -151,7 +154,13 @@ impl MeshSettings {
     /// Returns whether the role of `replica` permits `command`. A replica that is not on the roster may send
     /// nothing.
     pub fn permits(&self, replica: ReplicaId, command: Command) -> bool {
-        self.members.get(&replica).is_some_and(|&role| self.commands.permits(role, command))
+        self.acting_role(replica).is_some_and(|role| self.commands.permits(role, command))
+    }
+
+    /// Returns the role that the command policy applies to `replica`, if it is a member.
+    pub(crate) fn acting_role(&self, replica: ReplicaId) -> Option<Role> {
+        let role = *self.members.get(&replica)?;
+        Some(if self.acting_voters.contains(&replica) { Role::Voter } else { role })
     }
 
     /// Returns the members of the embedder's roster, without the learned ones.

@@ -338,6 +338,11 @@ pub enum Warning {
         /// The number of voters before the reload.
         before: usize,
     },
+    /// The roster from `set_roster` has a member for which the pair file has no secret. Only that member gets no link.
+    NoPairSecret {
+        /// The member.
+        peer: ReplicaId,
+    },
 }
 
 impl Warning {
@@ -354,6 +359,7 @@ impl Warning {
             Self::OwnAddress(_) => "own_address",
             Self::DescriptorLimit { .. } | Self::ThreadLimit { .. } => "resource_limit",
             Self::VotersRemoved { .. } => "voters_removed",
+            Self::NoPairSecret { .. } => "no_pair_secret",
         }
     }
 }
@@ -383,6 +389,11 @@ impl fmt::Display for Warning {
                     ids.join(", ")
                 )
             }
+            Self::NoPairSecret { peer } => write!(
+                f,
+                "replica {peer} is in the roster, but the pair file has no secret for it, so it gets no link; unless it is \
+                 being removed, add the secret and reload"
+            ),
             Self::Unauthenticated { peer, address } => {
                 write!(f, "accepted {address} as replica {peer} without authentication: {SET_A_KEY}")
             }

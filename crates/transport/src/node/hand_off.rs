@@ -190,6 +190,10 @@ impl Node {
     /// first polled, and yield every frame that the predecessor had not. This call blocks until `deadline` at
     /// most.
     ///
+    /// If a log defines the membership, pass it with [`NodeOptions::roster`]. Otherwise a link with a replica that `config`
+    /// lacks is neither read nor written until [`Handle::set_roster`] adds that replica. It closes if the first call does not,
+    /// or after [`Handle::leave_max`].
+    ///
     /// # Errors
     ///
     /// Returns a [`TakeOverError`] if the transfer as a whole fails. A single refused link is only logged:
@@ -209,7 +213,8 @@ impl Node {
         // Hold some descriptors back, so that the links cannot use up those that the shards need.
         let reserve: Vec<_> = (0..RESERVED_DESCRIPTORS).map_while(|_| stream.try_clone().ok()).collect();
         let (mut listener, mut inherited) = (None, InheritedLinks::default());
-        while let Some(next) = successor.next(&settings.endpoint)? {
+        let endpoint = settings.successor_endpoint();
+        while let Some(next) = successor.next(&endpoint)? {
             match next {
                 Taken::Listener(found) => listener = Some(found),
                 Taken::Link { link, inbound, outbound } => {

@@ -24,7 +24,7 @@ use super::stats::{LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats}
 use super::wait::{self, WaitError, WaiterId};
 use crate::config::{Config, NodeConfig};
 use crate::driver::Socket;
-use crate::membership::{CommittedRoster, Standing};
+use crate::membership::{CommittedRoster, Findings, Standing};
 use crate::mesh::LinkId;
 use crate::outbound::FollowUp;
 use crate::security::{KeyStats, SecurityStatus};
@@ -350,16 +350,19 @@ impl<S: Socket> Handle<S> {
     }
 
     /// Sets the members to link with and the last committed roster, for an embedder whose log defines the membership.
-    /// Call it at the start, and whenever either has changed. Both stay in force across reloads, until
+    /// Pass the first ones to [`NodeOptions::roster`], and call this whenever either has changed. Both stay in force across reloads, until
     /// [`Handle::set_nodes`] is called.
     ///
     /// The first call makes the node take part in [introductions](crate::membership). It then finds members that its
     /// roster lacks or that have moved, and emits [`Event::Join`] and [`Event::Membership`]. Without a majority, it also
     /// asks at the addresses in the `nodes` of its configuration.
     ///
-    /// `linked` is usually the committed roster, plus the members of a change that is not committed yet. Until the log has
-    /// a committed roster, pass the default one. Either argument may lack this replica, which keeps running and keeps the
-    /// address that it has started with. A replica that has joined must set [`NodeOptions::joined_at`].
+    /// `linked` is the latest roster that the log has stored, committed or not. Add each member that it has dropped, as a
+    /// standby, until that change commits. The difference between the arguments is how the node knows that a change is
+    /// pending. Until the log has a committed roster, pass the default one.
+    ///
+    /// Either argument may lack this replica, which keeps running and keeps the address that it has started with. A replica
+    /// that has joined must set [`NodeOptions::joined_in`]. A member without a pair secret gets no link, and causes a warning.
     ///
     /// # Errors
     ///
@@ -367,7 +370,8 @@ impl<S: Socket> Handle<S> {
     ///
     /// [`Event::Join`]: super::Event::Join
     /// [`Event::Membership`]: super::Event::Membership
-    /// [`NodeOptions::joined_at`]: super::NodeOptions::joined_at()
+    /// [`NodeOptions::roster`]: super::NodeOptions::roster()
+    /// [`NodeOptions::joined_in`]: super::NodeOptions::joined_in()
     pub fn set_roster(
         &self,
         linked: impl IntoIterator<Item: Into<NodeConfig>>,
@@ -521,12 +525,18 @@ impl<S: Socket> Handle<S> {
         let settings = self.shared.settings.current();
         let mut learned = settings.learned_nodes();
         learned.retain(|node| settings.mesh.learned.contains(&node.id));
+        let roster = settings.membership()?.rosters.committed.clone();
+        let Findings { removed_at, announced, foreign, is_contested } = self.shared.counters.findings();
         Some(MembershipStats {
-            version: settings.membership()?.rosters.committed.version(),
+            version: roster.version(),
+            roster,
             standing: settings.standing(),
             learned_version: settings.learned.as_ref().map(CommittedRoster::version),
             learned,
-            removed_at: self.shared.counters.removed_at(),
+            removed_at,
+            announced,
+            other_history: foreign,
+            is_contested,
             events: self.shared.counters.membership_events.pairs(),
             announcements: self.shared.counters.announcements.pairs(),
         })

@@ -133,6 +133,7 @@ impl<S: Socket> Host for NodeHost<S> {
         HostSettings {
             members: settings.mesh.roster().collect(),
             learned: settings.mesh.learned.iter().copied().collect(),
+            committed_voters: settings.committed_voters(),
             payload_max: payload_max(settings.config.link.max_frame_size),
             bulk_rate: settings.config.link.bulk_rate,
             shutdown_by: lock(&self.node.shared.layer.drain).deadline,

@@ -90,10 +90,12 @@ use replink_frame::ReplicaId;
 use replink_handshake::Peer;
 use thiserror::Error;
 
+use crate::config::NodeConfig;
 use crate::config::{Address, Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
 use crate::driver::poll::{PollDriver, Poller};
 use crate::driver::{Driver, SystemDriver};
+use crate::membership::CommittedRoster;
 use crate::memory::FrameMemory;
 use crate::mesh::CommandPolicy;
 use crate::security::SecurityStatus;
@@ -172,6 +174,10 @@ pub struct NodeOptions {
     pub memory: Option<Arc<dyn FrameMemory>>,
     /// The version of a committed roster that has this replica, unless it is a founder.
     pub joined_at: Option<u64>,
+    /// See [`NodeOptions::joined_in`].
+    joined_in: Option<CommittedRoster>,
+    /// See [`NodeOptions::roster`].
+    roster: Option<(Vec<NodeConfig>, CommittedRoster)>,
 }
 
 /// The default of [`NodeOptions::busy_max`].
@@ -189,6 +195,8 @@ impl NodeOptions {
             busy_max: BUSY_MAX,
             memory: None,
             joined_at: None,
+            joined_in: None,
+            roster: None,
         }
     }
 
@@ -197,13 +205,32 @@ impl NodeOptions {
         Self { release: Some(release), ..self }
     }
 
-    /// Tells a replica that has [joined](crate::membership::Join) the version of a committed roster that has it. Pass
-    /// that of [`Joined::roster`](crate::membership::Joined::roster) at every start.
+    /// Tells a replica that has [joined](crate::membership::Join) the version of a committed roster that has it. Prefer
+    /// [`joined_in`](Self::joined_in), which takes that roster. A founder passes 0.
     ///
-    /// While the replica replays older rosters, [`Handle::set_roster`] keeps the links that it has. A member with its id
+    /// While the replica replays older rosters, [`Handle::set_roster`] only adds links. A member with its id
     /// in one of those rosters is not taken for this replica.
     pub fn joined_at(self, version: u64) -> Self {
         Self { joined_at: Some(version), ..self }
+    }
+
+    /// Gives a replica that has [joined](crate::membership::Join) its [`Joined::roster`](crate::membership::Joined::roster).
+    /// Pass it at every start.
+    ///
+    /// This implies [`joined_at`](Self::joined_at()). The node starts with `roster`, and keeps it as the committed one until
+    /// the log has reached its version. So [`Standing::Absent`](crate::membership::Standing::Absent) always means that the
+    /// replica was removed.
+    pub fn joined_in(self, roster: CommittedRoster) -> Self {
+        Self { joined_at: Some(roster.version()), joined_in: Some(roster), ..self }
+    }
+
+    /// Makes the first call of [`Handle::set_roster`] before the node accepts, dials or takes over any link.
+    pub fn roster(
+        self,
+        linked: impl IntoIterator<Item: Into<NodeConfig>>,
+        committed: CommittedRoster,
+    ) -> Self {
+        Self { roster: Some((linked.into_iter().map(Into::into).collect(), committed)), ..self }
     }
 
     /// Sets how new links are assigned to shards.

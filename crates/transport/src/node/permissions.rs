@@ -57,12 +57,13 @@ impl Roles {
     }
 
     fn update(&self, settings: &MeshSettings) {
-        for (&ReplicaId(replica), role) in &settings.members {
-            let code = match role {
-                Role::Voter => Self::VOTER,
-                Role::Standby => Self::STANDBY,
+        for &replica in settings.members.keys() {
+            let code = match settings.acting_role(replica) {
+                Some(Role::Voter) => Self::VOTER,
+                Some(Role::Standby) => Self::STANDBY,
+                None => Self::UNKNOWN,
             };
-            self.0[usize::from(replica)].store(code, Ordering::Relaxed);
+            self.0[usize::from(replica.0)].store(code, Ordering::Relaxed);
         }
     }
 

@@ -1,6 +1,5 @@
 //! A node's validated settings, and the rules for what a reload may change.
 
-#[cfg(all(target_os = "linux", feature = "hand-off"))]
 use std::net::SocketAddr;
 
 use replink_frame::ReplicaId;
@@ -8,9 +7,7 @@ use thiserror::Error;
 
 use super::NodeOptions;
 use crate::Endpoint;
-#[cfg(all(target_os = "linux", feature = "hand-off"))]
-use crate::config::Address;
-use crate::config::{Config, NodeConfig, UnusableConfig, check_rosters};
+use crate::config::{Address, Config, NodeConfig, UnusableConfig, check_roster};
 use crate::debug::debug_as_display;
 use crate::membership::{CommittedRoster, Rosters, Standing, View};
 use crate::mesh::{CommandPolicy, MeshSettings, Role};
@@ -61,7 +58,16 @@ impl Settings {
         incarnation: u64,
     ) -> Result<Self, UnusableConfig> {
         let settings = Self::build(config, options.replica, options.release, incarnation, options.commands)?;
-        Ok(Self { joined_at: options.joined_at, ..settings })
+        let mut settings = Self { joined_at: options.joined_at, ..settings };
+        let joined = options.joined_in.clone().map(|roster| (roster.nodes(), roster));
+        for (linked, committed) in joined.into_iter().chain(options.roster.clone()) {
+            match settings.with_roster(linked, committed) {
+                Ok(changed) => settings = changed.unwrap_or(settings),
+                Err(ReloadError::Config(error)) => return Err(error),
+                Err(error) => unreachable!("a roster changes no fixed setting, but: {error}"),
+            }
+        }
+        Ok(settings)
     }
 
     fn build(
@@ -113,7 +119,7 @@ impl Settings {
     pub(super) fn reloaded(&self, config: Config) -> Result<Self, ReloadError> {
         let Some(mut rosters) = self.rosters.clone() else { return self.derive(config, None) };
         rosters.file.clone_from(&config.nodes);
-        let config = config.with_nodes(self.config.nodes.clone()).map_err(UnusableConfig::from)?;
+        let config = config.with_logged_nodes(self.config.nodes.clone()).map_err(UnusableConfig::from)?;
         self.derive(config, Some(rosters))
     }
 
@@ -128,22 +134,50 @@ impl Settings {
         linked: Vec<NodeConfig>,
         committed: CommittedRoster,
     ) -> Result<Option<Self>, ReloadError> {
-        let joined = committed.members().iter().map(|member| (member.id, member.joined));
-        check_rosters([&linked, &committed.nodes()], committed.version(), joined)
-            .map_err(UnusableConfig::from)?;
-        let is_history = self.joined_at.is_some_and(|version| committed.version() < version);
-        let nodes = if is_history { self.config.nodes.clone() } else { self.with_own_entry(linked) };
+        check_roster(&linked, committed.version(), []).map_err(UnusableConfig::from)?;
+        committed.check().map_err(UnusableConfig::from)?;
         let local = self.endpoint.local().replica;
         let mut rosters = self
             .rosters
             .clone()
             .unwrap_or_else(|| Rosters::new(local, self.joined_at, self.config.nodes.clone()));
-        rosters.commit(committed);
+        let precedes_join = |roster: &CommittedRoster| self.joined_at.is_some_and(|at| roster.version() < at);
+        let nodes = if precedes_join(&committed) {
+            let kept = rosters.before_replay.get_or_insert_with(|| self.config.nodes.clone());
+            let nodes = self.merge_replayed(kept, &linked);
+            // The roster of the join stays in force until the log has reached it.
+            if precedes_join(&rosters.committed) {
+                rosters.commit(&linked, committed);
+            }
+            nodes
+        } else {
+            rosters.before_replay = None;
+            rosters.commit(&linked, committed);
+            linked
+        };
+        let nodes = self.with_own_entry(nodes);
         if self.rosters.as_ref() == Some(&rosters) && nodes == self.config.nodes {
             return Ok(None);
         }
-        let config = self.config.clone().with_nodes(nodes).map_err(UnusableConfig::from)?;
+        let config = self.config.clone().with_logged_nodes(nodes).map_err(UnusableConfig::from)?;
         Ok(Some(Self { is_reload: false, ..self.derive(config, Some(rosters))? }))
+    }
+
+    /// Returns the members to link with while the log replays rosters from before this replica joined.
+    ///
+    /// `linked` may be just as old, so it only adds to the `kept` members. But a log may have stored more than it knows to be
+    /// committed. If `linked` has this replica, it therefore decides where the two disagree.
+    fn merge_replayed(&self, kept: &[NodeConfig], linked: &[NodeConfig]) -> Vec<NodeConfig> {
+        let own = self.config.node(self.endpoint.local().replica);
+        let is_own =
+            |node: &NodeConfig| own.is_some_and(|own| own.id == node.id && own.address == node.address);
+        let (first, second) = if linked.iter().any(is_own) { (linked, kept) } else { (kept, linked) };
+        let is_free = |node: &&NodeConfig| {
+            first
+                .iter()
+                .all(|other| other.id != node.id && other.address.canonical() != node.address.canonical())
+        };
+        first.iter().chain(second.iter().filter(is_free)).cloned().collect()
     }
 
     /// Returns `linked` with this replica at the address that it has started with. It is a standby if `linked` lacks it.
@@ -175,11 +209,52 @@ impl Settings {
         self.rosters.as_ref().map_or(Standing::Member, Rosters::standing)
     }
 
-    /// Returns the entries of the learned roster that this node can dial.
+    /// Returns the entries of the learned roster that add an address.
     pub(super) fn learned_nodes(&self) -> Vec<NodeConfig> {
-        let mut nodes = self.learned.as_ref().map(CommittedRoster::nodes).unwrap_or_default();
-        nodes.retain(|node| node.id != self.endpoint.local().replica && self.endpoint.key_count(node.id) > 0);
-        nodes
+        let learned = self.membership().zip(self.learned.as_ref());
+        learned.map(|(view, roster)| view.learned_nodes(roster)).unwrap_or_default()
+    }
+
+    /// I-6: returns those `resolved` addresses of `peer` that the node may dial. The allow list applies if it has only learned
+    /// of `address`.
+    pub(super) fn dialable(
+        &self,
+        peer: ReplicaId,
+        address: &Address,
+        mut resolved: Vec<SocketAddr>,
+    ) -> Vec<SocketAddr> {
+        if self.learned_nodes().iter().any(|node| node.id == peer && node.address == *address) {
+            resolved.retain(|address| self.config.auth.allows(address.ip()));
+        }
+        resolved
+    }
+
+    /// Returns whether the embedder has called `set_roster`.
+    pub(super) fn has_rosters(&self) -> bool {
+        self.rosters.is_some()
+    }
+
+    /// Returns the voters of the committed roster. There are none until the log has a roster that has this replica.
+    pub(super) fn committed_voters(&self) -> Vec<ReplicaId> {
+        self.rosters.iter().flat_map(Rosters::committed_voters).collect()
+    }
+
+    /// Returns whether pair secrets are in use and none is valid with `peer`, which only `set_roster` permits.
+    pub(super) fn lacks_secret_for(&self, peer: ReplicaId) -> bool {
+        let is_peer = peer != self.endpoint.local().replica;
+        is_peer && self.membership().is_some() && self.endpoint.key_count(peer) == 0
+    }
+
+    /// Returns the endpoint that checks the links of a predecessor.
+    ///
+    /// Until the first `set_roster`, this process cannot know which members have joined. So it takes a link with any
+    /// replica, and control parks those that the file lacks.
+    #[cfg(all(target_os = "linux", feature = "hand-off"))]
+    pub(super) fn successor_endpoint(&self) -> Endpoint {
+        if self.has_rosters() {
+            return self.endpoint.clone();
+        }
+        self.endpoint.clone().with_introductions((0..=u8::MAX).map(ReplicaId).collect())
     }
 
     /// Returns the settings for `config` and `rosters`. The learned roster stays as long as it is the newer one.
@@ -198,13 +273,18 @@ impl Settings {
         Ok(settings)
     }
 
-    /// I-6: adds the members that only the learned roster has. It never changes a known member.
+    /// I-6: adds the members that only the learned roster has. It changes a known member only for the command policy.
     fn add_learned_members(&mut self) {
         let mut all = self.config.clone();
         all.nodes.extend(self.learned_nodes().into_iter().filter(|node| self.config.node(node.id).is_none()));
         self.mesh = all.mesh_settings(self.commands);
         self.mesh.learned = all.nodes[self.config.nodes.len()..].iter().map(|node| node.id).collect();
         self.endpoint = self.endpoint.clone().with_introductions(self.mesh.learned.iter().copied().collect());
+
+        // A voter whose demotion has not committed may still lead. So may a standby whose promotion this replica has missed.
+        let learned = self.learned.iter().flat_map(CommittedRoster::members);
+        let promoted = learned.filter(|member| member.role == Role::Voter).map(|member| member.id);
+        self.mesh.acting_voters = promoted.chain(self.committed_voters()).collect();
     }
 
     fn check_reload(&self, config: Config) -> Result<Self, ReloadError> {

@@ -121,7 +121,7 @@ impl<S: Socket> SimulatedImport<S> {
     pub fn take(&mut self, socket: S, name: &[u8], parcel: &[u8]) -> Result<(), HandOffError> {
         let redemption = self.redeemer.advance();
         let mut body = Body::new(parcel, parcel.len() as u64);
-        match link_state::unpack(&mut body, name, redemption, &self.settings.endpoint) {
+        match link_state::unpack(&mut body, name, redemption, &self.settings.successor_endpoint()) {
             Ok((inbound, outbound)) => {
                 self.inherited.push(OpenLink { socket, inbound, outbound });
                 Ok(())

@@ -14,7 +14,7 @@ use super::lane::PeerLane;
 use crate::OutboundStats;
 use crate::config::NodeConfig;
 use crate::exchange::UnreachableReason;
-use crate::membership::Standing;
+use crate::membership::{CommittedRoster, Findings, Standing};
 #[cfg(doc)]
 use crate::mesh::DownReason;
 use crate::mesh::{LinkId, Role, RoundTrip};
@@ -78,6 +78,8 @@ pub struct NodeStats {
 pub struct MembershipStats {
     /// The version of the embedder's committed roster.
     pub version: u64,
+    /// That roster.
+    pub roster: CommittedRoster,
     /// Whether that roster has this replica.
     pub standing: Standing,
     /// The version of a peer's newer roster, if the node has learned one.
@@ -87,6 +89,14 @@ pub struct MembershipStats {
     pub learned: Vec<NodeConfig>,
     /// The version of a peer's roster that shows that this replica was removed.
     pub removed_at: Option<u64>,
+    /// The newest roster that any key holder has announced, if it is newer than the committed one. The node may not believe
+    /// it. To a replica with an empty log, it shows that a cluster of this name exists already.
+    pub announced: Option<CommittedRoster>,
+    /// The peers that have lately announced a roster of [another history](crate::membership::MembershipEvent::OtherHistory).
+    pub other_history: Vec<ReplicaId>,
+    /// Whether such a roster has this replica at its address, while it has no links to a majority of its own voters that
+    /// includes another replica. It may have lost its disk and founded a second cluster, so it should not serve.
+    pub is_contested: bool,
     /// The events so far, by [kind](crate::membership::MembershipEvent::kind).
     pub events: Vec<(&'static str, u64)>,
     /// The announcements that this node has made, by result: `answered`, `unsupported` or `failed`.
@@ -318,7 +328,7 @@ pub(super) struct Counters {
     pub(super) renewed: CounterMap<ReplicaId>,
     pub(super) membership_events: CounterMap<&'static str>,
     pub(super) announcements: CounterMap<&'static str>,
-    removed_at: Mutex<Option<u64>>,
+    findings: Mutex<Findings>,
     pub(super) handshake_times: DurationCounter,
     pub(super) round_trips: DurationCounter,
     handshakes: CounterMap<(Status, RejectedBy)>,
@@ -328,12 +338,15 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    pub(super) fn removed_at(&self) -> Option<u64> {
-        *lock(&self.removed_at)
+    pub(super) fn findings(&self) -> Findings {
+        lock(&self.findings).clone()
     }
 
-    pub(super) fn set_removed_at(&self, version: Option<u64>) {
-        *lock(&self.removed_at) = version;
+    pub(super) fn set_findings(&self, findings: &Findings) {
+        let mut published = lock(&self.findings);
+        if *published != *findings {
+            published.clone_from(findings);
+        }
     }
 
     pub(super) fn count_handshake(&self, status: Status, by: RejectedBy) {

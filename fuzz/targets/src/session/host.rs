@@ -99,6 +99,7 @@ fn settings(choice: u8) -> HostSettings {
     let peers = PEERS.into_iter().filter(|peer| choice & peer.0 == 0);
     HostSettings {
         learned: Vec::new(),
+        committed_voters: Vec::new(),
         members: [LOCAL].into_iter().chain(peers).map(|id| (id, Role::Voter)).collect(),
         payload_max: PAYLOAD_MAX,
         bulk_rate: (choice & 4 != 0).then_some(1 << 20),

@@ -270,6 +270,7 @@ impl Host for Node {
             bulk_rate: self.path.lock().bulk_rate,
             shutdown_by: None,
             learned: Vec::new(),
+            committed_voters: Vec::new(),
         }
     }
 

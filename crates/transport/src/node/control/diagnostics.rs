@@ -21,6 +21,7 @@ use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{DownReason, MeshSettings, Role, Warned};
 use crate::node::event::{Event, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
 use crate::node::lane::PeerLane;
+use crate::node::settings::Settings;
 use crate::node::stats::Counters;
 
 /// The period over which refusals are rate-limited. Suppressed ones are reported as one total at its end.
@@ -34,6 +35,9 @@ const UNKNOWN_REPORTS_MAX: usize = 20;
 /// These have their own budget because they usually come from a misconfigured replica. They are still
 /// bounded because any process on that machine can cause them.
 const ROSTER_REPORTS_MAX: u32 = 20;
+
+/// How many refused joins are logged per [`REFUSAL_WINDOW`], and how many peers of other histories.
+const MEMBERSHIP_REPORTS_MAX: u32 = 20;
 
 /// How often a configured peer's rejects are still reported once its address has used up
 /// [`ROSTER_REPORTS_MAX`]. Replicas can share an address, and a peer's status is built from these events.
@@ -51,6 +55,8 @@ pub(super) struct Diagnostics {
     replica: ReplicaId,
     /// The configured replicas other than this one.
     peers: BTreeSet<ReplicaId>,
+    /// Those of them that have no pair secret, and have been reported.
+    without_secret: BTreeSet<ReplicaId>,
     counters: Arc<Counters>,
     events: VecDeque<Event<'static>>,
     refusals: RefusalLimiter,
@@ -76,6 +82,7 @@ impl Diagnostics {
         Self {
             replica,
             peers: BTreeSet::new(),
+            without_secret: BTreeSet::new(),
             counters,
             events: VecDeque::new(),
             refusals: RefusalLimiter::default(),
@@ -88,6 +95,15 @@ impl Diagnostics {
     /// Sets the configured peers, at startup and after each reload.
     pub(super) fn set_peers(&mut self, settings: &MeshSettings) {
         self.peers = settings.members.keys().copied().filter(|&id| id != self.replica).collect();
+    }
+
+    /// Warns once of each member that gets no link because its pair secret is missing.
+    pub(super) fn check_secrets(&mut self, settings: &Settings) {
+        let lacking = self.peers.iter().copied().filter(|&peer| settings.lacks_secret_for(peer)).collect();
+        let reported = mem::replace(&mut self.without_secret, lacking);
+        for peer in &self.without_secret - &reported {
+            self.warn(Warning::NoPairSecret { peer });
+        }
     }
 
     /// Returns the next event for the embedder.
@@ -153,13 +169,18 @@ impl Diagnostics {
         self.events.push_back(Event::Join(request));
     }
 
-    pub(super) fn membership_changed(&mut self, event: MembershipEvent) {
+    pub(super) fn membership_changed(&mut self, event: MembershipEvent, now: Instant) {
         let (replica, kind) = (self.replica, event.kind());
         self.counters.membership_events.count(kind);
-        if let MembershipEvent::Removed { .. } | MembershipEvent::JoinRefused { .. } = event {
-            tracing::warn!(%replica, kind, "{event}");
-        } else {
-            tracing::info!(%replica, kind, "{event}");
+        match event {
+            // Any key holder can cause these at will.
+            MembershipEvent::JoinRefused { .. } | MembershipEvent::OtherHistory { .. } => {
+                if self.refusals.allow_membership(kind, now) {
+                    tracing::warn!(%replica, kind, "{event}");
+                }
+            }
+            MembershipEvent::Removed { .. } => tracing::warn!(%replica, kind, "{event}"),
+            _ => tracing::info!(%replica, kind, "{event}"),
         }
         self.events.push_back(Event::Membership(event));
     }
@@ -471,6 +492,8 @@ struct RefusalLimiter {
     /// When each configured peer was last reported from a roster address.
     peers: BTreeMap<ReplicaId, Instant>,
     replicas: BTreeSet<(ReplicaId, Cause)>,
+    /// The membership events that were logged, by kind.
+    membership: BTreeMap<&'static str, u32>,
     suppressed: u64,
 }
 
@@ -504,6 +527,16 @@ impl RefusalLimiter {
         if allowed {
             self.peers.insert(peer, now);
         }
+        allowed
+    }
+
+    /// Like [`Self::allow`], for a membership event of this `kind`.
+    fn allow_membership(&mut self, kind: &'static str, now: Instant) -> bool {
+        self.window_start.get_or_insert(now);
+        let reports = self.membership.entry(kind).or_default();
+        let allowed = *reports < MEMBERSHIP_REPORTS_MAX;
+        *reports += u32::from(allowed);
+        self.suppressed += u64::from(!allowed);
         allowed
     }
 

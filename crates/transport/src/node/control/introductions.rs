@@ -14,7 +14,7 @@ use super::{BUSY_RETRY_MS, Control};
 use crate::config::Address;
 use crate::driver::{Driver, Token};
 use crate::membership::internals::{CallError, Caller, Contact, Reply, Request};
-use crate::membership::{Action, Decision, JoinRequest, Tracker};
+use crate::membership::{Action, Decision, JoinRequest, Sender, Tracker};
 use crate::mesh::DRAINING_RETRY_MS;
 use crate::node::mailbox::ControlCommand;
 
@@ -33,7 +33,7 @@ impl<D: Driver> Control<D> {
             (Status::DRAINING, DRAINING_RETRY_MS)
         } else if settings.membership().is_none() {
             (Status::NOT_ALLOWED, 0)
-        } else if !self.accepts_key_of(candidate.peer()) {
+        } else if self.accepted_sender(candidate.peer()).is_none() {
             (Status::UNKNOWN_KEY, 0)
         } else if !self.has_capacity_for_introduction(candidate.peer().replica) {
             (Status::BUSY, BUSY_RETRY_MS)
@@ -46,9 +46,11 @@ impl<D: Driver> Control<D> {
         self.reject(candidate.reject(status, retry_after_ms, now), origin, driver);
     }
 
-    /// Whether the key of an introduction is accepted. A reload may retire it at any step.
-    fn accepts_key_of(&self, peer: &Peer) -> bool {
-        self.settings.mesh.keys.iter().flatten().any(|&key| Some(key) == peer.authentication.key_id())
+    /// Returns the sender of an introduction if its key is accepted. A reload may retire that key at any step.
+    fn accepted_sender(&self, peer: &Peer) -> Option<Sender> {
+        let key = peer.authentication.key_id()?;
+        let is_accepted = self.settings.mesh.keys.iter().flatten().any(|&accepted| accepted == key);
+        is_accepted.then_some(Sender { replica: peer.replica, key })
     }
 
     fn has_capacity_for_introduction(&self, from: ReplicaId) -> bool {
@@ -64,22 +66,19 @@ impl<D: Driver> Control<D> {
         let Some(view) = self.settings.membership() else { return };
         let now = driver.now();
         match introduction {
-            Introduction::Request { token, from, .. } if !self.accepts_key_of(&from) => {
-                self.reply(token, &Reply::Retry, driver);
-            }
-            Introduction::Request { token, from, request } => {
-                self.tracker.handle_request((token.0, from.replica), request, view, now);
-            }
+            Introduction::Request { token, from, request } => match self.accepted_sender(&from) {
+                Some(sender) => self.tracker.handle_request(token.0, sender, request, view, now),
+                None => self.reply(token, &Reply::Retry, driver),
+            },
             Introduction::Unanswered { token, from, error } => {
                 tracing::debug!(replica = %self.shared.replica, %from, "an introduction has ended early: {error}");
                 self.tracker.handle_closed(token.0);
             }
             Introduction::Announced { contact, result } => {
                 let result = result.and_then(|(from, reply)| {
-                    let is_accepted = self.accepts_key_of(&from);
-                    is_accepted
-                        .then_some((from.replica, reply))
-                        .ok_or_else(|| io::Error::other("its key was retired").into())
+                    let sender =
+                        self.accepted_sender(&from).ok_or_else(|| io::Error::other("its key was retired"))?;
+                    Ok((sender, reply))
                 });
                 self.diagnostics.announced(&contact, result.as_ref().err());
                 self.tracker.handle_announced(&contact, result, view, now);
@@ -114,7 +113,7 @@ impl<D: Driver> Control<D> {
                 has_acted = true;
             }
         }
-        self.shared.counters.set_removed_at(self.tracker.removed_at());
+        self.shared.counters.set_findings(self.tracker.findings());
     }
 
     fn run_tracker_action(&mut self, action: Action, driver: &mut D) {
@@ -131,7 +130,7 @@ impl<D: Driver> Control<D> {
                 // It fails only if the node is stopping.
                 let _ = self.shared.reload(|settings| Ok(settings.with_learned(roster)));
             }
-            Action::Report(event) => self.diagnostics.membership_changed(event),
+            Action::Report(event) => self.diagnostics.membership_changed(event, driver.now()),
         }
     }
 
@@ -163,7 +162,7 @@ impl<D: Driver> Control<D> {
         let settings = Arc::clone(&self.settings);
         let Some(view) = settings.membership().filter(|_| self.state.is_running()) else { return };
         let addresses = match addresses {
-            Ok(addresses) => addresses,
+            Ok(addresses) => settings.dialable(contact.replica, &contact.address, addresses),
             Err(error) => {
                 let result = Err(CallError::Lookup(error));
                 return self.handle_introduction(Introduction::Announced { contact, result }, driver);

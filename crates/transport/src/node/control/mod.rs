@@ -21,6 +21,7 @@ mod handshakes;
 mod introductions;
 mod links;
 mod listener;
+mod parked;
 pub(super) mod resolver;
 
 use std::io;
@@ -34,6 +35,7 @@ use std::time::{Duration, Instant};
 use replink_frame::{Flags, Status};
 use replink_handshake::{Authenticated, Authentication, Peer, Side};
 
+use self::parked::ParkedLinks;
 use super::Placement;
 use super::collector::{Collector, PendingLink};
 use super::event::{Event, RejectedBy, Warning};
@@ -74,6 +76,8 @@ pub(super) struct Control<D: Driver> {
     state: RunState<D::Socket>,
     /// Links taken over from another process. `Some`, possibly empty, until the first tick brings them up.
     inherited: Option<Vec<OpenLink<D::Socket>>>,
+    /// Those of them that wait for their peers to enter the roster.
+    parked: Option<ParkedLinks<D::Socket>>,
     mesh: ScheduledMesh,
     listener: Listener<D>,
     handshakes: Handshakes<D::Socket>,
@@ -163,10 +167,12 @@ impl<D: Driver> Control<D> {
         for warning in warnings {
             diagnostics.warn(warning);
         }
-        Ok(Self {
+        diagnostics.check_secrets(&settings);
+        let mut control = Self {
             placement,
             state: RunState::Running,
             inherited: Some(inherited),
+            parked: None,
             listener: Listener::new(listener, settings.endpoint.socket_options(), driver)?,
             mesh: ScheduledMesh::new(Mesh::new(shared.replica, settings.mesh.clone(), driver.now())),
             handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
@@ -180,7 +186,9 @@ impl<D: Driver> Control<D> {
             next_tick: CachedTimeout::Stale,
             settings,
             shared,
-        })
+        };
+        control.reconfigure_tracker(); // The options may have a roster.
+        Ok(control)
     }
 
     /// Handles a driver completion that belongs to the listener or to a handshake.
@@ -235,6 +243,7 @@ impl<D: Driver> Control<D> {
         self.start(driver);
         self.listener.arm(driver);
         let now = driver.now();
+        self.parked.take_if(|parked| parked.deadline() <= now || !self.state.is_running());
         while let Some(outcome) = self.handshakes.handle_timeout(now, &self.settings.endpoint, driver) {
             self.handle_outcome(outcome, driver);
         }
@@ -290,6 +299,7 @@ impl<D: Driver> Control<D> {
         let timeouts = [
             first_tick,
             hand_off,
+            self.parked.as_ref().map(ParkedLinks::deadline),
             self.listener.next_timeout(),
             self.handshakes.next_timeout(),
             self.links.next_timeout(),
@@ -343,10 +353,20 @@ impl<D: Driver> Control<D> {
         let Some(inherited) = self.inherited.take() else { return }; // Already started.
         self.addresses.look_up_all(driver.now());
         self.watch_own_address(driver.now());
-        for open in inherited {
+        self.parked = Some(ParkedLinks::new(inherited, driver.now() + self.settings.mesh.leave_max()));
+        self.import_links(driver);
+    }
+
+    /// Brings up the inherited links whose peers are in the roster. The others stay parked until the embedder has set one.
+    fn import_links(&mut self, driver: &mut D) {
+        let Some(mut parked) = self.parked.take() else { return };
+        for open in parked.take_members(&self.settings.mesh) {
             let (id, address) = (LinkId(self.handshakes.next_token().0), open.socket.peer_address());
             self.offer_link(id, open, address, driver);
             self.mesh.handle_imported(id, driver.now(), driver.random());
+        }
+        if !parked.is_empty() && !self.settings.has_rosters() {
+            self.parked = Some(parked); // I-11
         }
         // This process may have a different roster than its predecessor.
         self.renew_links_to_stale_addresses(driver);
@@ -393,7 +413,7 @@ impl<D: Driver> Control<D> {
         if self.state.is_stopping_or_stopped() {
             return;
         }
-        if self.departures.contains(target.peer) {
+        if self.departures.contains(target.peer) || self.settings.lacks_secret_for(target.peer) {
             return self.mesh.handle_dial_failure(
                 target.peer,
                 target.lane,
@@ -867,8 +887,12 @@ impl<D: Driver> Control<D> {
         }
         self.reconfigure_tracker();
         self.diagnostics.set_peers(&settings.mesh);
+        self.diagnostics.check_secrets(&settings);
         self.watch_own_address(now);
         self.run_mesh_actions(None, driver);
+        if self.state.is_running() {
+            self.import_links(driver);
+        }
     }
 
     /// Renews all links for a larger receive buffer, and warns about those for which that has a cost.
@@ -896,8 +920,10 @@ impl<D: Driver> Control<D> {
     }
 
     fn handle_resolution(&mut self, resolution: Resolution, driver: &mut D) {
-        let (peer, now) = (resolution.peer, driver.now());
-        let changed = self.addresses.handle_resolution(resolution, now);
+        let Resolution { peer, name, result } = resolution;
+        let result = result.map(|found| self.settings.dialable(peer, &name, found));
+        let now = driver.now();
+        let changed = self.addresses.handle_resolution(Resolution { peer, name, result }, now);
         if peer == self.shared.replica {
             self.check_own_address();
         } else if changed {

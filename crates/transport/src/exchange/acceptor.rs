@@ -180,6 +180,7 @@ impl<L> Accepting<L> {
     /// Verifies a complete Finish.
     fn handle_finish(&self, waiting: AwaitFinish<L>, finish: &Incoming, now: Instant) -> State<L> {
         let (claimed, version) = (waiting.claimed(), waiting.version());
+        let declined = waiting.declined();
         match waiting.receive(finish.bytes()) {
             Ok(verified) => State::Done(Accepted::Proved(verified)),
             Err(AcceptFailed::Rejected(rejected)) => {
@@ -187,6 +188,12 @@ impl<L> Accepting<L> {
                     self.try_next_key(claimed, version);
                 }
                 self.reject(rejected, now) // H-9
+            }
+            // I-1: this end has not opted in to introductions, which says nothing about the settings of its links.
+            Err(AcceptFailed::RejectedByPeer { reject, .. })
+                if reject.status == Status::POLICY_MISMATCH && declined.contains(Flags::INTRODUCTION) =>
+            {
+                State::Done(Accepted::Failed(AcceptFailure::DeclinedIntroduction))
             }
             // D-12: a dialer's reject gets no reply.
             Err(AcceptFailed::RejectedByPeer { reject, .. }) => {

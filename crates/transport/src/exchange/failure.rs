@@ -120,6 +120,9 @@ pub enum AcceptFailure {
     /// requires those flags, and its release does not send a reject ([D-12](crate::protocol#d-12)).
     #[error("{0}")]
     Left(Declined),
+    /// The peer began an introduction, which this end does not answer ([I-1](crate::protocol#i-1)).
+    #[error("the peer asked for a roster or to join, and this replica has not called set_roster")]
+    DeclinedIntroduction,
     /// The connection ended or stalled during the handshake.
     #[error(transparent)]
     Stream(#[from] StreamError),

@@ -328,6 +328,11 @@ impl Diagnostics {
                     self.warn(Warning::Declined { peer, address, flags });
                 }
             }
+            // This is normal until the embedder has read its log. A joiner reports the failure itself.
+            AcceptFailure::DeclinedIntroduction => {
+                self.counters.count_handshake(Status::POLICY_MISMATCH, RejectedBy::Peer);
+                tracing::debug!(replica = %self.replica, %address, "{failure}");
+            }
             AcceptFailure::Stream(error) if is_port_check(&error) => {
                 self.counters.broken.fetch_add(1, Ordering::Relaxed);
                 tracing::debug!(%address, "connection did not authenticate: {error}");

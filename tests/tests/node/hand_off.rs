@@ -24,6 +24,7 @@ use replink_tests::watchdog::{test_deadline, with_growing_times, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::config::{Address, Config};
 use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
+use replink_transport::membership::CommittedRoster;
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
     HandOverError, LinkDown, Node, NodeOptions, Placement, ReloadError, TakeOverError, Warning,
@@ -163,19 +164,77 @@ fn successor_may_be_configured_with_another_own_address() {
     });
 }
 
-/// Hands off the first replica's links to a new node with `config`, which replaces it in `replicas`.
+/// Replica 2 has joined, so the successor's file lacks it. The roster comes with the options, or after the start.
+#[test]
+fn successor_keeps_the_link_of_a_member_that_only_its_roster_has() {
+    for is_known_at_start in [true, false] {
+        with_watchdog(move || {
+            let (fixture, mut replicas) = connected(1, NO_TIMEOUT);
+            let roster = CommittedRoster::new(1, fixture.config(AUTH, "").nodes);
+            let mut options = NodeOptions::new(ReplicaId(0));
+            if is_known_at_start {
+                options = options.roster(roster.nodes(), roster.clone());
+            }
+            take_over_first(&mut replicas, founders_only(&fixture, NO_TIMEOUT), options);
+            replicas[2].handle().send(ReplicaId(0), &prepare(1, 0), Bytes::new()).unwrap();
+            if !is_known_at_start {
+                poll_until(&mut replicas, "the founder's link is up", |all| all[0].links() == 1);
+                assert_eq!(replicas[0].frames().count(), 0, "a parked link delivers nothing");
+                replicas[0].handle().set_roster(roster.nodes(), roster).unwrap();
+            }
+            poll_until(&mut replicas, "the joiner's frame arrives", |all| all[0].frames().count() == 1);
+            assert_eq!((replicas[2].downs().count(), replicas[2].ups().count()), (0, 2));
+        });
+    }
+}
+
+/// The successor's first roster lacks replica 2 as its file does, or it never gets a roster.
+#[test]
+fn successor_closes_the_link_of_a_replica_that_is_no_member() {
+    for sets_roster in [true, false] {
+        with_watchdog(move || {
+            let (fixture, mut replicas) = connected(1, NO_TIMEOUT);
+            let link = if sets_roster { NO_TIMEOUT.to_owned() } else { heartbeats(100, 300) };
+            let config = founders_only(&fixture, &link);
+            let roster = CommittedRoster::new(1, config.nodes.clone());
+            take_over_first(&mut replicas, config, NodeOptions::new(ReplicaId(0)));
+            replicas[2].handle().send(ReplicaId(0), &prepare(1, 0), Bytes::new()).unwrap();
+            if sets_roster {
+                replicas[0].handle().set_roster(roster.nodes(), roster).unwrap();
+            }
+            poll_until(&mut replicas, "replica 2 has lost its link", |all| all[2].downs().count() > 0);
+            assert_eq!(replicas[0].frames().count(), 0);
+        });
+    }
+}
+
+/// No link, parked or not, times out before the test does.
+const NO_TIMEOUT: &str = "heartbeat_timeout = \"1h\"\n";
+
+fn founders_only(fixture: &ClusterFixture, link: &str) -> Config {
+    fixture.roster(AUTH, &format!("{FAST_RECONNECT}{link}"), |id| (id < 2).then_some(""))
+}
+
+/// Hands off the first replica's links to a new node with `config`, and waits until they are up there.
 fn upgrade_first(replicas: &mut [Replica], config: Config) {
+    let links = replicas[0].links();
+    let options = NodeOptions::new(replicas[0].id);
+    take_over_first(replicas, config, options);
+    poll_until(replicas, "the successor has all links", |all| all[0].links() == links);
+}
+
+/// Hands off the first replica's links to a new node, which replaces it in `replicas`.
+fn take_over_first(replicas: &mut [Replica], config: Config, options: NodeOptions) {
     let (ours, theirs) = UnixStream::pair().unwrap();
     let (id, handle) = (replicas[0].id, replicas[0].handle());
     let links = replicas[0].links();
     let node = poll_while(replicas, || {
         let giving = thread::spawn(move || handle.hand_over(&ours, test_deadline()));
-        let taken = Node::take_over(config, NodeOptions::new(id), &theirs, test_deadline());
+        let taken = Node::take_over(config, options, &theirs, test_deadline());
         assert_eq!(giving.join().unwrap().unwrap().links, links);
         taken.unwrap()
     });
     replicas[0] = Replica::of(id, replink_tests::drivers::shards(node, 1));
-    poll_until(replicas, "the successor has all links", |all| all[0].links() == links);
 }
 
 /// One shard is not polled during the hand-off. Only its link is lost.

@@ -1,4 +1,4 @@
-//! The limits and timers of the [`Tracker`], which the simulation does not reach.
+//! The limits and timers of the [`Tracker`], and whom it believes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::iter;
@@ -9,7 +9,9 @@ use replink_frame::ReplicaId;
 use replink_handshake::Secret;
 
 use super::internals::{CallError, Contact, Reply, Request};
-use super::{Action, CommittedRoster, Decision, Member, MembershipEvent, Rosters, Tracker, View};
+use super::{
+    Action, CommittedRoster, Decision, HistoryId, Member, MembershipEvent, Rosters, Sender, Tracker, View,
+};
 use crate::config::{Address, Config};
 use crate::mesh::Role;
 
@@ -29,15 +31,47 @@ impl Bench {
         let config =
             nodes.fold(builder, |builder, node| builder.node(node.id, node.address)).build().unwrap();
         let mut rosters = Rosters::new(roster.members()[0].id, Some(0), Vec::new());
-        rosters.commit(roster);
+        rosters.commit(&roster.nodes(), roster);
         let mut tracker = Tracker::default();
         tracker.reconfigure(View { config: &config, rosters: &rosters });
         Self { tracker, config, rosters, now: Instant::now() }
     }
 
+    fn sender(&self, id: u8) -> Sender {
+        Sender { replica: ReplicaId(id), key: self.config.auth.keys.as_ref().unwrap().ids().next().unwrap() }
+    }
+
+    /// Passes new rosters to the tracker. The members to link with stay the same.
+    fn commit(&mut self, linked: &CommittedRoster, committed: CommittedRoster) {
+        self.rosters.commit(&linked.nodes(), committed);
+        self.tracker.reconfigure(View { config: &self.config, rosters: &self.rosters });
+    }
+
+    /// Lets `seconds` pass, in which each announcement gets `answer` for its replica, or fails. Returns the other actions.
+    fn run(&mut self, seconds: u64, answer: impl Fn(u8) -> Option<Reply>) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for _ in 0..seconds * 10 {
+            self.now += Duration::from_millis(100);
+            for action in self.poll(0, true) {
+                let Action::Announce(contact) = action else {
+                    actions.push(action);
+                    continue;
+                };
+                let Some(reply) = answer(contact.replica.0) else {
+                    self.fail(&contact);
+                    continue;
+                };
+                let result = Ok((self.sender(contact.replica.0), reply));
+                let view = View { config: &self.config, rosters: &self.rosters };
+                self.tracker.handle_announced(&contact, result, view, self.now);
+            }
+        }
+        actions
+    }
+
     fn request(&mut self, token: u64, request: Request) -> Vec<Action> {
         let view = View { config: &self.config, rosters: &self.rosters };
-        self.tracker.handle_request((token, ReplicaId(255)), request, view, self.now);
+        self.tracker.handle_request(token, self.sender(255), request, view, self.now);
         iter::from_fn(|| self.tracker.next_action()).collect()
     }
 
@@ -53,7 +87,13 @@ impl Bench {
     /// Lets `seconds` pass, and returns the actions. All links are up if `is_up`.
     fn poll(&mut self, seconds: u64, is_up: bool) -> Vec<Action> {
         self.now += Duration::from_secs(seconds);
-        self.tracker.poll(View { config: &self.config, rosters: &self.rosters }, |_| is_up, self.now, 0);
+        let local = self.config.nodes[0].id;
+        self.tracker.poll(
+            View { config: &self.config, rosters: &self.rosters },
+            |id| is_up && id != local,
+            self.now,
+            0,
+        );
         iter::from_fn(|| self.tracker.next_action()).collect()
     }
 
@@ -140,24 +180,145 @@ fn a_linked_member_gets_three_attempts() {
     assert_eq!(counts, [1, 1, 1, 0]);
 }
 
+/// Returns the kinds of the reported events.
+fn kinds(actions: &[Action]) -> Vec<&'static str> {
+    let kind = |action: &Action| if let Action::Report(event) = action { Some(event.kind()) } else { None };
+    actions.iter().filter_map(kind).collect()
+}
+
+fn silence(_: u8) -> Option<Reply> {
+    None
+}
+
 #[test]
-fn a_learned_roster_expires_unless_it_is_confirmed() {
-    let mut bench = Bench::new([0]);
-    let newer = roster(3, [0, 1]);
-    assert!(bench.request(1, Request::Roster(newer.clone())).contains(&Action::Learn(Some(newer.clone()))));
-    assert!(!bench.poll(59, true).contains(&Action::Learn(None)));
-    assert_eq!(bench.request(2, Request::Roster(newer)).len(), 1, "a confirmation only gets its reply");
-    assert!(!bench.poll(59, true).contains(&Action::Learn(None)));
-    assert_eq!(bench.request(3, Request::Roster(roster(2, [0, 2]))).len(), 1, "an older roster is ignored");
-    assert!(bench.poll(1, true).contains(&Action::Learn(None)));
+fn a_learned_roster_expires_unless_it_is_repeated() {
+    let mut bench = Bench::new([0, 1]);
+    let newer = roster(3, [0, 2]);
+    bench.request(1, Request::Roster(newer.clone()));
+    assert!(bench.run(5, silence).contains(&Action::Learn(Some(newer.clone()))));
+    assert_eq!(bench.run(55, silence), []);
+    assert_eq!(bench.request(2, Request::Roster(newer)).len(), 1, "a repetition only gets its reply");
+    assert_eq!(bench.run(59, silence), []);
+    assert_eq!(bench.request(3, Request::Roster(roster(2, [0, 3]))).len(), 1, "an older roster is ignored");
+    assert_eq!(bench.run(20, silence), [Action::Learn(None)]);
     assert_eq!(bench.tracker.next_timeout(), None);
 }
 
 #[test]
-fn a_removal_is_reported_once() {
+fn a_removal_is_reported_once_and_only_after_the_voters_had_time() {
     let mut bench = Bench::new([0, 1]);
+    bench.request(1, Request::Roster(roster(2, [1])));
+    assert_eq!(bench.run(3, silence), []);
     let removed = Action::Report(MembershipEvent::Removed { from: ReplicaId(255), version: 2 });
-    assert_eq!(bench.request(1, Request::Roster(roster(2, [1]))).pop(), Some(removed));
-    assert_eq!(bench.request(2, Request::Roster(roster(3, [1]))).len(), 1);
-    assert_eq!(bench.tracker.removed_at(), Some(2));
+    assert_eq!(bench.run(2, silence), [removed]);
+    bench.request(2, Request::Roster(roster(3, [1])));
+    assert_eq!(bench.run(10, silence), []);
+    assert_eq!(bench.tracker.findings().removed_at, Some(2));
+}
+
+#[test]
+fn the_replies_of_voters_need_no_wait() {
+    assert_eq!(
+        kinds(&Bench::new([0, 1, 2]).run(1, |_| Some(Reply::Roster(roster(2, [0, 1, 3]))))),
+        ["learned"]
+    );
+    assert_eq!(kinds(&Bench::new([0, 1, 2]).run(1, |_| Some(Reply::Roster(roster(2, [1, 2]))))), ["removed"]);
+}
+
+#[test]
+fn a_majority_of_the_voters_refutes_a_hint() {
+    for hint in [roster(9, [0, 7]), roster(9, [7])] {
+        let mut bench = Bench::new([0, 1, 2]);
+        bench.request(1, Request::Roster(hint));
+        let actions = bench.run(10, |id| (id == 1).then(|| Reply::Confirmed(roster(1, [0, 1, 2]))));
+        assert_eq!((kinds(&actions), actions.len()), (vec!["other_history"], 1));
+        assert_eq!(bench.tracker.findings().foreign, [ReplicaId(255)]);
+        assert!(!bench.tracker.findings().is_contested);
+    }
+}
+
+#[test]
+fn a_majority_refutes_a_removal_by_one_voter() {
+    let answer = |id| {
+        Some(if id == 1 { Reply::Confirmed(roster(1, [0, 1, 2])) } else { Reply::Roster(roster(9, [2])) })
+    };
+    assert_eq!(kinds(&Bench::new([0, 1, 2]).run(10, answer)), ["other_history"]);
+}
+
+#[test]
+fn voters_that_return_end_a_roster_that_was_learned_without_them() {
+    let mut bench = Bench::new([0, 1, 2]);
+    bench.request(1, Request::Roster(roster(9, [0, 7])));
+    assert_eq!(kinds(&bench.run(20, silence)), ["learned"]);
+    let actions = bench.run(10, |_| Some(Reply::Confirmed(roster(1, [0, 1, 2]))));
+    assert_eq!((&actions[0], kinds(&actions)), (&Action::Learn(None), vec!["other_history"]));
+}
+
+#[test]
+fn a_replica_with_a_pending_change_confirms_nothing() {
+    let committed = roster(1, [0, 1, 2]);
+    let mut bench = Bench::new([0, 1, 2]);
+    let ask = Request::Roster(committed.clone());
+    assert_eq!(bench.request(1, ask.clone()), [Action::Reply(1, Reply::Confirmed(committed.clone()))]);
+    bench.commit(&roster(2, [0, 1, 2, 3]), committed.clone());
+    assert_eq!(bench.request(2, ask), [Action::Reply(2, Reply::Roster(committed.clone()))]);
+    bench.request(3, Request::Roster(roster(9, [0, 7])));
+    assert_eq!(
+        kinds(&bench.run(10, |id| (id == 1).then(|| Reply::Confirmed(committed.clone())))),
+        ["learned"]
+    );
+}
+
+#[test]
+fn a_roster_of_another_history_is_only_reported() {
+    for other in [roster(9, [0, 7]), roster(9, [7]), roster(1, [7])] {
+        let mut bench = Bench::new([0, 1]);
+        bench.commit(&roster(1, [0, 1]), roster(1, [0, 1]).with_history(HistoryId::new(1)));
+        let other = other.with_history(HistoryId::new(2));
+        assert_eq!(kinds(&bench.run(10, |_| Some(Reply::Roster(other.clone())))), ["other_history"]);
+        assert_eq!(bench.tracker.findings().is_contested, other.get(ReplicaId(0)).is_some());
+        bench.run(40, |_| Some(Reply::Confirmed(roster(1, [0, 1]))));
+        assert_eq!(bench.tracker.findings().foreign, [], "the voter's process was replaced");
+    }
+}
+
+#[test]
+fn a_sole_voter_that_another_history_lists_is_contested() {
+    let mut bench = Bench::new([0]);
+    bench.request(1, Request::Roster(roster(9, [0, 1, 2])));
+    assert_eq!(kinds(&bench.run(10, silence)), ["other_history"]);
+    assert!(bench.tracker.findings().is_contested);
+    bench.run(60, silence);
+    assert!(!bench.tracker.findings().is_contested);
+}
+
+#[test]
+fn a_roster_that_the_embedder_could_not_set_is_ignored() {
+    let own = Member::new(ReplicaId(0), address(1_000), Role::Voter, 0);
+    for (port, joined) in [(1_000, 0), (1_007, 10)] {
+        let members = [own.clone(), Member::new(ReplicaId(7), address(port), Role::Voter, joined)];
+        let reply = Reply::Roster(CommittedRoster::new(9, members));
+        assert_eq!(Bench::new([0, 1]).run(10, |_| Some(reply.clone())), []);
+    }
+}
+
+#[test]
+fn few_learned_addresses_are_dialed_and_none_outside_the_allow_list() {
+    let mut bench = Bench::new([0, 1]);
+    let learned = roster(9, 0..=255);
+    let count =
+        |bench: &Bench| View { config: &bench.config, rosters: &bench.rosters }.learned_nodes(&learned).len();
+    assert_eq!(count(&bench), 16);
+    bench.config.auth.allow = vec!["10.1.0.0/16".parse().unwrap()];
+    assert_eq!(count(&bench), 0);
+}
+
+#[test]
+fn a_learned_roster_ends_with_the_key_of_its_source() {
+    let mut bench = Bench::new([0, 1]);
+    assert_eq!(kinds(&bench.run(1, |_| Some(Reply::Roster(roster(2, [0, 1, 2]))))), ["learned"]);
+    let rotated = Config::builder("orders").shared_secret(Secret::new(vec![8; 32]).unwrap());
+    bench.config.auth = rotated.node(ReplicaId(0), address(1)).build().unwrap().auth;
+    bench.commit(&roster(1, [0, 1]), roster(1, [0, 1]));
+    assert_eq!(bench.run(1, silence), [Action::Learn(None)]);
 }

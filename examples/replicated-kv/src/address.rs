@@ -20,6 +20,11 @@ pub(crate) fn canonical_address(address: &str) -> Option<Address> {
     (canonical.port() != 0 && !unspecified).then_some(canonical)
 }
 
+/// Returns whether two usable addresses differ at most in their spelling.
+pub(crate) fn is_same_address(one: &str, other: &str) -> bool {
+    canonical_address(one).is_some_and(|one| Some(one) == canonical_address(other))
+}
+
 #[cfg(test)]
 mod tests {
     use replink_transport::config::Config;

@@ -1,14 +1,16 @@
 //! Decides which replica a starting process is: a founder, a member from its log, or a new one.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use openraft::BasicNode;
 use replink_tokio::{ClusterOptions, Config, ReplicaId};
 
-use crate::join::{Joiner, join};
+use crate::address::is_same_address;
+use crate::join::{JoinData, Joiner, join};
 use crate::roster::Roster;
 use crate::settings::ServeArguments;
-use crate::storage::{LogStore, StateMachine};
+use crate::storage::{self, LogStore, StateMachine};
 use crate::types::StoredMembership;
 
 /// What a replica needs to start its node.
@@ -29,6 +31,7 @@ impl Identity {
         arguments: &ServeArguments,
         mut file: Config,
         replica: Option<ReplicaId>,
+        directory: &Path,
         (log, state): (&LogStore, &StateMachine),
     ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let (path, (applied, applied_membership)) = (arguments.config.display(), state.applied()?);
@@ -38,12 +41,14 @@ impl Identity {
         let (replica, options) = match &arguments.join {
             // A predecessor has stopped by now, so its successor must not wait for the other members.
             Some(member) if !is_member && !arguments.take_over => {
-                let request = Joiner { id: replica.map(|replica| replica.0), has_log: !log.is_pristine() };
-                let joined = join(&file, member, arguments.advertise.as_ref(), request).await?;
+                let joiner = Joiner { id: replica.map(|replica| replica.0), has_log: !log.is_pristine() };
+                let owns_id = replica.is_some() && storage::owner_id(directory) == replica;
+                let data = JoinData { joiner, owns_id };
+                let joined = join(&file, member, arguments.advertise.as_ref(), data).await?;
                 file = file.with_nodes(joined.roster.nodes()).map_err(|errors| errors.to_string())?;
                 // The members from the join are newer than any in the log.
                 stored = StoredMembership::default();
-                (joined.member.id, ClusterOptions::new(joined.member.id).joined_at(joined.roster.version()))
+                (joined.member.id, ClusterOptions::new(joined.member.id).joined_in(joined.roster))
             }
             _ => {
                 let replica = replica.ok_or_else(|| missing_id(arguments))?;
@@ -59,6 +64,7 @@ impl Identity {
                 (replica, ClusterOptions::new(replica))
             }
         };
+        warn_of_ignored_address(arguments, &file, replica, &stored);
         let roster = Roster::new(replica, &file, &stored).ok_or_else(|| {
             format!(
                 "{path} does not list replica {replica} and has no cluster.listen; set cluster.listen on a replica \
@@ -66,6 +72,27 @@ impl Identity {
             )
         })?;
         Ok(Self { replica, config: roster.configuration(file, &stored)?, options, roster, stored, founders })
+    }
+}
+
+/// Warns if `--advertise`, or else the file, gives `replica` another address than its log does. The log decides.
+fn warn_of_ignored_address(
+    arguments: &ServeArguments,
+    file: &Config,
+    replica: ReplicaId,
+    stored: &StoredMembership,
+) {
+    let Some(logged) = stored.get_node(&replica.0.into()).map(|node| &node.addr) else { return };
+    let (given, source) = match (&arguments.advertise, file.node(replica)) {
+        (Some(advertised), _) => (advertised, "--advertise"),
+        (None, Some(listed)) => (&listed.address, "cluster.nodes"),
+        (None, None) => return,
+    };
+    if !is_same_address(logged, &given.to_string()) {
+        tracing::warn!(
+            "replica {replica} is a member at {logged}, so it ignores {given} from {source}, and its peers still dial \
+             {logged}; to move one replica, remove it and join with an empty directory; to move all, restore a backup"
+        );
     }
 }
 

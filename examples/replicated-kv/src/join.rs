@@ -1,18 +1,24 @@
 //! `serve --join`: a new replica asks any member to add it.
 //!
 //! The leader adds the joiner as a learner, and replink then tells the joiner its ID. Once the joiner has caught up, it
-//! asks to become a voter. The joiner drives both steps and may repeat either, so no crash leaves a join stuck.
+//! asks to become a voter. The joiner drives both steps and may repeat either, so no crash leaves a join stuck. Until
+//! it votes, it may also repeat the first step with a corrected address.
 
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::Precondition;
+use openraft::{BasicNode, ChangeMembers};
 use replink_tokio::{Config, Join, JoinRequest, Joined, ReplicaId};
 use replink_transport::config::Address;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
 
-use crate::address::canonical_address;
-use crate::leader::Leader;
+use crate::address::{canonical_address, is_same_address};
+use crate::leader::{CHANGE_STEP_TIMEOUT, Leader};
 use crate::peers::{OperationError, encode};
 use crate::storage::StateReader;
 use crate::store::Store;
@@ -30,20 +36,58 @@ pub(crate) struct Joiner {
     pub(crate) has_log: bool,
 }
 
+/// The data of a join request.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct JoinData {
+    pub(crate) joiner: Joiner,
+    /// Whether the joiner's data directory is already claimed for its ID. No other process can then be that replica.
+    ///
+    /// This field comes last, because earlier releases do not send it and ignore it.
+    pub(crate) owns_id: bool,
+}
+
+impl JoinData {
+    fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+        let (joiner, rest) = postcard::take_from_bytes(bytes)?;
+        let owns_id = if rest.is_empty() { false } else { postcard::from_bytes(rest)? };
+        Ok(Self { joiner, owns_id })
+    }
+}
+
 /// Asks the replica at `member` to add this one, which its peers reach at `advertised` or else at `cluster.listen`.
 pub(crate) async fn join(
     config: &Config,
     member: &Address,
     advertised: Option<&Address>,
-    joiner: Joiner,
+    data: JoinData,
 ) -> Result<Joined, String> {
     let own =
         advertised.or(config.listen.as_ref()).filter(|own| canonical_address(&own.to_string()).is_some());
     let own =
         own.ok_or("--join needs the address at which peers reach this replica; pass --advertise HOST:PORT")?;
-    let join =
-        Join::new(own.clone(), member.clone()).data(encode(&joiner).map_err(|error| error.to_string())?);
+    // A joiner that failed to listen after its admission would stay behind as a learner.
+    let listen = config.listen.as_ref().unwrap_or(own);
+    try_bind(listen).await.map_err(|error| {
+        let remedy = if config.listen.is_some() {
+            "correct cluster.listen"
+        } else {
+            "correct --advertise, or set cluster.listen if that address is forwarded to this machine"
+        };
+        format!("cannot listen on {listen}, so this replica has not asked to join: {error}; {remedy}")
+    })?;
+    let join = Join::new(own.clone(), member.clone()).data(encode(&data).map_err(|error| error.to_string())?);
     replink_tokio::join(config, join).await.map_err(|error| format!("cannot join through {member}: {error}"))
+}
+
+/// Opens the port at `address` and closes it again. Like the node, it falls back from `[::]` to IPv4.
+async fn try_bind(address: &Address) -> io::Result<()> {
+    let is_dual_stack = matches!(address, Address::Ip(address) if address.ip() == Ipv6Addr::UNSPECIFIED);
+    match TcpListener::bind(address.to_string()).await {
+        Err(error) if is_dual_stack && error.kind() != io::ErrorKind::AddrInUse => {
+            TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port()))).await.map(drop)
+        }
+        result => result.map(drop),
+    }
 }
 
 /// Waits until this replica has caught up with the entry that added it, and makes it a voter.
@@ -79,13 +123,65 @@ impl Admission {
         if u64::from(leader) != *self.raft.node_id() {
             return request.redirect(ReplicaId(leader));
         }
-        let Ok(joiner) = postcard::from_bytes(request.data()) else {
+        let Ok(data) = JoinData::decode(request.data()) else {
             return request.refuse("the joiner is not a replica of this store");
         };
-        match self.leader.admit(request.member().address.to_string(), joiner, &self.state).await {
+        match self.admit(request.member().address.to_string(), data).await {
             Ok(()) => request.accept(),
             Err(OperationError::Invalid(reason)) => request.refuse(&reason),
             Err(error) => tracing::info!("cannot add {} yet: {error}", request.member().address),
         }
+    }
+
+    async fn admit(&self, address: String, data: JoinData) -> Result<(), OperationError> {
+        if data.owns_id
+            && let Some(id) = data.joiner.id
+        {
+            self.correct_address(id.into(), &address).await?;
+        }
+        self.leader.admit(address, data.joiner, &self.state).await
+    }
+
+    /// Moves learner `id` to `address`, if an earlier attempt to join has given another one.
+    ///
+    /// A voter never moves. A copy of its disk could ask while the original still runs, and both would vote.
+    async fn correct_address(&self, id: u64, address: &str) -> Result<(), OperationError> {
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let Some(known) = membership.get_node(&id) else { return Ok(()) };
+        if membership.nodes().any(|(_, node)| is_same_address(&node.addr, address)) {
+            // `Leader::admit` accepts the joiner if the address is its own, and refuses it otherwise.
+            return Ok(());
+        }
+        if membership.voter_ids().any(|voter| voter == id) {
+            return Err(OperationError::Invalid(format!(
+                "replica {id} is a voter at {} and cannot move to {address}; remove it, and join with an empty directory",
+                known.addr
+            )));
+        }
+        let change = ChangeMembers::SetNodes([(id, BasicNode::new(address))].into());
+        // A concurrent change could promote or remove the learner, or give the address to another replica.
+        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *membership.log_id() };
+        timeout(CHANGE_STEP_TIMEOUT, self.raft.change_membership_if(change, true, [unchanged]))
+            .await
+            .map_err(|_| OperationError::Unknown(format!("not committed within {CHANGE_STEP_TIMEOUT:?}")))?
+            .map_err(|error| OperationError::Unknown(error.to_string()))?;
+        tracing::info!("learner {id} has moved from {} to {address}", known.addr);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An earlier release sends and reads only a [`Joiner`].
+    #[test]
+    fn join_data_is_compatible_with_earlier_releases() {
+        let joiner = Joiner { id: Some(3), has_log: true };
+        assert!(!JoinData::decode(&encode(&joiner).unwrap()).unwrap().owns_id);
+
+        let bytes = encode(&JoinData { joiner, owns_id: true }).unwrap();
+        assert!(JoinData::decode(&bytes).unwrap().owns_id);
+        assert_eq!(postcard::from_bytes::<Joiner>(&bytes).unwrap().id, Some(3));
     }
 }

@@ -64,7 +64,10 @@ impl Roster {
     }
 
     fn merge(&self, lists: impl IntoIterator<Item = Vec<NodeConfig>>) -> Vec<NodeConfig> {
-        distinct([self.own.clone()].into_iter().chain(lists.into_iter().flatten()))
+        let nodes: Vec<_> = lists.into_iter().flatten().collect();
+        // This replica keeps the address that it has started with, but its role follows the log.
+        let role = nodes.iter().find(|node| node.id == self.own.id).map_or(self.own.role, |node| node.role);
+        distinct([NodeConfig::new(self.own.id, self.own.address.clone(), role)].into_iter().chain(nodes))
     }
 
     /// Sets the first roster, so that the node answers introductions while Raft is still starting.
@@ -88,14 +91,15 @@ impl Roster {
     }
 }
 
-/// Converts members to roster entries. All are voters to the node, since Raft alone decides who votes.
+/// Converts members to roster entries. A learner is a standby, so it does not count for readiness.
 ///
 /// A member with an unusable ID or address is skipped instead of causing an error. It stays in the log until
 /// it is removed, and a replica that refused to start because of it would never see the removal.
 fn nodes(membership: &StoredMembership) -> Vec<NodeConfig> {
     let node = |id: u64, address: &str| {
         canonical_address(address)?;
-        Some(NodeConfig::new(ReplicaId(id.try_into().ok()?), address.parse::<Address>().ok()?, Role::Voter))
+        let role = if membership.voter_ids().any(|voter| voter == id) { Role::Voter } else { Role::Standby };
+        Some(NodeConfig::new(ReplicaId(id.try_into().ok()?), address.parse::<Address>().ok()?, role))
     };
     let usable = membership.nodes().filter_map(|(&id, member)| {
         let node = node(id, &member.addr);

@@ -136,7 +136,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let open = async || storage::open(&directory, Medium::Disk);
     let (mut log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
     let Identity { replica, config, options, roster, stored, founders } = tokio::select! {
-        identity = Identity::establish(&arguments, file, replica, (&log, &state)) => identity?,
+        identity = Identity::establish(&arguments, file, replica, &directory, (&log, &state)) => identity?,
         () = signals.stop_requested(), if arguments.join.is_some() && !is_successor => return Ok(()),
     };
     let name = config.name.clone();

@@ -1,12 +1,15 @@
 //! Tests of `serve --join`.
 
-use std::fs;
-use std::process::Command;
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpListener};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use replink_tests::children::Guard;
+use replink_tests::children::{Guard, Guarded};
+use replink_tests::free_addresses::free_addresses;
 
 use super::membership::{KEY, remove};
-use super::{Cluster, Load, exclusive};
+use super::{Cluster, Load, TIMEOUT, exclusive, request, wait_for};
 
 /// Starts a new replica with the cluster's name and key, its own address, and the address of `member`.
 fn join(cluster: &mut Cluster, id: u8, member: u8) {
@@ -28,6 +31,39 @@ fn refusal(cluster: &Cluster, id: u8, more: &[&str]) -> String {
         .unwrap();
     assert!(!output.status.success());
     String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Starts replica `id` with these `arguments`, and does not wait for it.
+fn spawn(cluster: &Cluster, id: u8, arguments: &[&str]) -> Guarded {
+    let directory = cluster.directory.path();
+    Command::new(env!("CARGO_BIN_EXE_replicated-kv"))
+        .args(["serve", "--http", "127.0.0.1:0"])
+        .args(arguments)
+        .arg("--config")
+        .arg(cluster.config_path(id))
+        .arg("--dir")
+        .arg(directory.join(format!("data-{id}")))
+        .stdout(File::create(directory.join(format!("replica-{id}.out"))).unwrap())
+        .stderr(File::create(directory.join(format!("replica-{id}.log"))).unwrap())
+        .stdin(Stdio::null())
+        .spawn_guarded()
+        .unwrap()
+}
+
+/// Joins replica `id` at an address that does not lead to it, and kills it once it has started.
+fn join_unreachably(cluster: &Cluster, id: u8, advertised: SocketAddr) {
+    cluster.configure(id, KEY, false);
+    let member = cluster.address(0).to_string();
+    let _joiner = spawn(cluster, id, &["--join", &member, "--advertise", &advertised.to_string()]);
+    let output = cluster.directory.path().join(format!("replica-{id}.out"));
+    wait_for("the joiner to start", TIMEOUT, || {
+        fs::read_to_string(&output).unwrap().contains("http").then_some(())
+    });
+}
+
+fn wait_for_log_line(cluster: &Cluster, id: u8, parts: &[&str]) {
+    let has_all = |line: &str| parts.iter().all(|part| line.contains(part));
+    wait_for("a line in the log", TIMEOUT, || cluster.log(id).lines().any(has_all).then_some(()));
 }
 
 /// Each replica joins through the one before it, which may itself still be catching up.
@@ -88,4 +124,58 @@ fn joiner_never_takes_the_place_of_another_replica() {
     cluster.configure(3, KEY, false);
     cluster.launch_joining(3, 1);
     cluster.wait_until_healthy(&[0, 1, 3]);
+}
+
+#[test]
+fn joiner_that_cannot_listen_leaves_no_member() {
+    let _exclusive = exclusive();
+    let cluster = Cluster::start(1);
+    let occupant = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = occupant.local_addr().unwrap().to_string();
+    fs::write(cluster.config_path(1), format!("[cluster]\nname = 'store'\n[cluster.auth]\n{KEY}")).unwrap();
+    let error = refusal(&cluster, 1, &["--advertise", &address]);
+    assert!(error.contains(&format!("cannot listen on {address}")), "{error}");
+    cluster.wait_until_healthy(&[0]);
+}
+
+#[test]
+fn joiner_says_why_it_is_waiting() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(1);
+    cluster.kill(0);
+    cluster.configure(1, KEY, false);
+    let member = cluster.address(0).to_string();
+    let _joiner = spawn(&cluster, 1, &["--join", &member]);
+    wait_for_log_line(&cluster, 1, &["waiting to join", &member]);
+}
+
+#[test]
+fn learner_can_correct_its_address_but_a_voter_cannot_move() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(1);
+    let wrong = free_addresses(1)[0];
+    join_unreachably(&cluster, 1, wrong);
+    join(&mut cluster, 1, 0);
+    cluster.wait_until_healthy(&[0, 1]);
+
+    cluster.stop(1);
+    let wrong = wrong.to_string();
+    let _moved = spawn(&cluster, 1, &["--join", &cluster.address(0).to_string(), "--advertise", &wrong]);
+    wait_for_log_line(&cluster, 1, &["ignores", &wrong, &cluster.address(1).to_string()]);
+}
+
+#[test]
+fn unreachable_learner_does_not_count_for_readiness() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(1);
+    let addresses = free_addresses(2);
+    let metrics = addresses[0];
+    cluster.stop(0);
+    let _founder = spawn(&cluster, 0, &["--replica-id", "0", "--metrics", &metrics.to_string()]);
+    join_unreachably(&cluster, 1, addresses[1]);
+    let page = wait_for("the learner in the metrics", TIMEOUT, || {
+        let response = request(metrics, "GET", "/metrics", b"", Duration::from_secs(10)).ok()?;
+        String::from_utf8(response.body).ok().filter(|page| page.contains("replink_peer_up{"))
+    });
+    assert!(page.contains("\nreplink_ready 1\n"), "{page}");
 }

@@ -43,7 +43,15 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is not connected to a majority of the voters"
+          summary: "{{ $labels.instance }} is not connected to a majority of the voters, or another history claims it"
+
+      # Only a server that keeps its membership in a log has this series.
+      - alert: ReplinkOtherHistory
+        expr: max_over_time(replink_other_history_peers[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} hears from replicas of another history of its cluster"
+          description: "The cluster was restored or founded again. Stop the replicas of the wrong history, which the log names."
 
       - alert: ReplinkStuck
         # One bad sample is enough, because a watchdog soon restarts a hung process.

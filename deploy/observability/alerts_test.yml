@@ -79,7 +79,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
-              summary: a is not connected to a majority of the voters
+              summary: a is not connected to a majority of the voters, or another history claims it
       - alertname: ReplinkStuck
         eval_time: 1m
         exp_alerts:
@@ -87,6 +87,22 @@ tests:
             exp_annotations:
               summary: a shard of a has not been polled for longer than heartbeat_timeout
               description: replink_shard_last_turn_seconds shows which shard is stuck.
+
+  - name: another history fires at once, and ends after its replicas have stopped
+    interval: 15s
+    input_series:
+      - {series: 'replink_other_history_peers{instance="a"}', values: '0x4 1 0x40'}
+      - {series: 'replink_other_history_peers{instance="b"}', values: '0x45'}
+    alert_rule_test:
+      - {alertname: ReplinkOtherHistory, eval_time: 1m, exp_alerts: []}
+      - alertname: ReplinkOtherHistory
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: a hears from replicas of another history of its cluster
+              description: The cluster was restored or founded again. Stop the replicas of the wrong history, which the log names.
+      - {alertname: ReplinkOtherHistory, eval_time: 8m, exp_alerts: []}
 
   - name: a hung process fires even if it is restarted at once
     interval: 15s

@@ -8,8 +8,9 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use replink_transport::CipherSpeed;
-use replink_transport::config::{ConfigError, ConfigErrors};
+use replink_transport::config::{Config, ConfigError, ConfigErrors};
 use replink_transport::frame::ReplicaId;
+use replink_transport::membership::internals::Joiner;
 use serde_json::{Value, json};
 
 use self::names::Names;
@@ -19,7 +20,7 @@ use crate::exit::{self, fail, fail_with};
 use crate::output::{Text, is_colored};
 
 pub(crate) fn run(options: &CheckOptions) -> ExitCode {
-    let config = match configuration::loader(&options.own.keys).load(&options.config) {
+    let config = match configuration::loader(&options.own.keys).optional_nodes().load(&options.config) {
         Ok(config) => config,
         Err(errors) if options.json => {
             return invalid(&json_errors(&errors));
@@ -29,22 +30,14 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     // A file of pair secrets belongs to one replica, which implies the replica ID.
     let holder = config.auth.pairwise.as_ref().map(|pairwise| pairwise.replica);
     let replica = options.replica_id.map(ReplicaId).or(config.replica_id).or(holder);
-    if let Some(replica) = replica {
-        // Run the checks that a starting replica runs. The incarnation does not affect them.
-        if let Err(error) = config.endpoint(replica, None, 1) {
-            if options.json {
-                let file = config.path.as_ref().map(|file| file.display().to_string());
-                let error = json!({
-                    "file": file,
-                    "line": null,
-                    "key": null,
-                    "problem": error.to_string(),
-                    "cure": null,
-                });
-                return invalid(&[error]);
-            }
-            return fail(error);
+    if let Err(problem) = check_start(&config, replica) {
+        if !options.json {
+            return fail(problem);
         }
+        let file = config.path.as_ref().map(|file| file.display().to_string());
+        return invalid(&[
+            json!({"file": file, "line": null, "key": null, "problem": problem, "cure": null}),
+        ]);
     }
     let names = options.resolve.then(|| Names::resolve(&config));
     let mut report = report::report(&config, replica, names.as_ref(), CipherSpeed::measure(Instant::now));
@@ -54,6 +47,27 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     let text =
         if options.json { Text::line(report) } else { report::text(&report, is_colored(&io::stdout())) };
     exit::report(&text, ExitCode::SUCCESS)
+}
+
+/// Runs the checks that a starting replica runs. The incarnation does not affect them.
+fn check_start(config: &Config, replica: Option<ReplicaId>) -> Result<(), String> {
+    match replica {
+        _ if is_for_joiner(config, replica) => {
+            Joiner::endpoint_of(config, 1).map(drop).map_err(|error| error.to_string())
+        }
+        Some(replica) => config.endpoint(replica, None, 1).map(drop).map_err(|error| error.to_string()),
+        None => Ok(()),
+    }
+}
+
+/// Returns whether `config` suits `replica` only if that replica joins, or has its roster in a log.
+///
+/// A roster that lacks `replica` counts only beside `cluster.listen`. Otherwise the ID is more likely mistyped.
+fn is_for_joiner(config: &Config, replica: Option<ReplicaId>) -> bool {
+    let has_foreign_secrets =
+        config.auth.pairwise.as_ref().is_some_and(|pairwise| Some(pairwise.replica) != replica);
+    let is_unlisted = replica.is_some_and(|replica| config.node(replica).is_none());
+    !has_foreign_secrets && (config.nodes.is_empty() || is_unlisted && config.listen.is_some())
 }
 
 fn invalid(errors: &[Value]) -> ExitCode {

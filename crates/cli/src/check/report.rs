@@ -1,12 +1,13 @@
 //! Builds the report of `replink check` as JSON, and renders that JSON as text.
 
 use replink_transport::CipherSpeed;
-use replink_transport::config::{Config, Policy, duration_text, releases_text, size_text};
+use replink_transport::config::{Address, Config, Policy, duration_text, releases_text, size_text};
 use replink_transport::frame::{ReplicaId, Version};
 use replink_transport::node::check_own_address;
 use replink_transport::security::SecurityStatus;
 use serde_json::{Value, json};
 
+use super::is_for_joiner;
 use super::names::Names;
 use crate::output::{Color, Text};
 
@@ -38,11 +39,16 @@ fn cluster(config: &Config, replica: Option<ReplicaId>) -> Value {
         "name": config.name,
         "id": config.cluster.to_string(),
         "replica_id": replica.map(|replica| replica.0),
-        "listen": replica.and_then(|replica| config.listen_address(replica)).map(ToString::to_string),
+        "listen": listen_address(config, replica).map(ToString::to_string),
         "source": config.source.map(|source| source.to_string()),
         "release": config.release,
         "releases": releases_text(&config.releases),
     })
+}
+
+/// Returns the address that `replica` listens on, if the file decides it.
+fn listen_address(config: &Config, replica: Option<ReplicaId>) -> Option<&Address> {
+    if is_for_joiner(config, replica) { config.listen.as_ref() } else { config.listen_address(replica?) }
 }
 
 fn auth(config: &Config) -> Value {
@@ -145,8 +151,7 @@ fn security(config: &Config, replica: Option<ReplicaId>) -> Value {
         (true, 1, Some(_)) => "each peer's replica ID; for version 1 peers, only IDs and nonces",
         (true, _, Some(_)) => "each peer's replica ID, and every byte of the handshake",
     };
-    let reachable = match (replica.and_then(|replica| config.listen_address(replica)), auth.allow.is_empty())
-    {
+    let reachable = match (listen_address(config, replica), auth.allow.is_empty()) {
         (Some(address), true) => format!("{address}, from any address"),
         (Some(address), false) => format!("{address}, from the addresses in cluster.auth.allow"),
         (None, true) => "from any address".to_owned(),
@@ -173,6 +178,14 @@ fn warnings(
         status.add_names(config, replica, &|name| names.found(name));
     }
     let mut warnings: Vec<_> = status.warnings().iter().map(ToString::to_string).collect();
+    if is_for_joiner(config, replica) {
+        let lacking =
+            replica.map_or_else(|| "any replica".to_owned(), |replica| format!("replica {replica}"));
+        warnings.push(format!(
+            "cluster.nodes does not list {lacking}, so this file suits only a server that joins its cluster or has its \
+             roster in a log; replink serve does neither"
+        ));
+    }
     if let Some(names) = names {
         warnings.extend(listen_warning(config, replica, names));
         let listen = replica.and_then(|replica| config.listen_address(replica)).or(config.listen.as_ref());

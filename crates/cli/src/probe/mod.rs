@@ -267,6 +267,7 @@ impl Outcome {
                 "incarnation": incarnation_text(peer),
                 "release": peer.release,
                 "roster_version": roster.version(),
+                "history": roster.history().map(|history| history.to_string()),
                 "members": roster.members().iter().map(member::describe).collect::<Vec<_>>(),
             }),
             Self::Rejected { status, authenticated, by_us, explanation } => json!({

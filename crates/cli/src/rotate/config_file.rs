@@ -64,7 +64,7 @@ impl ConfigFile {
         let key_directory = key_file.parent().unwrap_or(Path::new("/")).to_owned();
         let credentials = Credentials { key_directory, others: configuration::sources() };
         let text = disk::read_text(path).map_err(|error| problem(path, error))?;
-        let loader = configuration::loader(own_keys).sources(&credentials);
+        let loader = configuration::loader(own_keys).optional_nodes().sources(&credentials);
         let config = loader.load(path).map_err(|errors| describe(&errors))?;
         if let Some(reason) = unsupported(&config) {
             return Err(problem(path, reason));
@@ -198,7 +198,10 @@ impl ConfigFile {
 
     /// Parses `text` as the content of this file.
     fn parse(&self, text: &str) -> Result<Config, ConfigErrors> {
-        configuration::loader(&self.own_keys).sources(&self.credentials).parse(text, &self.path)
+        configuration::loader(&self.own_keys)
+            .optional_nodes()
+            .sources(&self.credentials)
+            .parse(text, &self.path)
     }
 
     /// Returns whether `file`, a path relative to the configuration `text`, holds a key other than the new

@@ -14,6 +14,7 @@ mod disk;
 mod edit;
 mod process;
 mod replica;
+mod roster;
 mod settings;
 #[cfg(target_os = "linux")]
 mod xattrs;
@@ -27,7 +28,8 @@ use std::time::{Duration, Instant};
 use replink_transport::frame::{KeyId, ReplicaId};
 
 use self::config_file::{ConfigFile, Stage};
-use self::replica::{Blocker, REMOVE_HINT, Replica};
+use self::replica::{Blocker, Replica};
+use self::roster::{METRICS_HINT, Roster};
 use crate::address::MetricsUrl;
 use crate::arguments::RotateOptions;
 use crate::exit::{fail, fail_with};
@@ -66,8 +68,7 @@ pub(crate) fn run(options: &RotateOptions) -> ExitCode {
 struct Rotation {
     files: Vec<ConfigFile>,
     new: KeyId,
-    /// The replicas that the files list.
-    roster: BTreeSet<ReplicaId>,
+    roster: Roster,
     /// The replicas behind `--metrics`, ordered by ID.
     members: Vec<Member>,
     /// The value of `--wait`.
@@ -126,7 +127,7 @@ impl Rotation {
         }
         Ok(Self {
             new: first.new,
-            roster: files.iter().flat_map(|file| &file.config.nodes).map(|node| node.id).collect(),
+            roster: Roster::default(),
             members: Vec::new(),
             wait: options.wait,
             output_failed: false,
@@ -146,17 +147,23 @@ impl Rotation {
             self.print(format!("warning: {warning}"));
         }
         let mut was_done = self.files.iter().all(|file| file.stage() == Stage::New);
-        for url in urls {
-            let replica = Replica::scrape(url)?;
+        let replicas = urls.iter().map(Replica::scrape).collect::<Result<Vec<_>, _>>()?;
+        self.roster = Roster::new(&self.files, &replicas)?;
+        for replica in &replicas {
             was_done &= replica.config_blocker(Stage::New, self.new).is_none();
-            self.add_member(&replica)?;
+            self.add_member(replica)?;
+        }
+        // An operator who omits a listed replica may be taking step 1 one machine at a time, which is harmless. One who
+        // omits any other member may not know of it.
+        if !self.roster.is_in_files() {
+            self.roster.check_all_are_watched()?;
         }
         // H-1: the lower ID dials, and renews its links at once. If the accepting end reloads first, it waits
         // two seconds for the dialer and is then briefly unable to send.
         self.members.sort_by_key(|member| member.id);
         self.print(format!("the new key is {}", self.new));
         self.step(Stage::Both)?;
-        self.check_all_are_watched()?;
+        self.roster.check_all_are_watched()?;
         self.wait_for_all(Stage::Both, Until::Linked)?;
         self.step(Stage::New)?;
         self.wait_for_all(Stage::New, Until::Linked)?;
@@ -166,14 +173,9 @@ impl Rotation {
 
     /// Matches `replica` to its file, and checks that the two are consistent.
     fn add_member(&mut self, replica: &Replica) -> Result<(), Blocker> {
-        const HINT: &str = "Pass one --metrics address for each replica in cluster.nodes.";
-
         let (id, url) = (replica.id, replica.url.clone());
         if let Some(same) = self.members.iter().find(|member| member.id == id) {
-            return Err(Blocker::new(format!("{} and {url} are both replica {id}", same.url), HINT));
-        }
-        if !self.roster.contains(&id) {
-            return Err(Blocker::new(format!("{url} is replica {id}, which is not in cluster.nodes"), HINT));
+            return Err(Blocker::new(format!("{} and {url} are both replica {id}", same.url), METRICS_HINT));
         }
         let index = self.files.iter().position(|file| replica.uses(file));
         if let Some(file) = index.map(|index| &mut self.files[index]) {
@@ -201,22 +203,6 @@ impl Rotation {
         }
         self.members.push(Member { id, url, file: index, pending: None });
         Ok(())
-    }
-
-    /// Fails if `--metrics` omits a replica of the roster. That replica could still depend on the old key.
-    fn check_all_are_watched(&self) -> Result<(), Blocker> {
-        let watched = self.members.iter().map(|member| member.id).collect();
-        let missing: Vec<_> = self.roster.difference(&watched).map(ToString::to_string).collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        Err(Blocker::new(
-            format!("can't check whether replica {} offers the new key", missing.join(", ")),
-            format!(
-                "The old key can be removed only when all replicas offer the new one. Run this command on their \
-                 machines too, and pass --metrics for every replica. {REMOVE_HINT}"
-            ),
-        ))
     }
 
     fn print_summary(&mut self, was_done: bool) {
@@ -361,12 +347,17 @@ impl Rotation {
     }
 
     /// Scrapes a replica once. Returns a blocker that waiting may resolve, or an error if it refused its
-    /// file.
+    /// file or has a peer that `--metrics` omits.
     fn poll(&mut self, member: usize, stage: Stage, until: Until) -> Result<Option<Blocker>, Blocker> {
         let replica = match Replica::scrape(&self.members[member].url) {
             Ok(replica) => replica,
             Err(blocker) => return Ok(Some(blocker)),
         };
+        self.roster.observe(&replica);
+        // The waits for links come right before each replica drops the old key, so they notice a late joiner.
+        if until == Until::Linked && !self.roster.is_in_files() {
+            self.roster.check_all_are_watched()?;
+        }
         let Some(blocker) = replica.config_blocker(stage, self.new) else {
             self.members[member].pending = None;
             return Ok(replica.link_blocker(stage, self.new).filter(|_| until == Until::Linked));

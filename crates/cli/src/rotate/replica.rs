@@ -13,8 +13,8 @@ use crate::output::Text;
 use crate::scrape::{ReplicaMetrics, scrape};
 
 /// The hint for a replica that will never come back.
-pub(super) const REMOVE_HINT: &str =
-    "If a replica is gone for good, remove it from cluster.nodes, reload, and leave it out of --metrics.";
+pub(super) const REMOVE_HINT: &str = "If a replica is gone for good, remove it from cluster.nodes and reload, or from the membership if your server \
+     keeps that in its log, and leave it out of --metrics.";
 
 /// The reason why a rotation cannot continue, and how to remove it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +45,17 @@ impl Replica {
             scrape(url).map_err(|error| blocker(format!("can't query the replica at {url}: {error}")))?;
         let id = metrics.replica.ok_or_else(|| blocker(format!("{url} does not report a replica ID")))?;
         Ok(Self { url: url.clone(), id: ReplicaId(id), metrics })
+    }
+
+    /// Returns the other members of the replica's active roster, and of a newer one that it has learned.
+    pub(super) fn peers(&self) -> impl Iterator<Item = ReplicaId> {
+        let linked = self.metrics.links.iter().map(|link| link.peer);
+        linked.chain(self.metrics.membership.learned.keys().copied()).map(ReplicaId)
+    }
+
+    /// Returns whether the replica takes its roster from a log, and not from its file.
+    pub(super) fn has_logged_roster(&self) -> bool {
+        self.metrics.membership.version.is_some()
     }
 
     /// Returns whether the replica offers or accepts `key`.

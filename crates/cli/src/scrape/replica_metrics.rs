@@ -70,6 +70,8 @@ pub(crate) struct Membership {
     pub(crate) learned: BTreeMap<u8, bool>,
     pub(crate) joins: Option<u64>,
     pub(crate) refused_joins: Option<u64>,
+    /// The number of peers that have lately announced a roster of another history.
+    pub(crate) other_history_peers: Option<u64>,
 }
 
 impl Membership {
@@ -153,6 +155,7 @@ impl Collector {
             "replink_ready" => metrics.ready = boolean(value),
             "replink_links" => metrics.link_count = count(value),
             "replink_roster_version" | "replink_membership_events_total" => metrics.membership.add(sample),
+            "replink_other_history_peers" => metrics.membership.other_history_peers = count(value),
             "replink_learned_peer_up" => {
                 let is_up = boolean(value) == Some(true);
                 metrics.membership.learned.extend(sample.parsed("peer").map(|peer: u8| (peer, is_up)));

@@ -72,6 +72,7 @@ fn membership(membership: &Membership) -> Value {
         "removed_at": membership.removed_at,
         "joins": membership.joins,
         "refused_joins": membership.refused_joins,
+        "other_history_peers": membership.other_history_peers,
     })
 }
 

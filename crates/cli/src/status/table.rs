@@ -110,13 +110,24 @@ fn longest_word(table: &Table, column: usize) -> u16 {
 
 /// Describes the committed roster, and a newer one if a peer has it.
 fn membership_notes(membership: &Membership) -> impl Iterator<Item = String> {
-    let Membership { version, learned_version, removed_at, learned, joins, refused_joins } = membership;
+    let Membership {
+        version,
+        learned_version,
+        removed_at,
+        learned,
+        joins,
+        refused_joins,
+        other_history_peers,
+    } = membership;
     let (joins, refused) = (joins.unwrap_or(0), refused_joins.unwrap_or(0));
     let state = |is_up| if is_up { "up" } else { "down" };
     let learned =
         learned.iter().map(|(peer, &is_up)| format!("; learned replica {peer} is {}", state(is_up)));
     let learned = learned.collect::<Vec<_>>().concat();
     let notes = [
+        other_history_peers.filter(|&peers| peers > 0).map(|peers| {
+            format!("peers of ANOTHER HISTORY of this cluster: {peers}; this replica's log names them")
+        }),
         removed_at.map(|version| {
             format!("this replica was REMOVED: it is not a member in a peer's roster {version}")
         }),
@@ -174,6 +185,10 @@ fn summary(metrics: &ReplicaMetrics) -> (String, Option<Color>) {
     let mut states = vec![format!("{up} of {all} links up")];
     match metrics.ready {
         Some(true) => states.push("linked with a majority".to_owned()),
+        // The page does not say which of the two applies.
+        Some(false) if metrics.membership.other_history_peers > Some(0) => {
+            states.push("NOT ready: no majority, or another history claims this replica".to_owned());
+        }
         Some(false) => states.push("NOT linked with a majority of the voters".to_owned()),
         None => {}
     }

@@ -1,5 +1,6 @@
 //! Tests `replink check`, and the basic use of `keygen` and `probe`.
 
+use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use crate::support::cluster::Cluster;
@@ -61,12 +62,32 @@ fn check_reports_an_unknown_replica_id_in_json() {
     assert!(report["errors"][0]["problem"].as_str().unwrap().contains('9'), "{report}");
 }
 
+#[test]
+fn check_accepts_a_joiners_file_with_a_warning() {
+    let cluster = Cluster::new("", "");
+    let founders = fs::read_to_string(cluster.config()).unwrap();
+    let without_self = founders.replace("[cluster]\n", "[cluster]\nlisten = '127.0.0.1:7409'\n");
+    let (without_nodes, _) = without_self.split_once("[[cluster.nodes]]").unwrap();
+    for (text, arguments) in [
+        (without_nodes, &["--json"][..]),
+        (without_nodes, &["--json", "--resolve", "--replica-id", "9"]),
+        (without_self.as_str(), &["--json", "--resolve", "--replica-id", "9"]),
+    ] {
+        fs::write(cluster.config(), text).unwrap();
+        let shown = check(&cluster, arguments);
+        assert_eq!(shown.status.code(), Some(0), "{}", shown.stdout);
+        let report: Value = serde_json::from_str(&shown.stdout).unwrap();
+        assert_eq!(report["cluster"]["listen"], "127.0.0.1:7409");
+        assert!(report["warnings"].to_string().contains("only a server that joins"), "{report}");
+    }
+}
+
 /// Anyone who can write the file can disable authentication, even if it contains no secret.
 #[test]
 fn check_warns_of_a_world_writable_configuration() {
     let cluster = Cluster::new("", "");
     for (mode, warnings) in [(0o644, 0), (0o666, 1)] {
-        std::fs::set_permissions(cluster.config(), std::fs::Permissions::from_mode(mode)).unwrap();
+        fs::set_permissions(cluster.config(), fs::Permissions::from_mode(mode)).unwrap();
         let shown = check(&cluster, &["--json"]);
         let report: Value = serde_json::from_str(&shown.stdout).unwrap();
         let warned = report["warnings"].as_array().unwrap().iter();
@@ -82,7 +103,7 @@ fn check_warns_of_a_world_writable_configuration() {
 #[test]
 fn check_limits_the_number_of_errors_shown() {
     let cluster = Cluster::new("", "");
-    std::fs::write(cluster.config(), "x\n".repeat(10_000)).unwrap();
+    fs::write(cluster.config(), "x\n".repeat(10_000)).unwrap();
     let shown = check(&cluster, &[]);
     assert_eq!(shown.status.code(), Some(1));
     let lines = shown.stderr.lines().count();
@@ -114,8 +135,8 @@ fn check_reports_file_line_key_and_hint_for_every_error() {
     }
 
     cluster.write_config("shared_secret_file = \"cluster.key\"", "");
-    let open = std::fs::Permissions::from_mode(0o644);
-    std::fs::set_permissions(cluster.path("cluster.key"), open).unwrap();
+    let open = fs::Permissions::from_mode(0o644);
+    fs::set_permissions(cluster.path("cluster.key"), open).unwrap();
     let shown = check(&cluster, &[]);
     assert!(shown.stderr.contains("chmod g-w,o= "), "{}", shown.stderr);
 }
@@ -123,12 +144,12 @@ fn check_reports_file_line_key_and_hint_for_every_error() {
 #[test]
 fn check_warns_of_version_1_and_public_addresses() {
     let cluster = Cluster::new("", "");
-    let mut toml = std::fs::read_to_string(cluster.config()).unwrap();
+    let mut toml = fs::read_to_string(cluster.config()).unwrap();
     toml = toml
         .replace(&cluster.addresses[1].to_string(), "8.8.8.8:7400")
         // Behind NAT, the address that peers dial differs from the listen address.
         .replace("[cluster.auth]", "listen = \"10.0.0.5:7400\"\n[cluster.auth]\nmin_version = 1");
-    std::fs::write(cluster.config(), toml).unwrap();
+    fs::write(cluster.config(), toml).unwrap();
     for (replica, expected) in
         [("1", vec!["version 1 peers", "8.8.8.8:7400 is a public address"]), ("0", vec!["version 1 peers"])]
     {
@@ -149,9 +170,9 @@ fn check_warns_of_version_1_and_public_addresses() {
 #[test]
 fn check_shows_source_address_releases_and_migration() {
     let cluster = Cluster::new("migrating = true", "link_max_age = \"6h\"");
-    let toml = std::fs::read_to_string(cluster.config()).unwrap();
+    let toml = fs::read_to_string(cluster.config()).unwrap();
     let own = "release = 6\nreleases = \"3..=5\"\n[cluster.auth]";
-    std::fs::write(cluster.config(), toml.replace("[cluster.auth]", own)).unwrap();
+    fs::write(cluster.config(), toml.replace("[cluster.auth]", own)).unwrap();
     let report: Value = serde_json::from_str(&check(&cluster, &["--json"]).stdout).unwrap();
     let shown = &report["cluster"];
     assert_eq!(
@@ -172,13 +193,13 @@ fn check_shows_source_address_releases_and_migration() {
 #[test]
 fn check_resolves_names_only_on_request() {
     let cluster = Cluster::new("allow = [\"10.0.0.0/8\"]", "");
-    let toml = std::fs::read_to_string(cluster.config()).unwrap();
+    let toml = fs::read_to_string(cluster.config()).unwrap();
     let port = cluster.addresses[0].port();
     let toml = toml
         .replace(&cluster.addresses[0].to_string(), &format!("localhost:{port}"))
         .replace(&cluster.addresses[1].to_string(), "no-such-name.invalid:7400")
         .replace(&cluster.addresses[2].to_string(), "10.0.0.3:7400");
-    std::fs::write(cluster.config(), toml).unwrap();
+    fs::write(cluster.config(), toml).unwrap();
     let report = |arguments: &[&str]| {
         let finished = check(&cluster, arguments);
         assert!(finished.status.success(), "{}", finished.stderr);
@@ -211,9 +232,9 @@ fn probe(cluster: &Cluster, arguments: &[&str]) -> (Option<i32>, Value) {
 #[test]
 fn probe_distinguishes_up_rejected_unreachable_and_misconfigured() {
     let cluster = Cluster::new("", "");
-    let toml = std::fs::read_to_string(cluster.config()).unwrap();
+    let toml = fs::read_to_string(cluster.config()).unwrap();
     let own = toml.replace("[cluster.auth]", "release = 3\n[cluster.auth]");
-    std::fs::write(cluster.config(), own).unwrap();
+    fs::write(cluster.config(), own).unwrap();
     let as_zero = ["--replica-id", "0", "--peer", "1"];
     let (code, report) = probe(&cluster, &as_zero);
     assert_eq!((code, &report["result"]), (Some(3), &"unreachable".into()));
@@ -260,8 +281,8 @@ fn probe_distinguishes_up_rejected_unreachable_and_misconfigured() {
 fn check_reads_a_servers_own_file_and_shows_where_each_value_came_from() {
     let cluster = Cluster::new("", "");
     cluster.write_config("shared_secret_file = \"cluster.key\"\nrealm = \"x\"", "window = 3");
-    let text = std::fs::read_to_string(cluster.config()).unwrap();
-    std::fs::write(cluster.config(), format!("[http]\nport = 3000\n{text}")).unwrap();
+    let text = fs::read_to_string(cluster.config()).unwrap();
+    fs::write(cluster.config(), format!("[http]\nport = 3000\n{text}")).unwrap();
     let run = |arguments: &[&str]| {
         let variables = [("REPLINK_CLUSTER_LINK_LANES", "3"), ("REPLINK_CLUSTER_LINK_SEALD", "required")];
         finish(replink().args(["check", "--config"]).arg(cluster.config()).args(arguments).envs(variables))

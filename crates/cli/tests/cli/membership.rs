@@ -6,18 +6,20 @@ use std::time::Duration;
 use replink_ops::{MetricsServer, Monitor};
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Address;
-use replink_transport::membership::{CommittedRoster, Join, JoinError, Member, join};
+use replink_transport::membership::{CommittedRoster, HistoryId, Join, JoinError, Member, join};
 use replink_transport::{Config, Event, Handle, Node, NodeOptions, ReplicaId};
 use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
 
+const HISTORY: u64 = 0xabc;
+
 /// Runs a replica that refuses every join, with a roster of these `members`.
 fn start(cluster: &Cluster, replica: u8, version: u64, members: &[u8]) -> Handle {
     let config = Config::load(cluster.config()).unwrap();
     let members = members.iter().map(|&id| Member::from(config.node(ReplicaId(id)).unwrap().clone()));
-    let roster = CommittedRoster::new(version, members);
+    let roster = CommittedRoster::new(version, members).with_history(HistoryId::new(HISTORY));
     let node = Node::bind(config.with_nodes(roster.nodes()).unwrap(), NodeOptions::new(ReplicaId(replica)));
     let mut shard = node.unwrap().into_shards(1).unwrap().remove(0);
     let handle = shard.handle();
@@ -62,7 +64,7 @@ fn status_shows_learned_members_and_refused_joins() {
             |more: &[&str]| finish(replink().args(["status", "--metrics", &address]).args(more)).stdout;
         let expected = json!({
             "version": 3, "learned_version": 7, "learned": [{"peer": 2, "up": true}], "removed_at": null,
-            "joins": 0, "refused_joins": 1,
+            "joins": 0, "refused_joins": 1, "other_history_peers": 0,
         });
         assert_eq!(serde_json::from_str::<Value>(&status(&["--json"])).unwrap()["membership"], expected);
         let text = status(&[]);
@@ -83,6 +85,7 @@ fn probe_tests_a_member_that_is_not_in_the_file() {
         }
         let (code, report) = probe(&cluster, 0, &[]);
         assert_eq!((code, &report["peer"], &report["roster_version"]), (Some(0), &json!(0), &json!(7)));
+        assert_eq!(report["history"], HistoryId::new(HISTORY).unwrap().to_string());
         assert_eq!(report["members"][0]["address"], cluster.addresses[0].to_string());
         assert_eq!(probe(&cluster, 0, &["--peer", "5"]).0, Some(2));
         assert_eq!(probe(&cluster, 2, &[]).0, Some(3));

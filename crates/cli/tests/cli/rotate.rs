@@ -108,7 +108,7 @@ impl LoadedCluster {
     }
 }
 
-fn assert_code(found: &Finished, code: i32, expected: &str) {
+pub(crate) fn assert_code(found: &Finished, code: i32, expected: &str) {
     assert_eq!(found.status.code(), Some(code), "{}{}", found.stdout, found.stderr);
     let output = format!("{}{}", found.stdout, found.stderr);
     assert!(output.contains(expected), "{expected:?} is not in {output}");

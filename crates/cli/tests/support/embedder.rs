@@ -54,7 +54,7 @@ pub fn follow_configuration(handle: Handle, path: PathBuf, is_on: Arc<AtomicBool
             thread::sleep(Duration::from_millis(10));
             let found = std::fs::read(&path).unwrap_or_default();
             if is_on.load(Ordering::Acquire) && found != known && !found.is_empty() {
-                handle.reload(Config::load(&path).unwrap()).unwrap();
+                handle.reload(Config::loader().optional_nodes().load(&path).unwrap()).unwrap();
                 known = found;
             }
         }

@@ -67,7 +67,7 @@ impl Snapshot {
         );
         page.gauge(
             "replink_ready",
-            "1 if a majority of the voters is reachable, as reported by /readyz.",
+            "1 if a majority of the voters is reachable and no other history claims this replica, as reported by /readyz.",
             single(u32::from(active.criteria.ready(stats).is_ok())),
         );
         let shards = stats.shards.iter().enumerate();

@@ -12,16 +12,17 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
 use openraft::{RPCTypes, RaftTypeConfig};
-use replink_tokio::{Bytes, Call, ErrorKind, PeerError, ReplicaId};
+use replink_tokio::{Bytes, Call, ErrorKind, HistoryId, PeerError, ReplicaId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::CallError;
 use crate::pipeline::{BATCH_SIZE_MAX, Pipeline};
 use crate::time_limit::TimeLimit;
-use crate::wire::{Header, Kind};
+use crate::warnings::Topic;
+use crate::wire::{Header, Kind, Refusal};
 use crate::{Directory, Encoding, Group, Network, SnapshotBytes};
 
 /// The initial capacity of a request, which suffices for one without entries.
@@ -69,7 +70,16 @@ impl<C: RaftTypeConfig> Target<C> {
         self.network.encoding
     }
 
-    /// Encodes a request in a buffer with capacity for `size` bytes.
+    pub(crate) fn history(&self) -> Option<HistoryId> {
+        self.network.history()
+    }
+
+    /// Encodes a request that belongs to no stream.
+    fn encode_single(&self, kind: Kind, rpc: &impl Serialize) -> Result<Vec<u8>, CallError> {
+        self.encode(kind, kind.stream_field(self.history(), 0), rpc, SMALL_REQUEST_SIZE)
+    }
+
+    /// Encodes a request with the header field `stream`, in a buffer with capacity for `size` bytes.
     pub(crate) fn encode(
         &self,
         kind: Kind,
@@ -97,7 +107,43 @@ impl<C: RaftTypeConfig> Target<C> {
         reply: Result<Bytes, PeerError>,
     ) -> Result<T, CallError> {
         let reply = reply.map_err(CallError::Peer)?;
-        self.encoding().read_reply(&reply).map_err(CallError::Decode)?.map_err(CallError::Refused)
+        let response = self.encoding().read_reply(&reply).map_err(CallError::Decode)?;
+        if let (Err(Refusal::OtherHistory(other)), Some(slot)) = (&response, self.slot) {
+            self.network.report_other_history(slot, *other);
+        }
+        response.map_err(CallError::Refused)
+    }
+
+    /// Logs that the node lacks the entry `lost`, which it has acknowledged. openraft would stop replicating to it in
+    /// silence.
+    pub(crate) fn report_log_reversion(&self, lost: &LogIdOf<C>) {
+        let Self { group, id, .. } = self;
+        let message = format!(
+            "the log of node {id} in group {group} has gone back: it lacks the entry {lost}, which it had acknowledged; \
+             if it has lost its disk or was restored alone, remove it and let it join with a new node ID"
+        );
+        self.warn(Topic::LogReversion, &message);
+    }
+
+    /// Logs why a snapshot has failed, which openraft does not.
+    fn report_snapshot_error(&self, error: &CallError) {
+        let topic = match error {
+            CallError::Snapshot(_) => Topic::SnapshotSource,
+            // These are usual while the node starts, and their warning would suppress that of a real fault.
+            CallError::Refused(Refusal::NoGroup) => return,
+            CallError::Peer(error) if !error.may_have_arrived() && error.kind() != ErrorKind::TooLarge => {
+                return;
+            }
+            _ => Topic::SnapshotTransfer,
+        };
+        let Self { group, id, .. } = self;
+        self.warn(topic, &format!("the snapshot of group {group} for node {id} has failed: {error}"));
+    }
+
+    fn warn(&self, topic: Topic, message: &str) {
+        if let Some(slot) = self.slot {
+            self.network.warn(topic, slot, message);
+        }
     }
 
     /// Sends an urgent RPC on behalf of the owner of `vote`.
@@ -110,7 +156,7 @@ impl<C: RaftTypeConfig> Target<C> {
     ) -> Result<T, RPCError<C>> {
         let timeout = option.soft_ttl();
         let call = async {
-            let request = self.encode(kind, 0, rpc, SMALL_REQUEST_SIZE)?;
+            let request = self.encode_single(kind, rpc)?;
             self.decode(self.call(request, timeout)?.urgent().await)
         };
         call.await.map_err(|error| error.into_rpc_error(action, vote, &self.id, timeout))
@@ -188,7 +234,7 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let (target, timeout) = (&self.target, self.time_limit.get(&option));
         let transfer = async {
-            let request = target.encode(Kind::Snapshot, 0, &(&vote, snapshot.meta), SMALL_REQUEST_SIZE)?;
+            let request = target.encode_single(Kind::Snapshot, &(&vote, snapshot.meta))?;
             let mut body = target.call(request, timeout)?.push().await.map_err(CallError::Peer)?;
             match self
                 .snapshots
@@ -211,6 +257,7 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
             closed = cancel => Err(closed.into()),
             result = transfer => result.map_err(|error| {
                 self.time_limit.handle_error(&error);
+                target.report_snapshot_error(&error);
                 error.into_rpc_error(RPCTypes::InstallSnapshot, &vote, &target.id, timeout).into()
             }),
         }

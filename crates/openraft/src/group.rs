@@ -2,15 +2,19 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt;
 use openraft::{Raft, RaftNetworkFactory, RaftTypeConfig};
+use serde::Serialize;
 
+use crate::empty_log::Check;
 use crate::roster::{RosterDriver, WAITING_JOINS_MAX};
 use crate::server::{Queue, Server};
+use crate::warnings::Topic;
 use crate::wire::Kind;
-use crate::{Client, Directory, InMemory, InRecord, Network, SnapshotBytes};
+use crate::{Client, Directory, Discovery, EmptyLogError, InMemory, InRecord, Network, SnapshotBytes};
 
 /// The network of one Raft group, from [`Network::group`]. Pass a clone to `Raft::new`, and then call
 /// [`serve`](Self::serve).
@@ -48,16 +52,45 @@ impl<D, S> Group<D, S> {
         }
     }
 
+    /// Finds out whether the founder `id`, whose log is empty, may start. It may have lost its disk, and would then found
+    /// a second cluster or help to elect a leader that lacks a committed entry.
+    ///
+    /// Call this on the group that will [drive the roster](Self::drive_roster), while the network is being
+    /// [served](Network::serve) and before `Raft::new`. A node that has a log, or has just joined, needs no check.
+    ///
+    /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise it waits for a
+    /// majority of the founders, and for at least `listen`. That gives members outside the configuration the time to
+    /// announce themselves, so pass twice the cluster's `reconnect_max` or more. It logs what it is waiting for.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node must not start. The error names the remedy.
+    pub async fn check_empty_log(
+        &self,
+        id: &impl Serialize,
+        listen: Duration,
+    ) -> Result<Discovery, EmptyLogError> {
+        Check::new(&self.network, self.id, id)?.run(listen).await
+    }
+
     /// Spawns the task that passes the peers' RPCs for this group to `raft`. Until then they are refused.
     ///
     /// The task keeps a clone of `raft` until `raft` shuts down, the cluster stops, or another `Raft` is served under
     /// this group's ID.
+    ///
+    /// This logs a warning if `raft` leaves `enable_leader_restore` at its unsafe default. Set it to `Some(false)`.
+    /// `Some(true)` is safe only after an orderly stop that has flushed the log, as in a hot upgrade.
     pub fn serve<C, SM>(&self, raft: &Raft<C, SM>)
     where
         C: RaftTypeConfig,
         SM: RaftStateMachine<C, SnapshotData = S::Data>,
         S: SnapshotBytes,
     {
+        if raft.config().enable_leader_restore.is_none() {
+            let message = "openraft's enable_leader_restore is on by default, so a leader that loses power can lose an \
+                 acknowledged write; set it to Some(false)";
+            self.network.warn(Topic::LeaderRestore, self.network.cluster.replica(), message);
+        }
         let (queue, requests) = Queue::new();
         let (network, id) = (self.network.clone(), self.id);
         let server = Server::new(raft.clone(), Arc::clone(&self.snapshots), id);
@@ -75,6 +108,9 @@ impl<D, S> Group<D, S> {
     /// to the application. The cluster shuts down when a peer shows that this replica has been removed. If a
     /// leader restarts after removing itself, its cluster shuts down at once, without `Received::Removed`.
     ///
+    /// While the log is empty, the cluster keeps the links of its configuration, and finds members that have joined since.
+    /// A simulated cluster does the latter only if it was started with `ClusterOptions::roster` or `joined_in`.
+    ///
     /// Only one group can drive the roster, and it must contain every replica of the other groups. The task ends
     /// when `raft` shuts down, the cluster stops, or another group takes over.
     pub fn drive_roster<C, SM>(&self, raft: &Raft<C, SM>)
@@ -85,8 +121,7 @@ impl<D, S> Group<D, S> {
     {
         let (joins, waiting) = tokio::sync::mpsc::channel(WAITING_JOINS_MAX);
         self.network.set_roster_driver(joins);
-        let driver =
-            RosterDriver::new(raft.clone(), self.network.cluster.clone(), Arc::clone(&self.directory));
+        let driver = RosterDriver::new(raft.clone(), self.network.clone(), Arc::clone(&self.directory));
         drop(C::spawn(driver.run(waiting)));
     }
 }

@@ -10,6 +10,7 @@
 
 mod client;
 mod directory;
+mod empty_log;
 mod error;
 mod group;
 mod network;
@@ -18,10 +19,12 @@ mod roster;
 mod server;
 mod snapshot;
 mod time_limit;
+mod warnings;
 mod wire;
 
 pub use client::Client;
 pub use directory::{Directory, IdAsSlot, InRecord, Replica};
+pub use empty_log::{Discovery, EmptyLogError};
 pub use group::Group;
 pub use network::Network;
 pub use roster::join_as;

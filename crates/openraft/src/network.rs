@@ -7,15 +7,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use replink_tokio::{Bytes, Cluster, Incoming, JoinRequest, Received, Responder};
+use replink_tokio::{Bytes, Cluster, HistoryId, Incoming, JoinRequest, Received, ReplicaId, Responder};
 use tokio::sync::mpsc::Sender;
+use tokio::sync::watch;
 
 use crate::server::Queue;
+use crate::warnings::{Topic, Warnings};
 use crate::wire::{Header, Refusal};
 use crate::{Encoding, Group};
 
 /// How long a replica that has learned of its removal waits for its requests in flight.
 pub(crate) const REMOVED_DRAIN_MAX: Duration = Duration::from_secs(1);
+
+const OTHER_HISTORY_REMEDY: &str = "stop the one that is left over from before a restore or a new founding";
 
 /// Carries the RPCs of any number of Raft groups over one [`Cluster`]. Clones share their groups.
 #[derive(Clone)]
@@ -31,6 +35,8 @@ struct Shared {
     /// The queue of the task that drives the roster.
     joins: Mutex<Option<Sender<JoinRequest>>>,
     streams: AtomicU64,
+    history: watch::Sender<Option<HistoryId>>,
+    warnings: Warnings,
 }
 
 impl Network {
@@ -48,6 +54,17 @@ impl Network {
     /// Returns the network of one Raft group, for `Raft::new`. The group must have the same `id` on all replicas.
     pub fn group(&self, id: u64) -> Group {
         Group::new(self.clone(), id)
+    }
+
+    /// Names the history to which this replica's logs belong, for all groups and clones of this network.
+    ///
+    /// Draw a [`HistoryId`] when you found a cluster, commit it to the log, and draw another when you restore the
+    /// cluster from a backup. Set it before `Raft::new` if the disk has one, and otherwise when it is applied.
+    ///
+    /// Replicas of different histories refuse each other's RPCs, and both log that. A replica with `None`, which is the
+    /// default, works with any other. [`Group::drive_roster`] puts the history into the cluster's roster.
+    pub fn set_history(&self, history: Option<HistoryId>) {
+        self.shared.history.send_if_modified(|current| std::mem::replace(current, history) != history);
     }
 
     /// Takes an item if it is meant for the adapter, and otherwise returns it. This never waits.
@@ -88,6 +105,9 @@ impl Network {
     }
 
     fn route(&self, header: Header, request: Bytes, responder: Responder) {
+        if let Err(refusal) = self.check_history(header, responder.peer()) {
+            return try_reply(responder, &refusal.reply());
+        }
         let queued = match lock(&self.shared.groups).get(&header.group) {
             Some(queue) => queue.push(header, request, responder),
             None => Err((responder, Refusal::NoGroup)),
@@ -95,6 +115,43 @@ impl Network {
         if let Err((responder, refusal)) = queued {
             try_reply(responder, &refusal.reply());
         }
+    }
+
+    fn check_history(&self, header: Header, peer: ReplicaId) -> Result<(), Refusal> {
+        let Some(own) = self.history().filter(|&own| header.is_foreign(own)) else { return Ok(()) };
+        // An append has only a hash of the history. The same leader's heartbeats cause the warning.
+        if let Some(other) = header.history() {
+            let message = format!(
+                "refused the Raft traffic of replica {peer}: it belongs to history {other}, and this replica to {own}; \
+                 {OTHER_HISTORY_REMEDY}"
+            );
+            self.warn(Topic::ForeignRequest, peer, &message);
+        }
+        Err(Refusal::OtherHistory(own))
+    }
+
+    /// Logs that `peer`, which belongs to the history `other`, has refused a request.
+    pub(crate) fn report_other_history(&self, peer: ReplicaId, other: HistoryId) {
+        // The history may have changed since the request was sent.
+        let Some(own) = self.history().filter(|&own| own != other) else { return };
+        let message = format!(
+            "replica {peer} refuses this replica's Raft traffic: it belongs to history {other}, and this replica to {own}; \
+             {OTHER_HISTORY_REMEDY}"
+        );
+        self.warn(Topic::ForeignRefusal, peer, &message);
+    }
+
+    pub(crate) fn history(&self) -> Option<HistoryId> {
+        *self.shared.history.borrow()
+    }
+
+    pub(crate) fn watch_history(&self) -> watch::Receiver<Option<HistoryId>> {
+        self.shared.history.subscribe()
+    }
+
+    /// Logs a warning about `replica`, at a limited rate.
+    pub(crate) fn warn(&self, topic: Topic, replica: ReplicaId, message: &str) {
+        self.shared.warnings.warn(topic, replica, message);
     }
 
     /// Sends the group's requests to `queue` from now on. The task of an earlier queue ends.
@@ -130,7 +187,7 @@ fn try_reply(responder: Responder, reply: &Bytes) {
     let _ = tokio::task::unconstrained(responder.reply(reply)).now_or_never();
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

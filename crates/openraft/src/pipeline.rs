@@ -15,7 +15,7 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft::{RPCTypes, RaftTypeConfig};
-use replink_tokio::{Bytes, ErrorKind, PeerError};
+use replink_tokio::{Bytes, ErrorKind, HistoryId, PeerError};
 
 use crate::client::{SMALL_REQUEST_SIZE, Target};
 use crate::error::CallError;
@@ -37,6 +37,8 @@ pub(crate) struct Pipeline<'a, C: RaftTypeConfig, I> {
     target: &'a Target<C>,
     kind: Kind,
     stream: u64,
+    /// The history when the stream began. Every batch names it.
+    history: Option<HistoryId>,
     timeout: Duration,
     batch_size_max: &'a mut usize,
     /// `None` once it has ended, or a batch has failed.
@@ -72,6 +74,7 @@ impl<'a, C: RaftTypeConfig, I: Stream<Item = AppendEntriesRequest<C>> + Unpin> P
             target,
             kind,
             stream,
+            history: target.history(),
             timeout,
             batch_size_max,
             input: Some(input),
@@ -106,6 +109,10 @@ impl<'a, C: RaftTypeConfig, I: Stream<Item = AppendEntriesRequest<C>> + Unpin> P
             Err(error) => Err(error),
         };
         self.in_flight_bytes -= batch.size;
+        // A heartbeat follows the last entry that the node has acknowledged.
+        if let (Kind::Heartbeat, Ok(Err(StreamAppendError::Conflict(lost)))) = (self.kind, &response) {
+            self.target.report_log_reversion(lost);
+        }
         if !matches!(response, Ok(Ok(_))) {
             self.stop_sending();
             self.in_flight.clear();
@@ -120,6 +127,11 @@ impl<'a, C: RaftTypeConfig, I: Stream<Item = AppendEntriesRequest<C>> + Unpin> P
     fn next_unsent(&mut self, context: &mut Context<'_>) -> Option<(AppendEntriesRequest<C>, usize)> {
         if self.unsent.is_some() {
             return self.unsent.take();
+        }
+        // The peer would take a batch with another history for a new stream, which could overtake this one. So this one
+        // ends, and openraft opens the next when it has all responses.
+        if self.history != self.target.history() {
+            self.input = None;
         }
         let Poll::Ready(next) = self.input.as_mut()?.poll_next_unpin(context) else { return None };
         if next.is_none() {
@@ -179,7 +191,8 @@ impl<'a, C: RaftTypeConfig, I: Stream<Item = AppendEntriesRequest<C>> + Unpin> P
     ) -> Result<(Vec<u8>, usize), CallError> {
         let position = (&rpc.vote, &rpc.prev_log_id, &rpc.leader_commit);
         let size = if entries.is_empty() { SMALL_REQUEST_SIZE } else { self.size_hint };
-        let mut request = self.target.encode(self.kind, self.stream, &position, size)?;
+        let stream = self.kind.stream_field(self.history, self.stream);
+        let mut request = self.target.encode(self.kind, stream, &position, size)?;
         for (count, entry) in entries.iter().enumerate() {
             let size = request.len();
             if count > 0 && size >= *self.batch_size_max {

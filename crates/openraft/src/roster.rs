@@ -11,13 +11,13 @@ use openraft::type_config::alias::{StoredMembershipOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{ChangeMembers, Precondition, Raft, RaftTypeConfig};
 use replink_tokio::transport::config::Address;
-use replink_tokio::{Cluster, CodecError, CommittedRoster, Join, JoinRequest, Member, ReplicaId, Role};
+use replink_tokio::{CodecError, CommittedRoster, HistoryId, Join, JoinRequest, Member, ReplicaId, Role};
 use serde::Serialize;
 use tokio::sync::mpsc::Receiver;
 
 use crate::network::REMOVED_DRAIN_MAX;
 use crate::server::stopped;
-use crate::{Directory, Encoding, Replica};
+use crate::{Directory, Encoding, Network, Replica};
 
 /// The number of joiners that may wait for the driver. Others are told to retry.
 pub(crate) const WAITING_JOINS_MAX: usize = 16;
@@ -38,11 +38,13 @@ pub fn join_as(id: &impl Serialize, join: Join) -> Result<Join, CodecError> {
 
 pub(crate) struct RosterDriver<C: RaftTypeConfig, SM: RaftStateMachine<C>, D> {
     raft: Raft<C, SM>,
-    cluster: Cluster,
+    network: Network,
     directory: Arc<D>,
     /// The memberships from which the roster was last built.
     effective: Arc<StoredMembershipOf<C>>,
     committed: Arc<StoredMembershipOf<C>>,
+    /// The history that the roster last had.
+    history: Option<HistoryId>,
     /// The last committed roster that had this node.
     own_roster: Option<CommittedRoster>,
 }
@@ -57,20 +59,29 @@ enum Admission<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C, SM, D> {
-    pub(crate) fn new(raft: Raft<C, SM>, cluster: Cluster, directory: Arc<D>) -> Self {
+    pub(crate) fn new(raft: Raft<C, SM>, network: Network, directory: Arc<D>) -> Self {
         Self {
             raft,
-            cluster,
+            network,
             directory,
             effective: Arc::default(),
             committed: Arc::default(),
+            history: None,
             own_roster: None,
         }
     }
 
     pub(crate) async fn run(mut self, mut joins: Receiver<JoinRequest>) {
         let mut metrics = self.raft.server_metrics();
-        let mut stopped = std::pin::pin!(stopped(self.raft.clone(), self.cluster.clone()));
+        let mut history = self.network.watch_history();
+        // The first metrics lack the stored membership. Taking them for an empty log would close the inherited links of
+        // members that have joined.
+        let is_empty =
+            self.raft.with_raft_state(|state| state.membership_state.effective().log_id().is_none());
+        if matches!(is_empty.await, Ok(true)) {
+            keep_configured_links(&self.network);
+        }
+        let mut stopped = std::pin::pin!(stopped(self.raft.clone(), self.network.cluster.clone()));
         // Holds at most one, because Raft makes one membership change at a time.
         let mut additions = FuturesUnordered::new();
         loop {
@@ -79,6 +90,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
                 biased;
                 () = &mut stopped => return,
                 Ok(()) = metrics.changed() => {}
+                Ok(()) = history.changed() => if self.effective.log_id().is_none() {
+                    keep_configured_links(&self.network);
+                },
                 Some(request) = additions.next() => if let Some(request) = request {
                     self.accept(request);
                 },
@@ -90,7 +104,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
         }
     }
 
-    /// Passes the memberships to the cluster if they have changed. A node with an empty log keeps its configured links.
+    /// Passes the memberships and the history to the cluster if they have changed, unless the log is empty.
     fn update_roster(&mut self) {
         let (effective, committed, vote) = {
             let metrics = self.raft.server_metrics();
@@ -101,15 +115,20 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
                 metrics.vote.clone(),
             )
         };
-        if (effective.log_id(), committed.log_id()) == (self.effective.log_id(), self.committed.log_id()) {
+        let history = self.network.history();
+        let is_unchanged = effective.log_id() == self.effective.log_id()
+            && committed.log_id() == self.committed.log_id()
+            && history == self.history;
+        if is_unchanged || effective.log_id().is_none() {
             return;
         }
         let roster = CommittedRoster::new(version::<C>(&committed), self.members(&committed));
-        // A node whose removal has not committed is still needed, if only as the leader that commits it.
+        // A node whose removal has not committed is still needed, if only as the leader that commits it. As a standby,
+        // it shows the cluster that a change is pending.
         let mut linked = self.members(&effective);
         for member in roster.members() {
             if is_free(&linked, member.id, &member.address) {
-                linked.push(member.clone());
+                linked.push(Member::new(member.id, member.address.clone(), Role::Standby, member.joined));
             }
         }
         if committed.get_node(self.raft.node_id()).is_some() {
@@ -117,18 +136,19 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
         }
         // The cluster reports a removal only from a peer's roster that is newer than its own. So a node that has itself
         // committed its removal, as a leader does, keeps the earlier roster.
-        let roster = self.own_roster.clone().unwrap_or(roster);
-        if let Err(error) = self.cluster.set_roster(linked, roster) {
+        let roster = self.own_roster.clone().unwrap_or(roster).with_history(history);
+        if let Err(error) = self.network.cluster.set_roster(linked, roster) {
             tracing::error!("the links cannot follow the Raft membership, and stay as they are: {error}");
         }
         (self.effective, self.committed) = (effective, committed);
+        self.history = history;
         // Without an earlier roster, the cluster would take the slot's next holder for itself, and lock it out.
         if self.own_roster.is_none() && self.has_removed_itself(&vote) {
             let id = self.raft.node_id();
             tracing::warn!(
                 "node {id} has committed its own removal, so its cluster stops; join with a new node ID"
             );
-            drop(self.cluster.shutdown(REMOVED_DRAIN_MAX));
+            drop(self.network.cluster.shutdown(REMOVED_DRAIN_MAX));
         }
     }
 
@@ -253,6 +273,18 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
     fn accept(&mut self, request: JoinRequest) {
         self.update_roster(); // An older roster may have another node at the joiner's address.
         request.accept();
+    }
+}
+
+/// Makes a node with an empty log take part in introductions, with the links and the roster that it has started with.
+/// Otherwise it could neither find a leader that has joined since, nor learn of its own removal.
+pub(crate) fn keep_configured_links(network: &Network) {
+    // A simulated cluster does not show its configuration.
+    let Some(handle) = network.cluster.handle() else { return };
+    let roster = handle.stats().membership.map(|membership| membership.roster).unwrap_or_default();
+    let history = network.history().or(roster.history());
+    if let Err(error) = network.cluster.set_roster(handle.config().nodes, roster.with_history(history)) {
+        tracing::error!("this node has an empty log, and cannot look for newer members: {error}");
     }
 }
 

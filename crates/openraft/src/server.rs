@@ -22,6 +22,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::empty_log::{Answer, answer_empty_log};
 use crate::pipeline::IN_FLIGHT_BYTES_MAX;
 use crate::wire::{Header, Kind, Refusal};
 use crate::{Encoding, SnapshotBytes};
@@ -118,6 +119,8 @@ enum Rpc<C: RaftTypeConfig> {
     PreVote(VoteRequest<C>),
     TransferLeader(TransferLeaderRequest<C>),
     Snapshot((VoteOf<C>, SnapshotMetaOf<C>)),
+    /// The question of this node, whose log is empty.
+    EmptyLog(C::NodeId),
 }
 
 impl<C: RaftTypeConfig> Rpc<C> {
@@ -127,7 +130,7 @@ impl<C: RaftTypeConfig> Rpc<C> {
         request: &[u8],
     ) -> Result<(C::NodeId, Self), CodecError> {
         let bytes = &mut &request[Header::SIZE..];
-        let target = encoding.read(bytes)?;
+        let target: C::NodeId = encoding.read(bytes)?;
         let rpc = match kind {
             Kind::Append => Self::Append(Self::decode_append(encoding, bytes)?),
             Kind::Heartbeat => Self::Heartbeat(Self::decode_append(encoding, bytes)?),
@@ -135,6 +138,7 @@ impl<C: RaftTypeConfig> Rpc<C> {
             Kind::PreVote => Self::PreVote(encoding.read(bytes)?),
             Kind::TransferLeader => Self::TransferLeader(encoding.read(bytes)?),
             Kind::Snapshot => Self::Snapshot(encoding.read(bytes)?),
+            Kind::EmptyLog => Self::EmptyLog(target.clone()),
         };
         if !rpc.is_consistent(&target) {
             return Err(CodecError::new("its vote and its log IDs contradict each other"));
@@ -148,7 +152,7 @@ impl<C: RaftTypeConfig> Rpc<C> {
         let (vote, mut last, entries) = match self {
             Self::Append(rpc) | Self::Heartbeat(rpc) => (&rpc.vote, rpc.prev_log_id.clone(), &*rpc.entries),
             Self::Snapshot((vote, meta)) => (vote, meta.last_log_id.clone(), &[][..]),
-            Self::Vote(_) | Self::PreVote(_) | Self::TransferLeader(_) => return true,
+            Self::Vote(_) | Self::PreVote(_) | Self::TransferLeader(_) | Self::EmptyLog(_) => return true,
         };
         let next_index =
             |last: &Option<LogIdOf<C>>| last.as_ref().map_or(Some(0), |last| last.index().checked_add(1));
@@ -236,6 +240,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
                 answer(raft(), reply, async |raft| raft.handle_transfer_leader(rpc).await)
             }
             Rpc::Snapshot((vote, meta)) => self.receive_snapshot(vote, meta, reply),
+            Rpc::EmptyLog(id) => answer(raft(), reply, async |raft| answer_empty_log(raft, id).await),
         };
         self.jobs.push(job);
     }
@@ -244,6 +249,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
         let decoded = Rpc::decode(header, request);
         let was_undecodable = std::mem::replace(&mut self.is_undecodable, decoded.is_err());
         match decoded {
+            Ok((_, rpc @ Rpc::EmptyLog(_))) => Ok(rpc),
             Ok((target, rpc)) if target == *self.raft.node_id() => Ok(rpc),
             Ok(_) => Err(Refusal::WrongNode),
             Err(error) => {
@@ -329,6 +335,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
             .into_iter()
             .chain(latest)
             .find(|other| RaftVote::partial_cmp(other, vote) == Some(Ordering::Greater))
+    }
+}
+
+/// Answers the requests of a group that has no `Raft` yet, because its log is empty.
+pub(crate) async fn serve_empty_log(mut requests: UnboundedReceiver<Request>) {
+    while let Some(Request { header, reply, .. }) = requests.recv().await {
+        let response = if header.kind == Kind::EmptyLog { Ok(Answer::Empty) } else { Err(Refusal::NoGroup) };
+        reply.send(response).await;
     }
 }
 

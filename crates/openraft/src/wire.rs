@@ -2,14 +2,22 @@
 //!
 //! ```text
 //! request:  FF 'R' 'f' 't' | encoding: u8 | kind: u8 | group: u64 | stream: u64 | the target's node ID | the RPC
-//! reply:    0 | the response          or          the code of a Refusal: u8
+//! reply:    0 | the response          or          the code of a Refusal: u8 | for `OtherHistory`, the receiver's history: u64
 //! ```
 //!
 //! The header's integers are little-endian. The values after it, and the response, have the request's encoding. An
 //! append is its vote, `prev_log_id` and `leader_commit`, and then entries up to the end of the request. Replicas of
 //! different releases must agree on all of this, so codes may be added but never changed.
+//!
+//! `stream` also carries the sender's history, because a replica that knows nothing of histories only compares that field
+//! between appends. Any request but an append has the history itself there, or 0. An append has the number of its
+//! stream, which is below 2^63 if the sender names no history. Otherwise the field is:
+//!
+//! ```text
+//! bit 63: 1 | bits 62 to 16: a hash of the history | bits 15 to 0: the number of the stream
+//! ```
 
-use replink_tokio::{Bytes, CodecError};
+use replink_tokio::{Bytes, CodecError, HistoryId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -19,6 +27,15 @@ const MAGIC: &[u8; 4] = b"\xffRft";
 
 /// The first byte of a reply that has a response.
 const ACCEPTED: u8 = 0;
+
+/// Set in the `stream` field of an append that carries the hash of a history.
+const HAS_HISTORY: u64 = 1 << 63;
+
+/// The bits of that field that remain for the stream's number. It only has to differ from that of the previous stream.
+const STREAM_NUMBER: u64 = 0xffff;
+
+/// The code of [`Refusal::OtherHistory`].
+const OTHER_HISTORY: u8 = 6;
 
 /// The size of the buffer that `ciborium::from_reader` keeps on the stack.
 const CBOR_SCRATCH_SIZE: usize = 4096;
@@ -74,6 +91,11 @@ impl Encoding {
     ) -> Result<Result<T, Refusal>, CodecError> {
         match reply {
             [ACCEPTED, response @ ..] => self.read(&mut &*response).map(Ok),
+            [OTHER_HISTORY, history @ ..] => {
+                let history = history.try_into().ok().map(u64::from_le_bytes).and_then(HistoryId::new);
+                let history = history.ok_or_else(|| CodecError::new("the refusal names no history"))?;
+                Ok(Err(Refusal::OtherHistory(history)))
+            }
             &[code] => {
                 Refusal::from_code(code).map(Err).ok_or_else(|| CodecError::new("unknown refusal code"))
             }
@@ -104,15 +126,33 @@ pub(crate) enum Kind {
     TransferLeader = 5,
     /// The RPC is the leader's vote and the snapshot's metadata. The snapshot is the request's pushed body.
     Snapshot = 6,
+    /// The question of a node with an empty log. It has the sender's node ID in place of the target's, and no RPC. The
+    /// response is an [`Answer`](crate::empty_log::Answer).
+    EmptyLog = 7,
 }
 
 impl Kind {
     fn from_code(code: u8) -> Option<Self> {
-        use Kind::{Append, Heartbeat, PreVote, Snapshot, TransferLeader, Vote};
-        [Append, Heartbeat, Vote, PreVote, TransferLeader, Snapshot]
+        use Kind::{Append, EmptyLog, Heartbeat, PreVote, Snapshot, TransferLeader, Vote};
+        [Append, Heartbeat, Vote, PreVote, TransferLeader, Snapshot, EmptyLog]
             .into_iter()
             .find(|&kind| kind as u8 == code)
     }
+
+    /// Returns the `stream` field for a request from a replica of `history`. Only an append uses the stream's `number`.
+    pub(crate) fn stream_field(self, history: Option<HistoryId>, number: u64) -> u64 {
+        match (self, history) {
+            (Self::Append, None) => number,
+            (Self::Append, Some(history)) => append_stamp(history) | (number & STREAM_NUMBER),
+            (_, history) => history.map_or(0, HistoryId::get),
+        }
+    }
+}
+
+/// Returns the bits that `history` sets in the `stream` field of an append. The hash is Fibonacci hashing.
+fn append_stamp(history: HistoryId) -> u64 {
+    let hash = history.get().wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    HAS_HISTORY | ((hash >> 1) & !STREAM_NUMBER)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -120,7 +160,7 @@ pub(crate) struct Header {
     pub(crate) encoding: Encoding,
     pub(crate) kind: Kind,
     pub(crate) group: u64,
-    /// Identifies the `stream_append` call of an append. It is 0 in other requests.
+    /// Identifies the `stream_append` call of an append, and the sender's history. See [`Kind::stream_field`].
     pub(crate) stream: u64,
 }
 
@@ -142,6 +182,19 @@ impl Header {
         request.strip_prefix(MAGIC).map(|fields| Self::read_fields(fields).ok_or(Refusal::Malformed))
     }
 
+    /// Returns the sender's history, if it names one. An append has no room for all of it.
+    pub(crate) fn history(self) -> Option<HistoryId> {
+        if self.kind == Kind::Append { None } else { HistoryId::new(self.stream) }
+    }
+
+    /// Returns whether the sender names another history than `own`.
+    pub(crate) fn is_foreign(self, own: HistoryId) -> bool {
+        if self.kind == Kind::Append {
+            return self.stream & HAS_HISTORY != 0 && self.stream & !STREAM_NUMBER != append_stamp(own);
+        }
+        self.history().is_some_and(|history| history != own)
+    }
+
     fn read_fields(fields: &[u8]) -> Option<Self> {
         let (&[encoding, kind], fields) = fields.split_first_chunk()?;
         let (&group, fields) = fields.split_first_chunk()?;
@@ -154,30 +207,47 @@ impl Header {
     }
 }
 
-/// Why the peer has no response. The values are the codes on the wire.
+/// Why the peer has no response.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Refusal {
     #[error("it cannot decode the request; check that both replicas use the same types")]
-    Malformed = 1,
+    Malformed,
     #[error("it does not run this group, or the group has stopped")]
-    NoGroup = 2,
+    NoGroup,
     #[error("another node has its slot")]
-    WrongNode = 3,
+    WrongNode,
     #[error("the group's queue there is full")]
-    Busy = 4,
+    Busy,
     #[error("it could not receive the snapshot; its log has the reason")]
-    SnapshotFailed = 5,
+    SnapshotFailed,
+    #[error("it belongs to another history, {0}")]
+    OtherHistory(HistoryId),
 }
 
 impl Refusal {
+    fn code(self) -> u8 {
+        match self {
+            Self::Malformed => 1,
+            Self::NoGroup => 2,
+            Self::WrongNode => 3,
+            Self::Busy => 4,
+            Self::SnapshotFailed => 5,
+            Self::OtherHistory(_) => OTHER_HISTORY,
+        }
+    }
+
     fn from_code(code: u8) -> Option<Self> {
         [Self::Malformed, Self::NoGroup, Self::WrongNode, Self::Busy, Self::SnapshotFailed]
             .into_iter()
-            .find(|&refusal| refusal as u8 == code)
+            .find(|refusal| refusal.code() == code)
     }
 
     pub(crate) fn reply(self) -> Bytes {
-        vec![self as u8].into()
+        let mut reply = vec![self.code()];
+        if let Self::OtherHistory(history) = self {
+            reply.extend(history.get().to_le_bytes());
+        }
+        reply.into()
     }
 }
 
@@ -207,6 +277,31 @@ mod tests {
             bytes[code] = 99;
             assert_eq!(Header::read(&bytes), Some(Err(Refusal::Malformed)));
         }
+    }
+
+    #[test]
+    fn a_request_is_foreign_only_if_it_names_another_history() {
+        let own = HistoryId::new(1).unwrap();
+        for kind in [Kind::Append, Kind::Heartbeat, Kind::Vote, Kind::Snapshot] {
+            for number in [0, 1, STREAM_NUMBER + 1, 1 << 40] {
+                let is_foreign = |history| {
+                    let stream = kind.stream_field(HistoryId::new(history), number);
+                    Header { kind, stream, ..HEADER }.is_foreign(own)
+                };
+                assert_eq!([0, 1, 2, 1 << 63 | 1].map(is_foreign), [false, false, true, true]);
+            }
+        }
+    }
+
+    #[test]
+    fn a_history_keeps_its_form_on_the_wire() {
+        let history = HistoryId::new(1).unwrap();
+        assert_eq!(Kind::Append.stream_field(Some(history), 0x1_0007), 0xcf1b_bcdc_bfa5_0007);
+        assert_eq!(Kind::Vote.stream_field(Some(history), 7), 1);
+        let refusal = Refusal::OtherHistory(history);
+        assert_eq!(refusal.reply(), &b"\x06\x01\0\0\0\0\0\0\0"[..]);
+        assert_eq!(Encoding::Cbor.read_reply::<()>(&refusal.reply()).unwrap(), Err(refusal));
+        assert!(Encoding::Cbor.read_reply::<()>(b"\x06\x01").is_err());
     }
 
     /// A type that asks for a slice, as `Url` and many hand-written implementations do.

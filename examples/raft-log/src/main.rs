@@ -1,6 +1,7 @@
 //! A list of lines, replicated with openraft. Every node appends the lines of its input, and prints the list.
 //!
-//! The storage is in memory, so a node that has stopped must not return under the same ID.
+//! The storage is in memory, so a node that has stopped has lost its log. A founder that returns checks whether it may
+//! take part, and any other node must join with a new ID.
 #![allow(clippy::print_stdout, reason = "this is a program, not a library")]
 
 mod network;
@@ -66,12 +67,7 @@ impl Arguments {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result {
     let Arguments { id, config, join } = Arguments::parse()?;
-    let is_founder = join.is_none();
-    let founders = founders(&config);
     let node = network::start(id, config, join).await?;
-    if is_founder {
-        initialize(&node.raft, founders).await?;
-    }
 
     let mut input = read_stdin();
     while let Some(line) = input.recv().await {
@@ -93,7 +89,7 @@ fn founders(config: &Config) -> BTreeMap<u64, Replica> {
     founders
 }
 
-/// Proposes the first membership. Every founder does, so that they can start in any order.
+/// Proposes the first membership. Every founder that finds no cluster does, so that they can start in any order.
 async fn initialize(raft: &Raft, founders: BTreeMap<u64, Replica>) -> Result {
     match raft.initialize(founders).await {
         // `NotAllowed` means that another founder was first.
@@ -117,16 +113,9 @@ fn read_stdin() -> mpsc::Receiver<String> {
 }
 
 /// Creates a node with empty storage, which prints each line that it applies.
-async fn new_raft(id: u64, network: Group) -> Result<Raft> {
+async fn new_raft(id: u64, config: openraft::Config, network: Group) -> Result<Raft> {
     let machine = Machine::default();
     tokio::spawn(print_applied_lines(machine.lines.subscribe()));
-    let config = openraft::Config {
-        heartbeat_interval: 250,
-        election_timeout_min: 1000,
-        election_timeout_max: 2000,
-        enable_pre_vote: Some(true),
-        ..openraft::Config::default()
-    };
     Ok(Raft::new(id, Arc::new(config), network, Log::default(), machine).await?)
 }
 

@@ -1,50 +1,76 @@
 //! Everything that concerns the network.
 
-use replink_openraft::{Network, join_as};
+use replink_openraft::{Discovery, Network, join_as};
 use replink_tokio::{Cluster, ClusterOptions, Config, Incoming, Join, Received, ReplicaId};
+use tokio::sync::mpsc;
 
-use crate::{Node, Raft, Result, new_raft, write_as_leader};
+use crate::{Node, Raft, Result, founders, initialize, new_raft, write_as_leader};
+
+/// How many of the application's items may wait. A further request is dropped, and fails at its sender.
+const WAITING_ITEMS_MAX: usize = 1024;
 
 /// Starts the node `id`. A founder passes no `join`.
 pub(crate) async fn start(id: u64, config: Config, join: Option<Join>) -> Result<Node> {
+    let is_founder = join.is_none();
     let (cluster, incoming) = if let Some(join) = join {
-        join_cluster(id, config, join).await?
+        join_cluster(id, &config, join).await?
     } else {
         // A founder's slot in the cluster is its node ID.
         let slot = ReplicaId(id.try_into()?);
-        Cluster::start(config, slot).await?
+        Cluster::start(config.clone(), slot).await?
     };
 
     let network = Network::new(cluster.clone());
     let group = network.group(0);
-    let raft = new_raft(id, group.clone()).await?;
+    // The adapter keeps openraft's traffic, and passes everything else to the closure, which must not block.
+    let (sender, others) = mpsc::channel(WAITING_ITEMS_MAX);
+    tokio::spawn(network.serve(incoming, move |received| drop(sender.try_send(received))));
+
+    // This example's log is always empty at the start. A founder with a stored log skips the check.
+    let mut may_found = false;
+    if is_founder {
+        let listen = 2 * config.link.reconnect_max;
+        may_found = group.check_empty_log(&id, listen).await? == Discovery::NoCluster;
+    }
+
+    let settings = openraft::Config {
+        heartbeat_interval: 250,
+        election_timeout_min: 1000,
+        election_timeout_max: 2000,
+        enable_pre_vote: Some(true),
+        // With the default, a leader that loses power can lose an acknowledged write.
+        enable_leader_restore: Some(false),
+        ..openraft::Config::default()
+    };
+    let raft = new_raft(id, settings, group.clone()).await?;
     // Pass the peers' RPCs to `raft`, and make the cluster's links follow its membership.
     group.serve(&raft);
     group.drive_roster(&raft);
-
-    // The adapter keeps openraft's traffic, and passes everything else to the closure.
-    let own_raft = raft.clone();
-    tokio::spawn(network.serve(incoming, move |received| handle_forwarded_line(&own_raft, received)));
+    if may_found {
+        initialize(&raft, founders(&config)).await?;
+    }
+    tokio::spawn(handle_forwarded_lines(raft.clone(), others));
     Ok(Node { raft, cluster })
 }
 
 /// Asks the leader for a slot, and starts in it with the roster from the leader's answer.
-async fn join_cluster(id: u64, config: Config, join: Join) -> Result<(Cluster, Incoming)> {
+async fn join_cluster(id: u64, config: &Config, join: Join) -> Result<(Cluster, Incoming)> {
     let request = join_as(&id, join)?;
-    let joined = replink_tokio::join(&config, request).await?;
-    let config = config.with_nodes(joined.roster.nodes())?;
-    let options = ClusterOptions::new(joined.member.id).joined_at(joined.roster.version());
+    let joined = replink_tokio::join(config, request).await?;
+    let config = config.clone().with_nodes(joined.roster.nodes())?;
+    let options = ClusterOptions::new(joined.member.id).joined_in(joined.roster);
     Ok(Cluster::start(config, options).await?)
 }
 
 /// The application's only requests are lines that followers forward to the leader.
-fn handle_forwarded_line(raft: &Raft, received: Received) {
-    let Received::Request(line, responder) = received else { return };
-    let raft = raft.clone();
-    // The write needs a task of its own, because openraft's traffic waits until this function returns.
-    tokio::spawn(async move {
-        let outcome = write_as_leader(&raft, &line).await;
-        // If the reply is lost, the follower reports that the write is not confirmed.
-        let _ = responder.reply(&outcome).await;
-    });
+async fn handle_forwarded_lines(raft: Raft, mut others: mpsc::Receiver<Received>) {
+    while let Some(received) = others.recv().await {
+        let Received::Request(line, responder) = received else { continue };
+        let raft = raft.clone();
+        tokio::spawn(async move {
+            let outcome = write_as_leader(&raft, &line).await;
+            // If the reply is lost, the follower reports that the write is not confirmed.
+            let _ = responder.reply(&outcome).await;
+        });
+    }
 }

@@ -6,23 +6,25 @@ use std::io::{self, Cursor};
 use futures_util::{StreamExt, stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest};
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
+};
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::{EntryPayload, RaftNetworkFactory, Vote};
 use replink_openraft::{Client, Encoding, Group, InMemory, InRecord, Network, SnapshotBytes};
 use replink_tokio::transport::config::ConfigBuilder;
 use replink_tokio::transport::handshake::Secret;
 use replink_tokio::turmoil::start_cluster;
-use replink_tokio::{Bytes, Postcard, Raw, Received, ReplicaId};
+use replink_tokio::{Bytes, HistoryId, Postcard, Raw, Received, ReplicaId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 use turmoil::Sim;
 
-use crate::Types;
 use crate::node::{
     Disk, LATENCY, SECOND, config, connect, founders, leads, metrics, node_id, raft_config, replica,
     run_host, run_test, simulation, until,
 };
+use crate::{Types, logs};
 
 type Response = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
@@ -261,6 +263,70 @@ fn a_part_of_a_snapshot_is_never_installed() {
         );
         sleep(SECOND).await;
         assert!(disk.lines().is_empty());
+    });
+}
+
+#[test]
+fn the_sender_logs_once_why_its_snapshots_fail() {
+    logs::capture();
+    run_test(with_follower(config(2)).0, 0, async || {
+        let mut client = client(network(config(2)).await.group(0).snapshots(BrokenDisk)).await;
+        for _ in 0..3 {
+            client.full_snapshot(vote(), snapshot(1000), pending(), option()).await.unwrap_err();
+        }
+        assert_eq!(logs::count("has failed: the snapshot cannot be sent: bad sector"), 1);
+    });
+}
+
+#[test]
+fn the_default_for_restoring_a_leader_causes_a_warning() {
+    for (enable_leader_restore, warnings) in [(None, 1), (Some(false), 0), (Some(true), 0)] {
+        logs::capture();
+        run_test(simulation(), 0, async move || {
+            let (network, _cluster) = connect(config(1), 0).await;
+            for group in [0, 1] {
+                let config = openraft::Config { enable_leader_restore, ..raft_config() };
+                Disk::default().start(node_id(0), config, &network.group(group)).await;
+            }
+            assert_eq!(logs::count("enable_leader_restore"), warnings);
+        });
+    }
+}
+
+#[test]
+fn every_kind_of_rpc_is_refused_by_another_history() {
+    let mut sim = simulation();
+    run_host(&mut sim, 1, async || {
+        let (network, _) = connect(config(2), 1).await;
+        network.set_history(HistoryId::new(0xb));
+        Disk::default().start(node_id(1), raft_config(), &network.group(0)).await;
+    });
+    run_test(sim, 0, async || {
+        let network = network(config(2)).await;
+        let mut client = client(network.group(0)).await;
+        network.set_history(HistoryId::new(0xa));
+        let reason = "another history, 000000000000000b";
+        assert_unreachable(&send(&mut client, vec![append(0..1, 8)]).await, reason);
+        let transfer = TransferLeaderRequest::new(vote(), node_id(1), None);
+        let errors = [
+            client.vote(VoteRequest::new(vote(), None), option()).await.unwrap_err().to_string(),
+            client.pre_vote(VoteRequest::new(vote(), None), option()).await.unwrap_err().to_string(),
+            client.transfer_leader(transfer, option()).await.unwrap_err().to_string(),
+            client
+                .full_snapshot(vote(), snapshot(1 << 20), pending(), option())
+                .await
+                .unwrap_err()
+                .to_string(),
+        ];
+        assert!(errors.iter().all(|error| error.contains(reason)), "{errors:?}");
+
+        for (index, history) in [(0, None), (1, HistoryId::new(0xb))] {
+            network.set_history(history);
+            assert_eq!(
+                send(&mut client, vec![append(index..index + 1, 8)]).await,
+                [Ok(Ok(Some(log_id(index))))]
+            );
+        }
     });
 }
 

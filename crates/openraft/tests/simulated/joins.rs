@@ -105,6 +105,34 @@ fn a_record_with_another_nodes_slot_does_not_stop_the_roster() {
 }
 
 #[test]
+fn a_voter_is_linked_as_a_standby_until_its_removal_commits() {
+    let mut sim = simulation();
+    for n in [1, 2] {
+        run_host(&mut sim, n, async move || {
+            let group = connect(config(3), n).await.0.group(0);
+            Disk::default().start(node_id(n), raft_config(), &group).await;
+        });
+    }
+    run_test(sim, 0, async move || {
+        let (network, cluster) = connect(config(3), 0).await;
+        let raft = Disk::default().start(node_id(0), raft_config(), &network.group(0)).await;
+        network.group(0).drive_roster(&raft);
+        raft.initialize(founders(3)).await.unwrap();
+        until(|| leads(&raft)).await;
+        raft.client_write("first".to_owned()).await.unwrap();
+
+        let removal = raft.change_membership([node_id(0), node_id(1)], false);
+        let (removed, ()) = tokio::join!(removal, async {
+            until(|| roles(&cluster) == [(1, Role::Voter), (2, Role::Standby)]).await;
+            let committed = cluster.stats().membership.unwrap().roster;
+            assert_eq!(committed.get(ReplicaId(2)).unwrap().role, Role::Voter);
+        });
+        removed.unwrap();
+        until(|| roles(&cluster) == [(1, Role::Voter)]).await;
+    });
+}
+
+#[test]
 fn a_leader_that_removes_itself_learns_of_its_removal() {
     with_founders(async |leader, cluster| {
         leader.change_membership(ChangeMembers::RemoveVoters([node_id(0)].into()), false).await.unwrap();

@@ -1,11 +1,16 @@
-//! The adapter with real `Raft`s and real nodes, on turmoil's network and clock.
+//! The adapter with real `Raft`s and real nodes, on turmoil's network and clock. Only `real_sockets` runs outside turmoil.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "this is a test")]
 
 mod calls;
+mod empty_log;
 mod groups;
 mod history;
 mod joins;
+mod logs;
 mod node;
+mod other_history;
+#[cfg(target_os = "linux")]
+mod real_sockets;
 mod seeds;
 #[path = "../../../../examples/raft-log/src/storage.rs"]
 mod storage;

@@ -1,0 +1,45 @@
+//! [`Warnings`]: limits how often a lasting fault is logged.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use replink_tokio::ReplicaId;
+use tokio::time::Instant;
+
+use crate::network::lock;
+
+/// The least time between two warnings about the same topic and replica.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Topic {
+    /// This replica has refused a request of another history.
+    ForeignRequest,
+    /// A peer of another history has refused a request.
+    ForeignRefusal,
+    /// `SnapshotBytes::send` has failed.
+    SnapshotSource,
+    SnapshotTransfer,
+    LogReversion,
+    LeaderRestore,
+    EmptyLog,
+}
+
+/// The time of the last warning about each topic and replica. All groups of a network share it.
+#[derive(Default)]
+pub(crate) struct Warnings(Mutex<BTreeMap<(Topic, ReplicaId), Instant>>);
+
+impl Warnings {
+    /// Logs `message`, unless a warning about the same topic and replica is recent.
+    pub(crate) fn warn(&self, topic: Topic, replica: ReplicaId, message: &str) {
+        let now = Instant::now();
+        let mut times = lock(&self.0);
+        if times.get(&(topic, replica)).is_some_and(|&last| now < last + INTERVAL) {
+            return;
+        }
+        times.insert((topic, replica), now);
+        drop(times);
+        tracing::warn!("{message}");
+    }
+}

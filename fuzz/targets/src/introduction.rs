@@ -77,7 +77,8 @@ fn check_round_trip<T: PartialEq + std::fmt::Debug>(value: &T, body: &[u8], deco
     assert!(size_of::<Frame>() + body.len() <= FRAME_SIZE_MAX as usize, "I-3");
     assert_eq!(decode(body).as_ref(), Some(value));
     assert_eq!(decode(&[body, &[0xff]].concat()).as_ref(), Some(value), "I-4: further bytes are ignored");
-    assert_eq!(decode(&body[..body.len() - 1]), None, "the encoding has no spare byte");
+    // Without its last byte, a roster's trailer is ignored, and any other body is malformed.
+    assert_ne!(decode(&body[..body.len() - 1]).as_ref(), Some(value), "the encoding has no spare byte");
 }
 
 /// A `Caller` that has sent its request, and the reference acceptor's state.

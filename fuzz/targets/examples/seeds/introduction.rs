@@ -21,6 +21,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
         bodies.push([&[1], &roster(&[(1, 0, "a:1"), invalid])[..]].concat());
     }
 
+    // A trailer with a history, a confirmation, both, unknown flags, and one that lacks a byte.
+    for (history, flags) in [(5u64, &[0][..]), (0, &[1]), (5, &[1]), (0, &[0xfe]), (5, &[])] {
+        for kind in [&[1][..], &[3, 3]] {
+            bodies.push([kind, &members, &history.to_le_bytes(), flags].concat());
+        }
+    }
+
     // Bytes: mode, switches, read size, record size, position (2), changes to the header, body.
     let call = |switches: u8, size: u8, position: u8, changes: &[u8], body: &[u8]| {
         [&[1, switches, size, size, position, 0], changes, body].concat()

@@ -4,13 +4,13 @@
 use replink_frame::ReplicaId;
 use replink_transport::config::Address;
 use replink_transport::membership::internals::{Reply, Request};
-use replink_transport::membership::{CommittedRoster, Member};
+use replink_transport::membership::{CommittedRoster, HistoryId, Member};
 use replink_transport::mesh::Role;
 
 pub(super) fn request(body: &[u8]) -> Option<Request> {
     let fields = &mut Fields(body);
     Some(match fields.array()? {
-        [1] => Request::Roster(fields.roster()?),
+        [1] => Request::Roster(fields.roster()?.0),
         [2] => {
             let address = fields.address()?;
             Request::Join { address, data: fields.bytes().filter(|data| data.len() <= 1024)?.into() }
@@ -22,8 +22,11 @@ pub(super) fn request(body: &[u8]) -> Option<Request> {
 pub(super) fn reply(body: &[u8]) -> Option<Reply> {
     let fields = &mut Fields(body);
     Some(match fields.array()? {
-        [1] => Reply::Roster(fields.roster()?),
-        [3] => Reply::Joined(fields.id()?, fields.roster()?),
+        [1] => match fields.roster()? {
+            (roster, flags) if flags % 2 == 1 => Reply::Confirmed(roster),
+            (roster, _) => Reply::Roster(roster),
+        },
+        [3] => Reply::Joined(fields.id()?, fields.roster()?.0),
         [4] => Reply::Redirect(fields.id()?, fields.address()?),
         [5] => Reply::Refused(fields.text().filter(|reason| reason.len() <= 256)?),
         [6] => Reply::Retry,
@@ -70,9 +73,13 @@ impl Fields<'_> {
         Some(Member::new(id, self.address()?, role, joined))
     }
 
-    fn roster(&mut self) -> Option<CommittedRoster> {
+    /// Returns a roster and the flags of its trailer. An incomplete trailer counts as one of zeros.
+    fn roster(&mut self) -> Option<(CommittedRoster, u8)> {
         let (version, count) = (u64::from_le_bytes(self.array()?), u16::from_le_bytes(self.array()?));
         let members: Vec<Member> = (0..count).map(|_| self.member()).collect::<Option<_>>()?;
-        members.is_sorted_by(|one, next| one.id < next.id).then(|| CommittedRoster::new(version, members))
+        let [history @ .., flags] = self.array::<9>().unwrap_or_default();
+        let history = HistoryId::new(u64::from_le_bytes(history));
+        let is_sorted = members.is_sorted_by(|one, next| one.id < next.id);
+        is_sorted.then(|| (CommittedRoster::new(version, members).with_history(history), flags))
     }
 }

@@ -9,6 +9,7 @@ pub mod check;
 pub mod formulas;
 pub mod frame;
 pub mod handshake;
+pub mod histories;
 pub mod migration;
 pub mod owners;
 pub mod records;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod handshake;
+mod histories;
 mod introductions;
 mod links;
 mod verifpal;

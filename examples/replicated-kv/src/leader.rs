@@ -97,6 +97,11 @@ impl Leader {
 
     async fn write(&self, write: Write) -> Result<OperationOutput, OperationError> {
         check(&write).map_err(OperationError::Invalid)?;
+        self.commit(write).await
+    }
+
+    /// Commits `write` without checking the limits that apply to clients.
+    pub(crate) async fn commit(&self, write: Write) -> Result<OperationOutput, OperationError> {
         match timeout(WRITE_TIMEOUT, self.raft.client_write(write)).await {
             Ok(Ok(written)) => Ok(OperationOutput { index: Some(written.log_id.index) }),
             Ok(Err(error)) if is_lease_expired(&error) => Err(OperationError::NotLeader),
@@ -240,6 +245,33 @@ impl Leader {
                 }
             } else if metrics.changed().await.is_err() {
                 return;
+            }
+        }
+    }
+
+    /// Warns of each follower that has lost entries which it had acknowledged. openraft sends them again.
+    pub(crate) async fn report_reverted_logs(self) {
+        let mut changes = self.raft.metrics();
+        let mut acknowledged = BTreeMap::new();
+        let mut epoch = None;
+        while changes.changed().await.is_ok() {
+            let metrics = changes.borrow_watched();
+            // A new term or membership may reset the progress of any follower.
+            let present = Some((metrics.vote, *metrics.membership_config.log_id()));
+            if epoch != present {
+                epoch = present;
+                acknowledged.clear();
+            }
+            for (&id, &last) in metrics.replication.iter().flatten() {
+                if let Some(Some(before)) = acknowledged.insert(id, last)
+                    && last < Some(before)
+                {
+                    tracing::warn!(
+                        "replica {id} had acknowledged the log up to entry {} and has lost part of it, so it gets \
+                         the log again; after a lost disk, start a replica with an empty directory, never with a backup",
+                        before.index
+                    );
+                }
             }
         }
     }

@@ -6,6 +6,8 @@
 //! | `network`, `peers` | Raft on `replink-openraft`, and the store's own requests beside it |
 //! | `roster`, `address` | Keep the replink node's roster in step with the Raft membership |
 //! | `identity`, `join` | Which replica a process is, and both sides of `serve --join` |
+//! | `history` | Gives the log an identity, which keeps stores with the same name and key apart |
+//! | `probation` | Keeps a replica with an empty log from founding or voting too early |
 //! | `leader`, `leadership` | Operations that only the leader can execute |
 //! | `store` | Client operations on any replica, forwarded to the leader where needed |
 //! | `http`, `status` | The HTTP API and the status page |
@@ -13,13 +15,14 @@
 //! | `operations` | Metrics, health checks, reloads and systemd notification |
 //! | `upgrade` | Hot upgrade: hands the links to a new process |
 //! | `compat` | What a cluster with earlier releases of the store needs |
-//! | [`serve`], [`local`] | The `serve` and `local` commands |
+//! | [`serve`], [`local`], [`restore`] | The `serve`, `local` and `restore` commands |
 //! | [`bench`](mod@bench) | The `bench` command, which compares replink with other transports |
 
 mod address;
 pub mod bench;
 mod cluster_file;
 mod compat;
+mod history;
 mod http;
 mod identity;
 mod join;
@@ -29,6 +32,8 @@ pub mod local;
 mod network;
 mod operations;
 mod peers;
+mod probation;
+pub mod restore;
 mod roster;
 pub mod serve;
 mod settings;

@@ -84,6 +84,7 @@ shared_secret_file = \"cluster.key\"
 [cluster.link]
 sealed = \"required\"
 lanes = 2   # lane 0 carries votes and entries, lane 1 snapshots
+reconnect_max = \"300ms\"   # founders listen this long for an existing cluster
 "
     .to_owned();
     for (id, port) in ports.iter().enumerate() {

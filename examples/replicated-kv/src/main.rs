@@ -1,4 +1,4 @@
-//! Command-line entry point: parses the arguments, sets up logging, and runs `local`, `serve` or `bench`.
+//! Command-line entry point: parses the arguments, sets up logging, and runs the command.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use replicated_kv::bench::bench;
 use replicated_kv::local::{LOG_VARIABLE, local};
+use replicated_kv::restore::{RestoreArguments, restore};
 use replicated_kv::serve::{ServeArguments, serve_with};
 use tracing_subscriber::EnvFilter;
 
@@ -37,6 +38,8 @@ enum Command {
     },
     /// Runs one replica of a cluster.
     Serve(ServeArguments),
+    /// Makes the data directories of a new cluster from a backup of one replica.
+    Restore(RestoreArguments),
 }
 
 fn main() -> ExitCode {
@@ -49,6 +52,7 @@ fn main() -> ExitCode {
         Command::Local { dir } => local(dir.as_deref()),
         Command::Bench { rounds, seconds } => bench(rounds, seconds),
         Command::Serve(arguments) => serve_with(arguments),
+        Command::Restore(arguments) => restore(&arguments),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use openraft::errors::Fatal;
 use replink_openraft::{Encoding, IdAsSlot, InFile, Network};
 use replink_tokio::Incoming;
+use tokio::sync::watch;
 
 use crate::compat::{MixedNetwork, RaftServer, Releases};
+use crate::history::stamp_raft_traffic;
 use crate::join::Admission;
 use crate::leader::Leader;
 use crate::peers::{Peers, RequestHandler, answer_requests};
+use crate::probation::Trusted;
 use crate::status::StatusObserver;
 use crate::storage::{LogStore, StateMachine};
 use crate::types::{Raft, TypeConfig};
@@ -32,21 +35,32 @@ pub(crate) async fn start(
     (log, state): (LogStore, StateMachine),
     directory: &Path,
     http: String,
+    trusted: watch::Receiver<Trusted>,
 ) -> Result<Services, Fatal<TypeConfig>> {
     let id = u64::from(peers.replica().0);
     let network = Network::new(peers.clone()).encoding(Encoding::Postcard);
     let group = network.group(GROUP).directory(IdAsSlot).snapshots(InFile::new(directory));
     let (releases, previous_leadership, reader) =
         (Releases::new(peers.clone()), log.led_by(id), state.reader());
+    let mut history = reader.history_changes();
+    network.set_history(*history.borrow_and_update());
+    tokio::spawn(stamp_raft_traffic(network.clone(), history));
     let raft = Raft::new(id, config, MixedNetwork::new(group.clone(), releases.clone()), log, state).await?;
     group.serve(&raft);
 
     let leader = Leader::new(raft.clone(), previous_leadership);
     let observer = StatusObserver::new(raft.clone(), peers, http);
     let compat = RaftServer::new(raft.clone(), releases, directory);
-    let admission = Admission { raft: raft.clone(), leader: leader.clone(), state: reader };
-    let handler =
-        RequestHandler { network, compat, admission, leader: leader.clone(), observer: observer.clone() };
+    let admission = Admission { raft: raft.clone(), leader: leader.clone(), state: reader.clone() };
+    let handler = RequestHandler {
+        network,
+        compat,
+        admission,
+        leader: leader.clone(),
+        observer: observer.clone(),
+        state: reader,
+        trusted,
+    };
     tokio::spawn(answer_requests(incoming, handler));
     Ok(Services { raft, leader, observer })
 }

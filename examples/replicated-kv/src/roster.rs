@@ -8,11 +8,11 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use replink_tokio::CommittedRoster;
+use replink_tokio::{ClusterOptions, CommittedRoster, HistoryId};
 use replink_transport::config::{Address, Config, NodeConfig};
 use replink_transport::frame::ReplicaId;
 use replink_transport::mesh::Role;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::address::canonical_address;
@@ -53,7 +53,11 @@ impl Roster {
         committed: &StoredMembership,
         search: ExtraPeers,
     ) -> Vec<NodeConfig> {
-        let (members, listed) = ([nodes(effective), nodes(committed)].concat(), self.listed.clone());
+        // `merge` keeps the first entry for each ID, so only a member that the change drops becomes a standby.
+        let previous =
+            nodes(committed).into_iter().map(|node| NodeConfig::new(node.id, node.address, Role::Standby));
+        let members: Vec<_> = nodes(effective).into_iter().chain(previous).collect();
+        let listed = self.listed.clone();
         // A new replica replays memberships from before its time.
         let is_member = members.iter().any(|node| node.id == self.own.id);
         match if is_member { search } else { ExtraPeers::PreferFile } {
@@ -70,9 +74,15 @@ impl Roster {
         distinct([NodeConfig::new(self.own.id, self.own.address.clone(), role)].into_iter().chain(nodes))
     }
 
-    /// Sets the first roster, so that the node answers introductions while Raft is still starting.
-    pub(crate) fn start(&self, peers: &Peers, stored: &StoredMembership, applied: &StoredMembership) {
-        self.apply(peers, stored, applied, ExtraPeers::None);
+    /// Adds the first roster to `options`, so that the node has it before its first link.
+    pub(crate) fn start(
+        &self,
+        options: ClusterOptions,
+        stored: &StoredMembership,
+        applied: &StoredMembership,
+        history: Option<HistoryId>,
+    ) -> ClusterOptions {
+        options.roster(self.linked(stored, applied, ExtraPeers::None), committed_roster(applied, history))
     }
 
     fn apply(
@@ -80,15 +90,20 @@ impl Roster {
         peers: &Peers,
         effective: &StoredMembership,
         committed: &StoredMembership,
+        history: Option<HistoryId>,
         search: ExtraPeers,
     ) {
-        // Version 0 means that nothing has committed.
-        let version = committed.log_id().map_or(0, |log_id| log_id.index + 1);
-        let roster = CommittedRoster::new(version, distinct(nodes(committed)));
+        let roster = committed_roster(committed, history);
         if let Err(error) = peers.set_roster(self.linked(effective, committed, search), roster) {
             tracing::warn!("cannot change the roster; keeping the old one: {error}");
         }
     }
+}
+
+fn committed_roster(committed: &StoredMembership, history: Option<HistoryId>) -> CommittedRoster {
+    // Version 0 means that nothing has committed.
+    let version = committed.log_id().map_or(0, |log_id| log_id.index + 1);
+    CommittedRoster::new(version, distinct(nodes(committed))).with_history(history)
 }
 
 /// Converts members to roster entries. A learner is a standby, so it does not count for readiness.
@@ -134,11 +149,12 @@ pub(crate) struct Reload {
     pub(crate) respond: oneshot::Sender<Result<(), String>>,
 }
 
-/// Updates the node's roster whenever the Raft membership changes, and applies each of `reloads`.
+/// Updates the node's roster whenever the Raft membership or the history changes, and applies each of `reloads`.
 pub(crate) async fn follow(
     mut roster: Roster,
     raft: Raft,
     peers: Peers,
+    mut histories: watch::Receiver<Option<HistoryId>>,
     mut reloads: mpsc::Receiver<Reload>,
 ) {
     let (mut changes, mut search, mut applied) = (raft.server_metrics(), Search::default(), None);
@@ -147,13 +163,15 @@ pub(crate) async fn follow(
         let (effective, committed) = (metrics.membership_config, metrics.committed_membership_config);
         let leader = live_leader(&raft.metrics().borrow_watched());
         search.update(leader.map(|leader| effective.get_node(&leader).is_some()), Instant::now());
-        let wanted = Some((*effective.log_id(), *committed.log_id(), search.extra_peers()));
+        let history = *histories.borrow_and_update();
+        let wanted = Some((*effective.log_id(), *committed.log_id(), history, search.extra_peers()));
         if applied != wanted {
-            roster.apply(&peers, &effective, &committed, search.extra_peers());
+            roster.apply(&peers, &effective, &committed, history, search.extra_peers());
             applied = wanted;
         }
         tokio::select! {
             result = changes.changed() => if result.is_err() { return },
+            Ok(()) = histories.changed() => {}
             () = sleep(SEARCH_INTERVAL) => {}
             Some(Reload { config, respond }) = reloads.recv() => {
                 let listed = config.nodes.clone();

@@ -15,12 +15,13 @@ use replink_tokio::{ClusterOptions, Config, Incoming};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::cluster_file;
 use crate::compat::first_entry;
+use crate::history;
 use crate::http::{self, Http};
 use crate::identity::{Identity, missing_id};
 use crate::join::become_voter;
@@ -28,6 +29,7 @@ use crate::leader::CHANGE_STEP_TIMEOUT;
 use crate::network::{self, Services};
 use crate::operations::{ConfigFile, MetricsAddress, Operations};
 use crate::peers::Peers;
+use crate::probation::{Probation, Trusted, listening_time};
 use crate::roster::follow;
 pub use crate::settings::ServeArguments;
 use crate::settings::Settings;
@@ -140,8 +142,9 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
         () = signals.stop_requested(), if arguments.join.is_some() && !is_successor => return Ok(()),
     };
     let name = config.name.clone();
+    let listening_time = settings.may_found.then(|| listening_time(&config));
+    let options = roster.start(options, &stored, &state.applied()?.1, state.reader().history());
     let (peers, incoming, monitor) = start_cluster(config, options, predecessor).await?;
-    roster.start(&peers, &stored, &state.applied()?.1);
     // Claim the directory only once the node has started, so that a mistyped ID or name can still be
     // corrected.
     storage::claim(&directory, &name, replica)?;
@@ -155,25 +158,44 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     };
 
     let (id, reader, ending) = (u64::from(replica.0), state.reader(), state.ending());
-    let is_founder = !founders.is_empty();
-    if is_founder {
-        tracing::info!("the log is empty; initializing the cluster with replicas {:?}", founders.keys());
+    let started_empty = log.is_pristine();
+    // The leader has checked that a joiner is new. Any other replica with an empty log may have lost its disk.
+    if started_empty && arguments.join.is_none() {
+        storage::begin_probation(&directory)?;
+    }
+    let is_on_probation = storage::is_on_probation(&directory)?;
+    let trusted = watch::Sender::new(if is_on_probation { Trusted::Nobody } else { Trusted::Everybody });
+    if !founders.is_empty() {
+        tracing::info!("the log is empty; the founders are replicas {:?}", founders.keys());
         log.blocking_append([first_entry(founders)]).await?;
     }
-    let config = raft_config(name, settings.snapshot_entries, is_successor)?;
-    let Services { raft, leader, observer } =
-        network::start((peers.clone(), incoming), config, (log, state), &directory, address.to_string())
-            .await?;
-    if is_founder {
-        raft.trigger().elect(false).await?;
-    }
+    let config = raft_config(name, settings.snapshot_entries, is_successor, is_on_probation)?;
+    let progress = log.progress();
+    let Services { raft, leader, observer } = network::start(
+        (peers.clone(), incoming),
+        config,
+        (log, state),
+        &directory,
+        address.to_string(),
+        trusted.subscribe(),
+    )
+    .await?;
+    tokio::spawn(leader.clone().report_reverted_logs());
     tokio::spawn(leader.clone().complete_abandoned_changes(CHANGE_STEP_TIMEOUT));
     let (reloads, requested_reloads) = mpsc::channel(1);
-    tokio::spawn(follow(roster, raft.clone(), peers.clone(), requested_reloads));
+    tokio::spawn(follow(roster, raft.clone(), peers.clone(), reader.history_changes(), requested_reloads));
     let store = Store { id, raft: raft.clone(), peers: peers.clone(), leader, state: reader };
     if arguments.join.is_some() {
         tokio::spawn(become_voter(store.clone()));
     }
+    tokio::spawn(history::establish(store.clone(), started_empty));
+    let probation = is_on_probation.then(|| Probation {
+        store: store.clone(),
+        log: progress,
+        directory: directory.clone(),
+        trusted,
+        listening_time,
+    });
     let (stop_http, http_stop) = oneshot::channel::<()>();
     let http_stop = async { drop(http_stop.await) };
     let mut http_task = tokio::spawn(http::run(listener, Http { store, observer }, http_stop));
@@ -189,6 +211,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
         () = signals.stop_requested() => StopReason::Stop,
         successor = upgrades.accept() => StopReason::HandOver(successor),
         failure = failed(&raft) => StopReason::Failed(failure),
+        failure = serve_probation(probation) => StopReason::Failed(failure),
         () = peers.stopped() => return Err("the node stopped".into()),
         result = &mut http_task => StopReason::Failed(http_failure(result)),
     };
@@ -209,6 +232,16 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     // Cancel snapshots only after Raft has stopped, or it would treat the cancellation as a disk failure.
     ending.begin();
     stop_cluster(&peers, reason, &systemd).await
+}
+
+/// Serves the replica's probation, if it has one. Returns only if that fails.
+async fn serve_probation(probation: Option<Probation>) -> Failure {
+    if let Some(probation) = probation
+        && let Err(error) = probation.serve().await
+    {
+        return format!("cannot record that this replica may vote: {error}").into();
+    }
+    std::future::pending().await
 }
 
 /// Opens the replica's port, or takes it and the links from `predecessor`.
@@ -256,6 +289,7 @@ fn raft_config(
     name: String,
     snapshot_entries: u64,
     is_successor: bool,
+    is_on_probation: bool,
 ) -> Result<Arc<openraft::Config>, Failure> {
     // openraft adds this number to log indexes without checking for overflow.
     let snapshot_entries = snapshot_entries.min(u64::MAX / 4);
@@ -271,6 +305,9 @@ fn raft_config(
         // A leader replicates entries before it has written them. Only a predecessor that has handed off is known to
         // have written them all. After a crash, a leader that resumed its term could reuse their log IDs.
         enable_leader_restore: Some(is_successor),
+        enable_elect: !is_on_probation,
+        // A follower that has lost its disk needs the log again. Its probation keeps it from voting meanwhile.
+        allow_log_reversion: Some(true),
         install_snapshot_timeout: SNAPSHOT_INSTALL_TIMEOUT_MS,
         ..openraft::Config::default()
     };

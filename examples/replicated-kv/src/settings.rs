@@ -17,6 +17,7 @@ use crate::serve::{SNAPSHOT_ENTRIES, ServeOptions};
 /// The command line of `serve`. A setting that is `None` comes from the configuration file.
 #[derive(Clone, Default, Debug, clap::Args)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct ServeArguments {
     /// Path of the file with the cluster table and, optionally, the store table. Its roster is the initial
     /// membership.
@@ -47,6 +48,9 @@ pub struct ServeArguments {
     /// Reload when the configuration file or a key file changes, as well as on SIGHUP.
     #[arg(long)]
     pub watch: bool,
+    /// Never found a cluster: with an empty directory, wait for the existing one. Recommended after the first start.
+    #[arg(long)]
+    pub no_founding: bool,
     /// Take over the data and links of the process that is running this replica (hot upgrade).
     #[arg(long)]
     pub take_over: bool,
@@ -67,6 +71,7 @@ impl From<ServeOptions> for ServeArguments {
             metrics: None,
             snapshot_entries: Some(options.snapshot_entries),
             watch: false,
+            no_founding: false,
             take_over: options.take_over,
             until_stdin_ends: options.until_stdin_ends,
         }
@@ -82,6 +87,7 @@ pub(crate) struct Settings {
     pub(crate) metrics: Option<Address>,
     pub(crate) snapshot_entries: u64,
     pub(crate) watch: bool,
+    pub(crate) may_found: bool,
 }
 
 impl Settings {
@@ -102,6 +108,7 @@ impl Settings {
                 .or(table.snapshot_entries)
                 .unwrap_or(SNAPSHOT_ENTRIES),
             watch: arguments.watch || table.watch,
+            may_found: !arguments.no_founding && table.founding.unwrap_or(true),
         })
     }
 }
@@ -113,6 +120,7 @@ struct StoreTable {
     metrics: Option<Address>,
     snapshot_entries: Option<u64>,
     watch: bool,
+    founding: Option<bool>,
 }
 
 impl StoreTable {
@@ -155,7 +163,12 @@ impl StoreTable {
                     Some(convert(value).ok_or("store.snapshot_entries must be a non-negative integer")?);
             }
             "watch" => self.watch = convert(value).ok_or("store.watch must be true or false")?,
-            _ => return Err("unknown key; [store] takes http, dir, metrics, snapshot_entries, watch"),
+            "founding" => self.founding = Some(convert(value).ok_or("store.founding must be true or false")?),
+            _ => {
+                return Err(
+                    "unknown key; [store] takes http, dir, metrics, snapshot_entries, watch, founding",
+                );
+            }
         }
         Ok(())
     }
@@ -194,6 +207,7 @@ mod tests {
             directory: directory.path().join("data"),
             metrics: Some("[::]:94".parse().unwrap()),
             snapshot_entries: 7,
+            may_found: true,
             watch: true,
         };
         assert_eq!(load(&directory, store, ServeArguments::default()), Ok(from_file));
@@ -204,6 +218,7 @@ mod tests {
             directory: "other".into(),
             metrics: Some("localhost:95".parse().unwrap()),
             snapshot_entries: 8,
+            may_found: false,
             watch: true,
         };
         let flags = ServeArguments {
@@ -212,6 +227,7 @@ mod tests {
             dir: Some(from_flags.directory.clone()),
             metrics: from_flags.metrics.clone(),
             snapshot_entries: Some(8),
+            no_founding: true,
             watch: true,
             ..ServeArguments::default()
         };
@@ -236,6 +252,7 @@ mod tests {
             ("http = '127.0.0.1:80'", "has no store.dir; set it, or pass --dir"),
             ("dir = 'data'\nhtp = '127.0.0.1:80'", "line 3: unknown key; [store] takes http,"),
             ("http = 'nowhere'", "line 2: store.http must be IP:PORT"),
+            ("founding = 'no'", "line 2: store.founding must be true or false"),
             ("metrics = '9400'", "line 2: store.metrics must be HOST:PORT"),
             ("snapshot_entries = -1", "line 2: store.snapshot_entries must be"),
         ] {

@@ -49,6 +49,8 @@ pub(crate) struct ClusterStatus {
     term: u64,
     /// The replica that produced this response.
     replica: u64,
+    /// The identity of that replica's log, once it has one.
+    history: Option<String>,
     replicas: Vec<ReplicaView>,
 }
 
@@ -116,7 +118,14 @@ impl StatusObserver {
             }
         }
         let replicas = members.into_iter().map(|(id, address)| view(id, address, reported.remove(&id)));
-        ClusterStatus { leader, term, replica, replicas: replicas.collect() }
+        let history = self.peers.stats().membership.and_then(|stats| stats.roster.history());
+        ClusterStatus {
+            leader,
+            term,
+            replica,
+            history: history.map(|history| history.to_string()),
+            replicas: replicas.collect(),
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::leader::{CHANGE_TIMEOUT, Leader, WRITE_TIMEOUT, check};
 use crate::peers::{
-    CallError, Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Peers, call,
+    CallError, Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Peers, call_stamped,
 };
 use crate::storage::StateReader;
 use crate::types::{Raft, Write};
@@ -121,7 +121,8 @@ impl Store {
             Operation::Add { .. } | Operation::Remove { .. } => CHANGE_TIMEOUT,
         };
         let request = PeerRequest::Leader(operation.clone());
-        match call(&self.peers, leader, &request, time_limit).await {
+        let response = call_stamped(&self.peers, leader, &request, self.state.history(), time_limit).await;
+        match response.map(|(response, _)| response) {
             Ok(PeerResponse::Leader(result)) => result,
             Err(CallError::NotSent) => Err(OperationError::NotLeader),
             _ if matches!(operation, Operation::ReadIndex) => Err(OperationError::NotLeader),

@@ -23,6 +23,7 @@ use super::{Failure, Transport, WORKLOADS, Workload, tcp};
 use crate::leader::is_lease_expired;
 use crate::network;
 use crate::peers::Peers;
+use crate::probation::Trusted;
 use crate::storage::{self, Medium};
 use crate::types::{Raft, Write};
 
@@ -132,7 +133,10 @@ async fn run(
             let (peers, incoming) = Peers::start(config(&addresses)?, options).await?;
             cluster = Some(peers.clone());
             let directory = setup.directory.path();
-            network::start((peers, incoming), raft_config, (log, state), directory, String::new()).await?.raft
+            let trusted = tokio::sync::watch::Sender::new(Trusted::Everybody).subscribe();
+            network::start((peers, incoming), raft_config, (log, state), directory, String::new(), trusted)
+                .await?
+                .raft
         }
         Transport::Tcp => {
             let raft =

@@ -6,8 +6,9 @@ use std::io;
 
 use openraft::vote::leader_id_adv::LeaderId;
 use openraft::{BasicNode, EntryPayload};
+use replink_tokio::HistoryId;
 
-use crate::types::{Entry, LogId, Vote};
+use crate::types::{Entry, KEY_BYTES_MAX, LogId, Vote, Write};
 
 /// Encodes a vote so that an earlier release reads it as not committed.
 ///
@@ -31,9 +32,32 @@ pub(crate) fn first_entry(founders: BTreeMap<u64, BasicNode>) -> Entry {
     Entry { log_id, payload: EntryPayload::Membership(founders.into()) }
 }
 
+/// Returns the write that commits `history`.
+///
+/// An earlier release could not decode a new variant of [`Write`]. So this deletes a key that is too long to exist, which
+/// changes nothing there. The key is the history, padded with spaces.
+pub(crate) fn history_write(history: HistoryId) -> Write {
+    Write::Delete { key: format!("{}{history}", " ".repeat(KEY_BYTES_MAX)) }
+}
+
+/// Returns the history that the deletion of `key` commits, if it comes from [`history_write`].
+pub(crate) fn written_history(key: &str) -> Option<HistoryId> {
+    key.get(KEY_BYTES_MAX..)?.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_client_can_write_a_history() {
+        let history = HistoryId::new(7).unwrap();
+        let write = history_write(history);
+        assert!(crate::leader::check(&write).is_err());
+        assert!(matches!(write, Write::Delete { key } if written_history(&key) == Some(history)));
+        assert_eq!(written_history(&history.to_string()), None);
+        assert_eq!(written_history(&"1".repeat(KEY_BYTES_MAX)), None);
+    }
 
     #[test]
     fn only_this_release_reads_its_stored_vote_as_committed() {

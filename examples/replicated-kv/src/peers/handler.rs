@@ -4,12 +4,16 @@ use std::sync::Arc;
 
 use replink_openraft::Network;
 use replink_tokio::{Incoming, Received, Responder};
+use tokio::sync::watch;
 
-use super::{PeerRequest, PeerResponse};
+use super::{OperationError, PeerRequest, PeerResponse, Stamp};
 use crate::compat::{self, RaftServer};
+use crate::history::HistoryCheck;
 use crate::join::Admission;
 use crate::leader::Leader;
+use crate::probation::Trusted;
 use crate::status::StatusObserver;
+use crate::storage::StateReader;
 
 /// Dispatches a peer's request to Raft, the leader or the status observer.
 pub(crate) struct RequestHandler {
@@ -18,12 +22,42 @@ pub(crate) struct RequestHandler {
     pub(crate) admission: Admission,
     pub(crate) leader: Leader,
     pub(crate) observer: StatusObserver,
+    pub(crate) state: StateReader,
+    pub(crate) trusted: watch::Receiver<Trusted>,
 }
 
 impl RequestHandler {
-    async fn answer(self: Arc<Self>, request: PeerRequest, responder: Responder) {
+    /// Whether `received` is a request of Raft that this replica must not see during its [probation](crate::probation).
+    fn is_withheld(&self, received: &Received) -> bool {
+        let Received::Request(body, responder) = received else { return false };
+        !self.trusted.borrow().includes(responder.peer().0.into())
+            && !matches!(postcard::from_bytes(body), Ok(PeerRequest::Status | PeerRequest::Leader(_)))
+    }
+
+    /// Answers one of the store's own requests in a new task.
+    fn dispatch(self: &Arc<Self>, body: &[u8], responder: Responder, check: &mut HistoryCheck) {
+        let peer = responder.peer();
+        let (request, rest) = match postcard::take_from_bytes(body) {
+            Ok(decoded) => decoded,
+            Err(error) => return tracing::warn!("replica {peer} sent an unknown request: {error}"),
+        };
+        let stamp: Option<Stamp> = postcard::from_bytes(rest).ok();
+        let is_foreign =
+            check.is_foreign(peer.0.into(), stamp.and_then(Stamp::history), self.state.history());
+        let handler = Arc::clone(self);
+        tokio::spawn(async move {
+            let response = if is_foreign {
+                PeerResponse::Leader(Err(OperationError::NotLeader))
+            } else {
+                handler.execute(request).await
+            };
+            reply(responder, &response, stamp.map(|_| Stamp::new(handler.state.history()))).await;
+        });
+    }
+
+    async fn execute(&self, request: PeerRequest) -> PeerResponse {
         // Boxing the large futures keeps the task of every other request small.
-        let response = match request {
+        match request {
             PeerRequest::Append(rpc) => PeerResponse::Append(self.compat.append(rpc).await),
             PeerRequest::Vote(rpc) => PeerResponse::Vote(self.compat.vote(rpc).await),
             PeerRequest::Snapshot(chunk) => {
@@ -33,31 +67,35 @@ impl RequestHandler {
                 PeerResponse::Leader(Box::pin(self.leader.execute(operation)).await)
             }
             PeerRequest::Status => PeerResponse::Status(self.observer.own()),
-        };
-        match compat::encode_response(&response) {
-            Ok(body) => {
-                if let Err(error) = responder.reply(&body).await {
-                    tracing::info!("a response was dropped: {error}");
-                }
-            }
-            Err(error) => tracing::error!("cannot encode a response: {error}"),
         }
+    }
+}
+
+async fn reply(responder: Responder, response: &PeerResponse, stamp: Option<Stamp>) {
+    match compat::encode_response(response, stamp) {
+        Ok(body) => {
+            if let Err(error) = responder.reply(&body).await {
+                tracing::info!("a response was dropped: {error}");
+            }
+        }
+        Err(error) => tracing::error!("cannot encode a response: {error}"),
     }
 }
 
 /// Runs each request on `handler` in its own task, until the cluster has stopped.
 pub(crate) async fn answer_requests(mut incoming: Incoming, handler: RequestHandler) {
     let handler = Arc::new(handler);
+    let mut check = HistoryCheck::default();
     while let Some(received) = incoming.recv().await {
+        if handler.is_withheld(&received) {
+            continue;
+        }
         match handler.network.handle(received) {
             Some(Received::Join(request)) => {
                 let handler = Arc::clone(&handler);
                 tokio::spawn(async move { handler.admission.answer(request).await });
             }
-            Some(Received::Request(body, responder)) => match postcard::from_bytes(&body) {
-                Ok(request) => drop(tokio::spawn(Arc::clone(&handler).answer(request, responder))),
-                Err(error) => tracing::warn!("replica {} sent an unknown request: {error}", responder.peer()),
-            },
+            Some(Received::Request(body, responder)) => handler.dispatch(&body, responder, &mut check),
             Some(Received::PeerUp(peer)) => {
                 tracing::info!("replica {peer} is up");
                 handler.compat.releases().probe(peer.0.into());

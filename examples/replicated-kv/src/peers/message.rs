@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
+use replink_tokio::HistoryId;
 use serde::{Deserialize, Serialize};
 
 use crate::compat::{RaftResult, SnapshotChunk, SnapshotError, VoteRequest};
@@ -24,6 +25,20 @@ pub(crate) enum PeerRequest {
     Leader(Operation),
     /// A query for the replica's status.
     Status,
+}
+
+/// The sender's history, or 0 if it has none. It follows a request or a response, where earlier releases ignore it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Stamp(u64);
+
+impl Stamp {
+    pub(crate) fn new(history: Option<HistoryId>) -> Self {
+        Self(history.map_or(0, HistoryId::get))
+    }
+
+    pub(crate) fn history(self) -> Option<HistoryId> {
+        HistoryId::new(self.0)
+    }
 }
 
 /// Encodes a message. Its size is computed first, because a growing buffer would copy large values several times.

@@ -6,6 +6,6 @@ mod transport;
 
 pub(crate) use self::handler::{RequestHandler, answer_requests};
 pub(crate) use self::message::{
-    Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, encode,
+    Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Stamp, encode,
 };
-pub(crate) use self::transport::{CallError, Peers, call, exchange};
+pub(crate) use self::transport::{CallError, Peers, call, call_stamped, exchange};

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use replink_tokio::{Cluster, ReplicaId};
+use replink_tokio::{Cluster, HistoryId, ReplicaId};
 use thiserror::Error;
 
-use super::{PeerRequest, PeerResponse, encode};
+use super::{PeerRequest, PeerResponse, Stamp, encode};
+use crate::compat::decode_stamp;
 
 /// The connection to all other replicas. Clones share their state.
 pub(crate) type Peers = Cluster;
@@ -32,7 +33,21 @@ pub(crate) async fn call(
     request: &PeerRequest,
     time_limit: Duration,
 ) -> Result<PeerResponse, CallError> {
-    postcard::from_bytes(&exchange(peers, peer, request, time_limit).await?).map_err(|_| CallError::Malformed)
+    let body = exchange(peers, peer, request, None, time_limit).await?;
+    postcard::from_bytes(&body).map_err(|_| CallError::Malformed)
+}
+
+/// Like [`call`], but names this replica's `history`. Also returns the peer's stamp, which earlier releases lack.
+pub(crate) async fn call_stamped(
+    peers: &Peers,
+    peer: u64,
+    request: &PeerRequest,
+    history: Option<HistoryId>,
+    time_limit: Duration,
+) -> Result<(PeerResponse, Option<Stamp>), CallError> {
+    let body = exchange(peers, peer, request, Some(Stamp::new(history)), time_limit).await?;
+    let (response, rest) = postcard::take_from_bytes(&body).map_err(|_| CallError::Malformed)?;
+    Ok((response, decode_stamp(rest)))
 }
 
 /// Like [`call`], but does not decode the response.
@@ -40,10 +55,12 @@ pub(crate) async fn exchange(
     peers: &Peers,
     peer: u64,
     request: &PeerRequest,
+    stamp: Option<Stamp>,
     time_limit: Duration,
 ) -> Result<Bytes, CallError> {
     let peer = u8::try_from(peer).map(ReplicaId).map_err(|_| CallError::NotSent)?;
-    let body = encode(request).map_err(|_| CallError::NotSent)?;
+    let body = stamp.map_or_else(|| encode(request), |stamp| encode(&(request, stamp)));
+    let body = body.map_err(|_| CallError::NotSent)?;
     let call = peers.request(peer, &body).timeout(time_limit);
     // A snapshot must not delay votes and heartbeats.
     let call = if matches!(request, PeerRequest::Snapshot(_)) { call.bulk() } else { call };

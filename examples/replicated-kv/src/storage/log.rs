@@ -55,6 +55,16 @@ impl Votes {
     }
 }
 
+/// Tells how much of a log is on disk, without keeping the log open.
+pub(crate) struct LogProgress(Weak<Shared>);
+
+impl LogProgress {
+    /// Returns the index of the last entry on disk, or `None` if there is none or the log is closed.
+    pub(crate) fn last_written(&self) -> Option<u64> {
+        self.0.upgrade()?.cache().written.checked_sub(1)
+    }
+}
+
 /// The state shared by the writer thread and the readers.
 pub(super) struct Shared {
     database: Database,
@@ -140,6 +150,10 @@ impl LogStore {
         let cache = self.shared.cache();
         let leader = cache.vote.filter(|vote| vote.committed)?.leader_id;
         (leader.node_id == id).then_some((leader.term, cache.last?.index))
+    }
+
+    pub(crate) fn progress(&self) -> LogProgress {
+        LogProgress(Arc::downgrade(&self.shared))
     }
 
     /// Returns whether the log has never held a vote or an entry.

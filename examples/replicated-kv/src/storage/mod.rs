@@ -4,6 +4,7 @@
 //! durable periodically. After a crash, the lost changes are replayed from the log. The log is therefore
 //! never purged beyond the point up to which the state machine is durable.
 
+mod backup;
 mod deferred_jobs;
 mod descriptors;
 mod disk;
@@ -26,7 +27,9 @@ use replink_transport::frame::ReplicaId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::backup::Restored;
 pub use self::disk::Medium;
+pub(crate) use self::log::LogProgress;
 pub use self::log::{LogStore, Votes};
 pub use self::state::{Ending, StateMachine, StateReader};
 
@@ -34,6 +37,8 @@ pub use self::state::{Ending, StateMachine, StateReader};
 const OWNER: &str = "owner";
 /// How far `OWNER` is read beyond its expected length, so that an error can quote another owner's name.
 const OWNER_SLACK_BYTES: usize = 256;
+/// An empty file that exists while the replica is on [probation](crate::probation).
+const PROBATION: &str = "probation";
 /// The database that holds the log and the vote.
 const LOG: &str = "log.redb";
 /// The database that holds the state machine.
@@ -117,6 +122,21 @@ pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Re
 /// Returns the replica that owns `directory`. [`is_claimed`] reports an owner that cannot be read.
 pub(crate) fn owner_id(directory: &Path) -> Option<ReplicaId> {
     read_owner(directory, OWNER_SLACK_BYTES).ok()?.split(' ').nth(1)?.parse().ok().map(ReplicaId)
+}
+
+/// Records that the replica in `directory` must not vote.
+pub(crate) fn begin_probation(directory: &Path) -> io::Result<()> {
+    File::create(directory.join(PROBATION))?.sync_all()?;
+    File::open(directory)?.sync_all()
+}
+
+pub(crate) fn is_on_probation(directory: &Path) -> io::Result<bool> {
+    directory.join(PROBATION).try_exists()
+}
+
+pub(crate) fn end_probation(directory: &Path) -> io::Result<()> {
+    disk::remove(&directory.join(PROBATION))?;
+    File::open(directory)?.sync_all()
 }
 
 /// Reads at most `limit` bytes of the `OWNER` file.

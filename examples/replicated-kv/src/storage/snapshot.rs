@@ -2,12 +2,14 @@
 //!
 //! A file holds the magic, the metadata, each key followed by its value, an end marker, and a BLAKE3 hash of
 //! all the preceding bytes. The hash detects truncated and damaged files. The metadata, keys and values are
-//! fields with a little-endian `u32` length prefix. The metadata ends with the replica IDs that have been used, which
-//! earlier releases neither write nor read.
+//! fields with a little-endian `u32` length prefix. The metadata ends with the replica IDs that have been used and
+//! the history. Earlier releases may write neither, and ignore what they do not know.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Seek, Write};
+
+use replink_tokio::HistoryId;
 
 use super::{decoded, encoded};
 use crate::types::{KEY_BYTES_MAX, SnapshotMeta, VALUE_BYTES_MAX};
@@ -27,11 +29,16 @@ pub(super) struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn new(file: File, meta: &SnapshotMeta, used_ids: &BTreeSet<u64>) -> io::Result<Self> {
+    pub(super) fn new(
+        file: File,
+        meta: &SnapshotMeta,
+        used_ids: &BTreeSet<u64>,
+        history: Option<HistoryId>,
+    ) -> io::Result<Self> {
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut writer = Self { file, hasher: blake3::Hasher::new() };
         writer.put(MAGIC)?;
-        writer.put_field(&encoded(&(meta, used_ids))?)?;
+        writer.put_field(&encoded(&(meta, used_ids, history.map_or(0, HistoryId::get)))?)?;
         Ok(writer)
     }
 
@@ -67,6 +74,7 @@ pub(super) struct SnapshotReader {
     file: BufReader<File>,
     hasher: blake3::Hasher,
     used_ids: BTreeSet<u64>,
+    history: Option<HistoryId>,
 }
 
 impl SnapshotReader {
@@ -74,20 +82,30 @@ impl SnapshotReader {
     pub(super) fn new(mut file: File) -> io::Result<(SnapshotMeta, Self)> {
         file.rewind()?;
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let mut reader = Self { file, hasher: blake3::Hasher::new(), used_ids: BTreeSet::new() };
+        let mut reader =
+            Self { file, hasher: blake3::Hasher::new(), used_ids: BTreeSet::new(), history: None };
         if reader.take(MAGIC.len())? != MAGIC {
             return Err(corrupt("wrong magic number"));
         }
         let meta = reader.field(META_BYTES_MAX)?.ok_or_else(|| corrupt("missing metadata"))?;
         let (meta, rest) = postcard::take_from_bytes(&meta).map_err(|error| corrupt(&error.to_string()))?;
         if !rest.is_empty() {
-            reader.used_ids = decoded(rest)?;
+            let (used_ids, rest) =
+                postcard::take_from_bytes(rest).map_err(|error| corrupt(&error.to_string()))?;
+            reader.used_ids = used_ids;
+            if !rest.is_empty() {
+                reader.history = HistoryId::new(decoded(rest)?);
+            }
         }
         Ok((meta, reader))
     }
 
     pub(super) fn used_ids(&self) -> &BTreeSet<u64> {
         &self.used_ids
+    }
+
+    pub(super) fn history(&self) -> Option<HistoryId> {
+        self.history
     }
 
     /// Returns the next key and value, or `None` at the end of a file whose hash is correct.

@@ -14,19 +14,22 @@ use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
+use replink_tokio::HistoryId;
 use tempfile::NamedTempFile;
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::task::spawn_blocking;
 
 use super::disk::{METADATA, Medium, db_error, get_meta, remove, remove_temp_files, set_meta};
 use super::disk_full::retry_while_disk_full;
 use super::snapshot::{SnapshotReader, SnapshotWriter};
 use super::{STATE, descriptors, disk};
+use crate::compat::written_history;
 use crate::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Write, Written};
 
 const PAIRS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("pairs");
 
 const APPLIED: &str = "applied";
+const HISTORY: &str = "history";
 const MEMBERSHIP: &str = "membership";
 const USED_IDS: &str = "used_ids";
 
@@ -47,7 +50,10 @@ pub struct StateMachine {
 ///
 /// A reader does not keep the database open, so a slow client cannot block a hot upgrade.
 #[derive(Clone)]
-pub struct StateReader(Weak<Database>);
+pub struct StateReader {
+    database: Weak<Database>,
+    history: watch::Receiver<Option<HistoryId>>,
+}
 
 /// A shutdown flag that cancels snapshot work. Clones share the flag.
 ///
@@ -85,6 +91,8 @@ struct StateFiles {
     /// repeatedly while a peer is down, and rereading the file each time would stall all writes.
     verified_snapshot: Arc<StandardMutex<Option<[u64; 3]>>>,
     ending: Ending,
+    /// The history in the database.
+    history: watch::Sender<Option<HistoryId>>,
 }
 
 impl StateMachine {
@@ -92,7 +100,7 @@ impl StateMachine {
         let database = disk::open(directory, STATE, medium)?;
         let transaction = database.begin_write().map_err(db_error)?;
         transaction.open_table(PAIRS).map_err(db_error)?;
-        transaction.open_table(METADATA).map_err(db_error)?;
+        let history = history(&transaction.open_table(METADATA).map_err(db_error)?)?;
         transaction.commit().map_err(db_error)?;
         remove_temp_files(directory)?;
         let files = StateFiles {
@@ -101,13 +109,17 @@ impl StateMachine {
             write_lock: Arc::new(Mutex::new(())),
             verified_snapshot: Arc::default(),
             ending: Ending::default(),
+            history: watch::Sender::new(history),
         };
         Ok(Self { files, since_checkpoint: 0 })
     }
 
     /// Returns a reader for the state.
     pub fn reader(&self) -> StateReader {
-        StateReader(Arc::downgrade(&self.files.database))
+        StateReader {
+            database: Arc::downgrade(&self.files.database),
+            history: self.files.history.subscribe(),
+        }
     }
 
     /// Returns the flag that cancels snapshot work at shutdown.
@@ -128,6 +140,25 @@ impl StateMachine {
     /// Fails if the database cannot be read.
     pub fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         applied(&self.files.database.begin_read().map_err(db_error)?)
+    }
+
+    /// Applies `entries` while Raft is not running.
+    pub(super) fn replay(&self, entries: &[Entry]) -> io::Result<()> {
+        self.files.apply(entries)
+    }
+
+    /// Makes the present keys and values the start of `history`, with `membership` as its last applied entry.
+    pub(super) fn begin_history(self, history: HistoryId, membership: &StoredMembership) -> io::Result<()> {
+        let transaction = self.files.database.begin_write().map_err(db_error)?;
+        {
+            let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
+            let used = used_ids(&metadata)?;
+            set_meta(&mut metadata, USED_IDS, &used)?;
+            set_meta(&mut metadata, HISTORY, &history.get())?;
+            set_meta(&mut metadata, APPLIED, membership.log_id())?;
+            set_meta(&mut metadata, MEMBERSHIP, membership)?;
+        }
+        transaction.commit().map_err(db_error)
     }
 
     /// Counts `applied` entries and starts a background sync if one is due.
@@ -177,7 +208,16 @@ impl DurableState {
 
 impl StateReader {
     fn database(&self) -> io::Result<Arc<Database>> {
-        self.0.upgrade().ok_or_else(shutdown_error)
+        self.database.upgrade().ok_or_else(shutdown_error)
+    }
+
+    /// Returns the identity of the log, once this replica has applied it.
+    pub(crate) fn history(&self) -> Option<HistoryId> {
+        *self.history.borrow()
+    }
+
+    pub(crate) fn history_changes(&self) -> watch::Receiver<Option<HistoryId>> {
+        self.history.clone()
     }
 
     /// Returns the value of `key`, if it exists.
@@ -226,6 +266,10 @@ fn used_ids(metadata: &impl ReadableTable<&'static str, &'static [u8]>) -> io::R
     Ok(present.nodes().map(|(&id, _)| id).chain(earlier).collect())
 }
 
+fn history(metadata: &impl ReadableTable<&'static str, &'static [u8]>) -> io::Result<Option<HistoryId>> {
+    Ok(get_meta(metadata, HISTORY)?.and_then(HistoryId::new))
+}
+
 /// Syncs everything applied so far to disk.
 fn make_durable(database: &Database) -> io::Result<()> {
     let mut transaction = database.begin_write().map_err(db_error)?;
@@ -240,7 +284,7 @@ impl StateFiles {
 
     fn apply(&self, entries: &[Entry]) -> io::Result<()> {
         let mut transaction = self.database.begin_write().map_err(db_error)?;
-        transaction.set_durability(redb::Durability::None).map_err(db_error)?;
+        let mut new_history = None;
         {
             let mut pairs = transaction.open_table(PAIRS).map_err(db_error)?;
             let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
@@ -252,6 +296,13 @@ impl StateFiles {
                     }
                     EntryPayload::Normal(Write::Delete { key }) => {
                         pairs.remove(key.as_str()).map_err(db_error)?;
+                        // The first history in the log stands.
+                        if let Some(written) = written_history(key)
+                            && history(&metadata)?.is_none()
+                        {
+                            set_meta(&mut metadata, HISTORY, &written.get())?;
+                            new_history = Some(written);
+                        }
                     }
                     EntryPayload::Membership(membership) => {
                         let used = used_ids(&metadata)?;
@@ -265,7 +316,20 @@ impl StateFiles {
                 set_meta(&mut metadata, APPLIED, &Some(last.log_id))?;
             }
         }
-        transaction.commit().map_err(db_error)
+        // A replica that lost its history in a crash would accept any peer at its next start.
+        let durability =
+            if new_history.is_some() { redb::Durability::Immediate } else { redb::Durability::None };
+        transaction.set_durability(durability).map_err(db_error)?;
+        transaction.commit().map_err(db_error)?;
+        self.publish(new_history);
+        Ok(())
+    }
+
+    /// Tells the readers of a history that has just been stored.
+    fn publish(&self, history: Option<HistoryId>) {
+        if history.is_some() {
+            self.history.send_replace(history);
+        }
     }
 
     /// Writes the state that `transaction` sees to a temporary snapshot file.
@@ -273,9 +337,9 @@ impl StateFiles {
         let (last_log_id, last_membership) = applied(transaction)?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let temp_file = descriptors::temp_file(&self.directory, &self.ending)?;
-        let used = used_ids(&transaction.open_table(METADATA).map_err(db_error)?)?;
-        let mut writer =
-            SnapshotWriter::new(descriptors::duplicate(temp_file.as_file(), &self.ending)?, &meta, &used)?;
+        let metadata = transaction.open_table(METADATA).map_err(db_error)?;
+        let file = descriptors::duplicate(temp_file.as_file(), &self.ending)?;
+        let mut writer = SnapshotWriter::new(file, &meta, &used_ids(&metadata)?, history(&metadata)?)?;
         let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
         for pair in pairs.iter().map_err(db_error)? {
             self.ending.check()?;
@@ -314,9 +378,9 @@ impl StateFiles {
         let mut transaction = self.database.begin_write().map_err(db_error)?;
         transaction.set_durability(redb::Durability::Immediate).map_err(db_error)?;
         transaction.delete_table(PAIRS).map_err(db_error)?;
+        let (_, mut reader) = SnapshotReader::new(file)?;
         {
             let mut pairs = transaction.open_table(PAIRS).map_err(db_error)?;
-            let (_, mut reader) = SnapshotReader::new(file)?;
             while let Some((key, value)) = reader.pair()? {
                 self.ending.check()?;
                 pairs.insert(key.as_str(), value.as_slice()).map_err(db_error)?;
@@ -324,6 +388,9 @@ impl StateFiles {
             let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
             let used = &used_ids(&metadata)? | reader.used_ids();
             set_meta(&mut metadata, USED_IDS, &used)?;
+            if let Some(history) = reader.history() {
+                set_meta(&mut metadata, HISTORY, &history.get())?;
+            }
             set_meta(&mut metadata, APPLIED, &meta.last_log_id)?;
             set_meta(&mut metadata, MEMBERSHIP, &meta.last_membership)?;
         }
@@ -333,6 +400,7 @@ impl StateFiles {
         remove(&self.directory.join(SNAPSHOT))?;
         descriptors::sync_directory(&self.directory, &self.ending)?;
         transaction.commit().map_err(db_error)?;
+        self.publish(reader.history());
         self.keep(&meta, temp_file).map(drop)
     }
 
@@ -424,7 +492,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             entries.try_collect::<Vec<_>>().await?.into_iter().unzip();
         {
             let _write_lock = self.files.write_lock().await;
-            // This does not sync, so it can run on the runtime's thread.
+            // This syncs only for the entry that names the history, so it can run on the runtime's thread.
             self.files.apply(&entries)?;
         }
         for responder in responders.into_iter().flatten() {

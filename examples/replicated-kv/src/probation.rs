@@ -1,0 +1,236 @@
+//! Keeps a replica that has started with an empty log out of elections, until it is safe for it to vote.
+//!
+//! Such a replica cannot tell whether it is new or has lost its disk. If it has, it may have acknowledged entries that
+//! it no longer holds. Its vote could then elect a leader that lacks them, or found a second cluster. So it starts on
+//! *probation*: it does not campaign, and takes Raft's requests from nobody. Probation ends in one of two ways:
+//!
+//! - **Founding.** A majority of the founders has never seen a leader, and no member has announced itself.
+//! - **Catching up.** A majority confirms a leader without this replica. That leader has every committed entry. The
+//!   replica takes requests from it alone, until it has stored the leader's log.
+//!
+//! A file in the data directory makes probation last through a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::async_runtime::WatchReceiver;
+use replink_tokio::{CommittedRoster, Config};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::peers::{CallError, Operation, PeerRequest, PeerResponse, call};
+use crate::status::ReplicaStatus;
+use crate::storage::{self, LogProgress};
+use crate::store::Store;
+
+/// The pause between two rounds of questions to the peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a peer may take to answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time allowed for an absent member's handshake, after its longest backoff.
+const HANDSHAKE_ALLOWANCE: Duration = Duration::from_millis(300);
+
+/// How long probation may last before the replica says what it waits for, and the pause between such warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The peers from which a replica takes Raft's requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Trusted {
+    Nobody,
+    Only(u64),
+    Everybody,
+}
+
+impl Trusted {
+    pub(crate) fn includes(self, peer: u64) -> bool {
+        self == Self::Everybody || self == Self::Only(peer)
+    }
+}
+
+/// Returns how long a founder listens before it founds. A member that misses it dials it once in that time.
+pub(crate) fn listening_time(config: &Config) -> Duration {
+    config.link.reconnect_max + HANDSHAKE_ALLOWANCE
+}
+
+/// A replica's probation.
+pub(crate) struct Probation {
+    pub(crate) store: Store,
+    pub(crate) log: LogProgress,
+    pub(crate) directory: PathBuf,
+    pub(crate) trusted: watch::Sender<Trusted>,
+    /// How long to listen before founding, or `None` if the settings forbid founding.
+    pub(crate) listening_time: Option<Duration>,
+}
+
+/// What a replica on probation knows about the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// Nothing shows that the cluster has ever had a leader.
+    Listening,
+    /// The cluster exists, but no leader has been confirmed.
+    Searching,
+    /// The replica may vote once it has stored the log of `source` up to the index `until`.
+    CatchingUp { source: u64, until: Option<u64> },
+}
+
+/// The result of one round of questions.
+struct Survey {
+    statuses: BTreeMap<u64, ReplicaStatus>,
+    /// Whether a peer has a link, but has not answered.
+    is_incomplete: bool,
+    /// The newest committed roster that this replica has heard of.
+    roster: Option<CommittedRoster>,
+}
+
+impl Probation {
+    /// Waits until this replica may vote, and then lets it.
+    pub(crate) async fn serve(self) -> io::Result<()> {
+        let is_founding = self.wait().await == Stage::Listening;
+        storage::end_probation(&self.directory)?;
+        self.trusted.send_replace(Trusted::Everybody);
+        self.store.raft.runtime_config().elect(true);
+        if is_founding {
+            tracing::info!("no peer knows of an existing cluster; founding a new one");
+            self.store.raft.trigger().elect(false).await.map_err(io::Error::other)?;
+        } else {
+            tracing::info!("this replica has caught up, and votes from now on");
+        }
+        Ok(())
+    }
+
+    /// Returns the stage in which probation has ended.
+    async fn wait(&self) -> Stage {
+        let started = Instant::now();
+        let mut warn_at = started + WARNING_INTERVAL;
+        let mut stage = Stage::Listening;
+        loop {
+            if self.has_caught_up(stage) {
+                return stage;
+            }
+            // Only answers to questions that were asked after the listening time can justify founding.
+            let has_listened = self.listening_time.is_some_and(|time| started.elapsed() >= time);
+            let survey = self.survey().await;
+            if stage == Stage::Listening && self.shows_a_cluster(&survey) {
+                tracing::warn!(
+                    "this replica has started with an empty log, but its cluster exists; it will not vote until it \
+                     has caught up with a leader"
+                );
+                stage = Stage::Searching;
+            }
+            if stage == Stage::Listening {
+                if has_listened && self.has_founding_majority(&survey) {
+                    return stage;
+                }
+            } else if let Some(next) = self.find_source(&survey, stage).await {
+                stage = next;
+            }
+            if Instant::now() >= warn_at {
+                warn_at = Instant::now() + WARNING_INTERVAL;
+                self.explain(stage, &survey);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn has_caught_up(&self, stage: Stage) -> bool {
+        let Stage::CatchingUp { until, .. } = stage else { return false };
+        // An applied entry is committed, so it is the source's. The state machine may be ahead of the disk, though.
+        let applied = self.store.raft.metrics().borrow_watched().last_applied.map(|applied| applied.index);
+        applied >= until && self.log.last_written() >= until
+    }
+
+    /// Asks every replica that the log, the file or an announced roster names for its status.
+    async fn survey(&self) -> Survey {
+        let peers = &self.store.peers;
+        let roster = peers.stats().membership.map(|stats| stats.announced.unwrap_or(stats.roster));
+        let roster = roster.filter(|roster| roster.version() > 0);
+        let announced = roster.iter().flat_map(CommittedRoster::members).map(|member| member.id);
+        let mut ids: BTreeSet<_> = peers.peers().iter().map(|peer| peer.id).chain(announced).collect();
+        ids.remove(&peers.replica());
+        let ask = async |id: u64| (id, call(peers, id, &PeerRequest::Status, CALL_TIMEOUT).await);
+        let mut survey = Survey { statuses: BTreeMap::new(), is_incomplete: false, roster };
+        for (id, response) in join_all(ids.into_iter().map(|id| ask(id.0.into()))).await {
+            match response {
+                Ok(PeerResponse::Status(status)) => drop(survey.statuses.insert(id, status)),
+                Err(CallError::NotSent) => {}
+                Ok(_) | Err(_) => survey.is_incomplete = true,
+            }
+        }
+        survey
+    }
+
+    fn shows_a_cluster(&self, survey: &Survey) -> bool {
+        // Each founder writes entry 0 itself. Any later entry comes from a leader.
+        let own = self.store.raft.metrics().borrow_watched().last_log_index;
+        let mut last_indexes = survey.statuses.values().map(|status| status.last_log).chain([own]);
+        survey.roster.is_some() || last_indexes.any(|index| index > Some(0))
+    }
+
+    /// Whether this replica is a founder, and a majority of the founders has answered. Fewer could elect no leader.
+    fn has_founding_majority(&self, survey: &Survey) -> bool {
+        let founders: Vec<u64> =
+            self.store.raft.metrics().borrow_watched().membership_config.voter_ids().collect();
+        let answers = founders.iter().filter(|id| survey.statuses.contains_key(id)).count();
+        founders.contains(&self.store.id) && !survey.is_incomplete && 2 * (answers + 1) > founders.len()
+    }
+
+    /// Looks for a peer that is sure to have every committed entry. Trusts it, and returns the next stage.
+    async fn find_source(&self, survey: &Survey, stage: Stage) -> Option<Stage> {
+        let leaders = survey.statuses.iter().filter(|&(&id, status)| status.leader == Some(id));
+        let partner = self.only_partner(survey);
+        let (&source, status) = leaders
+            .max_by_key(|(_, status)| status.term)
+            .or_else(|| survey.statuses.get_key_value(&partner?))?;
+        if matches!(stage, Stage::CatchingUp { source: present, .. } if present == source) {
+            return None;
+        }
+        let mut until = status.last_log;
+        if partner != Some(source) {
+            // This replica ignores `source` so far, so the majority that confirms it consists of other replicas.
+            let request = PeerRequest::Leader(Operation::ReadIndex);
+            let response = call(&self.store.peers, source, &request, CALL_TIMEOUT).await;
+            let Ok(PeerResponse::Leader(Ok(read))) = response else { return None };
+            until = until.max(read.index);
+        }
+        self.trusted.send_replace(Trusted::Only(source));
+        Some(Stage::CatchingUp { source, until })
+    }
+
+    /// Returns the other member of a cluster of two. No majority can confirm it, but nothing commits without it.
+    fn only_partner(&self, survey: &Survey) -> Option<u64> {
+        let members = survey.roster.as_ref()?.members().iter();
+        let voters = members.filter(|member| member.role == replink_tokio::Role::Voter);
+        match voters.map(|member| u64::from(member.id.0)).collect::<Vec<_>>()[..] {
+            [own, other] | [other, own] if own == self.store.id => Some(other),
+            _ => None,
+        }
+    }
+
+    fn explain(&self, stage: Stage, survey: &Survey) {
+        let own = self.store.peers.replica();
+        let reason = match stage {
+            Stage::Listening if self.listening_time.is_none() => {
+                "no member has answered, and founding is turned off; start the other replicas, or restore a backup"
+            }
+            Stage::Listening => "it waits for a majority of the founders, or to be added to a cluster",
+            _ if survey.roster.as_ref().is_some_and(|roster| roster.get(own).is_none()) => {
+                "a cluster of this name exists, and this replica is not a member; add it or start it with --join, or \
+                 stop what is left of that cluster and restart this replica"
+            }
+            Stage::Searching => {
+                "the other replicas have no leader; start those that are down, or restore a backup if a majority has \
+                 lost its data"
+            }
+            Stage::CatchingUp { .. } => {
+                "it is still catching up; if it makes no progress, restart the leader, or remove this replica and \
+                 join with an empty directory"
+            }
+        };
+        tracing::warn!("replica {own} has started with an empty log and does not vote yet: {reason}");
+    }
+}

@@ -47,7 +47,8 @@ impl Rosters {
         let committed = roster.nodes();
         let is_unchanged =
             linked.len() == committed.len() && linked.iter().all(|node| committed.contains(node));
-        self.has_pending_change = !is_unchanged && roster.version() > 0;
+        // An empty log has no roster to change. The founders' roster has successors, even if its version is 0.
+        self.has_pending_change = !is_unchanged && !committed.is_empty();
         self.committed = roster;
     }
 

@@ -107,11 +107,19 @@ pub enum Defect {
     JoinerChangesPort,
     /// Learned members are added to the embedder's roster.
     LearnedRosterAdopted,
+    /// A deliberate restore, or a new founding, keeps the previous `HistoryId`.
+    HistoryKept,
+    /// Restored replicas link with one more than their members, so they never confirm their roster.
+    ChangeAlwaysPending,
+    /// A successor without rosters calls `set_roster` only after `heartbeat_timeout`.
+    FirstRosterLate,
+    /// A replica announces a learned roster as its committed one.
+    LearnedRosterRepeated,
 }
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 54] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -162,6 +170,10 @@ impl Defect {
         Self::VoterSecretsLeak,
         Self::JoinerChangesPort,
         Self::LearnedRosterAdopted,
+        Self::HistoryKept,
+        Self::ChangeAlwaysPending,
+        Self::FirstRosterLate,
+        Self::LearnedRosterRepeated,
     ];
 
     /// Returns the scenario that can have this defect.
@@ -214,6 +226,10 @@ impl Defect {
             Self::VoterSecretsLeak => Rule::Forgery,
             Self::JoinerChangesPort => Rule::Joins,
             Self::LearnedRosterAdopted => Rule::Learned,
+            Self::HistoryKept => Rule::Histories,
+            Self::ChangeAlwaysPending => Rule::Leftovers,
+            Self::FirstRosterLate => Rule::HandOffs,
+            Self::LearnedRosterRepeated => Rule::Hearsay,
         }
     }
 }

@@ -82,6 +82,14 @@ pub enum Rule {
     Joins = 37,
     /// A learned member is never counted as a peer, and never links without a key.
     Learned = 38,
+    /// A roster of another named history is never learned and never causes `Removed`. Both sides report it.
+    Histories = 39,
+    /// A replica that reaches a settled majority of its voters keeps nothing of a leftover's roster, and reports it.
+    Leftovers = 40,
+    /// A hand-off keeps the links with members that the successor's file lacks.
+    HandOffs = 41,
+    /// With pair secrets, a replica never passes on a roster that it has only learned.
+    Hearsay = 42,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -101,7 +109,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 42] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -140,6 +148,10 @@ impl Rule {
         Self::Forgery,
         Self::Joins,
         Self::Learned,
+        Self::Histories,
+        Self::Leftovers,
+        Self::HandOffs,
+        Self::Hearsay,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

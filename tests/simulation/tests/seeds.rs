@@ -213,6 +213,7 @@ const MESSAGES_TO_MEET: &[&str] = &[
 
 /// Like [`TO_MEET`], for the scenario of the membership.
 const MEMBERSHIP_TO_MEET: &[&str] = &[
+    "a disk is wiped",
     "a file gets a present address",
     "a join is interrupted",
     "a join is not decided",
@@ -220,20 +221,28 @@ const MEMBERSHIP_TO_MEET: &[&str] = &[
     "a joiner forgets its id",
     "a joiner leads",
     "a learned member links",
+    "a leftover's roster lacks a member",
     "a member is removed",
     "a member moves",
     "a removed replica forges a roster",
     "a replica learns of its removal",
+    "a restored minority learns from a leftover",
     "a standby forges a roster",
+    "a successor keeps a link that its file lacks",
+    "all members restart",
+    "all replicas are restored as plain copies",
+    "all replicas are restored with a new history",
     "an address is reused",
     "an id is reused",
     "delays",
     "embedder is busy",
     "hand-off begins",
     "hand-off with a learned member",
+    "one replica is restored",
     "reset",
     "rotation begins",
     "shut down",
+    "the cluster is founded again",
     "the quota of introductions is full",
 ];
 

@@ -13,6 +13,7 @@ use replink_transport::config::NodeConfig;
 use replink_transport::membership::internals::{CallError, Caller, Joiner, Reply, Request};
 use replink_transport::membership::{CommittedRoster, Member};
 use replink_transport::mesh::Role;
+use replink_transport::node::NodeOptions;
 
 use super::call::Call;
 use super::cluster::Cluster;
@@ -100,7 +101,11 @@ impl Clients {
             let entry = Member::new(phantom, address_of(PHANTOM), Role::Voter, 0);
             requests.push(forged(entry.clone()));
             let nodes: Vec<NodeConfig> = latest.nodes().into_iter().chain([entry.into()]).collect();
-            cluster.start_other(PHANTOM, builder(&nodes).enabled(false).build().unwrap(), phantom);
+            cluster.start_other(
+                PHANTOM,
+                builder(&nodes).enabled(false).build().unwrap(),
+                NodeOptions::new(phantom),
+            );
         }
         self.floods.push(Flood::new(
             &mut cluster.world,

@@ -8,7 +8,7 @@ use replink_transport::membership::Member;
 use replink_transport::mesh::Role;
 use replink_transport::node::NodeOptions;
 
-use super::log::Log;
+use super::log::{Log, is_majority, voters_of};
 use super::node::Node;
 use super::plan::Plan;
 use super::replica::{Replica, World};
@@ -35,12 +35,20 @@ impl Cluster {
         let founders: Vec<_> = (1..=plan.founders).map(founder).collect();
         let replica = |node: &NodeConfig| {
             let mut replica = Replica::new(node.clone().into(), founders.clone(), 0);
-            (replica.received, replica.applied) = (1, 1);
+            replica.reset_log(1);
             replica
         };
         let replicas = founders.iter().map(replica).collect();
-        let log = Log::new(founders, plan.anchor.unwrap_or(ReplicaId(1)));
-        let world = World { network: network.clone(), plan, random, log, link_events: [].into() };
+        let log = Log::new(founders, plan.anchor.unwrap_or(ReplicaId(1)), plan.history);
+        let world = World {
+            network: network.clone(),
+            plan,
+            random,
+            log,
+            link_events: [].into(),
+            announced: [].into(),
+            restore_rule: None,
+        };
         Self { world, replicas, others: Vec::new(), last_process: 0 }
     }
 
@@ -89,29 +97,35 @@ impl Cluster {
             let is_vacant = replica.node.is_none() && self.others.iter().all(|other| other.host != host);
             if is_vacant && replica.restart_at <= now {
                 world.network.lock().note(format_args!("{host:?} starts with {} entries", replica.applied));
-                let (config, options) = (replica.config(&world.plan), replica.options(&world.plan));
+                let options = replica.prepare_start(world);
+                let config = replica.config(&world.plan);
                 replica.set_node(Node::start(&world.network, (id, host), config, options), world);
                 self.last_process = id.0;
             } else if let Some(mut old) = replica.node.take_if(|node| node.is_exported(now)) {
-                // A successor takes over only the links of the replicas in its file.
-                replica.file = old.handle.config().nodes;
-                let (config, options) = (replica.config(&world.plan), replica.options(&world.plan));
+                let options = replica.prepare_start(world);
+                let config = replica.config(&world.plan);
                 replica.set_node(old.transfer(id, config, options, &mut world.random), world);
                 self.last_process = id.0;
                 self.others.push(old);
             }
+            replica.set_first_roster(world);
             let is_idle = replica.node.as_ref().is_some_and(|node| node.busy_until <= now);
             if is_idle && replica.applied < replica.received && world.random.once_in(8) {
                 replica.apply(world.random.pick(&[replica.applied + 1, replica.received]), world);
             }
         }
+        // A leader that has forgotten the commit index needs a majority to establish it again.
+        let log = &self.world.log;
+        if self.leader().is_some_and(|leader| leader.received < log.len() && leader.has_majority(log)) {
+            self.update_leader();
+        }
     }
 
     /// Starts a process that has no embedder.
-    pub(super) fn start_other(&mut self, host: HostId, config: Config, id: ReplicaId) {
+    pub(super) fn start_other(&mut self, host: HostId, config: Config, options: NodeOptions) {
         self.last_process += 1;
         let place = (ProcessId(self.last_process), host);
-        self.others.push(Node::start(&self.world.network, place, config, NodeOptions::new(id)));
+        self.others.push(Node::start(&self.world.network, place, config, options));
     }
 
     /// Kills every process at `host`. Sometimes the whole machine stops responding.
@@ -142,19 +156,55 @@ impl Cluster {
         self.replicas.remove(index);
     }
 
+    /// Kills all members, which keep their logs but forget how much of them is committed.
+    pub(super) fn restart_all(&mut self) {
+        for index in 0..self.replicas.len() {
+            if self.replicas[index].is_member(&self.world.log) {
+                self.crash(self.replicas[index].host());
+                self.replicas[index].forget_commits(&mut self.world);
+            }
+        }
+    }
+
+    fn leader(&self) -> Option<&Replica> {
+        self.replicas.iter().find(|replica| replica.is_leader(&self.world.log))
+    }
+
+    /// Returns whether the leader reaches a majority of the voters that would remain without `id`.
+    pub(super) fn can_spare(&self, id: ReplicaId) -> bool {
+        let mut voters = voters_of(self.world.log.latest());
+        voters.retain(|&voter| voter != id);
+        self.leader().is_some_and(|leader| is_majority(&leader.reachable(), &voters))
+    }
+
     /// Returns whether the log can take an entry.
     pub(super) fn can_commit(&self) -> bool {
         let World { log, plan, .. } = &self.world;
         let is_needed = |replica: &&Replica| replica.is_leader(log) || plan.anchor == Some(replica.member.id);
         let is_ready = |replica: &Replica| replica.node.is_some() && replica.applied == log.len();
         self.replicas.iter().filter(is_needed).all(is_ready)
+            && self.leader().is_some_and(|leader| leader.has_majority(log))
     }
 
-    /// Commits a roster in which `id` has this `entry`, or none. The leader applies it at once.
+    /// Commits a roster in which `id` has this `entry`, or none.
+    ///
+    /// The voters that the leader reaches store it first, which I-10 relies on. The leader applies it at once.
     pub(super) fn commit(&mut self, id: ReplicaId, entry: Option<Member>) {
+        let voters = voters_of(self.world.log.latest());
+        let mut storing = self.leader().unwrap().reachable();
+        storing.retain(|id| voters.contains(id));
+        assert!(is_majority(&storing, &voters), "only {storing:?} of {voters:?} store an entry");
+        let log = &self.world.log;
+        let is_storing =
+            |replica: &&mut Replica| replica.is_member(log) && storing.contains(&replica.member.id);
+        let followers: Vec<_> = self.replicas.iter_mut().filter(is_storing).collect();
+
         let World { log, network, .. } = &mut self.world;
         network.lock().note(format_args!("roster {}: replica {id} is {entry:?}", log.len()));
         log.commit(id, entry);
+        for follower in followers {
+            follower.store(self.world.log.len(), &mut self.world);
+        }
         self.update_leader();
     }
 

@@ -102,6 +102,8 @@ impl Joining {
         }
         // With pair secrets it learns only from the voters in its file.
         let file = if world.plan.in_pairs || world.random.once_in(3) { roster.nodes() } else { Vec::new() };
-        Ok(Some(Replica::new(member, file, key_step)))
+        let mut replica = Replica::new(member, file, key_step);
+        replica.joined_in = Some(roster);
+        Ok(Some(replica))
     }
 }

@@ -3,7 +3,8 @@
 use replink_frame::ReplicaId;
 use replink_sim::internals::network::{HostId, host_at};
 use replink_transport::config::{Address, NodeConfig};
-use replink_transport::membership::{CommittedRoster, Member};
+use replink_transport::membership::{CommittedRoster, HistoryId, Member};
+use replink_transport::mesh::Role;
 
 /// The true state of the consensus. Each replica knows only a prefix of it.
 #[derive(Debug)]
@@ -17,8 +18,16 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn new(founders: Vec<NodeConfig>, leader: ReplicaId) -> Self {
-        Self { entries: vec![CommittedRoster::new(0, founders)], leader, proposals: Vec::new() }
+    pub(super) fn new(founders: Vec<NodeConfig>, leader: ReplicaId, history: Option<HistoryId>) -> Self {
+        let first = CommittedRoster::new(0, founders).with_history(history);
+        Self { entries: vec![first], leader, proposals: Vec::new() }
+    }
+
+    /// Gives every entry another history, as a deliberate restore does.
+    pub(super) fn rename(&mut self, history: Option<HistoryId>) {
+        for entry in &mut self.entries {
+            *entry = entry.clone().with_history(history);
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -65,8 +74,19 @@ impl Log {
     /// Commits a roster in which `id` has this `entry`, or none.
     pub(super) fn commit(&mut self, id: ReplicaId, entry: Option<Member>) {
         let others = self.latest().members().iter().filter(|member| member.id != id).cloned();
-        self.entries.push(CommittedRoster::new(self.len() as u64, others.chain(entry)));
+        let roster = CommittedRoster::new(self.len() as u64, others.chain(entry));
+        self.entries.push(roster.with_history(self.latest().history()));
     }
+}
+
+/// Returns the ids of the voters in `roster`.
+pub(super) fn voters_of(roster: &CommittedRoster) -> Vec<ReplicaId> {
+    roster.members().iter().filter(|member| member.role == Role::Voter).map(|member| member.id).collect()
+}
+
+/// Returns whether `ids` has more than half of the `voters`.
+pub(super) fn is_majority(ids: &[ReplicaId], voters: &[ReplicaId]) -> bool {
+    voters.iter().filter(|voter| ids.contains(voter)).count() > voters.len() / 2
 }
 
 /// Returns the machine at `address`.

@@ -3,11 +3,13 @@
 //! ```text
 //!   Script ─┬─► Cluster ─┬─► Replica ─► Node
 //!    phases │  scheduler └─► Log
+//!           ├─► Restore
 //!           ├─► Operator ─► Joining ─┐
 //!           └─► Clients ─────────────┴─► Call
 //! ```
 //!
-//! The [`Log`](log::Log) stands in for consensus. A replica gets its entries only over a link, and only from the leader.
+//! The [`Log`](log::Log) stands in for consensus. A majority of the voters stores each entry before it commits. A
+//! replica learns of the commit only over a link, and only from the leader.
 
 mod call;
 mod clients;
@@ -18,6 +20,7 @@ mod node;
 mod operator;
 mod plan;
 mod replica;
+mod restore;
 mod script;
 #[cfg(test)]
 mod tests;

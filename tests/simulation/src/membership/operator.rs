@@ -10,6 +10,7 @@ use replink_transport::mesh::Role;
 
 use super::cluster::Cluster;
 use super::joining::Joining;
+use super::log::{is_majority, voters_of};
 use super::plan::{OUTSIDER, ROTATION_STEPS};
 use super::replica::{Replica, World};
 use crate::defects::Defect;
@@ -62,7 +63,7 @@ impl Operator {
         let is_deaf = replica.is_legacy(&world.plan) || world.plan.has(Defect::EmptyLogUnannounced);
         let id = replica.member.id;
         let is_needed = id == world.log.leader || world.plan.anchor == Some(id);
-        if replica.is_member(&world.log) && !is_needed && cluster.can_commit() {
+        if replica.is_member(&world.log) && !is_needed && cluster.can_commit() && cluster.can_spare(id) {
             record(&world.network, "a member is removed");
             cluster.commit(id, None);
             if is_deaf || cluster.world.random.once_in(3) {
@@ -74,15 +75,42 @@ impl Operator {
     /// Moves the replica at `index` to another machine, with its disk.
     pub(super) fn relocate(&mut self, cluster: &mut Cluster, index: usize) {
         let (replica, world) = (&cluster.replicas[index], &cluster.world);
-        let is_fixed = replica.is_legacy(&world.plan) || world.plan.anchor == Some(replica.member.id);
-        let entry = world.log.entry_of(&replica.member).filter(|_| !is_fixed && cluster.can_commit());
+        let entry = world
+            .log
+            .entry_of(&replica.member)
+            .filter(|_| !replica.is_fixed(&world.plan) && cluster.can_commit());
         let (Some(mut entry), old) = (entry.cloned(), replica.host()) else { return };
         record(&world.network, "a member moves");
         entry.address = address_of(self.take_host(&mut cluster.world)).into();
+        // The majority that stores the move may need the replica itself.
+        cluster.commit(entry.id, Some(entry.clone()));
         cluster.crash(old);
         self.vacant.push(old);
-        cluster.replicas[index].member.address = entry.address.clone();
-        cluster.commit(entry.id, Some(entry));
+        cluster.replicas[index].member.address = entry.address;
+    }
+
+    /// Wipes the log of the member at `index`, or restores it from a backup.
+    ///
+    /// Consensus tolerates that in a minority. So every other replica must be a member that has the whole log.
+    pub(super) fn roll_back(cluster: &mut Cluster, index: usize) {
+        let Cluster { replicas, world, .. } = cluster;
+        let is_current =
+            |replica: &Replica| replica.is_member(&world.log) && replica.applied == world.log.len();
+        let replica = &replicas[index];
+        if !replicas.iter().all(is_current) || replica.is_leader(&world.log) || replica.is_fixed(&world.plan)
+        {
+            return;
+        }
+        let empty = replica.empty_log_len();
+        let backup = empty.max(world.random.below(replica.applied));
+        let count = world.random.pick(&[empty, backup]);
+        if is_majority(&[replica.member.id], &voters_of(&world.log.after(count))) {
+            return;
+        }
+        record(&world.network, if count == empty { "a disk is wiped" } else { "one replica is restored" });
+        let host = replica.host();
+        cluster.crash(host);
+        cluster.replicas[index].reset_log(count);
     }
 
     /// Makes the replica at `index` a voter and the leader, if it has the whole log.
@@ -91,6 +119,7 @@ impl Operator {
         let is_eligible = replica.applied == world.log.len()
             && !replica.is_legacy(&world.plan)
             && !replica.is_compromised
+            && replica.has_majority(&world.log)
             && cluster.can_commit();
         let Some(mut entry) = world.log.entry_of(&replica.member).filter(|_| is_eligible).cloned() else {
             return;
@@ -187,7 +216,7 @@ impl Operator {
                     .filter(|member| plan.legacy != Some(member.id))
                     .any(|member| member.address == node.address)
             };
-            if !log.after(replica.applied).nodes().iter().any(is_answering) {
+            if replica.is_replaying() || !replica.linked(log).iter().any(is_answering) {
                 cluster.world.count("a file gets a present address");
                 // Any id will do, and the leader's may be this replica's own.
                 replica.file = vec![NodeConfig::new(ReplicaId(99), leader.address.clone(), Role::Standby)];

@@ -9,6 +9,7 @@ use replink_sim::Random;
 use replink_transport::config::{
     Config, ConfigBuilder, NodeConfig, Policy, SecretFileError, Sources, pair_file,
 };
+use replink_transport::membership::HistoryId;
 use zeroize::Zeroizing;
 
 use crate::defects::Defect;
@@ -35,6 +36,8 @@ pub(super) struct Plan {
     pub(super) migrating: Option<ReplicaId>,
     pub(super) lanes: u16,
     pub(super) is_sealed: bool,
+    /// The history that the founders name.
+    pub(super) history: Option<HistoryId>,
     pub(super) defect: Option<Defect>,
 }
 
@@ -53,6 +56,7 @@ impl Plan {
             migrating,
             lanes: random.pick(&[1, 1, 2]),
             is_sealed: migrating.is_none() && random.once_in(2),
+            history: HistoryId::new(random.pick(&[0, 1, 1])),
             defect,
         }
     }
@@ -60,7 +64,7 @@ impl Plan {
     pub(super) fn has(&self, defect: Defect) -> bool {
         // With the other kind of secret, these would break another rule first.
         let applies = match defect {
-            Defect::RemovalUnreported => self.in_pairs,
+            Defect::RemovalUnreported | Defect::LearnedRosterRepeated => self.in_pairs,
             Defect::JoinedAtForgotten | Defect::JoinerChangesPort => !self.in_pairs,
             _ => true,
         };

@@ -5,17 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use replink_frame::ReplicaId;
 use replink_handshake::Authentication;
 use replink_sim::Random;
-use replink_sim::internals::network::{HostId, MILLISECOND, Network, host_at};
+use replink_sim::internals::network::{HostId, MILLISECOND, Network, address_of, host_at};
 use replink_transport::config::{Config, NodeConfig};
-use replink_transport::membership::{JoinRequest, Member, MembershipEvent, Standing};
+use replink_transport::membership::{CommittedRoster, JoinRequest, Member, MembershipEvent, Standing};
+use replink_transport::mesh::Role;
 use replink_transport::node::{NodeOptions, ReloadError};
 
 use super::clients::{KEY_HOLDER, KEYLESS};
-use super::log::{Log, host_of};
+use super::log::{Log, host_of, is_majority, voters_of};
 use super::node::{Input, Node};
-use super::plan::Plan;
+use super::plan::{OUTSIDER, Plan};
 use crate::defects::Defect;
-use crate::rules::{Broken, broken};
+use crate::rules::{Broken, Rule, broken};
 
 /// The most refusals of unknown clients that a process may report in a run: 20 a minute, for two minutes.
 const REPORTS_MAX: u32 = 40;
@@ -29,6 +30,10 @@ pub(super) struct World {
     pub(super) log: Log,
     /// How often a link between two ids of members has come up or ended, by the lower and the higher id.
     pub(super) link_events: BTreeMap<(ReplicaId, ReplicaId), u32>,
+    /// The highest version that the embedder of each id has called committed.
+    pub(super) announced: BTreeMap<ReplicaId, u64>,
+    /// After a restore, the rule that protects the members from the leftover process.
+    pub(super) restore_rule: Option<Rule>,
 }
 
 impl World {
@@ -41,23 +46,38 @@ impl World {
     }
 }
 
+/// How a process gives its node the first rosters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Start {
+    /// With `NodeOptions::roster` and `NodeOptions::joined_in`.
+    WithRosters,
+    /// With `NodeOptions::joined_at`, and a call of `set_roster` at this time, unless it has made one.
+    WithFile { roster_at: Option<u64> },
+}
+
 #[derive(Debug)]
 pub(super) struct Replica {
     /// Its id, its address and the version at which it joined. The role is the one that it started with.
     pub(super) member: Member,
+    /// The roster that its join has returned.
+    pub(super) joined_in: Option<CommittedRoster>,
     pub(super) node: Option<Node>,
+    start: Start,
     pub(super) restart_at: u64,
     /// The other replicas in its configuration file.
     pub(super) file: Vec<NodeConfig>,
     /// How many steps of key rotations it has taken.
     pub(super) key_step: u32,
-    /// How many entries of the log it has on its disk, and how many of them it has applied.
+    /// How many entries of the log it has on its disk, how many it knows to be committed, and how many it has applied.
+    stored: usize,
     pub(super) received: usize,
     pub(super) applied: usize,
     /// Whether it knows that it was removed.
     pub(super) is_told: bool,
     /// Whether an attacker has used its pair secrets, so that it must not become a voter.
     pub(super) is_compromised: bool,
+    /// The learned roster that [`Defect::LearnedRosterRepeated`] passes on.
+    hearsay: Option<CommittedRoster>,
     /// Every id that its file or its log has ever had.
     known: BTreeSet<ReplicaId>,
     /// The refusals of the client without the key that its process has reported.
@@ -68,14 +88,18 @@ impl Replica {
     pub(super) fn new(member: Member, file: Vec<NodeConfig>, key_step: u32) -> Self {
         Self {
             member,
+            joined_in: None,
             node: None,
+            start: Start::WithRosters,
             restart_at: 0,
             file,
             key_step,
+            stored: 0,
             received: 0,
             applied: 0,
             is_told: false,
             is_compromised: false,
+            hearsay: None,
             known: BTreeSet::new(),
             reports: 0,
         }
@@ -97,6 +121,52 @@ impl Replica {
         self.member.joined == 0 && plan.legacy == Some(self.member.id)
     }
 
+    /// Returns whether others rely on its address and its log.
+    pub(super) fn is_fixed(&self, plan: &Plan) -> bool {
+        self.is_legacy(plan) || plan.anchor == Some(self.member.id)
+    }
+
+    /// Returns whether it has yet to apply the roster that its join has returned.
+    pub(super) fn is_replaying(&self) -> bool {
+        self.joined_in.as_ref().is_some_and(|roster| self.applied as u64 <= roster.version())
+    }
+
+    /// Returns its own id, and those that it has a link with.
+    pub(super) fn reachable(&self) -> Vec<ReplicaId> {
+        let peers = self.node.iter().flat_map(Node::links).map(|(peer, _)| peer);
+        peers.chain([self.member.id]).collect()
+    }
+
+    /// Returns whether it runs, and reaches a majority of the present voters.
+    pub(super) fn has_majority(&self, log: &Log) -> bool {
+        self.node.is_some() && is_majority(&self.reachable(), &voters_of(log.latest()))
+    }
+
+    /// Returns whether its process has started with a file that has `peer` at a former address.
+    pub(super) fn started_with_stale_entry(&self, peer: &Member) -> bool {
+        let is_stale = |node: &NodeConfig| node.id == peer.id && node.address != peer.address;
+        self.start != Start::WithRosters && self.file.iter().any(is_stale)
+    }
+
+    /// Returns the number of entries on a new disk. A founder makes the first from its file.
+    pub(super) fn empty_log_len(&self) -> usize {
+        usize::from(self.member.joined == 0)
+    }
+
+    /// Replaces its disk with one that has `count` committed entries.
+    pub(super) fn reset_log(&mut self, count: usize) {
+        self.stored = count;
+        self.received = count;
+        self.applied = count;
+    }
+
+    /// Keeps its entries, but goes back to an earlier commit index, such as that of a snapshot.
+    pub(super) fn forget_commits(&mut self, world: &mut World) {
+        let snapshot = world.random.below(self.applied + 1);
+        self.applied = world.random.pick(&[0, snapshot]).max(self.empty_log_len());
+        self.received = self.applied;
+    }
+
     /// Returns the configuration in its file.
     pub(super) fn config(&self, plan: &Plan) -> Config {
         let own = &self.member;
@@ -105,15 +175,50 @@ impl Replica {
         plan.config(own.id, self.key_step, &nodes)
     }
 
-    pub(super) fn options(&self, plan: &Plan) -> NodeOptions {
+    /// Chooses how the next process starts, and returns its options.
+    pub(super) fn prepare_start(&mut self, world: &mut World) -> NodeOptions {
+        let plan = &world.plan;
         let joined_at = if plan.has(Defect::JoinedAtForgotten) { 0 } else { self.member.joined };
-        NodeOptions::new(self.member.id).joined_at(joined_at)
+        let mut options = NodeOptions::new(self.member.id).joined_at(joined_at);
+        let needs_file = self.is_legacy(plan)
+            || plan.has(Defect::JoinedAtForgotten)
+            || plan.has(Defect::EmptyLogUnannounced);
+        if needs_file || world.random.once_in(3) {
+            let delay =
+                if plan.has(Defect::FirstRosterLate) { 3_000 } else { world.random.pick(&[0, 50, 300]) };
+            self.start = Start::WithFile { roster_at: Some(world.now() + delay * MILLISECOND) };
+            return options;
+        }
+        self.start = Start::WithRosters;
+        if let Some(roster) = &self.joined_in {
+            self.known.extend(roster.members().iter().map(|member| member.id));
+            self.note_announced(roster, world);
+            options = options.joined_in(roster.clone());
+        }
+        options.roster(self.linked(&world.log), world.log.after(self.applied))
     }
 
     pub(super) fn set_node(&mut self, node: Node, world: &mut World) {
         self.known.extend(self.file.iter().map(|node| node.id));
         (self.node, self.reports) = (Some(node), 0);
-        self.set_roster(world);
+        if self.start == Start::WithRosters {
+            self.set_roster(world);
+        }
+    }
+
+    /// Calls `set_roster` if the process has started without rosters, and has read its log by now.
+    pub(super) fn set_first_roster(&mut self, world: &mut World) {
+        if matches!(self.start, Start::WithFile { roster_at: Some(at) } if at <= world.now()) {
+            self.set_roster(world);
+        }
+    }
+
+    /// Writes the log up to `count` entries to its disk.
+    pub(super) fn store(&mut self, count: usize, world: &mut World) {
+        if count > self.stored {
+            self.stored = count;
+            self.set_roster(world);
+        }
     }
 
     pub(super) fn reload(&mut self, plan: &Plan) {
@@ -127,7 +232,9 @@ impl Replica {
 
     /// Applies the log up to `count` entries, and passes them on.
     pub(super) fn apply(&mut self, count: usize, world: &mut World) {
-        (self.applied, self.received) = (count, self.received.max(count));
+        self.applied = count;
+        self.received = self.received.max(count);
+        self.stored = self.stored.max(count);
         self.set_roster(world);
         let peers = self.node.iter().flat_map(Node::links).map(|(peer, _)| peer);
         peers.collect::<BTreeSet<_>>().into_iter().for_each(|peer| self.replicate(peer, world));
@@ -143,13 +250,44 @@ impl Replica {
         }
     }
 
+    /// Returns the latest stored roster, and as standbys the members that it drops from the applied one.
+    pub(super) fn linked(&self, log: &Log) -> Vec<NodeConfig> {
+        let mut linked = log.after(self.stored).nodes();
+        for node in log.after(self.applied).nodes() {
+            if linked.iter().all(|other| other.id != node.id && other.address != node.address) {
+                linked.push(NodeConfig::new(node.id, node.address, Role::Standby));
+            }
+        }
+        linked
+    }
+
+    fn note_announced(&self, roster: &CommittedRoster, world: &mut World) {
+        let highest = world.announced.entry(self.member.id).or_default();
+        *highest = roster.version().max(*highest);
+    }
+
     fn set_roster(&mut self, world: &mut World) {
-        let committed = world.log.after(self.applied);
-        let mut linked = committed.nodes();
+        if let Start::WithFile { roster_at } = &mut self.start {
+            *roster_at = None;
+        }
+        let mut committed = world.log.after(self.applied);
+        self.note_announced(&committed, world);
+        if let Some(hearsay) = self.hearsay.as_ref().filter(|hearsay| hearsay.version() > committed.version())
+        {
+            committed = hearsay.clone();
+        }
+        let mut linked = self.linked(&world.log);
+        if world.restore_rule == Some(Rule::Leftovers) && world.plan.has(Defect::ChangeAlwaysPending) {
+            linked.push(NodeConfig::new(OUTSIDER, address_of(KEYLESS), Role::Standby));
+        }
         if self.is_legacy(&world.plan) {
             self.file.clone_from(&linked);
         } else if self.is_leader(&world.log) {
             let proposed = world.log.proposals.iter().find(|(_, joiner)| world.log.fits(joiner));
+            // A member that the log drops may still have its id or its address.
+            if let Some((_, joiner)) = proposed {
+                linked.retain(|node| node.id != joiner.id && node.address != joiner.address);
+            }
             linked.extend(proposed.map(|(_, joiner)| joiner.clone().into()));
         }
         self.known.extend(linked.iter().map(|node| node.id));
@@ -159,8 +297,9 @@ impl Replica {
             unless_stopping(node.handle.set_nodes(linked));
         } else if self.applied > 0 || !world.plan.has(Defect::EmptyLogUnannounced) {
             let has_joined = committed.version() >= self.member.joined && self.applied > 0;
+            let knows_join = self.start == Start::WithRosters && self.joined_in.is_some();
             let standing = unless_stopping(node.handle.set_roster(linked, committed));
-            self.is_told |= has_joined && standing == Some(Standing::Absent);
+            self.is_told |= (has_joined || knows_join) && standing == Some(Standing::Absent);
         }
         node.schedule();
     }
@@ -182,7 +321,10 @@ impl Replica {
                     self.replicate(peer.replica, world);
                 }
                 Input::Ended(peer) => self.count_link_event(peer, world),
-                Input::Entries(count) => self.received = self.received.max(count),
+                Input::Entries(count) => {
+                    self.received = self.received.max(count);
+                    self.store(count, world);
+                }
                 Input::Join(request) => self.answer(request, world)?,
                 Input::Membership(event) => self.handle_membership(&event, world)?,
                 Input::Rejected(address) => self.reports += u32::from(host_at(address) == KEYLESS),
@@ -224,7 +366,9 @@ impl Replica {
                 request.refuse("not wanted");
             }
             _ if !self.is_leader(&world.log) => request.redirect(world.log.leader),
-            _ if world.random.once_in(8) => world.count("a join is not decided"),
+            _ if self.applied < world.log.len() || world.random.once_in(8) => {
+                world.count("a join is not decided");
+            }
             _ if request.is_known() => {
                 world.count("a join is repeated");
                 request.accept();
@@ -246,12 +390,32 @@ impl Replica {
         Ok(())
     }
 
-    fn handle_membership(&mut self, event: &MembershipEvent, world: &World) -> Result<(), Broken> {
+    fn handle_membership(&mut self, event: &MembershipEvent, world: &mut World) -> Result<(), Broken> {
         match event {
+            MembershipEvent::Learned { .. } | MembershipEvent::Removed { .. }
+                if world.restore_rule == Some(Rule::Histories) =>
+            {
+                return Err(broken!(Histories, "{:?} believes another history: {event}", self.host()));
+            }
+            MembershipEvent::Removed { .. } if world.restore_rule == Some(Rule::Leftovers) => {
+                return Err(broken!(Leftovers, "{:?} believes a leftover: {event}", self.host()));
+            }
+            MembershipEvent::Learned { .. } if world.restore_rule.is_some() && !world.plan.in_pairs => {
+                world.count("a restored minority learns from a leftover");
+            }
             MembershipEvent::Learned { from, roster }
                 if world.plan.in_pairs && !world.log.contains(roster) =>
             {
                 return Err(broken!(Forgery, "{:?} has learned {roster:?} from {from}", self.host()));
+            }
+            MembershipEvent::Learned { from, roster }
+                if world.plan.in_pairs && world.announced.get(from) < Some(&roster.version()) =>
+            {
+                return Err(broken!(Hearsay, "{from} has passed on {roster:?} to {:?}", self.host()));
+            }
+            MembershipEvent::Learned { roster, .. } if world.plan.has(Defect::LearnedRosterRepeated) => {
+                self.hearsay = Some(roster.clone());
+                self.set_roster(world);
             }
             MembershipEvent::Learned { roster, .. } if world.plan.has(Defect::LearnedRosterAdopted) => {
                 let handle = &self.node.as_ref().unwrap().handle;

@@ -12,6 +12,7 @@ use super::node::Node;
 use super::operator::Operator;
 use super::plan::Plan;
 use super::replica::Replica;
+use super::restore::{LEFTOVER, Restore};
 use crate::defects::Defect;
 use crate::faults::{cut, record, spike};
 use crate::rules::{Broken, broken};
@@ -71,7 +72,14 @@ impl Script {
             self.disturb();
         }
         self.heal()?;
-        self.flood()?;
+        // A replica that answers no introductions cannot confirm a roster.
+        if self.cluster.world.plan.legacy.is_none() && self.cluster.world.random.once_in(2) {
+            self.switch_off_removed();
+            self.hand_off()?;
+            self.restore()?;
+        } else {
+            self.flood()?;
+        }
         self.stop()
     }
 
@@ -99,7 +107,7 @@ impl Script {
     fn disturb(&mut self) {
         let (now, network) = (self.now(), self.cluster.world.network.clone());
         let random = &mut self.cluster.world.random;
-        let (index, kind) = (random.below(self.cluster.replicas.len()), random.below(32));
+        let (index, kind) = (random.below(self.cluster.replicas.len()), random.below(35));
         let until = now + random.pick(&[10, 500, 1_200, 3_000, 9_000]) * MILLISECOND;
         let (host, key_step) = (self.cluster.replicas[index].host(), self.operator.key_step);
         let period = (self.instant(now), self.instant(until.min(now + 2 * SECOND)));
@@ -146,6 +154,11 @@ impl Script {
                 let target = cluster.draw_contact();
                 clients.flood_with_key(cluster, target, (key_step, false), period);
             }
+            (30, _) if cluster.world.random.once_in(2) => {
+                record(&network, "all members restart");
+                cluster.restart_all();
+            }
+            (31..33, _) => Operator::roll_back(cluster, index),
             _ => operator.joinings.iter_mut().for_each(|joining| joining.crash(cluster)),
         }
     }
@@ -212,7 +225,7 @@ impl Script {
     }
 
     /// Whether `replica` knows no present address, and asks none from its file because it links with a majority of
-    /// other removed voters. Consensus would not have removed so many without their knowledge, but the toy log does.
+    /// other removed voters.
     fn has_stale_majority(&self, replica: &Replica) -> bool {
         let Some(node) = &replica.node else { return false };
         let (roster, peers) = (node.handle.config().nodes, node.links());
@@ -223,6 +236,56 @@ impl Script {
             voters.clone().filter(|&id| id == replica.member.id || peers.iter().any(|&(peer, _)| peer == id));
         linked.count() > voters.count() / 2
             && !present.any(|address| roster.iter().any(|entry| entry.address == *address))
+    }
+
+    /// Runs until `check` passes, for at most [`HEALED_WITHIN`].
+    fn wait_for(&mut self, check: impl Fn(&Cluster) -> Result<(), Broken>) -> Result<(), Broken> {
+        let deadline = self.now() + HEALED_WITHIN;
+        while check(&self.cluster).is_err() && self.now() < deadline {
+            self.run_for(50 * TICK)?;
+        }
+        check(&self.cluster)
+    }
+
+    fn switch_off_removed(&mut self) {
+        for index in (0..self.cluster.replicas.len()).rev() {
+            if !self.cluster.replicas[index].is_member(&self.cluster.world.log) {
+                self.cluster.switch_off(index);
+            }
+        }
+    }
+
+    /// Hands off one member. Its successor must keep the links, also with members that its file lacks.
+    fn hand_off(&mut self) -> Result<(), Broken> {
+        self.run_for(20 * TICK)?;
+        let index = self.cluster.world.random.below(self.cluster.replicas.len());
+        let node = self.cluster.replicas[index].node.as_mut().unwrap();
+        let before = node.links();
+        node.begin_hand_off();
+        node.schedule();
+        self.run_for(SECOND)?;
+        let (replica, world) = (&self.cluster.replicas[index], &self.cluster.world);
+        let after = replica.node.as_ref().unwrap().links();
+        for link in before {
+            let Some(peer) = world.log.latest().get(link.0) else { continue };
+            // A successor that knows only its file renews a link to another address.
+            if !after.contains(&link) && !replica.started_with_stale_entry(peer) {
+                return Err(broken!(HandOffs, "{:?} has lost its link with {}", replica.host(), peer.id));
+            }
+            if replica.file.iter().all(|node| node.id != peer.id) {
+                world.count("a successor keeps a link that its file lacks");
+            }
+        }
+        self.wait_for(Cluster::check_linked)
+    }
+
+    /// Takes the whole cluster back in time, next to a leftover process.
+    fn restore(&mut self) -> Result<(), Broken> {
+        let Some(restore) = Restore::begin(&mut self.cluster, self.operator.key_step) else { return Ok(()) };
+        self.run_for(3 * SECOND)?;
+        self.wait_for(|cluster| restore.check(cluster).and_then(|()| cluster.check_linked()))?;
+        self.run_for(2 * SECOND)?;
+        restore.check(&self.cluster)
     }
 
     /// Floods one member with introductions, and resets one of its links meanwhile. No other link may be affected.
@@ -255,6 +318,7 @@ impl Script {
     /// Shuts all replicas down, with introductions in flight.
     fn stop(&mut self) -> Result<(), Broken> {
         self.cluster.crash(PHANTOM);
+        self.cluster.crash(LEFTOVER);
         (0..self.cluster.replicas.len()).for_each(|index| self.cluster.shut_down(index));
         let processes: Vec<_> = self.cluster.others.iter().map(|node| node.id).collect();
         let deadline = self.now() + STOPPED_WITHIN;

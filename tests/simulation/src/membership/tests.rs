@@ -106,8 +106,10 @@ fn a_stale_member_tells_the_former_owner_of_the_leaders_id() {
     log.commit(ReplicaId(2), Some(member(2, 4, 2)));
     log.commit(ReplicaId(3), None);
     log.leader = ReplicaId(2);
+    // With replica 3, it is the majority that has stored the first change.
+    bench.cluster.replicas[0].store(2, &mut bench.cluster.world);
     let mut leader = Replica::new(member(2, 4, 2), Vec::new(), 0);
-    (leader.received, leader.applied) = (4, 4);
+    leader.reset_log(4);
     bench.cluster.replicas.push(leader);
     bench.run(8_000);
     assert!(bench.cluster.replicas[1].is_told, "its link keeps the leader out");
@@ -133,7 +135,7 @@ fn a_key_that_is_retired_during_an_introduction_gets_no_roster_and_passes_none()
     bench.call((9, 1), &Request::Roster(bench.next_roster()), HANDSHAKE);
     bench.call((8, 1), &Request::Roster(CommittedRoster::default()), HANDSHAKE);
     bench.run(300);
-    assert!(matches!(bench.reply(), Some(Reply::Roster(_))), "a stall alone does no harm");
+    assert!(matches!(bench.reply(), Some(Reply::Confirmed(_))), "a stall alone does no harm");
     bench.cluster.replicas[0].key_step = ROTATION_STEPS;
     bench.cluster.replicas[0].reload(&bench.cluster.world.plan);
     bench.run(50);
@@ -151,7 +153,7 @@ fn one_holder_of_pair_secrets_cannot_use_up_the_quota() {
     }
     bench.run(200);
     bench.call((9, 1), &request, 0);
-    assert_eq!(bench.reply(), Some(Reply::Roster(bench.cluster.world.log.latest().clone())));
+    assert_eq!(bench.reply(), Some(Reply::Confirmed(bench.cluster.world.log.latest().clone())));
 }
 
 #[test]
@@ -159,8 +161,13 @@ fn only_the_leader_refuses_a_joiner_at_the_address_of_a_member() {
     let mut bench = Bench::new(3, true);
     bench.call((9, 2), &join(3), 0);
     assert_eq!(bench.reply(), Some(Reply::Redirect(ReplicaId(1), address_of(HostId(1)).into())));
-    bench.call((9, 1), &join(3), 0);
-    assert_eq!(bench.reply(), Some(Reply::refused("10.0.0.4:7400 is the address of replica 3")));
+    // The leader leaves some joins undecided.
+    let mut replies = (0..10).map(|_| {
+        bench.call((9, 1), &join(3), 0);
+        bench.reply()
+    });
+    let decision = replies.find(|reply| *reply != Some(Reply::Retry)).flatten();
+    assert_eq!(decision, Some(Reply::refused("10.0.0.4:7400 is the address of replica 3")));
 }
 
 #[test]
@@ -189,6 +196,6 @@ fn closing_an_introduction_never_loses_its_reply() {
     let mut bench = Bench::new(1, false);
     for _ in 0..20 {
         bench.call((9, 1), &Request::Roster(CommittedRoster::default()), 0);
-        assert!(matches!(bench.reply(), Some(Reply::Roster(_))));
+        assert!(matches!(bench.reply(), Some(Reply::Confirmed(_))));
     }
 }

@@ -126,6 +126,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
         // A node whose removal has not committed is still needed, if only as the leader that commits it. As a standby,
         // it shows the cluster that a change is pending.
         let mut linked = self.members(&effective);
+        // The same holds for a voter that is leaving in a joint membership, which would otherwise equal the committed one.
+        let next_voters = effective.membership().get_joint_config().last();
+        let leaving =
+            effective.voter_ids().filter(|id| next_voters.is_some_and(|voters| !voters.contains(id)));
+        for replica in leaving.filter_map(|id| self.directory.locate(&id, effective.get_node(&id)?)) {
+            if let Some(member) = linked.iter_mut().find(|member| member.address == replica.address) {
+                member.role = Role::Standby;
+            }
+        }
         for member in roster.members() {
             if is_free(&linked, member.id, &member.address) {
                 linked.push(Member::new(member.id, member.address.clone(), Role::Standby, member.joined));

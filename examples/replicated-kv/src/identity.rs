@@ -44,11 +44,11 @@ impl Identity {
                 let joiner = Joiner { id: replica.map(|replica| replica.0), has_log: !log.is_pristine() };
                 let owns_id = replica.is_some() && storage::owner_id(directory) == replica;
                 let data = JoinData { joiner, owns_id };
-                let joined = join(&file, member, arguments.advertise.as_ref(), data).await?;
-                file = file.with_nodes(joined.roster.nodes()).map_err(|errors| errors.to_string())?;
+                let entry = join(&file, member, arguments.advertise.as_ref(), data).await?;
+                file = file.with_nodes(entry.roster.nodes()).map_err(|errors| errors.to_string())?;
                 // The members from the join are newer than any in the log.
                 stored = StoredMembership::default();
-                (joined.member.id, ClusterOptions::new(joined.member.id).joined_in(joined.roster))
+                (entry.member.id, ClusterOptions::new(entry.member.id).joined_in(entry.roster))
             }
             _ => {
                 let replica = replica.ok_or_else(|| missing_id(arguments))?;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use replink_tokio::{CommittedRoster, Config};
+use replink_tokio::{CommittedRoster, Config, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -204,7 +204,7 @@ impl Probation {
     /// Returns the other member of a cluster of two. No majority can confirm it, but nothing commits without it.
     fn only_partner(&self, survey: &Survey) -> Option<u64> {
         let members = survey.roster.as_ref()?.members().iter();
-        let voters = members.filter(|member| member.role == replink_tokio::Role::Voter);
+        let voters = members.filter(|member| member.role == Role::Voter);
         match voters.map(|member| u64::from(member.id.0)).collect::<Vec<_>>()[..] {
             [own, other] | [other, own] if own == self.store.id => Some(other),
             _ => None,

@@ -11,7 +11,7 @@ use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorageExt;
 use replink_ops::{Monitor, Observer, Reloader, Systemd};
-use replink_tokio::{ClusterOptions, Config, Incoming};
+use replink_tokio::{ClusterOptions, Config, Incoming, ReplicaId};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -122,12 +122,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let settings = Settings::load(&arguments, &file)?;
     let metrics_address = settings.metrics.as_ref().map(MetricsAddress::resolve).transpose()?;
     let (directory, is_successor) = (settings.directory.clone(), arguments.take_over);
-    let replica = settings.replica.or_else(|| storage::owner_id(&directory));
-    match replica {
-        Some(replica) => drop(storage::is_claimed(&directory, &file.name, replica)?),
-        None if arguments.join.is_none() || is_successor => return Err(missing_id(&arguments).into()),
-        None => {}
-    }
+    let replica = known_replica(&arguments, &settings, &file.name)?;
     if is_successor {
         upgrade::check_bind(TcpListener::bind(settings.http).await)
             .map_err(|error| format!("cannot serve HTTP on {}: {error}", settings.http))?;
@@ -160,10 +155,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let (id, reader, ending) = (u64::from(replica.0), state.reader(), state.ending());
     let started_empty = log.is_pristine();
     // The leader has checked that a joiner is new. Any other replica with an empty log may have lost its disk.
-    if started_empty && arguments.join.is_none() {
-        storage::begin_probation(&directory)?;
-    }
-    let is_on_probation = storage::is_on_probation(&directory)?;
+    let is_on_probation = storage::update_probation(&directory, started_empty && arguments.join.is_none())?;
     let trusted = watch::Sender::new(if is_on_probation { Trusted::Nobody } else { Trusted::Everybody });
     if !founders.is_empty() {
         tracing::info!("the log is empty; the founders are replicas {:?}", founders.keys());
@@ -171,15 +163,10 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     }
     let config = raft_config(name, settings.snapshot_entries, is_successor, is_on_probation)?;
     let progress = log.progress();
-    let Services { raft, leader, observer } = network::start(
-        (peers.clone(), incoming),
-        config,
-        (log, state),
-        &directory,
-        address.to_string(),
-        trusted.subscribe(),
-    )
-    .await?;
+    let cluster = (peers.clone(), incoming);
+    let Services { raft, leader, observer } =
+        network::start(cluster, config, (log, state), &directory, address.to_string(), trusted.subscribe())
+            .await?;
     tokio::spawn(leader.clone().report_reverted_logs());
     tokio::spawn(leader.clone().complete_abandoned_changes(CHANGE_STEP_TIMEOUT));
     let (reloads, requested_reloads) = mpsc::channel(1);
@@ -232,6 +219,21 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     // Cancel snapshots only after Raft has stopped, or it would treat the cancellation as a disk failure.
     ending.begin();
     stop_cluster(&peers, reason, &systemd).await
+}
+
+/// Returns the replica's ID, unless a join has yet to choose it. Fails if the directory has another owner.
+fn known_replica(
+    arguments: &ServeArguments,
+    settings: &Settings,
+    cluster: &str,
+) -> Result<Option<ReplicaId>, Failure> {
+    let replica = settings.replica.or_else(|| storage::owner_id(&settings.directory));
+    match replica {
+        Some(replica) => drop(storage::is_claimed(&settings.directory, cluster, replica)?),
+        None if arguments.join.is_none() || arguments.take_over => return Err(missing_id(arguments).into()),
+        None => {}
+    }
+    Ok(replica)
 }
 
 /// Serves the replica's probation, if it has one. Returns only if that fails.

@@ -124,13 +124,12 @@ pub(crate) fn owner_id(directory: &Path) -> Option<ReplicaId> {
     read_owner(directory, OWNER_SLACK_BYTES).ok()?.split(' ').nth(1)?.parse().ok().map(ReplicaId)
 }
 
-/// Records that the replica in `directory` must not vote.
-pub(crate) fn begin_probation(directory: &Path) -> io::Result<()> {
-    File::create(directory.join(PROBATION))?.sync_all()?;
-    File::open(directory)?.sync_all()
-}
-
-pub(crate) fn is_on_probation(directory: &Path) -> io::Result<bool> {
+/// Returns whether the replica in `directory` is on probation, after recording it if a new one `begins`.
+pub(crate) fn update_probation(directory: &Path, begins: bool) -> io::Result<bool> {
+    if begins {
+        File::create(directory.join(PROBATION))?.sync_all()?;
+        File::open(directory)?.sync_all()?;
+    }
     directory.join(PROBATION).try_exists()
 }
 

@@ -57,7 +57,7 @@ impl Replica {
 }
 
 impl Cluster {
-    /// Starts `founders` replicas and waits for a leader.
+    /// Starts `founders` replicas and waits until all of them vote and have a leader.
     pub(crate) fn start(founders: u8) -> Self {
         Self::start_with(founders, "")
     }
@@ -68,11 +68,15 @@ impl Cluster {
         for id in 0..founders {
             cluster.launch(id);
         }
+        for id in 0..founders {
+            cluster.wait_until_voting(id);
+        }
         cluster.leader();
         cluster
     }
 
-    fn prepare(founders: u8, link: &'static str) -> Self {
+    /// Writes the files of `founders` replicas, without starting any.
+    pub(crate) fn prepare(founders: u8, link: &'static str) -> Self {
         static CLUSTERS: AtomicU8 = AtomicU8::new(0);
         let [.., high, low] = std::process::id().to_be_bytes();
         // All of 127.0.0.0/8 is loopback. A range derived from the process ID avoids clashes with other
@@ -216,6 +220,24 @@ impl Cluster {
         let mut child = self.replica(id).child.take().expect("the replica is running");
         child.kill().unwrap();
         child.wait().unwrap();
+    }
+
+    /// Returns the data directory of replica `id`.
+    pub(crate) fn data(&self, id: u8) -> PathBuf {
+        self.directory.path().join(format!("data-{id}"))
+    }
+
+    /// Kills a replica and deletes its data.
+    pub(crate) fn wipe(&mut self, id: u8) {
+        self.kill(id);
+        fs::remove_dir_all(self.data(id)).unwrap();
+    }
+
+    /// Waits for the end of the probation that follows a start with an empty directory.
+    pub(crate) fn wait_until_voting(&self, id: u8) {
+        wait_for("the end of a probation", TIMEOUT, || {
+            (!self.data(id).join("probation").exists()).then_some(())
+        });
     }
 
     /// Stops a replica with SIGTERM and checks that it exits cleanly.

@@ -7,6 +7,7 @@
 )]
 
 mod checker_tests;
+mod churn;
 mod client;
 mod cluster;
 mod faults;
@@ -18,6 +19,7 @@ mod load;
 mod membership;
 mod page;
 mod proxy;
+mod recovery;
 mod store;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

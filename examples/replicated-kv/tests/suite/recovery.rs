@@ -1,0 +1,298 @@
+//! Tests of lost disks, backups, and processes that are left over from another history.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Output};
+use std::thread;
+
+use replink_tests::children::Guard;
+
+use super::membership::KEY;
+use super::{Cluster, TIMEOUT, exclusive, request, wait_for};
+
+fn put(cluster: &Cluster, id: u8, key: &str) {
+    let path = format!("/kv/{key}");
+    wait_for("a write", TIMEOUT, || (cluster.send(id, "PUT", &path, b"1").status == 204).then_some(()));
+}
+
+/// Returns the keys in the first successful read at replica `id`.
+fn keys(cluster: &Cluster, id: u8) -> Vec<String> {
+    wait_for("a read", TIMEOUT, || {
+        let response = cluster.send(id, "GET", "/kv", b"");
+        (response.status == 200).then(|| serde_json::from_slice(&response.body).unwrap())
+    })
+}
+
+fn history(cluster: &Cluster, id: u8) -> String {
+    wait_for("a history", TIMEOUT, || Some(cluster.status(id)?["history"].as_str()?.to_owned()))
+}
+
+fn wait_for_log(cluster: &Cluster, id: u8, text: &str) {
+    wait_for(text, TIMEOUT, || cluster.log(id).contains(text).then_some(()));
+}
+
+fn join(cluster: &mut Cluster, id: u8) {
+    cluster.configure(id, KEY, false);
+    cluster.start_proxy(id);
+    cluster.launch_joining(id, 0);
+}
+
+/// Copies the data directory of the stopped replica `id` to `to`.
+fn back_up(cluster: &Cluster, id: u8, to: &Path) {
+    fs::create_dir(to).unwrap();
+    for file in fs::read_dir(cluster.data(id)).unwrap().map(Result::unwrap) {
+        if file.file_type().unwrap().is_file() {
+            fs::copy(file.path(), to.join(file.file_name())).unwrap();
+        }
+    }
+}
+
+fn replace_data(cluster: &Cluster, id: u8, with: &Path) {
+    fs::remove_dir_all(cluster.data(id)).unwrap();
+    fs::rename(with, cluster.data(id)).unwrap();
+}
+
+fn restore(config: &Path, from: &Path, to: &Path) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_replicated-kv"));
+    command.arg("restore").arg("--config").arg(config).arg("--from").arg(from).arg("--to").arg(to);
+    command.output_guarded().unwrap()
+}
+
+fn assert_fails(output: &Output, expected: &str) {
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains(expected), "{error}");
+}
+
+/// Only replicas 0 and 1 have the write. With the vote of replica 1, replica 2 would lead without it.
+#[test]
+fn wiped_voter_does_not_elect_a_replica_that_lacks_a_write() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    put(&cluster, 2, "first");
+    assert_eq!(keys(&cluster, 2), ["first"]);
+    cluster.kill(2);
+    put(&cluster, 0, "paid");
+    cluster.kill(0);
+    cluster.wipe(1);
+    cluster.launch(1);
+    cluster.launch(2);
+    wait_for_log(&cluster, 1, "its cluster exists");
+    // Its log is no longer empty, so only the record of its probation can hold it back now.
+    cluster.kill(1);
+    cluster.launch(1);
+    assert_eq!(cluster.send(2, "GET", "/kv/paid", b"").status, 503);
+
+    cluster.launch(0);
+    cluster.wait_until_voting(1);
+    cluster.kill(0);
+    for id in [1, 2] {
+        assert_eq!(keys(&cluster, id), ["first", "paid"]);
+    }
+}
+
+/// Its file lists no other replica, so it depends on their announcements.
+#[test]
+fn wiped_sole_founder_does_not_found_a_second_cluster() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(1);
+    put(&cluster, 0, "first");
+    let original = history(&cluster, 0);
+    // With one other voter, no majority can confirm a leader without the founder. With two, one can.
+    for members in [&[0, 1][..], &[0, 1, 2]] {
+        join(&mut cluster, *members.last().unwrap());
+        cluster.wait_until_healthy(members);
+        put(&cluster, 0, "first");
+        for &id in members {
+            keys(&cluster, id);
+        }
+        cluster.wipe(0);
+        // A longer backoff makes it listen for longer, which a slow machine needs.
+        let file = fs::read_to_string(cluster.config_path(0)).unwrap();
+        fs::write(cluster.config_path(0), file.replace("\"300ms\"", "\"30s\"")).unwrap();
+        cluster.launch(0);
+        assert_eq!(keys(&cluster, 0), ["first"]);
+        assert_eq!(history(&cluster, 0), original);
+        cluster.wait_until_voting(0);
+    }
+}
+
+/// The founder cannot know of the other member, which is down when it starts.
+#[test]
+fn second_cluster_of_a_wiped_founder_is_not_ready_and_stays_apart() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(1);
+    join(&mut cluster, 1);
+    cluster.wait_until_healthy(&[0, 1]);
+    history(&cluster, 1);
+    put(&cluster, 1, "first");
+    keys(&cluster, 1);
+    cluster.stop(1);
+    cluster.wipe(0);
+    let metrics = SocketAddr::new(cluster.address(0).ip(), 9400);
+    let file = fs::read_to_string(cluster.config_path(0)).unwrap();
+    fs::write(cluster.config_path(0), format!("{file}\n[store]\nmetrics = '{metrics}'\n")).unwrap();
+    cluster.launch(0);
+    history(&cluster, 0);
+    let readiness = || request(metrics, "GET", "/readyz", b"", TIMEOUT).unwrap().status;
+    assert_eq!(readiness(), 200);
+
+    cluster.launch_joining(1, 0);
+    wait_for("the founder not to be ready", TIMEOUT, || (readiness() == 503).then_some(()));
+    for id in [0, 1] {
+        wait_for_log(&cluster, id, "another history");
+    }
+}
+
+#[test]
+fn founding_can_be_forbidden() {
+    let mut cluster = Cluster::start(1);
+    cluster.wipe(0);
+    let file = fs::read_to_string(cluster.config_path(0)).unwrap();
+    fs::write(cluster.config_path(0), format!("{file}\n[store]\nfounding = false\n")).unwrap();
+    cluster.launch(0);
+    assert_eq!(cluster.send(0, "PUT", "/kv/a", b"1").status, 503);
+}
+
+#[test]
+fn founder_that_starts_late_becomes_a_voter() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::prepare(3, "");
+    cluster.launch(0);
+    cluster.launch(1);
+    // It will need a snapshot, which must carry the history.
+    let leader = cluster.leader();
+    let http = cluster.http(leader);
+    let write = move || request(http, "PUT", "/kv/first", b"1", TIMEOUT).is_ok_and(|put| put.status == 204);
+    thread::scope(|scope| {
+        for _ in 0..16 {
+            scope.spawn(move || (0..22).for_each(|_| wait_for("a write", TIMEOUT, || write().then_some(()))));
+        }
+    });
+    let original = history(&cluster, 0);
+    cluster.launch(2);
+    cluster.wait_until_voting(2);
+    assert_eq!(history(&cluster, 2), original);
+    cluster.kill(0);
+    put(&cluster, 2, "second");
+    assert_eq!(keys(&cluster, 2), ["first", "second"]);
+}
+
+#[test]
+fn leader_reports_and_repairs_a_log_that_went_back() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    let backup = cluster.directory.path().join("backup");
+    // After an election, the new leader would not know how long the log has been.
+    wait_for("a leader that stays", TIMEOUT, || {
+        let follower = cluster.follower();
+        cluster.stop(follower);
+        back_up(&cluster, follower, &backup);
+        cluster.launch(follower);
+        for _ in 0..5 {
+            put(&cluster, follower, "later");
+            keys(&cluster, follower);
+        }
+        cluster.kill(follower);
+        replace_data(&cluster, follower, &backup);
+        cluster.launch(follower);
+        assert_eq!(keys(&cluster, follower), ["later"]);
+        (0..3).any(|id| cluster.log(id).contains("has lost part of it")).then_some(())
+    });
+}
+
+/// Plain copies keep the history, so only the restored voters can tell that the newer roster is not theirs.
+#[test]
+fn leftover_stays_out_of_a_store_that_was_copied_back() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    put(&cluster, 0, "first");
+    let root = cluster.directory.path().to_owned();
+    let backup = |id| root.join(format!("backup-{id}"));
+    (0..3).for_each(|id| cluster.stop(id));
+    (0..3).for_each(|id| back_up(&cluster, id, &backup(id)));
+    (0..3).for_each(|id| cluster.launch(id));
+    join(&mut cluster, 3);
+    cluster.wait_until_healthy(&[0, 1, 2, 3]);
+    put(&cluster, 3, "discarded");
+    (0..4).for_each(|id| cluster.stop(id));
+
+    (0..3).for_each(|id| replace_data(&cluster, id, &backup(id)));
+    (0..3).for_each(|id| cluster.launch(id));
+    put(&cluster, 0, "acknowledged");
+    cluster.launch_joining(3, 0);
+    for id in 0..3 {
+        wait_for_log(&cluster, id, "another history");
+        assert_eq!(keys(&cluster, id), ["acknowledged", "first"]);
+    }
+    cluster.wait_until_healthy(&[0, 1, 2]);
+}
+
+/// Replica 2 keeps its old directory. It has a member's ID and address, and the longer log.
+#[test]
+fn restored_store_refuses_a_replica_of_the_old_history() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    let backup = cluster.directory.path().join("backup");
+    let restored = cluster.directory.path().join("restored");
+    put(&cluster, 0, "first");
+    keys(&cluster, 0);
+    let original = history(&cluster, 2);
+    assert_fails(&restore(&cluster.config_path(0), &cluster.data(0), &restored), "stop its replica first");
+    cluster.stop(0);
+    back_up(&cluster, 0, &backup);
+    for _ in 0..20 {
+        put(&cluster, 2, "discarded");
+    }
+    (1..3).for_each(|id| cluster.stop(id));
+
+    assert_fails(&restore(&cluster.config_path(0), &backup.join("missing"), &restored), "cannot read");
+    let output = restore(&cluster.config_path(0), &backup, &restored);
+    assert!(output.status.success(), "{output:?}");
+    assert_fails(&restore(&cluster.config_path(0), &backup, &restored), "give --to a new directory");
+    (0..2).for_each(|id| replace_data(&cluster, id, &restored.join(format!("replica-{id}"))));
+    for id in [2, 0, 1] {
+        cluster.launch(id);
+    }
+    put(&cluster, 0, "acknowledged");
+    assert_ne!(history(&cluster, 0), original);
+    for id in 0..3 {
+        wait_for_log(&cluster, id, "another history");
+    }
+    assert_eq!(cluster.send(2, "PUT", "/kv/stray", b"1").status, 503);
+
+    // The remedy for the leftover is that for a lost disk.
+    cluster.wipe(2);
+    cluster.launch(2);
+    for id in 0..3 {
+        assert_eq!(keys(&cluster, id), ["acknowledged", "first"]);
+    }
+}
+
+#[test]
+fn restore_moves_a_store_to_new_addresses() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    let restored = cluster.directory.path().join("restored");
+    put(&cluster, 0, "first");
+    keys(&cluster, 0);
+    // After a crash, the last writes are only in the log.
+    (0..3).for_each(|id| cluster.kill(id));
+    for id in 0..3 {
+        cluster.reuse_address(id, id + 3);
+        cluster.start_proxy(id);
+    }
+    (0..3).for_each(|id| cluster.configure(id, KEY, true));
+    let output = restore(&cluster.config_path(0), &cluster.data(0), &restored);
+    assert!(output.status.success(), "{output:?}");
+    for id in 0..3 {
+        replace_data(&cluster, id, &restored.join(format!("replica-{id}")));
+        cluster.launch(id);
+    }
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    put(&cluster, 1, "second");
+    cluster.reuse_address(3, 6);
+    join(&mut cluster, 3);
+    assert_eq!(keys(&cluster, 3), ["first", "second"]);
+    assert_eq!(history(&cluster, 3), history(&cluster, 0));
+}

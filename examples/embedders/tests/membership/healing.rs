@@ -6,7 +6,11 @@ use replink_tokio::turmoil::start_cluster;
 use replink_tokio::{Bytes, CommittedRoster, Raw, Received, ReplicaId, Standing};
 use tokio::time::{sleep, timeout};
 
-use crate::world::{A_FEW_RECONNECTS, World, address, file, voter};
+use crate::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter};
+use crate::world::World;
+
+/// A message of the toy log that changes nothing.
+const NO_ENTRIES: &str = r#"[null, {"Stored": 0}]"#;
 
 #[test]
 fn a_stale_replica_finds_a_leader_that_joined_while_it_was_down() {
@@ -14,7 +18,7 @@ fn a_stale_replica_finds_a_leader_that_joined_while_it_was_down() {
         World::test(&[(2, "b"), (3, "c"), (stale, "stale")], |world| {
             world.sim.crash("stale");
             world.add(leader, "leader");
-            world.lead(leader);
+            world.lead("leader");
             world.run_for(Duration::from_secs(10));
             world.sim.bounce("stale");
             world.await_current(&["stale"]);
@@ -24,13 +28,12 @@ fn a_stale_replica_finds_a_leader_that_joined_while_it_was_down() {
 
 #[test]
 fn a_stale_replica_finds_members_at_their_new_addresses() {
-    World::test(&[(2, "b"), (1, "stale")], |world| {
+    World::test(&[(2, "b"), (3, "c"), (1, "stale")], |world| {
         world.sim.crash("stale");
+        world.commit(|members, _| members[1].address = address("moved"));
         world.sim.crash("b");
-        world.history.commit(|members, _| members[1].address = address("moved"));
-        let (log, roster) = (world.log("b").clone(), world.history.last());
-        log.store_identity(roster.members()[1].clone(), 0);
-        world.start("moved", log, file(roster.nodes()), None);
+        world.start("moved", world.log("b").disk(), keys_only(), None);
+        world.lead("moved");
         world.run_for(Duration::from_secs(10));
         world.sim.bounce("stale");
         world.await_current(&["stale"]);
@@ -41,9 +44,12 @@ fn a_stale_replica_finds_members_at_their_new_addresses() {
 fn replace_the_others(world: &mut World) {
     world.add(5, "e");
     world.add(6, "f");
-    world.lead(5);
-    world.remove("b");
-    world.remove("c");
+    world.await_current(&["e"]);
+    world.lead("e");
+    for host in ["b", "c"] {
+        world.remove(host);
+        world.sim.crash(host);
+    }
     world.await_current(&["e", "f"]);
 }
 
@@ -53,11 +59,11 @@ fn a_replica_returns_after_every_other_member_was_replaced() {
         world.sim.crash("stale");
         replace_the_others(world);
         // The members cannot announce themselves, because they do not reach this replica at the address that they know.
-        world.history.commit(|members, _| members[0].address = address("unreachable"));
+        world.commit(|members, _| members[0].address = address("unreachable"));
         world.await_current(&["e", "f"]);
         world.sim.bounce("stale");
-        world.run_for(2 * A_FEW_RECONNECTS);
-        assert!(!world.log("stale").is_current());
+        world.run_for(AN_INQUIRY);
+        assert!(!world.is_current("stale"));
 
         world.add_to_file("stale", voter(200, "f", 0)); // The id in the file does not matter.
         world.sim.bounce("stale");
@@ -70,26 +76,44 @@ fn a_replica_that_was_removed_while_it_was_away_is_told_so() {
     for is_id_reused in [false, true] {
         for id in [1, 9] {
             World::test(&[(2, "b"), (3, "c"), (id, "removed")], |world| {
+                world.sim.crash("removed");
                 world.remove("removed");
                 if is_id_reused {
                     world.add(id, "successor");
                 }
                 world.await_current(&["b", "c"]);
                 world.sim.bounce("removed");
-                world.run_until(2 * A_FEW_RECONNECTS, |world| world.log("removed").is_stopped());
-                assert!(!is_id_reused || !world.log("successor").is_stopped());
+                assert_eq!(world.await_outcome("removed"), Ok(()));
+                if is_id_reused {
+                    world.await_current(&["successor"]);
+                }
             });
         }
     }
 }
 
 #[test]
+fn a_replica_stops_once_it_has_committed_its_own_removal() {
+    World::test(&[(1, "a"), (2, "b"), (3, "c")], |world| {
+        world.remove("a");
+        assert_eq!(world.await_outcome("a"), Ok(()));
+
+        // No peer is left to tell it again.
+        world.sim.crash("b");
+        world.sim.crash("c");
+        world.sim.bounce("a");
+        world.run_for(Duration::from_millis(100));
+        assert_eq!(world.await_outcome("a"), Ok(()));
+    });
+}
+
+#[test]
 fn a_learned_member_exchanges_messages_but_is_no_peer_and_expires() {
-    World::test(&[(2, "b")], |world| {
-        world.history.commit(|members, version| members.push(voter(1, "stale", version)));
+    World::test(&[(2, "b"), (3, "c")], |world| {
+        world.commit(|members, version| members.push(voter(1, "stale", version)));
+        let first = world.roster();
         world.add(4, "leader");
-        world.lead(4);
-        let first = world.history.rosters.borrow()[1].clone();
+        world.lead("leader");
         world.client("stale", async move {
             let (cluster, mut incoming) = start_cluster::<Raw>(file(first.nodes()), ReplicaId(1), 0).await?;
             assert_eq!(cluster.set_roster(first.nodes(), first)?, Standing::Member);
@@ -98,13 +122,17 @@ fn a_learned_member_exchanges_messages_but_is_no_peer_and_expires() {
             let learned = || cluster.stats().membership.unwrap().learned.len();
 
             sleep(Duration::from_secs(70)).await; // The members confirm their roster meanwhile.
-            cluster.send(ReplicaId(4), &Bytes::from("0")).await?;
-            assert_eq!(cluster.peers().iter().map(|peer| peer.id).collect::<Vec<_>>(), [ReplicaId(2)]);
-            assert_eq!((cluster.stats().peers.len(), learned()), (1, 1));
-            assert!(cluster.broadcast(&Bytes::from("0")).is_empty());
+            cluster.send(ReplicaId(4), &Bytes::from(NO_ENTRIES)).await?;
+            assert_eq!(
+                cluster.peers().iter().map(|peer| peer.id).collect::<Vec<_>>(),
+                [ReplicaId(2), ReplicaId(3)]
+            );
+            assert_eq!((cluster.stats().peers.len(), learned()), (2, 1));
+            assert!(cluster.broadcast(&Bytes::from(NO_ENTRIES)).is_empty());
 
-            turmoil::partition("stale", "b");
-            turmoil::partition("stale", "leader");
+            for host in ["b", "c", "leader"] {
+                turmoil::partition("stale", host);
+            }
             sleep(Duration::from_secs(61)).await;
             assert_eq!(learned(), 0);
             Ok(())

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use replink_tokio::transport::handshake::Secret;
 use replink_tokio::turmoil::{join, start_cluster};
-use replink_tokio::{CommittedRoster, Config, Join, JoinError, Member, Raw, Received, ReplicaId};
+use replink_tokio::{CommittedRoster, Config, Join, JoinError, Raw, Received, ReplicaId};
 
-use crate::world::{A_FEW_RECONNECTS, World, address, file, voter};
-
-fn keys_only() -> Config {
-    file(Vec::<Member>::new())
-}
+use crate::log::{Disk, Log};
+use crate::recipe::run;
+use crate::simulation::{
+    A_FEW_RECONNECTS, AN_INQUIRY, SimulatedListener, Simulation, address, file, keys_only, voter,
+};
+use crate::world::World;
 
 #[test]
 fn replicas_that_join_at_once_through_any_member_get_different_ids() {
@@ -19,9 +20,9 @@ fn replicas_that_join_at_once_through_any_member_get_different_ids() {
         for (host, member) in hosts.into_iter().zip(["a", "b"].into_iter().cycle()) {
             world.join(host, member);
         }
-        world.run_until(A_FEW_RECONNECTS, |world| hosts.iter().all(|host| world.log(host).has_identity()));
+        world.run_until(AN_INQUIRY, |world| hosts.iter().all(|host| world.id(host).is_some()));
         world.await_current(&hosts);
-        let ids: Vec<_> = world.history.last().members().iter().map(|member| member.id.0).collect();
+        let ids: Vec<_> = world.roster().members().iter().map(|member| member.id.0).collect();
         assert_eq!(ids, [1, 2, 3, 4, 5, 6, 7, 8]);
         let is_linked = |world: &World, host| {
             world
@@ -37,15 +38,11 @@ fn replicas_that_join_at_once_through_any_member_get_different_ids() {
 fn a_joiner_that_crashes_halfway_becomes_one_member() {
     World::test(&[(1, "a")], |world| {
         world.join("b", "a");
-        world.run_until(A_FEW_RECONNECTS, |world| world.history.last().version() == 1);
-        world.sim.crash("b");
-        world.log("b").lose_identity();
-        world.sim.bounce("b");
+        world.run_until(A_FEW_RECONNECTS, |world| world.roster().version() == 2);
+        world.restart_on("b", Disk::default());
         world.await_current(&["b"]);
-        assert_eq!(
-            (world.history.last().members().len(), world.log("b").identity().member.id),
-            (2, ReplicaId(2))
-        );
+        assert_eq!(world.roster().members().len(), 2);
+        assert_eq!(world.id("b"), Some(ReplicaId(2)));
     });
 }
 
@@ -53,9 +50,42 @@ fn a_joiner_that_crashes_halfway_becomes_one_member() {
 fn a_joiner_replays_rosters_in_which_another_member_had_its_id() {
     World::test(&[(1, "a"), (2, "b")], |world| {
         world.remove("b");
+        world.sim.crash("b");
         world.add(2, "c");
         world.run_for(A_FEW_RECONNECTS);
-        assert!(!world.log("c").is_stopped());
+        assert!(world.is_current("c"));
+    });
+}
+
+#[test]
+fn a_joiner_that_cannot_listen_is_not_added() {
+    World::test(&[(1, "a")], |world| {
+        world.client("b", async {
+            let _occupied = SimulatedListener::bind(address("b").to_string()).await?;
+            let outcome = run(&Log::default(), keys_only(), address("b"), Some(address("a"))).await;
+            assert!(outcome.is_err());
+            Ok(())
+        });
+        assert_eq!(world.log("a").last_index(), 1);
+    });
+}
+
+#[test]
+fn joiners_link_after_a_full_restart_that_loses_the_commit_index() {
+    World::test(&[(1, "a")], |world| {
+        let hosts = ["a", "b", "c"];
+        world.join_as_voter("b");
+        world.join_as_voter("c");
+        for host in hosts {
+            world.sim.crash(host);
+            world.log(host).forget_commit_index();
+        }
+        world.lead("c");
+        for host in hosts {
+            world.sim.bounce(host);
+        }
+        world.run_until(AN_INQUIRY, |world| hosts.iter().all(|host| world.log(host).is_settled()));
+        world.await_current(&hosts);
     });
 }
 
@@ -103,6 +133,6 @@ fn a_join_needs_the_key_and_a_member_that_has_opted_in() {
             assert!(error.contains("unknown_key"), "{error}");
             Ok(())
         });
-        assert_eq!(world.history.last().version(), 0);
+        assert_eq!(world.roster().version(), 1);
     });
 }

@@ -1,150 +1,268 @@
-//! A toy log of rosters. The test appoints the leader, and an entry reaches a follower only over a link.
+//! A toy log of rosters. The test appoints the leader.
+//!
+//! An entry reaches a follower only over a link. It commits once a majority of the previous roster's voters has stored it,
+//! and only then does the leader append the next one.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::rc::Rc;
 use std::time::Duration;
 
-use replink_tokio::{Bytes, Cluster, CommittedRoster, Member, Raw, Received, ReplicaId};
+use replink_tokio::transport::config::{Address, NodeConfig};
+use replink_tokio::{Bytes, Cluster, CommittedRoster, HistoryId, Member, Raw, Received, ReplicaId, Role};
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+/// How often the leader looks for work.
 const TICK: Duration = Duration::from_millis(200);
 
-/// What the cluster has committed. An entry's index is its version.
+/// How often an idle leader sends its log.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+
+/// What survives a crash. A clone is a backup.
+#[derive(Clone, Default)]
+pub(crate) struct Disk {
+    identity: Option<Vec<u8>>,
+    /// An entry's version is its index, counted from 1.
+    entries: Vec<CommittedRoster>,
+    /// How many entries are known to be committed.
+    committed: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Message {
+    Append { entries: Vec<CommittedRoster>, committed: usize },
+    Stored(usize),
+}
+
+/// The log of one replica. The test and the simulated host share it.
+#[derive(Clone, Default)]
+pub(crate) struct Log(Rc<RefCell<State>>);
+
 #[derive(Default)]
-pub(crate) struct History {
-    pub(crate) rosters: RefCell<Vec<CommittedRoster>>,
-    pub(crate) leader: Cell<Option<ReplicaId>>,
+struct State {
+    disk: Disk,
+    leader: Option<ReplicaId>,
+    /// The addresses that an operator has put in place of the stored ones.
+    moved: BTreeMap<ReplicaId, Address>,
+    process: Option<Process>,
 }
 
-impl History {
-    pub(crate) fn last(&self) -> CommittedRoster {
-        self.rosters.borrow().last().cloned().unwrap_or_default()
-    }
-
-    /// Commits the members that `change` leaves. It gets the version of the new roster.
-    pub(crate) fn commit(&self, change: impl FnOnce(&mut Vec<Member>, u64)) {
-        let (mut members, version) = (self.last().members().to_vec(), self.rosters.borrow().len() as u64);
-        change(&mut members, version);
-        self.rosters.borrow_mut().push(CommittedRoster::new(version, members));
-    }
+/// What a restart loses.
+struct Process {
+    cluster: Cluster,
+    history: Option<HistoryId>,
+    joiners: VecDeque<Member>,
+    /// How many entries each follower has stored.
+    stored: BTreeMap<ReplicaId, usize>,
+    send_at: Duration,
+    has_changed: bool,
 }
 
-/// What a replica must remember about itself.
-#[derive(Clone)]
-pub(crate) struct Identity {
-    pub(crate) member: Member,
-    /// The version of the roster with which it joined.
-    pub(crate) joined_at: u64,
-}
-
-/// The disk of one replica. It survives a crash.
-#[derive(Clone)]
-pub(crate) struct Log(Rc<Disk>);
-
-struct Disk {
-    history: Rc<History>,
-    identity: RefCell<Option<Identity>>,
-    /// How many entries the replica has received, and how many it has applied.
-    received: Cell<usize>,
-    applied: Cell<usize>,
-    cluster: RefCell<Option<Cluster>>,
-    is_stopped: Cell<bool>,
-}
-
+/// The methods that the recipe calls.
 impl Log {
-    pub(crate) fn new(history: &Rc<History>) -> Self {
-        Self(Rc::new(Disk {
-            history: Rc::clone(history),
-            identity: RefCell::default(),
-            received: Cell::new(0),
-            applied: Cell::new(0),
-            cluster: RefCell::default(),
-            is_stopped: Cell::new(false),
-        }))
+    pub(crate) fn identity(&self) -> Option<Vec<u8>> {
+        self.0.borrow().disk.identity.clone()
     }
 
-    /// Creates the log of a member of the first roster.
-    pub(crate) fn of_founder(history: &Rc<History>, member: Member) -> Self {
-        let log = Self::new(history);
-        log.store_identity(member, 0);
-        log.0.applied.set(1);
-        log
+    pub(crate) fn store_identity(&self, identity: Vec<u8>) {
+        self.0.borrow_mut().disk.identity = Some(identity);
     }
 
-    pub(crate) fn store_identity(&self, member: Member, joined_at: u64) {
-        self.0.identity.replace(Some(Identity { member, joined_at }));
+    pub(crate) fn commit_with_identity(&self, roster: CommittedRoster, identity: Vec<u8>) {
+        let disk = &mut self.0.borrow_mut().disk;
+        disk.entries.push(roster);
+        disk.committed = disk.entries.len();
+        disk.identity = Some(identity);
     }
 
-    pub(crate) fn lose_identity(&self) {
-        self.0.identity.take();
-    }
-
-    pub(crate) fn has_identity(&self) -> bool {
-        self.0.identity.borrow().is_some()
-    }
-
-    pub(crate) fn identity(&self) -> Identity {
-        self.0.identity.borrow().clone().unwrap()
+    pub(crate) fn last_index(&self) -> u64 {
+        self.0.borrow().disk.entries.len() as u64
     }
 
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
-        self.0.history.leader.get()
+        self.0.borrow().leader
     }
 
     pub(crate) fn committed_roster(&self) -> CommittedRoster {
-        let last = self.0.applied.get().checked_sub(1);
-        last.map(|index| self.0.history.rosters.borrow()[index].clone()).unwrap_or_default()
+        self.0.borrow().disk.committed_roster()
     }
 
-    pub(crate) fn latest_members(&self) -> Vec<Member> {
-        self.committed_roster().members().to_vec()
+    pub(crate) fn latest_members(&self) -> Vec<NodeConfig> {
+        let state = self.0.borrow();
+        let mut nodes = state.disk.entries.last().map(CommittedRoster::nodes).unwrap_or_default();
+        for node in &mut nodes {
+            if let Some(address) = state.moved.get(&node.id) {
+                node.address = address.clone();
+            }
+        }
+        nodes
+    }
+
+    pub(crate) fn replicate_over(&self, cluster: Cluster, history: Option<HistoryId>) {
+        self.0.borrow_mut().process = Some(Process {
+            cluster,
+            history,
+            joiners: VecDeque::new(),
+            stored: BTreeMap::new(),
+            send_at: Duration::ZERO,
+            has_changed: false,
+        });
     }
 
     pub(crate) fn propose(&self, member: &Member) {
-        let is_taken = |other: &Member| other.id == member.id || other.address == member.address;
-        if !self.0.history.last().members().iter().any(is_taken) {
-            self.0.history.commit(|members, _| members.push(member.clone()));
-        }
+        self.0.borrow_mut().process.as_mut().unwrap().joiners.push_back(member.clone());
     }
 
-    /// Applies the next entry. Meanwhile, a leader sends the length of its log to all members.
+    /// Waits until an entry is stored or committed. Meanwhile, a leader does its work.
     pub(crate) async fn roster_changed(&self) {
-        let disk = &self.0;
-        loop {
-            if self.leader() == Some(self.identity().member.id) {
-                disk.received.set(disk.history.rosters.borrow().len());
-                if let Some(cluster) = &*disk.cluster.borrow() {
-                    cluster.broadcast(&Bytes::from(disk.received.get().to_string()));
-                }
-            }
-            if disk.applied.get() < disk.received.get() {
-                return disk.applied.set(disk.applied.get() + 1);
-            }
+        while !self.poll_changed() {
             sleep(TICK).await;
         }
     }
 
-    pub(crate) fn handle(&self, cluster: &Cluster, received: Received<Raw>) {
-        self.0.cluster.replace(Some(cluster.clone()));
-        if let Received::Message(_, length) = received {
-            self.0.received.set(str::from_utf8(&length).unwrap().parse().unwrap());
+    pub(crate) fn handle(&self, received: Received<Raw>) {
+        let Received::Message(from, bytes) = received else { return };
+        let State { disk, process, .. } = &mut *self.0.borrow_mut();
+        let process = process.as_mut().unwrap();
+        let (history, message): (Option<HistoryId>, Message) = serde_json::from_slice(&bytes).unwrap();
+        if history != process.history {
+            return;
+        }
+        match message {
+            Message::Append { entries, committed } => process.follow(disk, from, &entries, committed),
+            Message::Stored(count) => {
+                process.stored.insert(from, count);
+                if count < disk.entries.len() {
+                    process.send_at = Duration::ZERO;
+                }
+            }
+        }
+    }
+}
+
+/// The methods that the tests call.
+impl Log {
+    pub(crate) fn disk(&self) -> Disk {
+        self.0.borrow().disk.clone()
+    }
+
+    pub(crate) fn replace_disk(&self, disk: Disk) {
+        self.0.borrow_mut().disk = disk;
+    }
+
+    /// Keeps only what a log without a stored commit index can infer: that the last entry but one is committed.
+    pub(crate) fn forget_commit_index(&self) {
+        let disk = &mut self.0.borrow_mut().disk;
+        disk.committed = disk.entries.len() - 1;
+    }
+
+    pub(crate) fn set_leader(&self, leader: Option<ReplicaId>) {
+        self.0.borrow_mut().leader = leader;
+    }
+
+    pub(crate) fn override_address(&self, id: ReplicaId, address: Address) {
+        self.0.borrow_mut().moved.insert(id, address);
+    }
+
+    /// Makes the leader append the members that `change` leaves. It gets the version of the new roster.
+    pub(crate) fn append(&self, change: impl FnOnce(&mut Vec<Member>, u64)) {
+        let State { disk, process, .. } = &mut *self.0.borrow_mut();
+        process.as_mut().unwrap().append(disk, change);
+    }
+
+    pub(crate) fn is_settled(&self) -> bool {
+        self.0.borrow().disk.is_settled()
+    }
+
+    /// Returns the cluster of the last process that has started one.
+    pub(crate) fn cluster(&self) -> Option<Cluster> {
+        self.0.borrow().process.as_ref().map(|process| process.cluster.clone())
+    }
+
+    fn poll_changed(&self) -> bool {
+        let State { disk, process, leader, .. } = &mut *self.0.borrow_mut();
+        let process = process.as_mut().unwrap();
+        if *leader == Some(process.cluster.replica()) && !process.has_changed {
+            process.lead(disk);
+        }
+        mem::take(&mut process.has_changed)
+    }
+}
+
+impl Disk {
+    fn committed_roster(&self) -> CommittedRoster {
+        self.entries[..self.committed].last().cloned().unwrap_or_default()
+    }
+
+    fn is_settled(&self) -> bool {
+        self.committed == self.entries.len()
+    }
+}
+
+impl Process {
+    fn lead(&mut self, disk: &mut Disk) {
+        if disk.is_settled() {
+            self.admit_joiner(disk);
+        } else if self.has_majority(disk) {
+            disk.committed = disk.entries.len();
+            self.has_changed = true;
+            self.send_at = Duration::ZERO;
+        }
+        let now = turmoil::sim_elapsed().unwrap();
+        if self.send_at <= now {
+            self.send_at = now + HEARTBEAT;
+            let message = Message::Append { entries: disk.entries.clone(), committed: disk.committed };
+            self.cluster.broadcast(&self.encode(&message));
         }
     }
 
-    /// Returns the running cluster, once it has had a link.
-    pub(crate) fn cluster(&self) -> Option<Cluster> {
-        self.0.cluster.borrow().clone()
+    fn admit_joiner(&mut self, disk: &mut Disk) {
+        let Some(joiner) = self.joiners.pop_front() else { return };
+        let is_taken = |other: &Member| other.id == joiner.id || other.address == joiner.address;
+        if !disk.committed_roster().members().iter().any(is_taken) {
+            self.append(disk, |members, _| members.push(joiner));
+        }
     }
 
-    pub(crate) fn is_current(&self) -> bool {
-        self.committed_roster() == self.0.history.last()
+    fn append(&mut self, disk: &mut Disk, change: impl FnOnce(&mut Vec<Member>, u64)) {
+        assert!(disk.is_settled(), "one change at a time");
+        let previous = disk.committed_roster();
+        let version = previous.version() + 1;
+        let mut members = previous.members().to_vec();
+        change(&mut members, version);
+        disk.entries.push(CommittedRoster::new(version, members).with_history(self.history));
+        self.has_changed = true;
+        self.send_at = Duration::ZERO;
     }
 
-    pub(crate) fn set_stopped(&self) {
-        self.0.is_stopped.set(true);
+    fn has_majority(&self, disk: &Disk) -> bool {
+        let roster = disk.committed_roster();
+        let voters = roster.members().iter().filter(|member| member.role == Role::Voter);
+        let has_stored = |member: &&Member| {
+            member.id == self.cluster.replica() || self.stored.get(&member.id) == Some(&disk.entries.len())
+        };
+        voters.clone().filter(has_stored).count() > voters.count() / 2
     }
 
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.0.is_stopped.get()
+    /// Stores one more of the leader's entries, so that a replica that is behind replays each roster.
+    fn follow(&mut self, disk: &mut Disk, leader: ReplicaId, entries: &[CommittedRoster], committed: usize) {
+        let common = disk.entries.iter().zip(entries).take_while(|(own, other)| own == other).count();
+        if let Some(entry) = entries.get(common) {
+            assert!(common >= disk.committed, "replica {leader} overwrites a committed entry");
+            disk.entries.truncate(common);
+            disk.entries.push(entry.clone());
+        }
+        let count = entries.len().min(common + 1);
+        let committed = committed.min(count).max(disk.committed);
+        self.has_changed |= count > common || committed > disk.committed;
+        disk.committed = committed;
+        // If the link is down, the leader's next message gets another answer.
+        self.cluster.try_send(leader, &self.encode(&Message::Stored(count))).ok();
+    }
+
+    fn encode(&self, message: &Message) -> Bytes {
+        serde_json::to_vec(&(self.history, message)).unwrap().into()
     }
 }

@@ -1,5 +1,6 @@
 //! Membership with the shard API, on real sockets.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -9,7 +10,9 @@ use std::time::Duration;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::NodeConfig;
-use replink_transport::membership::{CommittedRoster, Join, Member, Standing, join};
+use replink_transport::membership::{
+    CommittedRoster, HistoryId, Join, Member, MembershipEvent, Standing, join,
+};
 use replink_transport::mesh::Role;
 use replink_transport::{Config, Event, Node, NodeOptions, ReplicaId, Shard};
 
@@ -101,5 +104,34 @@ fn log_changes_and_file_changes_do_not_undo_each_other() {
         assert_eq!(changed(), ["cluster.auth secrets"]);
         handle.set_roster(members[..1].to_vec(), CommittedRoster::new(1, members)).unwrap();
         assert_eq!(changed(), ["cluster.nodes"]);
+    });
+}
+
+#[test]
+fn nodes_with_several_shards_report_each_other_as_other_histories() {
+    with_watchdog(|| {
+        let folder = tempfile::tempdir().unwrap();
+        let addresses = free_addresses(2);
+        let members = [0, 1].map(|id| Member::new(ReplicaId(id), addresses[usize::from(id)], Role::Voter, 0));
+        let mut shards = Vec::new();
+        for (member, number) in members.iter().zip(1..) {
+            let roster = CommittedRoster::new(number, members.clone()).with_history(HistoryId::new(number));
+            let mut config = load(folder.path(), "ab").with_nodes(roster.nodes()).unwrap();
+            config.link.lanes = 2;
+            let options = NodeOptions::new(member.id).roster(roster.nodes(), roster);
+            shards.extend(Node::bind(config, options).unwrap().into_shards(2).unwrap());
+        }
+        let mut reported = BTreeSet::new();
+        while reported.len() < 2 {
+            for shard in &mut shards {
+                let mut events = shard.poll(Some(Duration::from_millis(1))).unwrap();
+                while let Some(event) = events.next() {
+                    if let Event::Membership(event) = event {
+                        let MembershipEvent::OtherHistory { from, .. } = event else { panic!("{event}") };
+                        reported.insert(from);
+                    }
+                }
+            }
+        }
     });
 }

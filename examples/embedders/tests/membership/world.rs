@@ -1,156 +1,224 @@
 //! A simulated cluster whose replicas run the recipe.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::marker::PhantomData;
 use std::rc::Rc;
 use std::time::Duration;
 
-use replink_tokio::transport::config::{Address, NodeConfig};
-use replink_tokio::transport::handshake::Secret;
-use replink_tokio::turmoil::start_cluster;
-use replink_tokio::{
-    Cluster, ClusterOptions, Codec, Config, Incoming, Join, Member, ReplicaId, Role, StartError,
-};
+use replink_tokio::transport::config::Address;
+use replink_tokio::transport::node::MembershipStats;
+use replink_tokio::{CommittedRoster, Config, HistoryId, Member, ReplicaId, Role};
 use turmoil::Sim;
 
-use crate::log::{History, Log};
-use crate::recipe::replica;
-
-/// Three times the default `reconnect_max`.
-pub(crate) const A_FEW_RECONNECTS: Duration = Duration::from_secs(6);
-
-thread_local!(static SEED: Cell<u64> = const { Cell::new(0) });
-
-/// Takes the place of `Cluster` in the recipe.
-pub(crate) struct Simulated<C>(PhantomData<C>);
-
-impl<C: Codec> Simulated<C> {
-    pub(crate) async fn start(
-        config: Config,
-        options: ClusterOptions,
-    ) -> Result<(Cluster<C>, Incoming<C>), StartError> {
-        start_cluster(config, options, SEED.get()).await
-    }
-}
-
-pub(crate) fn address(host: &str) -> Address {
-    format!("{host}:7400").parse().unwrap()
-}
-
-pub(crate) fn voter(id: u8, host: &str, joined: u64) -> Member {
-    Member::new(ReplicaId(id), address(host), Role::Voter, joined)
-}
-
-/// Returns a configuration file with these nodes, which may be none.
-pub(crate) fn file(nodes: impl IntoIterator<Item: Into<NodeConfig>>) -> Config {
-    let builder = Config::builder("orders").node(ReplicaId(0), address("unused"));
-    let mut config = builder.shared_secret(Secret::new(vec![7; 32]).unwrap()).build().unwrap();
-    config.nodes = nodes.into_iter().map(Into::into).collect();
-    config
-}
+use crate::log::{Disk, Log};
+use crate::recipe::{Identity, found, run};
+use crate::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter, with_seeds};
 
 pub(crate) struct World {
     pub(crate) sim: Sim<'static>,
-    pub(crate) history: Rc<History>,
-    /// The log and the configuration file of each host.
-    hosts: BTreeMap<&'static str, (Log, Rc<RefCell<Config>>)>,
+    hosts: BTreeMap<&'static str, Host>,
+    leader: &'static str,
+}
+
+struct Host {
+    log: Log,
+    service: Rc<RefCell<Service>>,
+    /// Whether it has been cut off from the appointment of leaders.
+    is_leftover: bool,
+}
+
+/// The arguments with which a host starts the recipe, and how its last run has ended.
+struct Service {
+    config: Config,
+    contact: Option<Address>,
+    outcome: Option<Result<(), String>>,
+}
+
+impl Simulation for World {
+    fn sim(&mut self) -> &mut Sim<'static> {
+        &mut self.sim
+    }
+
+    fn describe(&self) -> String {
+        let describe = |host: &&str| {
+            let stored = self.log(host).last_index();
+            let committed = self.log(host).committed_roster().version();
+            format!(
+                "{host} has stored {stored}, committed {committed}, and ended with {:?}",
+                self.outcome(host)
+            )
+        };
+        self.hosts.keys().map(describe).collect::<Vec<_>>().join("\n")
+    }
 }
 
 impl World {
-    /// Runs `test` with several seeds, on a cluster of these founders. The first one leads.
+    /// Runs `test` with several seeds, on a cluster whose first roster has these voters. The first one leads.
     pub(crate) fn test(founders: &[(u8, &'static str)], test: impl Fn(&mut Self)) {
-        for seed in 0..3 {
-            SEED.set(seed);
-            let mut builder = turmoil::Builder::new();
-            builder
-                .rng_seed(seed)
-                .tick_duration(Duration::from_millis(10))
-                .simulation_duration(Duration::MAX);
-            let sim = builder.max_message_latency(Duration::from_millis(20)).build();
-            let mut world = Self { sim, history: Rc::default(), hosts: BTreeMap::new() };
-            let members: Vec<_> = founders.iter().map(|&(id, host)| voter(id, host, 0)).collect();
-            world.history.commit(|roster, _| roster.clone_from(&members));
-            world.lead(founders[0].0);
-            for (member, &(_, host)) in members.iter().zip(founders) {
-                world.start(
-                    host,
-                    Log::of_founder(&world.history, member.clone()),
-                    file(members.clone()),
-                    None,
-                );
+        with_seeds(|sim| {
+            let mut world = Self { sim, hosts: BTreeMap::new(), leader: founders[0].1 };
+            let members = founders.iter().map(|&(id, host)| voter(id, host, 0));
+            let roster = CommittedRoster::new(1, members).with_history(HistoryId::new(1));
+            for &(id, host) in founders {
+                let log = Log::default();
+                log.commit_with_identity(roster.clone(), identity(id, &roster));
+                world.start(host, log.disk(), file(roster.nodes()), None);
             }
             world.run_for(Duration::from_secs(1));
             test(&mut world);
-        }
-    }
-
-    pub(crate) fn start(&mut self, host: &'static str, log: Log, config: Config, new: Option<Join>) {
-        let config = Rc::new(RefCell::new(config));
-        self.hosts.insert(host, (log.clone(), Rc::clone(&config)));
-        self.sim.host(host, move || {
-            replica(log.clone(), config.borrow().clone(), new.clone().filter(|_| !log.has_identity()))
         });
     }
 
-    /// Starts a replica that has only the key and the address of `member`.
-    pub(crate) fn join(&mut self, host: &'static str, member: &str) {
-        let request = Join::new(address(host), address(member));
-        self.start(host, Log::new(&self.history), file(Vec::<Member>::new()), Some(request));
+    /// Starts the recipe on a new host, or in place of the host's process and disk.
+    pub(crate) fn start(&mut self, host: &'static str, disk: Disk, config: Config, contact: Option<&str>) {
+        let service = Service { config, contact: contact.map(address), outcome: None };
+        if let Some(known) = self.hosts.get_mut(host) {
+            self.sim.crash(host);
+            known.log.replace_disk(disk);
+            known.service.replace(service);
+            known.is_leftover = false;
+            self.sim.bounce(host);
+        } else {
+            let log = Log::default();
+            log.replace_disk(disk);
+            let service = Rc::new(RefCell::new(service));
+            self.hosts
+                .insert(host, Host { log: log.clone(), service: Rc::clone(&service), is_leftover: false });
+            self.sim.host(host, move || serve(log.clone(), Rc::clone(&service), address(host)));
+        }
+        self.lead(self.leader);
     }
 
-    /// Adds a voter with a chosen id, and starts it with the new roster in its file.
+    /// Starts a replica that has an empty disk, the key and the address of `member`.
+    pub(crate) fn join(&mut self, host: &'static str, member: &str) {
+        self.start(host, Disk::default(), keys_only(), Some(member));
+    }
+
+    /// Restarts a host with its usual arguments, on another disk.
+    pub(crate) fn restart_on(&mut self, host: &str, disk: Disk) {
+        self.sim.crash(host);
+        self.log(host).replace_disk(disk);
+        self.sim.bounce(host);
+    }
+
+    /// Begins a new history on `disk`, with `host` as its leader. All other hosts become leftovers.
+    pub(crate) fn found(&mut self, id: u8, host: &'static str, disk: Disk) {
+        for other in self.hosts.values_mut() {
+            other.is_leftover = true;
+        }
+        let log = Log::default();
+        log.replace_disk(disk);
+        found(&log, ReplicaId(id), address(host)).unwrap();
+        self.leader = host;
+        self.start(host, log.disk(), keys_only(), None);
+    }
+
+    /// Makes a host keep its opinion of who leads.
+    pub(crate) fn leave_behind(&mut self, host: &str) {
+        self.hosts.get_mut(host).unwrap().is_leftover = true;
+    }
+
+    /// Has the leader commit the members that `change` leaves. It gets the version of the new roster.
+    #[track_caller]
+    pub(crate) fn commit(&mut self, change: impl FnOnce(&mut Vec<Member>, u64)) {
+        self.log(self.leader).append(change);
+        self.run_until(AN_INQUIRY, |world| world.log(world.leader).is_settled());
+    }
+
+    /// Adds a voter with a chosen id, and starts it as if it had joined.
+    #[track_caller]
     pub(crate) fn add(&mut self, id: u8, host: &'static str) {
-        self.history.commit(|members, version| members.push(voter(id, host, version)));
-        let (log, roster) = (Log::new(&self.history), self.history.last());
-        log.store_identity(roster.get(ReplicaId(id)).unwrap().clone(), roster.version());
-        self.start(host, log, file(roster.nodes()), None);
+        self.commit(|members, version| members.push(voter(id, host, version)));
+        let log = Log::default();
+        log.store_identity(identity(id, &self.roster()));
+        self.start(host, log.disk(), keys_only(), None);
         self.await_current(&[host]);
     }
 
-    /// Removes a member, and turns its machine off.
-    pub(crate) fn remove(&mut self, host: &str) {
-        self.history.commit(|members, _| members.retain(|member| member.address != address(host)));
-        self.sim.crash(host);
+    /// Has a replica with an empty disk join, and makes it a voter once it has caught up.
+    #[track_caller]
+    pub(crate) fn join_as_voter(&mut self, host: &'static str) {
+        self.join(host, self.leader);
+        self.await_current(&[host]);
+        self.commit(|members, _| promote(members, host));
+        self.await_current(&[host]);
     }
 
-    pub(crate) fn lead(&self, id: u8) {
-        self.history.leader.set(Some(ReplicaId(id)));
+    #[track_caller]
+    pub(crate) fn remove(&mut self, host: &str) {
+        self.commit(|members, _| members.retain(|member| member.address != address(host)));
+    }
+
+    pub(crate) fn lead(&mut self, host: &'static str) {
+        self.leader = host;
+        let id = self.id(host);
+        for host in self.hosts.values().filter(|host| !host.is_leftover) {
+            host.log.set_leader(id);
+        }
+    }
+
+    /// Returns the id on the host's disk.
+    pub(crate) fn id(&self, host: &str) -> Option<ReplicaId> {
+        match serde_json::from_slice(&self.log(host).identity()?).unwrap() {
+            Identity::Founder { member, .. } => Some(member.id),
+            Identity::Joiner(joined) => Some(joined.member.id),
+        }
+    }
+
+    /// Returns the leader's committed roster.
+    pub(crate) fn roster(&self) -> CommittedRoster {
+        self.log(self.leader).committed_roster()
     }
 
     pub(crate) fn log(&self, host: &str) -> &Log {
-        &self.hosts[host].0
+        &self.hosts[host].log
+    }
+
+    pub(crate) fn stats(&self, host: &str) -> MembershipStats {
+        self.log(host).cluster().unwrap().stats().membership.unwrap()
+    }
+
+    /// Returns how the recipe has ended, or `None` while it runs.
+    pub(crate) fn outcome(&self, host: &str) -> Option<Result<(), String>> {
+        self.hosts[host].service.borrow().outcome.clone()
+    }
+
+    #[track_caller]
+    pub(crate) fn await_outcome(&mut self, host: &str) -> Result<(), String> {
+        self.run_until(AN_INQUIRY, |world| world.outcome(host).is_some());
+        self.outcome(host).unwrap()
     }
 
     pub(crate) fn add_to_file(&self, host: &str, node: Member) {
-        self.hosts[host].1.borrow_mut().nodes.push(node.into());
+        self.hosts[host].service.borrow_mut().config.nodes.push(node.into());
     }
 
-    pub(crate) fn run_for(&mut self, duration: Duration) {
-        let end = self.sim.elapsed() + duration;
-        while self.sim.elapsed() < end {
-            self.sim.step().unwrap();
-        }
+    /// Whether the host runs, and has the leader's committed roster.
+    pub(crate) fn is_current(&self, host: &str) -> bool {
+        self.outcome(host).is_none() && self.log(host).committed_roster() == self.roster()
     }
 
-    #[track_caller]
-    pub(crate) fn run_until(&mut self, limit: Duration, is_reached: impl Fn(&Self) -> bool) {
-        let end = self.sim.elapsed() + limit;
-        while !is_reached(self) {
-            assert!(self.sim.elapsed() < end, "not reached within {limit:?}, with seed {}", SEED.get());
-            self.sim.step().unwrap();
-        }
-    }
-
-    /// Waits until these hosts have the last roster.
     #[track_caller]
     pub(crate) fn await_current(&mut self, hosts: &[&str]) {
-        self.run_until(A_FEW_RECONNECTS, |world| hosts.iter().all(|host| world.log(host).is_current()));
+        self.run_until(AN_INQUIRY, |world| hosts.iter().all(|host| world.is_current(host)));
     }
+}
 
-    /// Runs a program on a new host until it ends.
-    pub(crate) fn client(&mut self, host: &str, program: impl Future<Output = turmoil::Result> + 'static) {
-        self.sim.client(host, async { tokio::time::timeout(Duration::from_secs(300), program).await? });
-        self.sim.run().unwrap();
-    }
+pub(crate) fn promote(members: &mut [Member], host: &str) {
+    members.iter_mut().find(|member| member.address == address(host)).unwrap().role = Role::Voter;
+}
+
+fn identity(id: u8, roster: &CommittedRoster) -> Vec<u8> {
+    let member = roster.get(ReplicaId(id)).unwrap().clone();
+    serde_json::to_vec(&Identity::Founder { member, roster: roster.clone() }).unwrap()
+}
+
+/// Runs the recipe, and records how it has ended.
+async fn serve(log: Log, service: Rc<RefCell<Service>>, address: Address) -> turmoil::Result {
+    service.borrow_mut().outcome = None;
+    let config = service.borrow().config.clone();
+    let contact = service.borrow().contact.clone();
+    let outcome = run(&log, config, address, contact).await;
+    service.borrow_mut().outcome = Some(outcome.map_err(|error| error.to_string()));
+    Ok(())
 }

@@ -154,7 +154,7 @@ impl Histories {
         Answer { confirms, was_settled: disk == Disk::Settled, was_committed: state.is_committed }
     }
 
-    /// Returns the inquiry that is under way, or a new one with the answer of voter 0 itself.
+    /// Returns the running inquiry, or a new one with the answer of voter 0 itself.
     fn inquiry(self, state: &State) -> Inquiry {
         if let Stage::Asking(inquiry) = state.stage {
             return inquiry;

@@ -74,7 +74,7 @@ impl Claims {
         }
     }
 
-    /// Whether no inquiry is under way, and every verdict has been taken.
+    /// Whether no inquiry is running, and every verdict has been taken.
     pub(super) fn is_idle(&self) -> bool {
         matches!(self.state, State::Idle) && self.verdicts.is_empty()
     }

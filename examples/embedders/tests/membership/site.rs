@@ -98,7 +98,7 @@ impl Site {
         self.replica(host).cluster.set_roster(roster.nodes(), roster.clone()).unwrap();
     }
 
-    /// Asserts that these hosts have neither learned a roster nor been told of their removal.
+    /// Asserts that these hosts have neither learned a roster nor reported their removal.
     #[track_caller]
     pub(crate) fn assert_unmoved(&self, hosts: &[&str]) {
         for host in hosts {

@@ -55,7 +55,7 @@ impl Restore {
         let has_removal = cluster.world.random.once_in(2);
         restore.start_leftover(cluster, key_step, has_removal);
         restore.replace_disks(cluster);
-        // A minority that is alone with the leftover believes it. That heals, unless it is told that it is removed.
+        // A minority that is alone with the leftover believes it. It recovers, unless it has reported its own removal.
         if kind != Kind::PlainCopy || !has_removal {
             for replica in &mut cluster.replicas {
                 replica.restart_at =

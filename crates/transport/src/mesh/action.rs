@@ -84,8 +84,8 @@ pub enum Action {
         reason: DownReason,
     },
     /// Notify the embedder that a link was replaced without loss. Emitted instead of [`Action::Down`] when
-    /// both ends have sent all their frames and a successor on the same peer and lane is already up. Nothing
-    /// more is delivered from the old link.
+    /// both ends have sent all their frames and a replacement on the same peer and lane is already up.
+    /// Nothing more is delivered from the old link.
     Renewed {
         /// The old link.
         link: LinkId,
@@ -93,7 +93,7 @@ pub enum Action {
         peer: ReplicaId,
         /// The lane of both links.
         lane: u16,
-        /// The successor.
+        /// The replacement.
         by: LinkId,
     },
     /// Report a warning to the operator.

@@ -11,9 +11,9 @@ use super::DownReason;
 /// traffic.
 const RETIRED_CLOSE_MAX: Duration = Duration::from_secs(60);
 
-/// The longest that an acceptor waits for the successor that its goodbye asked for, even if the old link still
-/// carries traffic.
-const SUCCESSOR_REQUEST_MAX: Duration = Duration::from_secs(60);
+/// The longest that an acceptor waits for the replacement that its goodbye asked for, even if the old link
+/// still carries traffic.
+const REPLACEMENT_REQUEST_MAX: Duration = Duration::from_secs(60);
 
 /// A graceful close, from this end's goodbye until the link is removed.
 pub(super) struct GracefulClose {
@@ -23,11 +23,11 @@ pub(super) struct GracefulClose {
     deadline: Instant,
     /// The upper bound on `deadline`, set while the settings no longer accept this link (D-14).
     retired_until: Option<Instant>,
-    successor: Successor,
+    replacement: Replacement,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Successor {
+enum Replacement {
     None,
     /// This end's goodbye asks the dialer for one. Progress extends the deadline at most `until` then.
     Requested {
@@ -54,9 +54,9 @@ pub(super) fn down_reason(goodbye: GoodbyeReason) -> DownReason {
 
 impl GracefulClose {
     pub(super) fn new(goodbye: GoodbyeReason, deadline: Instant) -> Self {
-        let successor =
-            if goodbye == GoodbyeReason::SUPERSEDED { Successor::Established } else { Successor::None };
-        Self { goodbye, deadline, retired_until: None, successor }
+        let replacement =
+            if goodbye == GoodbyeReason::SUPERSEDED { Replacement::Established } else { Replacement::None };
+        Self { goodbye, deadline, retired_until: None, replacement }
     }
 
     pub(super) fn goodbye(&self) -> GoodbyeReason {
@@ -67,23 +67,23 @@ impl GracefulClose {
         self.deadline
     }
 
-    /// Whether a successor has come up. It may have ended since.
-    pub(super) fn has_successor(&self) -> bool {
-        self.successor == Successor::Established
+    /// Whether a replacement has come up. It may have ended since.
+    pub(super) fn has_replacement(&self) -> bool {
+        self.replacement == Replacement::Established
     }
 
-    pub(super) fn handle_successor(&mut self) {
-        self.successor = Successor::Established;
+    pub(super) fn handle_replacement(&mut self) {
+        self.replacement = Replacement::Established;
     }
 
-    /// Records that the only purpose of this end's goodbye is to get a successor.
-    pub(super) fn request_successor(&mut self, now: Instant) {
-        self.successor = Successor::Requested { until: now + SUCCESSOR_REQUEST_MAX };
+    /// Records that the only purpose of this end's goodbye is to get a replacement.
+    pub(super) fn request_replacement(&mut self, now: Instant) {
+        self.replacement = Replacement::Requested { until: now + REPLACEMENT_REQUEST_MAX };
     }
 
     /// Whether progress on the link can extend the deadline.
     pub(super) fn is_extensible(&self) -> bool {
-        self.successor != Successor::None
+        self.replacement != Replacement::None
     }
 
     pub(super) fn set_deadline(&mut self, deadline: Instant) {
@@ -92,9 +92,9 @@ impl GracefulClose {
 
     /// Postpones the deadline to `until`, as far as the bounds for a retired link and for a request allow.
     pub(super) fn extend(&mut self, until: Instant) {
-        let until = match self.successor {
-            Successor::Requested { until: at_most } => until.min(at_most),
-            Successor::None | Successor::Established => until,
+        let until = match self.replacement {
+            Replacement::Requested { until: at_most } => until.min(at_most),
+            Replacement::None | Replacement::Established => until,
         };
         let until = self.retired_until.map_or(until, |at_most| until.min(at_most));
         self.deadline = self.deadline.max(until);

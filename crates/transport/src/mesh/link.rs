@@ -1,20 +1,20 @@
 //! The mesh's view of one link, and the phases that the link goes through.
 //!
 //! ```text
-//!  new          begin_close                     end
-//! -----> Up -------------------> Closing -----------------> Down
-//!        |                        |   ^                      ^
-//!        |        await_successor |   | begin_close, if      |
-//!        |                        v   | still sending        |
-//!        '-----------------> AwaitingSuccessor --------------'
-//!          await_successor                        end
+//!  new           begin_close                      end
+//! -----> Up ---------------------> Closing -----------------> Down
+//!        |                          |   ^                      ^
+//!        |        await_replacement |   | begin_close, if      |
+//!        |                          v   | still sending        |
+//!        '------------------> AwaitingReplacement -------------'
+//!         await_replacement                         end
 //! ```
 //!
 //! | Phase | This end sends | The peer's frames are delivered |
 //! |---|---|---|
 //! | `Up` | yes | yes |
 //! | `Closing` | no | yes |
-//! | `AwaitingSuccessor` | until its own goodbye | all have been |
+//! | `AwaitingReplacement` | until its own goodbye | all have been |
 //! | `Down` | no | no |
 //!
 //! A link is *up* as long as this end sends on it. [`MeshLink::end`] leads to `Down` only from a graceful
@@ -51,16 +51,16 @@ enum LinkPhase {
     Up(Renewal),
     /// This end has sent its goodbye, and waits for the peer's.
     Closing(GracefulClose),
-    /// The peer's goodbye has arrived, and a successor is expected but not up yet. The link will be reported
-    /// as renewed if the successor comes in time, and as down otherwise (D-13).
-    AwaitingSuccessor(LocalEnd),
+    /// The peer's goodbye has arrived, and a replacement is expected but not up yet. The link will be
+    /// reported as renewed if the replacement comes in time, and as down otherwise (D-13).
+    AwaitingReplacement(LocalEnd),
     /// `Down` or `Renewed` has been emitted. The connection stays open until this end's goodbye is written.
     Down(GracefulClose),
     /// `Down` or `Renewed` has been emitted, and the connection is gone.
     Finished,
 }
 
-/// What this end does while it awaits a successor.
+/// What this end does while it awaits a replacement.
 enum LocalEnd {
     /// It keeps sending until `deadline`, so that the embedder always has a link.
     Sending { renewal: Renewal, peer_goodbye: GoodbyeReason, deadline: Instant },
@@ -73,7 +73,7 @@ enum LocalEnd {
 /// What the mesh must do because a timer of a link has expired.
 pub(super) enum LinkTimeout {
     Ping,
-    /// Dial a successor.
+    /// Dial a replacement.
     Renew,
     /// Begin a graceful close.
     Goodbye(GoodbyeReason),
@@ -87,14 +87,14 @@ impl LinkPhase {
     /// Returns the renewal timers, which a link has as long as it is up.
     fn renewal(&self) -> Option<&Renewal> {
         match self {
-            Self::Up(renewal) | Self::AwaitingSuccessor(LocalEnd::Sending { renewal, .. }) => Some(renewal),
+            Self::Up(renewal) | Self::AwaitingReplacement(LocalEnd::Sending { renewal, .. }) => Some(renewal),
             _ => None,
         }
     }
 
     fn renewal_mut(&mut self) -> Option<&mut Renewal> {
         match self {
-            Self::Up(renewal) | Self::AwaitingSuccessor(LocalEnd::Sending { renewal, .. }) => Some(renewal),
+            Self::Up(renewal) | Self::AwaitingReplacement(LocalEnd::Sending { renewal, .. }) => Some(renewal),
             _ => None,
         }
     }
@@ -103,7 +103,7 @@ impl LinkPhase {
     fn close(&self) -> Option<&GracefulClose> {
         match self {
             Self::Closing(close)
-            | Self::AwaitingSuccessor(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
+            | Self::AwaitingReplacement(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
             | Self::Down(close) => Some(close),
             _ => None,
         }
@@ -112,7 +112,7 @@ impl LinkPhase {
     fn close_mut(&mut self) -> Option<&mut GracefulClose> {
         match self {
             Self::Closing(close)
-            | Self::AwaitingSuccessor(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
+            | Self::AwaitingReplacement(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
             | Self::Down(close) => Some(close),
             _ => None,
         }
@@ -167,8 +167,8 @@ impl MeshLink {
         self.phase.renewal().is_some()
     }
 
-    pub(super) fn awaits_successor(&self) -> bool {
-        matches!(self.phase, LinkPhase::AwaitingSuccessor(_))
+    pub(super) fn awaits_replacement(&self) -> bool {
+        matches!(self.phase, LinkPhase::AwaitingReplacement(_))
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -183,7 +183,7 @@ impl MeshLink {
     /// Returns the reason in the peer's goodbye, if this end has yet to answer it.
     pub(super) fn unanswered_goodbye(&self) -> Option<GoodbyeReason> {
         match self.phase {
-            LinkPhase::AwaitingSuccessor(LocalEnd::Sending { peer_goodbye, .. }) => Some(peer_goodbye),
+            LinkPhase::AwaitingReplacement(LocalEnd::Sending { peer_goodbye, .. }) => Some(peer_goodbye),
             _ => None,
         }
     }
@@ -195,13 +195,13 @@ impl MeshLink {
         let is_retired = settings.close_reason(&self.peer).is_some();
         close.set_retired(is_retired, now);
         if goodbye == GoodbyeReason::KEY_RETIRED && self.peer.side == Side::Acceptor && !is_retired {
-            close.request_successor(now);
+            close.request_replacement(now);
         }
         self.phase = LinkPhase::Closing(close);
     }
 
-    /// Records a goodbye from the peer after which a successor is expected, and starts the wait for it.
-    pub(super) fn await_successor(
+    /// Records a goodbye from the peer after which a replacement is expected, and starts the wait for it.
+    pub(super) fn await_replacement(
         &mut self,
         peer_goodbye: GoodbyeReason,
         settings: &MeshSettings,
@@ -214,11 +214,11 @@ impl MeshLink {
         };
         self.phase = match mem::replace(&mut self.phase, LinkPhase::Finished) {
             LinkPhase::Up(mut renewal)
-            | LinkPhase::AwaitingSuccessor(LocalEnd::Sending { mut renewal, .. }) => {
+            | LinkPhase::AwaitingReplacement(LocalEnd::Sending { mut renewal, .. }) => {
                 renewal.handle_peer_goodbye();
-                LinkPhase::AwaitingSuccessor(LocalEnd::Sending { renewal, peer_goodbye, deadline })
+                LinkPhase::AwaitingReplacement(LocalEnd::Sending { renewal, peer_goodbye, deadline })
             }
-            LinkPhase::Closing(close) => LinkPhase::AwaitingSuccessor(LocalEnd::Closed(close)),
+            LinkPhase::Closing(close) => LinkPhase::AwaitingReplacement(LocalEnd::Closed(close)),
             later => later,
         };
         if let Some(close) = self.phase.close_mut() {
@@ -227,11 +227,11 @@ impl MeshLink {
     }
 
     /// Records that the connection has ended, for `reason`. Returns the reason to take the link down with, or
-    /// `None` if the link is kept until its successor arrives.
+    /// `None` if the link is kept until its replacement arrives.
     pub(super) fn handle_disconnect(&mut self, reason: DownReason) -> Option<DownReason> {
         match mem::replace(&mut self.phase, LinkPhase::Finished) {
-            LinkPhase::AwaitingSuccessor(LocalEnd::Closed(close) | LocalEnd::Disconnected(close)) => {
-                self.phase = LinkPhase::AwaitingSuccessor(LocalEnd::Disconnected(close));
+            LinkPhase::AwaitingReplacement(LocalEnd::Closed(close) | LocalEnd::Disconnected(close)) => {
+                self.phase = LinkPhase::AwaitingReplacement(LocalEnd::Disconnected(close));
                 None
             }
             other => {
@@ -247,21 +247,22 @@ impl MeshLink {
         let is_first = !matches!(self.phase, LinkPhase::Down(_) | LinkPhase::Finished);
         self.phase = match mem::replace(&mut self.phase, LinkPhase::Finished) {
             LinkPhase::Closing(close)
-            | LinkPhase::AwaitingSuccessor(LocalEnd::Closed(close))
+            | LinkPhase::AwaitingReplacement(LocalEnd::Closed(close))
             | LinkPhase::Down(close) => LinkPhase::Down(close),
             LinkPhase::Up(_)
-            | LinkPhase::AwaitingSuccessor(LocalEnd::Sending { .. } | LocalEnd::Disconnected(_))
+            | LinkPhase::AwaitingReplacement(LocalEnd::Sending { .. } | LocalEnd::Disconnected(_))
             | LinkPhase::Finished => LinkPhase::Finished,
         };
         is_first
     }
 
     /// Restarts the close deadline if the link made progress at `at` while the dialer has yet to answer this
-    /// end's request for a successor. That goodbye is behind all queued frames, so it may take long to arrive.
+    /// end's request for a replacement. That goodbye is behind all queued frames, so it may take long to
+    /// arrive.
     pub(super) fn extend_request(&mut self, settings: &MeshSettings, at: Instant) {
         if let LinkPhase::Closing(close) = &mut self.phase
             && close.is_extensible()
-            && !close.has_successor()
+            && !close.has_replacement()
         {
             close.extend(at + settings.leave_max());
         }
@@ -275,11 +276,11 @@ impl MeshLink {
         let timers = match &self.phase {
             LinkPhase::Up(renewal) => [renewal.due(), silent_at, self.pings.due()],
             // The peer sends nothing after its goodbye, not even a pong.
-            LinkPhase::AwaitingSuccessor(LocalEnd::Sending { renewal, deadline, .. }) => {
+            LinkPhase::AwaitingReplacement(LocalEnd::Sending { renewal, deadline, .. }) => {
                 [renewal.due(), Some(*deadline), None]
             }
             // Silence still counts: a peer that hangs must not hold up the lane while its host acknowledges
-            // data. A successor's frames are held until this link ends (C-3).
+            // data. A replacement's frames are held until this link ends (C-3).
             LinkPhase::Closing(close) if close.is_extensible() => [Some(close.deadline()), silent_at, None],
             other => [other.close().map(GracefulClose::deadline), None, None],
         };
@@ -292,20 +293,20 @@ impl MeshLink {
         match &mut self.phase {
             LinkPhase::Up(renewal) => match renewal.poll_step(&self.peer, settings, now) {
                 Some(RenewalStep::Dial) => Some(LinkTimeout::Renew),
-                Some(RenewalStep::Retire) => Some(LinkTimeout::Goodbye(GoodbyeReason::KEY_RETIRED)),
+                Some(RenewalStep::Close) => Some(LinkTimeout::Goodbye(GoodbyeReason::KEY_RETIRED)),
                 None if self.liveness.silent_at(&self.peer, settings).is_some_and(|at| at <= now) => {
                     Some(LinkTimeout::Abort(DownReason::Lost(Loss::Silent(self.liveness.silence(now)))))
                 }
                 None => self.pings.poll_due(&self.peer, settings, now).then_some(LinkTimeout::Ping),
             },
-            LinkPhase::AwaitingSuccessor(LocalEnd::Sending { peer_goodbye, .. }) => {
+            LinkPhase::AwaitingReplacement(LocalEnd::Sending { peer_goodbye, .. }) => {
                 is_due.then_some(LinkTimeout::Goodbye(*peer_goodbye))
             }
-            LinkPhase::AwaitingSuccessor(LocalEnd::Disconnected(close)) => {
+            LinkPhase::AwaitingReplacement(LocalEnd::Disconnected(close)) => {
                 is_due.then(|| LinkTimeout::Down(down_reason(close.goodbye())))
             }
             LinkPhase::Closing(close)
-            | LinkPhase::AwaitingSuccessor(LocalEnd::Closed(close))
+            | LinkPhase::AwaitingReplacement(LocalEnd::Closed(close))
             | LinkPhase::Down(close) => is_due.then(|| LinkTimeout::Abort(down_reason(close.goodbye()))),
             LinkPhase::Finished => None,
         }

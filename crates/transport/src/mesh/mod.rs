@@ -26,8 +26,8 @@
 //!
 //! Every link gets one [`Action::Up`], and one [`Action::Down`] or [`Action::Renewed`] before it is removed.
 //! A *closing* link ("leaving" in the protocol) sends nothing new but may still deliver frames. Its lane is
-//! free for a *successor*, a newer link of the same peer and lane. To *renew* a link is to establish its
-//! successor first and close the old link afterwards, so that no frame is lost.
+//! free for a *replacement*, a newer link of the same peer and lane. To *renew* a link is to establish its
+//! replacement first and close the old link afterwards, so that no frame is lost.
 //!
 //! A report about an unknown link is ignored, because the driver may have queued it before it saw the action
 //! that removed the link.
@@ -348,8 +348,8 @@ impl Mesh {
 
     /// Returns whether `peer` is unauthenticated while its replica has an authenticated link (H-12).
     ///
-    /// Closing links count too. A new link on their lane would become their successor, and the embedder would
-    /// send it the replies to their requests.
+    /// Closing links count too. A new link on their lane would become their replacement, and the embedder
+    /// would send it the replies to their requests.
     fn is_outranked(&self, peer: &Peer) -> bool {
         is_unauthenticated(peer) && self.links.values().any(|link| is_authenticated_link_of(link, peer))
     }
@@ -481,12 +481,12 @@ impl Mesh {
         if let Some(redial) = self.redials.get_mut(&(replica, lane)) {
             redial.up(link);
         }
-        self.assign_successor(link, peer, now);
+        self.assign_replacement(link, peer, now);
         let renews = !superseded.is_empty();
         // Close the old links only after the `Up`, so that the embedder always has a link to send on.
         for old in superseded {
             self.watch_for_clones(old, peer, address, now);
-            let peer_finished = self.links.get(&old).is_some_and(MeshLink::awaits_successor);
+            let peer_finished = self.links.get(&old).is_some_and(MeshLink::awaits_replacement);
             self.begin_close(old, GoodbyeReason::SUPERSEDED, None, now, &mut jitter);
             if peer_finished {
                 self.emit_renewed(old, link, now); // the old link has nothing left to deliver
@@ -500,12 +500,12 @@ impl Mesh {
                 renewal.schedule_upgrade(peer, now, &mut jitter);
             }
             if began_before(self.outdated_before) {
-                renewal.schedule_replacement(peer, &self.settings, now, &mut jitter);
+                renewal.mark_outdated(peer, &self.settings, now, &mut jitter);
             }
         }
         match (reason, renewal) {
             // A reload retired the key during this renewal. Renew again, and keep this link up until its own
-            // successor arrives.
+            // replacement arrives.
             (Some(GoodbyeReason::KEY_RETIRED), Some(renewal)) if renews && renewal.can_start(peer) => {
                 renewal.retire(now);
             }
@@ -518,8 +518,8 @@ impl Mesh {
     /// Reports that `places` are now the only known addresses of `peer`.
     ///
     /// Links that this end dialed to other addresses are renewed, spread over [`RETIRE_SPREAD`]. Each stays
-    /// up until its successor does. If a different process answers while the old one is alive, the mesh emits
-    /// [`MeshWarning::Duplicate`].
+    /// up until its replacement does. If a different process answers while the old one is alive, the mesh
+    /// emits [`MeshWarning::Duplicate`].
     pub fn handle_addresses(&mut self, peer: ReplicaId, places: &[SocketAddr], now: Instant, random: u64) {
         let mut jitter = Jitter::new(random);
         for link in self.links.values_mut().filter(|link| link.peer().replica == peer) {
@@ -601,18 +601,18 @@ impl Mesh {
         let Some(renewal) = state.renewal_mut() else {
             return self.finish_close(link, reason, now, &mut jitter);
         };
-        let expects_successor = match (reason, side) {
+        let expects_replacement = match (reason, side) {
             // A peer that retires every new link immediately must not trigger a renewal loop without backoff.
             (GoodbyeReason::KEY_RETIRED, Side::Dialer) => {
                 (stayed_up || renewal.is_imported()) && (renewal.is_in_progress() || self.renew(link, now))
             }
-            // The goodbye overtook the successor's handshake.
+            // The goodbye overtook the replacement's handshake.
             (GoodbyeReason::SUPERSEDED, Side::Acceptor) => true,
             (GoodbyeReason::SUPERSEDED, Side::Dialer) => renewal.is_in_progress(),
             _ => false,
         };
-        if expects_successor {
-            self.await_successor(link, reason, now);
+        if expects_replacement {
+            self.await_replacement(link, reason, now);
         } else {
             // Echo the reason. After `KEY_RETIRED` the peer is still there and is redialed at once.
             self.begin_close(link, reason, Some(DownReason::Left(reason)), now, &mut jitter);
@@ -695,7 +695,7 @@ impl Mesh {
     /// queued its own goodbye by then and sends no pong. A clone does not know about the new link, and answers.
     fn watch_for_clones(&mut self, old: LinkId, peer: &Peer, address: SocketAddr, now: Instant) {
         let Some(link) = self.links.get_mut(&old) else { return };
-        let is_renewal = peer.side == Side::Dialer || link.awaits_successor();
+        let is_renewal = peer.side == Side::Dialer || link.awaits_replacement();
         let is_same_host = link.address().ip().to_canonical() == address.ip().to_canonical();
         if is_renewal || is_same_host || is_unauthenticated(link.peer()) != is_unauthenticated(peer) {
             return;
@@ -743,7 +743,7 @@ impl Mesh {
     /// - New replicas and lanes are dialed immediately.
     /// - Links whose key is no longer accepted are renewed, spread over [`RETIRE_SPREAD`]
     ///   ([`Action::Renewed`]). The acceptor waits that long for the dialer, then closes the link with
-    ///   `key_retired`. The dialer does the same if no successor is up within
+    ///   `key_retired`. The dialer does the same if no replacement is up within
     ///   [`leave_max`](MeshSettings::leave_max) or [`LEAVE_MAX`], whichever is longer.
     /// - Links that lack a required flag, or whose version is too low, are treated in the same way.
     /// - If this end now offers more flags, it renews, once, the links that it dialed and that lack them.
@@ -785,15 +785,15 @@ impl Mesh {
     ///
     /// Links that this end dialed are renewed within [`RETIRE_SPREAD`]. For the others, the dialer first gets
     /// that long to do the same, counted from when the link has [stayed up](MeshSettings::stay_up_min). This
-    /// end then asks for a successor by closing the link with `key_retired` ([D-13](crate::protocol#d-13)),
-    /// and cannot send on that lane until the successor is up.
+    /// end then asks for a replacement by closing the link with `key_retired` ([D-13](crate::protocol#d-13)),
+    /// and cannot send on that lane until the replacement is up.
     ///
     /// Version 1 and unauthenticated links stay as they are, because closing them could lose frames.
     pub fn renew_links(&mut self, now: Instant, random: u64) {
         let mut jitter = Jitter::new(random);
         self.outdated_before = Some(now);
         for (peer, renewal) in renewals(&mut self.links) {
-            renewal.schedule_replacement(&peer, &self.settings, now, &mut jitter);
+            renewal.mark_outdated(&peer, &self.settings, now, &mut jitter);
         }
     }
 
@@ -806,7 +806,7 @@ impl Mesh {
         for id in up {
             self.close_gracefully(id, GoodbyeReason::SHUTDOWN, now, &mut Jitter::new(0));
         }
-        self.stop_awaiting_successors(now, &mut Jitter::new(0));
+        self.stop_awaiting_replacements(now, &mut Jitter::new(0));
     }
 
     /// Hands all links off to another process, without a goodbye, and stops dialing and admitting peers.
@@ -826,7 +826,7 @@ impl Mesh {
         let mut handed_off = 0;
         for (id, retired) in up {
             if let Some(reason) = retired {
-                // After `KEY_RETIRED` the dialer would keep the link until a successor is up, but this
+                // After `KEY_RETIRED` the dialer would keep the link until a replacement is up, but this
                 // process admits no more links.
                 let is_accepted = self.links.get(&id).is_some_and(|link| link.peer().side == Side::Acceptor);
                 let reason = match reason {
@@ -847,7 +847,7 @@ impl Mesh {
                 close.shorten(now + silence);
             }
         }
-        self.stop_awaiting_successors(now, &mut Jitter::new(0));
+        self.stop_awaiting_replacements(now, &mut Jitter::new(0));
         handed_off
     }
 
@@ -901,7 +901,7 @@ impl Mesh {
 
     /// Handles the peer's goodbye on a closing link, whose frames have now all been delivered.
     ///
-    /// Requests in flight are answered on the successor if the link is renewed, and abandoned if it goes
+    /// Requests in flight are answered on the replacement if the link is renewed, and abandoned if it goes
     /// down, so both ends must reach the same outcome. The dialer knows which it is, and the reason in its
     /// goodbye decides (D-13).
     fn finish_close(&mut self, id: LinkId, reason: GoodbyeReason, now: Instant, jitter: &mut Jitter) {
@@ -909,23 +909,25 @@ impl Mesh {
         let ((replica, lane), side) = (link.lane_key(), link.peer().side);
         let Some(close) = link.close_mut() else { return debug_assert!(false, "{id} is not closing") };
         let dialer_reason = if side == Side::Dialer { close.goodbye() } else { reason };
-        // A dialer says `SUPERSEDED` only once it has the successor, so only an acceptor can still be waiting
-        // for one.
-        let expects_successor = !close.has_successor() && !self.stopping;
+        // A dialer says `SUPERSEDED` only once it has the replacement, so only an acceptor can still be
+        // waiting for one.
+        let expects_replacement = !close.has_replacement() && !self.stopping;
         match (dialer_reason, self.link(replica, lane)) {
             (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_renewed(id, by, now),
-            (GoodbyeReason::SUPERSEDED, None) if expects_successor => self.await_successor(id, reason, now),
+            (GoodbyeReason::SUPERSEDED, None) if expects_replacement => {
+                self.await_replacement(id, reason, now);
+            }
             _ => self.emit_closed(id, now, jitter),
         }
     }
 
-    fn await_successor(&mut self, id: LinkId, peer_goodbye: GoodbyeReason, now: Instant) {
+    fn await_replacement(&mut self, id: LinkId, peer_goodbye: GoodbyeReason, now: Instant) {
         if let Some(link) = self.links.get_mut(&id) {
-            link.await_successor(peer_goodbye, &self.settings, now);
+            link.await_replacement(peer_goodbye, &self.settings, now);
         }
     }
 
-    /// Restarts the close deadline of a link that made progress at `at`, provided that its successor is up,
+    /// Restarts the close deadline of a link that made progress at `at`, provided that its replacement is up,
     /// which shows that the peer is alive (D-14). Only the newest closing link of a lane is extended, so that
     /// a peer cannot accumulate them. See also [`MeshLink::extend_request`].
     fn extend_close_deadline(&mut self, id: LinkId, at: Instant) {
@@ -934,8 +936,8 @@ impl Mesh {
         }
         let Some(link) = self.links.get_mut(&id) else { return };
         link.extend_request(&self.settings, at);
-        // For the same reason, skip the scan for links without a successor.
-        if !link.close_mut().is_some_and(|close| close.has_successor()) {
+        // For the same reason, skip the scan for links without a replacement.
+        if !link.close_mut().is_some_and(|close| close.has_replacement()) {
             return;
         }
         let lane_key = link.lane_key();
@@ -949,14 +951,14 @@ impl Mesh {
         }
     }
 
-    /// Makes the new link `next` the successor of all closing links on its lane.
-    fn assign_successor(&mut self, next: LinkId, peer: &Peer, now: Instant) {
+    /// Makes the new link `next` the replacement of all closing links on its lane.
+    fn assign_replacement(&mut self, next: LinkId, peer: &Peer, now: Instant) {
         let lane_key = (peer.replica, peer.lane);
         let mut awaited = Vec::new();
         for (&id, link) in self.links.iter_mut().filter(|(_, link)| link.lane_key() == lane_key) {
             if let Some(close) = link.close_mut() {
-                close.handle_successor();
-                awaited.extend(link.awaits_successor().then_some(id));
+                close.handle_replacement();
+                awaited.extend(link.awaits_replacement().then_some(id));
             }
         }
         for id in awaited {
@@ -966,13 +968,13 @@ impl Mesh {
 
     /// Emits `Renewed` for a fully delivered link, unless its end has already been emitted.
     fn emit_renewed(&mut self, id: LinkId, by: LinkId, now: Instant) {
-        debug_assert!(self.links.get(&by).is_some_and(MeshLink::is_up), "the successor of {id} is not up");
+        debug_assert!(self.links.get(&by).is_some_and(MeshLink::is_up), "the replacement of {id} is not up");
         self.end_link(id, now, |peer, lane| Action::Renewed { link: id, peer, lane, by });
     }
 
-    /// Takes down the links that are waiting for a successor, since none will be admitted any more.
-    fn stop_awaiting_successors(&mut self, now: Instant, jitter: &mut Jitter) {
-        let links = self.links.iter().filter(|(_, link)| link.awaits_successor());
+    /// Takes down the links that are waiting for a replacement, since none will be admitted any more.
+    fn stop_awaiting_replacements(&mut self, now: Instant, jitter: &mut Jitter) {
+        let links = self.links.iter().filter(|(_, link)| link.awaits_replacement());
         for id in links.map(|(&id, _)| id).collect::<Vec<_>>() {
             self.emit_closed(id, now, jitter);
         }
@@ -1111,7 +1113,7 @@ impl Mesh {
         }
     }
 
-    /// Schedules the dial of a successor for a link, which stays up meanwhile. Returns false if the link
+    /// Schedules the dial of a replacement for a link, which stays up meanwhile. Returns false if the link
     /// cannot be renewed.
     fn renew(&mut self, id: LinkId, now: Instant) -> bool {
         let Some(link) = self.links.get_mut(&id) else { return false };

@@ -90,7 +90,7 @@ impl Redial {
         self.link() == Some(link)
     }
 
-    /// Schedules an immediate dial of a successor. Returns false, and does nothing, if no link is up.
+    /// Schedules an immediate dial of a replacement. Returns false, and does nothing, if no link is up.
     pub(super) fn renew(&mut self, now: Instant) -> bool {
         let up = matches!(self.phase, Phase::Up(_));
         if up {

@@ -1,4 +1,22 @@
-//! The timers that decide when a link that is up gets replaced by a new one.
+//! Decides when a link that is up gets renewed.
+//!
+//! To *renew* a link is to establish a *replacement*, a new link to the same peer on the same lane, and then
+//! to close the old link. Only the dialer can open a link. The acceptor asks for a replacement by closing the
+//! link with the goodbye `key_retired` (D-13).
+//!
+//! Each cause of a renewal has its own [`Timer`]. When one expires, [`Renewal::poll_step`] tells the mesh
+//! what to do. The [`State`] records whether a renewal has begun:
+//!
+//! ```text
+//!  new          start              handle_peer_goodbye
+//! -----> Idle ---------> Dialing -----------------------> PeerClosed
+//!         |                                                   ^
+//!         '---------------------------------------------------'
+//!                         handle_peer_goodbye
+//! ```
+//!
+//! No transition leads back to `Idle`. The mesh repeats a dial that fails, and drops the [`Renewal`] when
+//! this end closes the link. The replacement gets a `Renewal` of its own.
 
 use std::time::{Duration, Instant};
 
@@ -9,169 +27,265 @@ use super::close::has_goodbye;
 use super::redial::Jitter;
 use super::{LANES_WAIT_MAX, MeshSettings, RETIRE_SPREAD};
 
-/// The renewal timers of one link, one for each cause.
+/// The renewal state and timers of one link.
 pub(super) struct Renewal {
+    state: State,
+    timers: Timers,
+    origin: Origin,
+    /// When the link came up in this process.
     up_since: Instant,
-    /// Whether the link was imported from another process. Its true age is then unknown, so it counts as old.
-    imported: bool,
-    /// When to renew the link because of `link_max_age`.
-    too_old_at: Option<Instant>,
-    /// When to renew the link because this end now offers more protection, or because the peer's address
-    /// changed.
-    upgrade_at: Option<Instant>,
-    /// When to replace the link because a setting has changed that only a new connection gets.
-    outdated_at: Option<Instant>,
-    /// When to act on a link whose key or terms are no longer accepted. The dialer renews the link; the
-    /// acceptor closes it.
-    retire_at: Option<Instant>,
-    /// When the link's key or terms stopped being accepted.
+    /// When a reload retired the link. It limits how far [`Timer::Retired`] can be extended.
     retired_since: Option<Instant>,
-    /// Whether a successor is being established.
-    in_progress: bool,
 }
 
-/// What an expired timer asks for.
+/// How far the renewal has progressed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// No renewal has begun.
+    Idle,
+    /// This end is dialing the replacement.
+    Dialing,
+    /// The peer has sent its goodbye, and this end waits for the replacement.
+    PeerClosed,
+}
+
+/// How this process got the link.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// It ran the handshake.
+    Handshake,
+    /// It imported the link from another process in a hand-off. The link's age is unknown.
+    Import,
+}
+
+/// A cause of a renewal.
+#[derive(Clone, Copy)]
+enum Timer {
+    /// The link has reached `link_max_age`. Only the dialer sets this timer.
+    MaxAge,
+    /// A new link would be better: this end now offers flags that the link lacks, or the peer's address has
+    /// changed. Only the dialer sets this timer.
+    Upgrade,
+    /// A setting has changed that only a new connection gets, such as the size of the receive buffer.
+    Outdated,
+    /// The link is *retired*: the settings no longer accept its key, flags or version. This is the only cause
+    /// for which the dialer closes the link if no replacement comes up.
+    Retired,
+}
+
+impl Timer {
+    const COUNT: usize = 4;
+
+    /// The timers whose link is still acceptable, and may therefore stay up if the renewal fails.
+    const OPTIONAL: [Self; 3] = [Self::MaxAge, Self::Upgrade, Self::Outdated];
+}
+
+/// The deadline of each [`Timer`] that is running.
+#[derive(Default)]
+struct Timers([Option<Instant>; Timer::COUNT]);
+
+impl Timers {
+    fn get(&self, timer: Timer) -> Option<Instant> {
+        self.0[timer as usize]
+    }
+
+    fn set(&mut self, timer: Timer, deadline: Instant) {
+        self.0[timer as usize] = Some(deadline);
+    }
+
+    fn stop(&mut self, timer: Timer) {
+        self.0[timer as usize] = None;
+    }
+
+    /// Moves the deadline of a running timer to `deadline`, if that is later.
+    fn extend(&mut self, timer: Timer, deadline: Instant) {
+        if let Some(current) = self.get(timer) {
+            self.set(timer, current.max(deadline));
+        }
+    }
+
+    /// Moves the deadline of a running timer to `deadline`, if that is earlier.
+    fn shorten(&mut self, timer: Timer, deadline: Instant) {
+        if let Some(current) = self.get(timer) {
+            self.set(timer, current.min(deadline));
+        }
+    }
+
+    fn is_running(&self, timer: Timer) -> bool {
+        self.get(timer).is_some()
+    }
+
+    fn is_expired(&self, timer: Timer, now: Instant) -> bool {
+        self.get(timer).is_some_and(|deadline| deadline <= now)
+    }
+
+    fn earliest(&self) -> Option<Instant> {
+        self.0.into_iter().flatten().min()
+    }
+}
+
+/// What the mesh must do because a timer has expired.
 pub(super) enum RenewalStep {
-    /// Dial a successor.
+    /// Dial a replacement, unless a renewal is already in progress.
     Dial,
-    /// Close the link with `key_retired`, which makes the dialer open a new one (D-13).
-    Retire,
-}
-
-/// Whether this end can renew a link with `peer`. Only the dialer can (H-1), and only in version 2, because
-/// version 1 has no goodbye to mark the end of the old link (H-13).
-fn is_renewable(peer: &Peer) -> bool {
-    peer.side == Side::Dialer && peer.version == Version::V2
-}
-
-/// Returns when a link that came up at `since` is renewed for its age. Up to a tenth of the age is subtracted
-/// at random, so that links do not all renew at once.
-fn too_old_at(peer: &Peer, settings: &MeshSettings, since: Instant, jitter: &mut Jitter) -> Option<Instant> {
-    let age = settings.link_max_age;
-    let spread = jitter.within(age / 10);
-    // Renew no more often than a flapping link is redialed.
-    let too_old = (is_renewable(peer) && !age.is_zero()).then(|| since + age.max(settings.stay_up_min()));
-    too_old.map(|at| at.checked_sub(spread).unwrap_or(at))
+    /// Close the link with `key_retired`. The dialer then opens a new one (D-13).
+    Close,
 }
 
 impl Renewal {
     pub(super) fn new(peer: &Peer, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) -> Self {
-        Self {
-            up_since: now,
-            imported: false,
-            too_old_at: too_old_at(peer, settings, now, jitter),
-            upgrade_at: None,
-            outdated_at: None,
-            retire_at: None,
-            retired_since: None,
-            in_progress: false,
+        let mut timers = Timers::default();
+        if let Some(deadline) = max_age_deadline(peer, settings, now, jitter) {
+            timers.set(Timer::MaxAge, deadline);
         }
-    }
-
-    /// Returns the earliest timer.
-    pub(super) fn due(&self) -> Option<Instant> {
-        [self.too_old_at, self.upgrade_at, self.outdated_at, self.retire_at].into_iter().flatten().min()
+        Self { state: State::Idle, timers, origin: Origin::Handshake, up_since: now, retired_since: None }
     }
 
     pub(super) fn is_imported(&self) -> bool {
-        self.imported
+        self.origin == Origin::Import
     }
 
+    // The state and its transitions.
+
     pub(super) fn is_in_progress(&self) -> bool {
-        self.in_progress
+        match self.state {
+            State::Idle => false,
+            State::Dialing | State::PeerClosed => true,
+        }
     }
 
     /// Whether this end can start a renewal now.
     pub(super) fn can_start(&self, peer: &Peer) -> bool {
-        is_renewable(peer) && !self.in_progress
+        is_renewable(peer) && self.state == State::Idle
     }
 
-    /// Records that the dial of a successor is scheduled.
+    /// Records that the mesh has scheduled the dial of a replacement.
     pub(super) fn start(&mut self) {
-        self.in_progress = true;
+        debug_assert!(self.state == State::Idle, "a link is renewed only once");
+        self.state = State::Dialing;
     }
 
-    /// Stops the timers, because the peer's goodbye has shown that a successor is on its way.
+    /// Records a goodbye from the peer after which a replacement is expected. The timers stop, because the
+    /// wait for the replacement has its own deadline.
     pub(super) fn handle_peer_goodbye(&mut self) {
-        self.in_progress = true;
-        (self.too_old_at, self.upgrade_at, self.outdated_at, self.retire_at) = (None, None, None, None);
+        self.state = State::PeerClosed;
+        self.timers = Timers::default();
     }
 
-    /// Returns the step for an expired timer.
+    // Timers that expire.
+
+    /// Returns the earliest deadline.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.timers.earliest()
+    }
+
+    /// Returns what the mesh must do about the timers that have expired at `now`.
     pub(super) fn poll_step(
         &mut self,
         peer: &Peer,
         settings: &MeshSettings,
         now: Instant,
     ) -> Option<RenewalStep> {
-        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.retire_at) {
-            if !self.can_start(peer) {
-                return Some(RenewalStep::Retire);
+        if self.timers.is_expired(Timer::Retired, now) {
+            // At the dialer this timer expires twice: first to dial, then to give up on the replacement.
+            let step =
+                if self.can_start(peer) { self.request_dial(settings, now) } else { RenewalStep::Close };
+            return Some(step);
+        }
+        if peer.side == Side::Acceptor && self.timers.is_expired(Timer::Outdated, now) {
+            return self.handle_outdated_at_acceptor();
+        }
+        if Timer::OPTIONAL.into_iter().any(|timer| self.timers.is_expired(timer, now)) {
+            // One replacement resolves all of these causes.
+            for timer in Timer::OPTIONAL {
+                self.timers.stop(timer);
             }
-        } else if is_due(self.outdated_at) && peer.side == Side::Acceptor {
-            // A retired link is closed anyway, and its dialer gets the full time to renew it first.
-            self.outdated_at = self.retire_at;
-            return self.retire_at.is_none().then_some(RenewalStep::Retire);
-        } else if [self.too_old_at, self.upgrade_at, self.outdated_at].into_iter().any(is_due) {
-            (self.too_old_at, self.upgrade_at, self.outdated_at) = (None, None, None);
-        } else {
+            return Some(self.request_dial(settings, now));
+        }
+        None
+    }
+
+    /// Returns [`RenewalStep::Dial`]. If the link is retired, the dial gets `renew_max` to succeed before the
+    /// link is closed.
+    fn request_dial(&mut self, settings: &MeshSettings, now: Instant) -> RenewalStep {
+        self.timers.extend(Timer::Retired, now + settings.renew_max());
+        RenewalStep::Dial
+    }
+
+    /// Handles the expiry of [`Timer::Outdated`] at the acceptor, which cannot dial.
+    fn handle_outdated_at_acceptor(&mut self) -> Option<RenewalStep> {
+        if let Some(retired_deadline) = self.timers.get(Timer::Retired) {
+            // The dialer has until that deadline to renew a retired link without a gap, so do not close it
+            // earlier. `Outdated` keeps running, because another reload may stop `Retired`.
+            self.timers.set(Timer::Outdated, retired_deadline);
             return None;
         }
-        // A retired link is closed if the renewal has not succeeded by then.
-        self.retire_at = self.retire_at.map(|at| at.max(now + settings.renew_max()));
-        Some(RenewalStep::Dial)
+        self.timers.stop(Timer::Outdated);
+        Some(RenewalStep::Close)
     }
 
-    /// Schedules a renewal within [`RETIRE_SPREAD`], if this end can start one and has not scheduled it yet.
+    // Events that set timers. Most add a random delay of up to `RETIRE_SPREAD`, so that the links of a node
+    // do not all reconnect at once.
+
+    /// Starts [`Timer::Upgrade`], unless it is running or this end cannot start a renewal.
     pub(super) fn schedule_upgrade(&mut self, peer: &Peer, now: Instant, jitter: &mut Jitter) {
-        if self.can_start(peer) {
-            self.upgrade_at.get_or_insert_with(|| now + jitter.within(RETIRE_SPREAD));
+        if self.can_start(peer) && !self.timers.is_running(Timer::Upgrade) {
+            self.timers.set(Timer::Upgrade, now + jitter.within(RETIRE_SPREAD));
         }
     }
 
-    /// Schedules the replacement of a link that lacks a new setting, unless one is scheduled or in progress.
-    pub(super) fn schedule_replacement(
+    /// Starts [`Timer::Outdated`], unless it is running or a renewal is in progress. A link without a goodbye
+    /// is left alone, because closing it could lose frames.
+    pub(super) fn mark_outdated(
         &mut self,
         peer: &Peer,
         settings: &MeshSettings,
         now: Instant,
         jitter: &mut Jitter,
     ) {
+        if !has_goodbye(peer) || self.is_in_progress() || self.timers.is_running(Timer::Outdated) {
+            return;
+        }
         let earliest = match peer.side {
             Side::Dialer => now,
-            // The dialer may get the same reload, and can renew the link without a gap. If asked, it renews
-            // only a link that has stayed up, and takes a younger one down.
-            Side::Acceptor => now.max(self.up_since + settings.stay_up_min()) + RETIRE_SPREAD,
+            Side::Acceptor => {
+                // A dialer answers `key_retired` with a renewal only if the link has been up for
+                // `stay_up_min`. It reports a younger link as down.
+                let old_enough_at = now.max(self.up_since + settings.stay_up_min());
+                // The dialer may get the same reload. Let it act first, because its renewal leaves no gap.
+                old_enough_at + RETIRE_SPREAD
+            }
         };
-        if has_goodbye(peer) && !self.in_progress {
-            self.outdated_at.get_or_insert_with(|| earliest + jitter.within(RETIRE_SPREAD));
-        }
+        self.timers.set(Timer::Outdated, earliest + jitter.within(RETIRE_SPREAD));
     }
 
-    /// Retires the link without delay.
+    /// Makes [`Timer::Retired`] expire now, for a link that was retired during its handshake.
     pub(super) fn retire(&mut self, now: Instant) {
-        self.retire_at = Some(now);
+        self.timers.set(Timer::Retired, now);
     }
 
-    /// Extends `retire_at` because another link of the same peer came up. Lanes are renewed a few at a time,
-    /// so the remaining lanes get more time while there is progress, up to [`LANES_WAIT_MAX`].
+    /// Extends [`Timer::Retired`] because another link of the same peer came up.
+    ///
+    /// A peer's lanes are renewed a few at a time. Each new link therefore gives the remaining lanes more
+    /// time, up to [`LANES_WAIT_MAX`] after the reload.
     pub(super) fn extend_retire_deadline(&mut self, peer: &Peer, settings: &MeshSettings, now: Instant) {
-        let Some(grace) = self.retire_grace(peer, settings) else { return };
-        let until = self.retired_since.map(|since| (now + grace).min(since + LANES_WAIT_MAX));
-        self.retire_at = self.retire_at.map(|at| until.map_or(at, |until| until.max(at)));
+        let Some(retired_since) = self.retired_since else { return };
+        let Some(grace) = self.grace_period(peer, settings) else { return };
+        let latest = retired_since + LANES_WAIT_MAX;
+        self.timers.extend(Timer::Retired, latest.min(now + grace));
     }
 
-    /// Returns how long a retired link waits for a successor, or `None` if this end has yet to dial one. The
-    /// acceptor allows time for the dialer, which may get the same reload, to renew the link first.
-    fn retire_grace(&self, peer: &Peer, settings: &MeshSettings) -> Option<Duration> {
+    /// Returns how long a retired link waits for its replacement, or `None` if this end has yet to dial it.
+    fn grace_period(&self, peer: &Peer, settings: &MeshSettings) -> Option<Duration> {
         match peer.side {
+            // The dialer may get the same reload, and then dials within this time.
             Side::Acceptor => Some(RETIRE_SPREAD),
-            Side::Dialer => self.in_progress.then(|| settings.renew_max()),
+            Side::Dialer if self.is_in_progress() => Some(settings.renew_max()),
+            Side::Dialer => None,
         }
     }
 
-    /// Records that the link was imported from another process, whose settings may have been different.
+    /// Records that the link was imported from another process, which may have offered fewer flags.
     pub(super) fn handle_import(
         &mut self,
         peer: &Peer,
@@ -179,20 +293,20 @@ impl Renewal {
         now: Instant,
         jitter: &mut Jitter,
     ) {
+        self.origin = Origin::Import;
         if settings.lacks(peer) != Flags::NONE && self.can_start(peer) {
-            self.upgrade_at = Some(now + jitter.within(RETIRE_SPREAD));
+            self.timers.set(Timer::Upgrade, now + jitter.within(RETIRE_SPREAD));
         }
-        self.imported = true;
         self.assume_old(settings, now, jitter);
     }
 
-    /// Brings the renewal for age forward, for a link whose true age is unknown.
+    /// Brings [`Timer::MaxAge`] forward for an imported link, which may already have reached `link_max_age`.
     fn assume_old(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
-        let soon = now + settings.stay_up_min() + jitter.within(settings.link_max_age / 10);
-        self.too_old_at = self.too_old_at.map(|at| at.min(soon));
+        let soon = now + settings.stay_up_min() + jitter.within(max_age_spread(settings));
+        self.timers.shorten(Timer::MaxAge, soon);
     }
 
-    /// Adapts the timers to settings that have changed from `before`.
+    /// Adapts the timers to a reload that has changed the settings from `before` to `settings`.
     pub(super) fn reconfigure(
         &mut self,
         peer: &Peer,
@@ -201,27 +315,80 @@ impl Renewal {
         now: Instant,
         jitter: &mut Jitter,
     ) {
-        let age_max = |settings: &MeshSettings| (settings.link_max_age, settings.stay_up_min());
-        if age_max(before) != age_max(settings) && !self.in_progress {
-            let due = too_old_at(peer, settings, self.up_since, jitter);
-            // Spread the renewals of links that are already overdue.
-            self.too_old_at = due.map(|at| if at > now { at } else { now + jitter.within(RETIRE_SPREAD) });
-            if self.imported {
+        let has_new_max_age =
+            before.link_max_age != settings.link_max_age || before.stay_up_min() != settings.stay_up_min();
+        if has_new_max_age && !self.is_in_progress() {
+            match max_age_deadline(peer, settings, self.up_since, jitter) {
+                Some(deadline) if deadline > now => self.timers.set(Timer::MaxAge, deadline),
+                // A lower limit can make many links overdue at once.
+                Some(_) => self.timers.set(Timer::MaxAge, now + jitter.within(RETIRE_SPREAD)),
+                None => self.timers.stop(Timer::MaxAge),
+            }
+            if self.is_imported() {
                 self.assume_old(settings, now, jitter);
             }
         }
+
         if settings.lacks(peer) == Flags::NONE {
-            self.upgrade_at = None;
+            self.timers.stop(Timer::Upgrade);
         } else if settings.offers_more_than(before) {
             self.schedule_upgrade(peer, now, jitter);
         }
+
         if settings.close_reason(peer) == Some(GoodbyeReason::KEY_RETIRED) {
-            let grace = self.retire_grace(peer, settings).unwrap_or_default();
-            // A further reload does not postpone the deadline.
-            self.retire_at.get_or_insert_with(|| now + grace + jitter.within(RETIRE_SPREAD));
-            self.retired_since.get_or_insert(now);
+            self.schedule_retirement(peer, settings, now, jitter);
         } else {
-            (self.retire_at, self.retired_since) = (None, None);
+            self.cancel_retirement();
         }
     }
+
+    /// Starts [`Timer::Retired`] unless it is running, so that repeated reloads cannot keep a retired link
+    /// up.
+    fn schedule_retirement(
+        &mut self,
+        peer: &Peer,
+        settings: &MeshSettings,
+        now: Instant,
+        jitter: &mut Jitter,
+    ) {
+        self.retired_since.get_or_insert(now);
+        if !self.timers.is_running(Timer::Retired) {
+            let grace = self.grace_period(peer, settings).unwrap_or(Duration::ZERO);
+            self.timers.set(Timer::Retired, now + grace + jitter.within(RETIRE_SPREAD));
+        }
+    }
+
+    fn cancel_retirement(&mut self) {
+        self.retired_since = None;
+        self.timers.stop(Timer::Retired);
+    }
+}
+
+/// Whether this end can renew a link with `peer`. Only the dialer can (H-1), and only in version 2, because
+/// version 1 has no goodbye to mark the end of the old link (H-13).
+fn is_renewable(peer: &Peer) -> bool {
+    peer.side == Side::Dialer && peer.version == Version::V2
+}
+
+/// Returns the deadline of [`Timer::MaxAge`] for a link that came up at `up_since`, or `None` if this end
+/// does not renew the link for its age.
+fn max_age_deadline(
+    peer: &Peer,
+    settings: &MeshSettings,
+    up_since: Instant,
+    jitter: &mut Jitter,
+) -> Option<Instant> {
+    let early_by = jitter.within(max_age_spread(settings));
+    if !is_renewable(peer) || settings.link_max_age.is_zero() {
+        return None;
+    }
+    // Renew no more often than a flapping link is redialed.
+    let deadline = up_since + settings.link_max_age.max(settings.stay_up_min());
+    Some(deadline.checked_sub(early_by).unwrap_or(deadline))
+}
+
+/// Returns the period over which renewals for age are spread. Links that came up together would otherwise all
+/// be renewed at once.
+fn max_age_spread(settings: &MeshSettings) -> Duration {
+    settings.link_max_age / 10
 }

@@ -1,5 +1,7 @@
 //! Tests of the serde codecs with types that differ between the two ends.
 
+mod round_trips;
+
 use std::fmt;
 
 use replink_tests::warnings::Warnings;

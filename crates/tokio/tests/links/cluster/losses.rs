@@ -1,5 +1,7 @@
 //! Tests of two things at once: every item is delivered or its loss reported, and no waiter starves.
 
+use replink_tests::watchdog::{test_deadline, with_growing_times};
+
 use super::*;
 
 const OLD_KEY: &str = "shared_secret = \"the key before the rotation, 32 bytes or more\"";
@@ -10,7 +12,7 @@ fn member(fixture: &ClusterFixture, id: ReplicaId) -> NodeConfig {
 }
 
 /// Sends numbered messages to `peer` until its queue is full. Returns how many were accepted.
-async fn fill(cluster: &Cluster, peer: ReplicaId, len: usize) -> usize {
+pub(super) async fn fill(cluster: &Cluster, peer: ReplicaId, len: usize) -> usize {
     let mut accepted = 0;
     while cluster.try_send(peer, &numbered(accepted, len)).is_ok() {
         accepted += 1;
@@ -385,4 +387,60 @@ mod hand_off {
             assert_still_answers(&a, incoming).await;
         });
     }
+}
+
+#[test]
+fn reply_that_is_already_in_the_socket_beats_its_timeout() {
+    const REPLY_LEN: usize = 1000;
+    with_growing_times(|scale| {
+        let limit = Duration::from_millis(200) * scale;
+        Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let fixture = ClusterFixture::new(2, "");
+            let start = |options| Cluster::<Raw>::start(config(&fixture, ""), options);
+            let (a, _a) = start(options(&fixture, A)).await.unwrap();
+            let (b, mut incoming) = start(options(&fixture, B).own_thread()).await.unwrap();
+            a.wait_for_peer(B).await.unwrap();
+            assert!(matches!(incoming.recv().await, Some(Received::PeerUp(A))));
+            let call = tokio::spawn(a.request(B, &Bytes::new()).timeout(limit).into_future());
+            let (_, responder) = request(&mut incoming).await;
+
+            // The requester's runtime is blocked from before the reply is sent until its time limit has passed.
+            let written = || b.stats().links[0].sent.written_bytes;
+            let before = written();
+            let reply = tokio::task::unconstrained(responder.reply(&numbered(1, REPLY_LEN)));
+            reply.now_or_never().unwrap().unwrap();
+            while written() < before + REPLY_LEN as u64 {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            std::thread::sleep(limit);
+            assert_eq!(call.await.unwrap().unwrap(), numbered(1, REPLY_LEN));
+        });
+    });
+}
+
+#[test]
+fn member_that_is_removed_and_added_at_a_new_address_is_reached_there() {
+    run(|| async {
+        let fixture = ClusterFixture::new(3, "");
+        let before = [member(&fixture, A), member(&fixture, B)];
+        let after = [member(&fixture, A), NodeConfig::new(B, fixture.address(2), Role::Voter)];
+        let start = |nodes: &[NodeConfig], options| {
+            Cluster::<Raw>::start(config(&fixture, "").with_nodes(nodes.to_vec()).unwrap(), options)
+        };
+        let (a, _a) = start(&before, options(&fixture, A)).await.unwrap();
+        let (_old, at_old) = start(&before, options(&fixture, B)).await.unwrap();
+        let (_new, at_new) =
+            start(&after, ClusterOptions::new(B).listener(fixture.listener(2))).await.unwrap();
+        drop(at_old); // The old process keeps its link, and refuses requests.
+        tokio::spawn(echo(at_new));
+        a.wait_for_peer(B).await.unwrap();
+
+        a.set_members([member(&fixture, A)]).unwrap();
+        a.set_members(after).unwrap();
+        let deadline = test_deadline();
+        while let Err(error) = a.request(B, &Bytes::new()).await {
+            assert!(std::time::Instant::now() < deadline, "the new process was never reached: {error}");
+            sleep(Duration::from_millis(10)).await;
+        }
+    });
 }

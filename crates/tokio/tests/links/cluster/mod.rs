@@ -2,8 +2,10 @@
 
 mod codecs;
 mod losses;
+mod order;
 mod priorities;
 mod pushes;
+mod reentrancy;
 
 use std::future::IntoFuture;
 use std::sync::Arc;

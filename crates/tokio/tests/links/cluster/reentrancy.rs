@@ -1,0 +1,139 @@
+//! Tests that a payload's destructor and a log subscriber may call the cluster. A deadlock fails by the watchdog.
+
+use replink_tests::warnings::Warnings;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Metadata, Subscriber};
+
+use super::losses::fill;
+use super::*;
+
+/// Lends buffers that send a message through the cluster when they are released.
+struct Pool {
+    cluster: Cluster,
+    lent: Arc<AtomicUsize>,
+}
+
+struct Lease {
+    buffer: Vec<u8>,
+    cluster: Cluster,
+    lent: Arc<AtomicUsize>,
+}
+
+impl Pool {
+    fn new(cluster: &Cluster) -> Self {
+        Self { cluster: cluster.clone(), lent: Arc::default() }
+    }
+
+    /// Returns a payload. Pass it as a temporary, so that the cluster holds the last reference.
+    fn lend(&self, len: usize) -> Bytes {
+        self.lent.fetch_add(1, Ordering::SeqCst);
+        let lease =
+            Lease { buffer: vec![7; len], cluster: self.cluster.clone(), lent: Arc::clone(&self.lent) };
+        Bytes::from_owner(lease)
+    }
+
+    async fn all_released(&self) {
+        until(|| self.lent.load(Ordering::SeqCst) == 0).await;
+    }
+}
+
+impl AsRef<[u8]> for Lease {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let _ = self.cluster.try_send(B, &"released".into()); // The queue may be full, or the cluster stopped.
+        self.lent.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// Sends lent payloads of `len` bytes as messages and as requests.
+async fn send_lent_payloads(len: usize) {
+    let [(a, _a), (_b, incoming)] = pair("").await;
+    tokio::spawn(echo(incoming));
+    let pool = Pool::new(&a);
+    for _ in 0..10 {
+        let ordered = a.send(B, &pool.lend(len));
+        let bulk = a.send_bulk(B, &pool.lend(len));
+        let call = a.request(B, &pool.lend(len));
+        tokio::try_join!(biased; ordered, bulk, call.into_future()).unwrap();
+    }
+    pool.all_released().await;
+}
+
+#[test]
+fn destructor_of_a_packed_payload_may_call_the_cluster() {
+    run(|| send_lent_payloads(100));
+}
+
+#[test]
+fn destructor_of_a_large_payload_may_call_the_cluster() {
+    run(|| send_lent_payloads(100_000));
+}
+
+#[test]
+fn destructor_of_a_discarded_payload_may_call_the_cluster() {
+    run(|| async {
+        let (_fixture, [(a, _a), _stalled]) =
+            connected("", |options| options.receive_window(SMALL_WINDOW)).await;
+        let pool = Pool::new(&a);
+        let to_unknown_peer = a.request(C, &pool.lend(100));
+        to_unknown_peer.await.unwrap_err();
+
+        fill(&a, B, 100_000).await;
+        let cancelled_send = a.send(B, &pool.lend(100));
+        assert!(cancelled_send.now_or_never().is_none());
+        let cancelled_request = a.request(B, &pool.lend(100));
+        assert!(cancelled_request.into_future().now_or_never().is_none());
+        let expired = a.request(B, &pool.lend(100)).timeout(Duration::from_millis(1));
+        assert_eq!(expired.await.unwrap_err().kind(), ErrorKind::Timeout);
+
+        let stopped = a.request(B, &pool.lend(100));
+        tokio::join!(biased; stopped.into_future(), async { a.shutdown(Duration::ZERO).await })
+            .0
+            .unwrap_err();
+        pool.all_released().await;
+    });
+}
+
+/// A subscriber that asks the cluster for its peers before it records a warning.
+struct CallsCluster(Cluster, Warnings);
+
+impl Subscriber for CallsCluster {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.1.enabled(metadata)
+    }
+
+    fn event(&self, event: &tracing::Event<'_>) {
+        self.0.peers();
+        self.1.event(event);
+    }
+
+    fn new_span(&self, attributes: &Attributes<'_>) -> Id {
+        self.1.new_span(attributes)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
+}
+
+#[test]
+fn log_subscriber_may_call_the_cluster() {
+    run(|| async {
+        let (_fixture, [(a, _a), _stalled]) =
+            connected("", |options| options.receive_window(SMALL_WINDOW)).await;
+        fill(&a, B, 100_000).await;
+        let warnings = Warnings::default();
+        let _guard = tracing::subscriber::set_default(CallsCluster(a.clone(), warnings.clone()));
+        a.shutdown(Duration::from_millis(10)).await;
+        until(|| !warnings.all().is_empty()).await; // The drain has run out of time.
+    });
+}

@@ -15,6 +15,9 @@ mod endpoint;
 mod exchange;
 #[cfg(feature = "stream")]
 mod handshake;
+#[cfg(any(feature = "cbor", feature = "postcard"))]
+#[doc(hidden)]
+pub mod internals;
 #[cfg(feature = "cluster")]
 mod join;
 #[cfg(feature = "stream")]

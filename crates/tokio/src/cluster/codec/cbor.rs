@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::CodecError;
+use crate::internals::check_round_trip_cached;
 
 /// The size of the buffer that `ciborium::from_reader` keeps on the stack.
 const DEFAULT_SCRATCH_LEN: usize = 4096;
@@ -14,18 +15,38 @@ const DEFAULT_SCRATCH_LEN: usize = 4096;
 /// The codec for serde types that may change between releases, in the self-describing
 /// [CBOR](https://www.rfc-editor.org/rfc/rfc8949) format.
 ///
-/// Fields and variants are identified by name, and serde's attributes work. A replica ignores fields that it does
-/// not know, so a new field needs only `#[serde(default)]`. A variant that it does not know is an error for that
-/// payload. Nesting deeper than 256 levels is an error too. For fields of bytes, use a type that serde treats as
-/// bytes, such as `Bytes`: a `Vec<u8>` is encoded as a list of numbers.
+/// Fields and variants are identified by name. A replica ignores fields that it does not know, so a new field needs
+/// only `#[serde(default)]`. A variant that it does not know is an error for that payload. For fields of bytes, use a
+/// type that serde treats as bytes, such as `Bytes`: a `Vec<u8>` is encoded as a list of numbers.
+///
+/// # Values that fail at the sender
+///
+/// A value arrives unchanged at a replica with the same types, or fails to encode. These fail:
+///
+/// | Value | Remedy |
+/// |---|---|
+/// | `Some(None)`, `Some(())` and any other `Some` of a value that CBOR writes as `null` | Use an enum or a `bool`. |
+/// | In an internally tagged, untagged or flattened type: an `i128`, a `u128`, or a type with a separate text form, such as `IpAddr` | Use serde's default form of enums, or a string. |
+/// | An untagged variant whose data also fits an earlier variant | Reorder the variants, or tag them. |
+/// | An omitted field that has no default, or a field that `skip_deserializing` would reset | Add `#[serde(default)]`, or use `#[serde(skip)]`. |
+/// | Nesting deeper than 256 levels | Use a list. |
+///
+/// The sender finds them by decoding its own payload. It does so once for each combination of variants, fields and
+/// options, and every time for a value with an internally tagged, untagged or flattened part.
+///
+/// The check sees only what `Serialize` shows. It misses the value of an omitted field, and two untagged variants with
+/// identical contents. It can miss what hand-written serde code does to a number or a string. It calls `Serialize` more
+/// than once, so a value whose output varies, such as a clock reading, may fail beside a tagged, untagged, flattened or
+/// omitted part.
 #[derive(Debug)]
 pub struct Cbor<Message, Request = (), Reply = ()>(PhantomData<(Message, Request, Reply)>);
 
 serde_codec!(Cbor);
 
-fn encode(value: &impl Serialize) -> Result<Bytes, CodecError> {
+fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Bytes, CodecError> {
     let mut payload = Vec::new();
     ciborium::into_writer(value, &mut payload).map_err(CodecError::new)?;
+    check_round_trip_cached(value, "CBOR", || decode(&payload)).map_err(CodecError::new)?;
     Ok(payload.into())
 }
 

@@ -13,22 +13,35 @@ use serde::de::DeserializeOwned;
 
 use super::CodecError;
 use crate::cluster::shared::lock;
+use crate::internals::{Decoded, check_round_trip_cached};
 
 /// The codec for serde types in the compact [postcard](https://docs.rs/postcard) format. Prefer `Cbor`, unless size
 /// or speed matters and the types never change.
 ///
 /// postcard identifies fields and variants by position, so **a payload of another type can decode to a wrong value**.
-/// To stay compatible with running replicas, add variants only at the end and leave existing ones unchanged. Do not
-/// use `skip_serializing_if`. A payload with leftover bytes is delivered, because a field may have been appended to
-/// the outermost struct, but it is logged as a warning. Avoid recursive types: postcard does not limit the depth, so
-/// a faulty peer could overflow the stack.
+/// To stay compatible with running replicas, add variants only at the end and leave existing ones unchanged. A payload
+/// with leftover bytes is delivered, because a field may have been appended to the outermost struct, but it is logged
+/// as a warning. Avoid recursive types: postcard does not limit the depth, so a faulty peer could overflow the stack.
+///
+/// A value that its own type would not decode unchanged fails at the sender, by the same check as in `Cbor`. That
+/// applies to a field that `skip_serializing_if` omits, and to tagged, untagged and flattened types.
 #[derive(Debug)]
 pub struct Postcard<Message, Request = (), Reply = ()>(PhantomData<(Message, Request, Reply)>);
 
 serde_codec!(Postcard);
 
-fn encode(value: &impl Serialize) -> Result<Bytes, CodecError> {
-    postcard::to_stdvec(value).map(Bytes::from).map_err(CodecError::new)
+fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Bytes, CodecError> {
+    let payload = postcard::to_stdvec(value).map_err(CodecError::new)?;
+    check_round_trip_cached(value, "postcard", || decode_own(&payload)).map_err(CodecError::new)?;
+    Ok(payload.into())
+}
+
+/// Decodes the sender's own payload.
+fn decode_own<T: DeserializeOwned>(payload: &[u8]) -> postcard::Result<Decoded<T>> {
+    let (mut decoded, leftover) = postcard::take_from_bytes::<Decoded<T>>(payload)?;
+    // Leftover bytes are a field that `T` ignores.
+    decoded.depends_on_content |= !leftover.is_empty();
+    Ok(decoded)
 }
 
 fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {

@@ -1,0 +1,8 @@
+//! What the serde codecs share with `replink-openraft`. It may change in any release.
+
+mod decoded;
+mod digest;
+mod round_trip;
+
+pub use decoded::Decoded;
+pub use round_trip::{Changed, check_round_trip, check_round_trip_cached};

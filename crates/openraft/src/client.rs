@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
@@ -12,23 +11,18 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{RPCTypes, RaftTypeConfig};
-use replink_tokio::{Bytes, Call, ErrorKind, HistoryId, PeerError, ReplicaId};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use replink_tokio::{ErrorKind, PeerError};
 
 use crate::error::CallError;
 use crate::pipeline::{BATCH_SIZE_MAX, Pipeline};
+use crate::snapshot::SnapshotBytes;
+use crate::target::Target;
 use crate::time_limit::TimeLimit;
-use crate::warnings::Topic;
-use crate::wire::{Header, Kind, Refusal};
-use crate::{Directory, Encoding, Group, Network, SnapshotBytes};
+use crate::wire::Kind;
 
-/// The initial capacity of a request, which suffices for one without entries.
-pub(crate) const SMALL_REQUEST_SIZE: usize = 256;
-
-/// openraft's client for one node of a [`Group`]. It holds no connection of its own, so any call can be dropped.
+/// openraft's client for one node of a [`Group`](crate::Group). It holds no connection of its own, so any call can be dropped.
 pub struct Client<C: RaftTypeConfig, S> {
     target: Target<C>,
     snapshots: Arc<S>,
@@ -40,126 +34,8 @@ pub struct Client<C: RaftTypeConfig, S> {
 }
 
 impl<C: RaftTypeConfig, S> Client<C, S> {
-    pub(crate) fn new<D: Directory<C>>(
-        group: &Group<D, S>,
-        id: C::NodeId,
-        node: &C::Node,
-        append_kind: Kind,
-    ) -> Self {
-        let slot = group.directory.locate(&id, node).map(|replica| replica.slot);
-        Self {
-            target: Target { network: group.network.clone(), group: group.id, id, slot },
-            snapshots: Arc::clone(&group.snapshots),
-            append_kind,
-            batch_size_max: BATCH_SIZE_MAX,
-            time_limit: TimeLimit::new(),
-        }
-    }
-}
-
-/// The node that a client's requests are meant for.
-pub(crate) struct Target<C: RaftTypeConfig> {
-    network: Network,
-    group: u64,
-    pub(crate) id: C::NodeId,
-    slot: Option<ReplicaId>,
-}
-
-impl<C: RaftTypeConfig> Target<C> {
-    pub(crate) fn encoding(&self) -> Encoding {
-        self.network.encoding
-    }
-
-    pub(crate) fn history(&self) -> Option<HistoryId> {
-        self.network.history()
-    }
-
-    /// Encodes a request that belongs to no stream.
-    fn encode_single(&self, kind: Kind, rpc: &impl Serialize) -> Result<Vec<u8>, CallError> {
-        self.encode(kind, kind.stream_field(self.history(), 0), rpc, SMALL_REQUEST_SIZE)
-    }
-
-    /// Encodes a request with the header field `stream`, in a buffer with capacity for `size` bytes.
-    pub(crate) fn encode(
-        &self,
-        kind: Kind,
-        stream: u64,
-        rpc: &impl Serialize,
-        size: usize,
-    ) -> Result<Vec<u8>, CallError> {
-        let encoding = self.encoding();
-        let mut request = Header { encoding, kind, group: self.group, stream }.write(size);
-        encoding.write(&mut request, &self.id).map_err(CallError::Encode)?;
-        encoding.write(&mut request, rpc).map_err(CallError::Encode)?;
-        Ok(request)
-    }
-
-    pub(crate) fn call(&self, request: Vec<u8>, timeout: Duration) -> Result<Call, CallError> {
-        Ok(self
-            .network
-            .cluster
-            .request(self.slot.ok_or(CallError::NoSlot)?, &request.into())
-            .timeout(timeout))
-    }
-
-    pub(crate) fn decode<T: DeserializeOwned>(
-        &self,
-        reply: Result<Bytes, PeerError>,
-    ) -> Result<T, CallError> {
-        let reply = reply.map_err(CallError::Peer)?;
-        let response = self.encoding().read_reply(&reply).map_err(CallError::Decode)?;
-        if let (Err(Refusal::OtherHistory(other)), Some(slot)) = (&response, self.slot) {
-            self.network.report_other_history(slot, *other);
-        }
-        response.map_err(CallError::Refused)
-    }
-
-    /// Logs that the node lacks the entry `lost`, which it has acknowledged. openraft would stop replicating to it in
-    /// silence.
-    pub(crate) fn report_log_reversion(&self, lost: &LogIdOf<C>) {
-        let Self { group, id, .. } = self;
-        let message = format!(
-            "the log of node {id} in group {group} has gone back: it lacks the entry {lost}, which it had acknowledged; \
-             if it has lost its disk or was restored alone, remove it and let it join with a new node ID"
-        );
-        self.warn(Topic::LogReversion, &message);
-    }
-
-    /// Logs why a snapshot has failed, which openraft does not.
-    fn report_snapshot_error(&self, error: &CallError) {
-        let topic = match error {
-            CallError::Snapshot(_) => Topic::SnapshotSource,
-            // These are usual while the node starts, and their warning would suppress that of a real fault.
-            CallError::Refused(Refusal::NoGroup) => return,
-            CallError::Peer(error) if !error.may_have_arrived() && error.kind() != ErrorKind::TooLarge => {
-                return;
-            }
-            _ => Topic::SnapshotTransfer,
-        };
-        let Self { group, id, .. } = self;
-        self.warn(topic, &format!("the snapshot of group {group} for node {id} has failed: {error}"));
-    }
-
-    fn warn(&self, topic: Topic, message: &str) {
-        if let Some(slot) = self.slot {
-            self.network.warn(topic, slot, message);
-        }
-    }
-
-    /// Sends an urgent RPC on behalf of the owner of `vote`.
-    async fn call_urgent<T: DeserializeOwned>(
-        &self,
-        (kind, action): (Kind, RPCTypes),
-        rpc: &(impl Serialize + Sync),
-        vote: &VoteOf<C>,
-        option: &RPCOption,
-    ) -> Result<T, RPCError<C>> {
-        let timeout = option.soft_ttl();
-        let call = async {
-            let request = self.encode_single(kind, rpc)?;
-            self.decode(self.call(request, timeout)?.urgent().await)
-        };
-        call.await.map_err(|error| error.into_rpc_error(action, vote, &self.id, timeout))
+    pub(crate) fn new(target: Target<C>, snapshots: Arc<S>, append_kind: Kind) -> Self {
+        Self { target, snapshots, append_kind, batch_size_max: BATCH_SIZE_MAX, time_limit: TimeLimit::new() }
     }
 }
 
@@ -195,7 +71,7 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
     {
         let (stream, timeout) = match self.append_kind {
             Kind::Heartbeat => (0, option.soft_ttl()),
-            _ => (self.target.network.next_stream(), self.time_limit.get(&option)),
+            _ => (self.target.router.next_stream(), self.time_limit.get(&option)),
         };
         let mut pipeline =
             Pipeline::new(&self.target, self.append_kind, stream, timeout, &mut self.batch_size_max, input);

@@ -16,13 +16,14 @@ use openraft::{Raft, RaftTypeConfig, ReadPolicy};
 use replink_tokio::{Bytes, CodecError, CommittedRoster, ReplicaId, Role};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 
+use crate::queue::{Queue, Request};
 use crate::roster::keep_configured_links;
-use crate::server::{Queue, serve_empty_log};
+use crate::router::Router;
 use crate::warnings::Topic;
-use crate::wire::{Header, Kind, Refusal};
-use crate::{Encoding, Network};
+use crate::wire::{Encoding, Header, Kind, Refusal};
 
 /// The pause between two rounds of questions.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
@@ -108,9 +109,17 @@ pub(crate) async fn answer_empty_log<C: RaftTypeConfig, SM: RaftStateMachine<C>>
     })
 }
 
+/// Answers the requests of a group that has no `Raft` yet, because its log is empty.
+async fn serve_empty_log(mut requests: UnboundedReceiver<Request>) {
+    while let Some(Request { header, reply, .. }) = requests.recv().await {
+        let response = if header.kind == Kind::EmptyLog { Ok(Answer::Empty) } else { Err(Refusal::NoGroup) };
+        reply.send(response).await;
+    }
+}
+
 /// The asking side.
 pub(crate) struct Check<'a> {
-    network: &'a Network,
+    router: &'a Router,
     group: u64,
     question: Bytes,
     /// Whether any peer has shown that the cluster exists.
@@ -118,26 +127,26 @@ pub(crate) struct Check<'a> {
 }
 
 impl<'a> Check<'a> {
-    pub(crate) fn new(network: &'a Network, group: u64, id: &impl Serialize) -> Result<Self, EmptyLogError> {
+    pub(crate) fn new(router: &'a Router, group: u64, id: &impl Serialize) -> Result<Self, EmptyLogError> {
         let header = Header { encoding: Encoding::Cbor, kind: Kind::EmptyLog, group, stream: 0 };
         let mut question = header.write(Header::SIZE);
         header.encoding.write(&mut question, id).map_err(EmptyLogError::Encode)?;
-        Ok(Self { network, group, question: question.into(), has_seen_cluster: false })
+        Ok(Self { router, group, question: question.into(), has_seen_cluster: false })
     }
 
     pub(crate) async fn run(mut self, listen: Duration) -> Result<Discovery, EmptyLogError> {
-        let network = self.network;
-        keep_configured_links(network);
+        let router = self.router;
+        keep_configured_links(router);
         // Founders that start together must be able to answer each other.
         let (queue, requests) = Queue::new();
-        network.add_group(self.group, queue);
+        router.add_group(self.group, queue);
         let serve = async {
             serve_empty_log(requests).await;
             std::future::pending().await
         };
         tokio::select! {
             biased;
-            () = network.cluster.stopped() => Err(EmptyLogError::Stopped),
+            () = router.cluster.stopped() => Err(EmptyLogError::Stopped),
             result = self.ask_until_decided(listen) => result,
             result = serve => result,
         }
@@ -160,8 +169,7 @@ impl<'a> Check<'a> {
             if let Some(roster) = self.announced() {
                 self.has_seen_cluster = true;
                 // No member links with a replica that the roster lacks, so no leader could answer.
-                let is_founder =
-                    roster.get(self.network.cluster.replica()).is_some_and(|own| own.joined == 0);
+                let is_founder = roster.get(self.router.cluster.replica()).is_some_and(|own| own.joined == 0);
                 if has_listened && !is_founder {
                     return Err(EmptyLogError::NotMember);
                 }
@@ -169,7 +177,7 @@ impl<'a> Check<'a> {
             if has_listened {
                 let Some(reason) = self.reason_to_wait(&answers) else { return Ok(Discovery::NoCluster) };
                 let message = format!("this node's log is empty, so it waits for {reason}");
-                self.network.warn(Topic::EmptyLog, self.network.cluster.replica(), &message);
+                self.router.warn(Topic::EmptyLog, self.router.cluster.replica(), &message);
             }
             sleep(ROUND_INTERVAL).await;
         }
@@ -183,7 +191,7 @@ impl<'a> Check<'a> {
         if answers.values().any(Option::is_none) {
             return Some("a linked replica that has not started its Raft yet");
         }
-        let mut voters = self.network.cluster.peers();
+        let mut voters = self.router.cluster.peers();
         voters.retain(|peer| peer.role == Role::Voter);
         let answered = voters.iter().filter(|peer| answers.contains_key(&peer.id)).count();
         // Together with this node, half of the other voters are a majority.
@@ -191,19 +199,19 @@ impl<'a> Check<'a> {
     }
 
     fn announced(&self) -> Option<CommittedRoster> {
-        self.network.cluster.stats().membership?.announced
+        self.router.cluster.stats().membership?.announced
     }
 
     /// Asks every replica that has a link. `None` stands for one that has not answered.
     async fn ask_peers(&self) -> BTreeMap<ReplicaId, Option<Answer>> {
-        let links = self.network.cluster.stats().links;
+        let links = self.router.cluster.stats().links;
         let peers: BTreeSet<ReplicaId> = links.iter().map(|link| link.peer.replica).collect();
         let answers = join_all(peers.iter().map(|&peer| self.ask(peer))).await;
         peers.into_iter().zip(answers).collect()
     }
 
     async fn ask(&self, peer: ReplicaId) -> Option<Answer> {
-        let call = self.network.cluster.request(peer, &self.question).timeout(ANSWER_TIMEOUT);
+        let call = self.router.cluster.request(peer, &self.question).timeout(ANSWER_TIMEOUT);
         let reply = call.urgent().await.ok()?;
         match Encoding::Cbor.read_reply(&reply).ok()? {
             Ok(answer) => Some(answer),

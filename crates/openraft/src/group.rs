@@ -9,54 +9,50 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{Raft, RaftNetworkFactory, RaftTypeConfig};
 use serde::Serialize;
 
-use crate::empty_log::Check;
+use crate::client::Client;
+use crate::directory::{Directory, InRecord};
+use crate::empty_log::{Check, Discovery, EmptyLogError};
+use crate::entry::{self, EntryError};
+use crate::queue::Queue;
 use crate::roster::{RosterDriver, WAITING_JOINS_MAX};
-use crate::server::{Queue, Server};
+use crate::router::Router;
+use crate::server::Server;
+use crate::snapshot::{InMemory, SnapshotBytes};
+use crate::target::Target;
 use crate::warnings::Topic;
 use crate::wire::Kind;
-use crate::{Client, Directory, Discovery, EmptyLogError, InMemory, InRecord, Network, SnapshotBytes};
 
-/// The network of one Raft group, from [`Network::group`]. Pass a clone to `Raft::new`, and then call
+/// The network of one Raft group, from [`Network::group`](crate::Network::group). Pass a clone to `Raft::new`, and then call
 /// [`serve`](Self::serve).
 pub struct Group<D = InRecord, S = InMemory> {
-    pub(crate) network: Network,
-    pub(crate) id: u64,
-    pub(crate) directory: Arc<D>,
-    pub(crate) snapshots: Arc<S>,
+    router: Router,
+    id: u64,
+    directory: Arc<D>,
+    snapshots: Arc<S>,
 }
 
 impl Group {
-    pub(crate) fn new(network: Network, id: u64) -> Self {
-        Self { network, id, directory: Arc::default(), snapshots: Arc::default() }
+    pub(crate) fn new(router: Router, id: u64) -> Self {
+        Self { router, id, directory: Arc::default(), snapshots: Arc::default() }
     }
 }
 
 impl<D, S> Group<D, S> {
     /// Sets the [`Directory`], which finds a node's slot and address. The default is [`InRecord`].
     pub fn directory<T>(self, directory: T) -> Group<T, S> {
-        Group {
-            network: self.network,
-            id: self.id,
-            directory: Arc::new(directory),
-            snapshots: self.snapshots,
-        }
+        Group { router: self.router, id: self.id, directory: Arc::new(directory), snapshots: self.snapshots }
     }
 
     /// Sets the [`SnapshotBytes`], which sends and receives snapshots. The default is [`InMemory`].
     pub fn snapshots<T>(self, snapshots: T) -> Group<D, T> {
-        Group {
-            network: self.network,
-            id: self.id,
-            directory: self.directory,
-            snapshots: Arc::new(snapshots),
-        }
+        Group { router: self.router, id: self.id, directory: self.directory, snapshots: Arc::new(snapshots) }
     }
 
     /// Finds out whether the founder `id`, whose log is empty, may start. It may have lost its disk, and would then found
     /// a second cluster or help to elect a leader that lacks a committed entry.
     ///
     /// Call this on the group that will [drive the roster](Self::drive_roster), while the network is being
-    /// [served](Network::serve) and before `Raft::new`. A node that has a log, or has just joined, needs no check.
+    /// [served](crate::Network::serve) and before `Raft::new`. A node that has a log, or has just joined, needs no check.
     ///
     /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise it waits for a
     /// majority of the founders, and for at least `listen`. That gives members outside the configuration the time to
@@ -70,7 +66,7 @@ impl<D, S> Group<D, S> {
         id: &impl Serialize,
         listen: Duration,
     ) -> Result<Discovery, EmptyLogError> {
-        Check::new(&self.network, self.id, id)?.run(listen).await
+        Check::new(&self.router, self.id, id)?.run(listen).await
     }
 
     /// Spawns the task that passes the peers' RPCs for this group to `raft`. Until then they are refused.
@@ -89,15 +85,16 @@ impl<D, S> Group<D, S> {
         if raft.config().enable_leader_restore.is_none() {
             let message = "openraft's enable_leader_restore is on by default, so a leader that loses power can lose an \
                  acknowledged write; set it to Some(false)";
-            self.network.warn(Topic::LeaderRestore, self.network.cluster.replica(), message);
+            self.router.warn(Topic::LeaderRestore, self.router.cluster.replica(), message);
         }
         let (queue, requests) = Queue::new();
-        let (network, id) = (self.network.clone(), self.id);
+        let router = self.router.clone();
+        let id = self.id;
         let server = Server::new(raft.clone(), Arc::clone(&self.snapshots), id);
-        network.add_group(id, queue);
+        router.add_group(id, queue);
         drop(C::spawn(async move {
-            server.run(requests, network.cluster.clone()).await;
-            network.remove_stopped_group(id);
+            server.run(requests, router.cluster.clone()).await;
+            router.remove_stopped_group(id);
         }));
     }
 
@@ -120,9 +117,38 @@ impl<D, S> Group<D, S> {
         D: Directory<C>,
     {
         let (joins, waiting) = tokio::sync::mpsc::channel(WAITING_JOINS_MAX);
-        self.network.set_roster_driver(joins);
-        let driver = RosterDriver::new(raft.clone(), self.network.clone(), Arc::clone(&self.directory));
+        self.router.set_roster_driver(joins);
+        let driver = RosterDriver::new(raft.clone(), self.router.clone(), Arc::clone(&self.directory));
         drop(C::spawn(driver.run(waiting)));
+    }
+
+    /// Checks that an entry with `data` can be replicated. Call it before `Raft::client_write`.
+    ///
+    /// openraft appends an entry to the leader's log before it sends it. An entry that cannot be sent then blocks every
+    /// later one. This encodes and decodes `data`, so it costs about as much as sending the entry to two followers.
+    ///
+    /// The size is compared with this replica's `max_frame_size`, so give all replicas the same. A simulated cluster does
+    /// not show its configuration, so there only the encoding is checked.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a follower would not decode the same `data` in the network's [`Encoding`](crate::Encoding), or if the
+    /// entry does not fit in a frame.
+    pub fn check_entry<C, SM>(&self, raft: &Raft<C, SM>, data: &C::D) -> Result<(), EntryError>
+    where
+        C: RaftTypeConfig,
+        SM: RaftStateMachine<C>,
+    {
+        entry::check::<C>(&self.router, raft.node_id(), data)
+    }
+
+    fn client<C: RaftTypeConfig>(&self, id: C::NodeId, node: &C::Node, append_kind: Kind) -> Client<C, S>
+    where
+        D: Directory<C>,
+    {
+        let slot = self.directory.locate(&id, node).map(|replica| replica.slot);
+        let target = Target { router: self.router.clone(), group: self.id, id, slot };
+        Client::new(target, Arc::clone(&self.snapshots), append_kind)
     }
 }
 
@@ -130,18 +156,18 @@ impl<C: RaftTypeConfig, D: Directory<C>, S: SnapshotBytes> RaftNetworkFactory<C>
     type Network = Client<C, S>;
 
     async fn new_client(&mut self, target: C::NodeId, node: &C::Node) -> Client<C, S> {
-        Client::new(self, target, node, Kind::Append)
+        self.client(target, node, Kind::Append)
     }
 
     async fn new_heartbeat_client(&mut self, target: C::NodeId, node: &C::Node) -> Client<C, S> {
-        Client::new(self, target, node, Kind::Heartbeat)
+        self.client(target, node, Kind::Heartbeat)
     }
 }
 
 impl<D, S> Clone for Group<D, S> {
     fn clone(&self) -> Self {
         let (directory, snapshots) = (Arc::clone(&self.directory), Arc::clone(&self.snapshots));
-        Self { network: self.network.clone(), id: self.id, directory, snapshots }
+        Self { router: self.router.clone(), id: self.id, directory, snapshots }
     }
 }
 

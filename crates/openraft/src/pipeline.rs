@@ -17,19 +17,16 @@ use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft::{RPCTypes, RaftTypeConfig};
 use replink_tokio::{Bytes, ErrorKind, HistoryId, PeerError};
 
-use crate::client::{SMALL_REQUEST_SIZE, Target};
 use crate::error::CallError;
+use crate::target::{SMALL_REQUEST_SIZE, Target};
 use crate::time_limit::TimeLimit;
-use crate::wire::Kind;
+use crate::wire::{IN_FLIGHT_BYTES_MAX, Kind};
 
 /// The size of the largest request with several entries. Other groups' requests can pass between two of them.
 pub(crate) const BATCH_SIZE_MAX: usize = 256 * 1024;
 
 /// The number of requests that may await their reply. Further entries collect into larger batches meanwhile.
 const IN_FLIGHT_REQUESTS_MAX: usize = 32;
-
-/// The bytes of requests that may await their reply. The last request may exceed this.
-pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
 type Response<C> = Result<StreamAppendResult<C>, RPCError<C>>;
 
@@ -198,7 +195,15 @@ impl<'a, C: RaftTypeConfig, I: Stream<Item = AppendEntriesRequest<C>> + Unpin> P
             if count > 0 && size >= *self.batch_size_max {
                 return Ok((request, count));
             }
-            self.target.encoding().write(&mut request, entry).map_err(CallError::Encode)?;
+            if let Err(error) = self.target.encoding().write_entry(&mut request, entry) {
+                if count > 0 {
+                    // The earlier entries can still commit. The next batch starts with this one, and fails.
+                    request.truncate(size);
+                    return Ok((request, count));
+                }
+                self.target.report_unsendable_entry(&entry.log_id(), &error);
+                return Err(CallError::Encode(error));
+            }
             if count > 0 && request.len() > *self.batch_size_max {
                 request.truncate(size);
                 return Ok((request, count));

@@ -1,4 +1,4 @@
-//! [`Server`]: the task that passes one group's requests to its `Raft`, and the [`Queue`] in front of it.
+//! [`Server`]: the task that passes one group's requests to its `Raft`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -15,101 +15,17 @@ use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderReque
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
-use openraft::{Raft, RaftTypeConfig, ServerState, Snapshot};
-use replink_tokio::{Body, Bytes, Cluster, CodecError, ReplicaId, Responder};
+use openraft::{Raft, RaftTypeConfig, Snapshot};
+use replink_tokio::{Body, Cluster, CodecError, ReplicaId};
 use serde::Serialize;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::empty_log::{Answer, answer_empty_log};
-use crate::pipeline::IN_FLIGHT_BYTES_MAX;
-use crate::wire::{Header, Kind, Refusal};
-use crate::{Encoding, SnapshotBytes};
-
-/// The bytes of appends that one group may leave unanswered. It holds several streams, because a leader may abandon
-/// one. A single append takes at most half, so that any size is accepted behind a full pipeline.
-const APPEND_BYTES_MAX: usize = 4 * IN_FLIGHT_BYTES_MAX;
-
-/// The same limit for all other requests. They have their own, so that a backlog of appends refuses no heartbeat.
-const OTHER_BYTES_MAX: usize = 256 * REQUEST_COST_MIN;
-
-/// The least that a request counts towards a limit, which bounds their number.
-const REQUEST_COST_MIN: usize = 16 * 1024;
-
-/// The entrance to a group's task.
-pub(crate) struct Queue {
-    requests: UnboundedSender<Request>,
-    append_bytes: Arc<Semaphore>,
-    other_bytes: Arc<Semaphore>,
-}
-
-pub(crate) struct Request {
-    header: Header,
-    /// The whole request, including its header.
-    bytes: Bytes,
-    reply: Reply,
-}
-
-/// The duty to answer a request. The request counts towards its queue's limit until this is dropped.
-struct Reply {
-    responder: Responder,
-    encoding: Encoding,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Queue {
-    pub(crate) fn new() -> (Self, UnboundedReceiver<Request>) {
-        let (requests, receiver) = unbounded_channel();
-        let [append_bytes, other_bytes] =
-            [APPEND_BYTES_MAX, OTHER_BYTES_MAX].map(Semaphore::new).map(Arc::new);
-        (Self { requests, append_bytes, other_bytes }, receiver)
-    }
-
-    pub(crate) fn push(
-        &self,
-        header: Header,
-        bytes: Bytes,
-        responder: Responder,
-    ) -> Result<(), (Responder, Refusal)> {
-        let (available, max) = match header.kind {
-            Kind::Append => (&self.append_bytes, APPEND_BYTES_MAX),
-            _ => (&self.other_bytes, OTHER_BYTES_MAX),
-        };
-        let cost = u32::try_from(bytes.len().clamp(REQUEST_COST_MIN, max / 2)).unwrap_or(u32::MAX);
-        let Ok(permit) = Arc::clone(available).try_acquire_many_owned(cost) else {
-            return Err((responder, Refusal::Busy));
-        };
-        let reply = Reply { responder, encoding: header.encoding, _permit: permit };
-        self.requests
-            .send(Request { header, bytes, reply })
-            .map_err(|error| (error.0.reply.responder, Refusal::NoGroup))
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.requests.is_closed()
-    }
-}
-
-impl Reply {
-    fn send<T: Serialize>(self, response: Result<T, Refusal>) -> impl Future<Output = ()> + Send + use<T> {
-        let reply = response.map_or_else(Refusal::reply, |response| {
-            self.encoding.reply(&response).unwrap_or_else(|_| Refusal::Malformed.reply())
-        });
-        async move {
-            let Self { responder, _permit, .. } = self;
-            let _ = responder.reply(&reply).await; // If the link is down, the requester has its own error.
-        }
-    }
-
-    /// Sends the result of a call to `Raft`, which fails only if it has stopped.
-    fn send_result<T: Serialize, E>(
-        self,
-        result: Result<T, E>,
-    ) -> impl Future<Output = ()> + Send + use<T, E> {
-        self.send(result.map_err(|_| Refusal::NoGroup))
-    }
-}
+use crate::empty_log::answer_empty_log;
+use crate::queue::{Reply, Request};
+use crate::shutdown::stopped;
+use crate::snapshot::SnapshotBytes;
+use crate::wire::{Encoding, Header, Kind, Refusal};
 
 /// A decoded request.
 enum Rpc<C: RaftTypeConfig> {
@@ -338,14 +254,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: Snap
     }
 }
 
-/// Answers the requests of a group that has no `Raft` yet, because its log is empty.
-pub(crate) async fn serve_empty_log(mut requests: UnboundedReceiver<Request>) {
-    while let Some(Request { header, reply, .. }) = requests.recv().await {
-        let response = if header.kind == Kind::EmptyLog { Ok(Answer::Empty) } else { Err(Refusal::NoGroup) };
-        reply.send(response).await;
-    }
-}
-
 fn answer<R, T, E, F>(raft: R, reply: Reply, call: impl FnOnce(R) -> F) -> BoxFuture<'static, ()>
 where
     T: Serialize + 'static,
@@ -370,15 +278,5 @@ async fn read_snapshot<S: SnapshotBytes>(snapshots: &S, mut body: Body) -> io::R
     match body.read(&mut [0]).await? {
         0 => Ok(snapshot),
         _ => Err(io::Error::other("SnapshotBytes::receive has left bytes unread")),
-    }
-}
-
-/// Waits until `raft` or `cluster` has stopped.
-pub(crate) async fn stopped<C: RaftTypeConfig, SM: RaftStateMachine<C>>(raft: Raft<C, SM>, cluster: Cluster) {
-    let mut metrics = raft.server_metrics();
-    tokio::select! {
-        biased;
-        () = cluster.stopped() => {}
-        _ = metrics.wait_until(|metrics| metrics.state == ServerState::Shutdown) => {}
     }
 }

@@ -1,13 +1,11 @@
 //! [`Warnings`]: limits how often a lasting fault is logged.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use replink_tokio::ReplicaId;
 use tokio::time::Instant;
-
-use crate::network::lock;
 
 /// The least time between two warnings about the same topic and replica.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -22,6 +20,7 @@ pub(crate) enum Topic {
     SnapshotSource,
     SnapshotTransfer,
     LogReversion,
+    UnsendableEntry,
     LeaderRestore,
     EmptyLog,
 }
@@ -34,7 +33,7 @@ impl Warnings {
     /// Logs `message`, unless a warning about the same topic and replica is recent.
     pub(crate) fn warn(&self, topic: Topic, replica: ReplicaId, message: &str) {
         let now = Instant::now();
-        let mut times = lock(&self.0);
+        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if times.get(&(topic, replica)).is_some_and(|&last| now < last + INTERVAL) {
             return;
         }

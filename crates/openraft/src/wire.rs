@@ -17,6 +17,7 @@
 //! bit 63: 1 | bits 62 to 16: a hash of the history | bits 15 to 0: the number of the stream
 //! ```
 
+use replink_tokio::internals::{check_round_trip, check_round_trip_cached};
 use replink_tokio::{Bytes, CodecError, HistoryId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -37,6 +38,9 @@ const STREAM_NUMBER: u64 = 0xffff;
 /// The code of [`Refusal::OtherHistory`].
 const OTHER_HISTORY: u8 = 6;
 
+/// The bytes of appends that a leader may have in flight in one stream. The last request may exceed this.
+pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
+
 /// The size of the buffer that `ciborium::from_reader` keeps on the stack.
 const CBOR_SCRATCH_SIZE: usize = 4096;
 
@@ -44,7 +48,8 @@ const CBOR_SCRATCH_SIZE: usize = 4096;
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Encoding {
-    /// CBOR works with every serde type, and with types that gain fields between releases.
+    /// CBOR works with types that gain fields between releases. It cannot carry a few values, such as `Some(None)`,
+    /// which [`Group::check_entry`](crate::Group::check_entry) finds.
     #[default]
     Cbor = 0,
     /// postcard is smaller and faster. It identifies fields by position, so all replicas need identical types. It
@@ -62,6 +67,41 @@ impl Encoding {
         match self {
             Self::Cbor => ciborium::into_writer(value, buffer).map_err(CodecError::new),
             Self::Postcard => postcard::to_io(value, buffer).map(drop).map_err(CodecError::new),
+        }
+    }
+
+    /// Appends `entry` to `buffer`. Fails if a follower would decode another entry, or none.
+    pub(crate) fn write_entry<T: Serialize + DeserializeOwned + 'static>(
+        self,
+        buffer: &mut Vec<u8>,
+        entry: &T,
+    ) -> Result<(), CodecError> {
+        let start = buffer.len();
+        self.write(buffer, entry)?;
+        check_round_trip_cached(entry, self.name(), || self.read_all(&buffer[start..]))
+            .map_err(CodecError::new)
+    }
+
+    /// Returns the copy of `value` that a peer would decode. Fails if the copy differs.
+    pub(crate) fn round_trip<T: Serialize + DeserializeOwned>(self, value: &T) -> Result<T, CodecError> {
+        let mut buffer = Vec::new();
+        self.write(&mut buffer, value)?;
+        check_round_trip(value, self.name(), || self.read_all(&buffer)).map_err(CodecError::new)
+    }
+
+    /// Reads a value that must fill `bytes`. A follower would take any leftover for the start of the next entry.
+    fn read_all<T: DeserializeOwned>(self, mut bytes: &[u8]) -> Result<T, CodecError> {
+        let value = self.read(&mut bytes)?;
+        if !bytes.is_empty() {
+            return Err(CodecError::new(format!("{} bytes are left over", bytes.len())));
+        }
+        Ok(value)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cbor => "CBOR",
+            Self::Postcard => "postcard",
         }
     }
 

@@ -28,8 +28,10 @@ type Raft = openraft::Raft<Types, Machine>;
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// A running member of the cluster.
+#[derive(Clone)]
 struct Node {
     raft: Raft,
+    group: Group,
     cluster: Cluster,
 }
 
@@ -139,17 +141,23 @@ async fn write(node: &Node, line: Bytes) -> Result<Bytes> {
     };
     match remote_leader {
         Some(leader) => Ok(node.cluster.request(leader.slot, &line).await?),
-        None => Ok(write_as_leader(&node.raft, &line).await),
+        None => Ok(write_as_leader(node, &line).await),
     }
 }
 
 /// Writes `line` on this node, which fails unless it leads. Returns the outcome as text.
-async fn write_as_leader(raft: &Raft, line: &[u8]) -> Bytes {
+async fn write_as_leader(node: &Node, line: &[u8]) -> Bytes {
+    let Node { raft, group, .. } = node;
+    let line = String::from_utf8_lossy(line).replace('\n', " ");
+    // An entry that cannot be sent would block the log.
+    if let Err(error) = group.check_entry(raft, &line) {
+        return Bytes::from(format!("the write is refused: {error}"));
+    }
+
     // A new leader refuses writes until a quorum has answered it. If none does, the write reports the error.
     let wait = raft.wait(Some(Duration::from_secs(1)));
     let _ = wait.metrics(|metrics| metrics.last_quorum_acked.is_some(), "a quorum").await;
 
-    let line = String::from_utf8_lossy(line).replace('\n', " ");
     let outcome = match raft.client_write(line).await {
         Ok(written) => format!("the write is committed as line {}", written.data),
         Err(error) => format!("the write is not confirmed: {error}"),

@@ -4,7 +4,7 @@ use replink_openraft::{Discovery, Network, join_as};
 use replink_tokio::{Cluster, ClusterOptions, Config, Incoming, Join, Received, ReplicaId};
 use tokio::sync::mpsc;
 
-use crate::{Node, Raft, Result, founders, initialize, new_raft, write_as_leader};
+use crate::{Node, Result, founders, initialize, new_raft, write_as_leader};
 
 /// How many of the application's items may wait. A further request is dropped, and fails at its sender.
 const WAITING_ITEMS_MAX: usize = 1024;
@@ -49,8 +49,9 @@ pub(crate) async fn start(id: u64, config: Config, join: Option<Join>) -> Result
     if may_found {
         initialize(&raft, founders(&config)).await?;
     }
-    tokio::spawn(handle_forwarded_lines(raft.clone(), others));
-    Ok(Node { raft, cluster })
+    let node = Node { raft, group, cluster };
+    tokio::spawn(handle_forwarded_lines(node.clone(), others));
+    Ok(node)
 }
 
 /// Asks the leader for a slot, and starts in it with the roster from the leader's answer.
@@ -63,12 +64,12 @@ async fn join_cluster(id: u64, config: &Config, join: Join) -> Result<(Cluster, 
 }
 
 /// The application's only requests are lines that followers forward to the leader.
-async fn handle_forwarded_lines(raft: Raft, mut others: mpsc::Receiver<Received>) {
+async fn handle_forwarded_lines(node: Node, mut others: mpsc::Receiver<Received>) {
     while let Some(received) = others.recv().await {
         let Received::Request(line, responder) = received else { continue };
-        let raft = raft.clone();
+        let node = node.clone();
         tokio::spawn(async move {
-            let outcome = write_as_leader(&raft, &line).await;
+            let outcome = write_as_leader(&node, &line).await;
             // If the reply is lost, the follower reports that the write is not confirmed.
             let _ = responder.reply(&outcome).await;
         });

@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError};
 use openraft::{BasicNode, ChangeMembers, ReadPolicy, ServerState};
+use replink_openraft::{Group, IdAsSlot, InFile};
 use replink_transport::config::Address;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -43,6 +44,8 @@ const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub(crate) struct Leader {
     raft: Raft,
+    /// Checks each write before it is proposed. Only the unit tests, which have no network, lack it.
+    group: Option<Group<IdAsSlot, InFile>>,
     /// If this replica was the leader before it restarted: that term, and its last log index at startup.
     previous_leadership: Option<(u64, u64)>,
     /// Held from the address check until the new replica is in the log, so that two concurrent additions
@@ -52,7 +55,12 @@ pub(crate) struct Leader {
 
 impl Leader {
     pub(crate) fn new(raft: Raft, previous_leadership: Option<(u64, u64)>) -> Self {
-        Self { raft, previous_leadership, address_lock: Arc::default() }
+        Self { raft, group: None, previous_leadership, address_lock: Arc::default() }
+    }
+
+    /// Makes the leader refuse a write that `group` could not replicate.
+    pub(crate) fn with_group(self, group: Group<IdAsSlot, InFile>) -> Self {
+        Self { group: Some(group), ..self }
     }
 
     pub(crate) async fn execute(&self, operation: Operation) -> Result<OperationOutput, OperationError> {
@@ -102,6 +110,12 @@ impl Leader {
 
     /// Commits `write` without checking the limits that apply to clients.
     pub(crate) async fn commit(&self, write: Write) -> Result<OperationOutput, OperationError> {
+        // An entry that cannot be sent would block the log.
+        if let Some(group) = &self.group {
+            group
+                .check_entry(&self.raft, &write)
+                .map_err(|error| OperationError::Invalid(error.to_string()))?;
+        }
         match timeout(WRITE_TIMEOUT, self.raft.client_write(write)).await {
             Ok(Ok(written)) => Ok(OperationOutput { index: Some(written.log_id.index) }),
             Ok(Err(error)) if is_lease_expired(&error) => Err(OperationError::NotLeader),

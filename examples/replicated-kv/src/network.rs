@@ -48,7 +48,7 @@ pub(crate) async fn start(
     let raft = Raft::new(id, config, MixedNetwork::new(group.clone(), releases.clone()), log, state).await?;
     group.serve(&raft);
 
-    let leader = Leader::new(raft.clone(), previous_leadership);
+    let leader = Leader::new(raft.clone(), previous_leadership).with_group(group);
     let observer = StatusObserver::new(raft.clone(), peers, http);
     let compat = RaftServer::new(raft.clone(), releases, directory);
     let admission = Admission { raft: raft.clone(), leader: leader.clone(), state: reader.clone() };

@@ -3,6 +3,7 @@
 
 mod calls;
 mod empty_log;
+mod entries;
 mod groups;
 mod history;
 mod joins;

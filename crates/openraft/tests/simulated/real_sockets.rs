@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use replink_openraft::{Group, Network, Replica, join_as};
+use replink_openraft::{EntryError, Group, Network, Replica, join_as};
 use replink_tokio::{Cluster, ClusterOptions, Config, Join, Received, ReplicaId};
 use tokio::time::{sleep, timeout};
 
@@ -127,6 +127,24 @@ async fn add_voter(n: u8, file: &Config, leader: &Node) -> Node {
     until(|| node.disk.lines() == leader.disk.lines()).await;
     leader.change(ChangeMembers::AddVoterIds([node_id(n)].into())).await;
     node
+}
+
+#[test]
+fn the_largest_entry_that_passes_the_check_commits() {
+    run(async || {
+        let (file, [leader, follower], _listener) = found_without_third().await;
+        let limit = file.link.max_frame_size as usize;
+        let checked = leader.group.check_entry(&leader.raft, &"x".repeat(limit));
+        let Err(EntryError::TooLarge { frame_size, .. }) = checked else { panic!("{checked:?}") };
+        let overhead = frame_size - limit;
+        assert!(overhead < 1024, "{overhead}");
+
+        let largest = "x".repeat(limit - overhead);
+        leader.group.check_entry(&leader.raft, &format!("{largest}x")).unwrap_err();
+        leader.group.check_entry(&leader.raft, &largest).unwrap();
+        leader.write(&largest).await;
+        until(|| follower.disk.lines().last() == Some(&largest)).await;
+    });
 }
 
 #[test]

@@ -1,0 +1,73 @@
+//! The check of an entry before it is proposed.
+
+use openraft::RaftTypeConfig;
+use openraft::entry::RaftEntry;
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::{RaftLeaderId, RaftVote};
+use replink_tokio::CodecError;
+use replink_tokio::transport::frame::HEADER_SIZE;
+use thiserror::Error;
+
+use crate::router::Router;
+use crate::wire::{Encoding, Header};
+
+/// The bytes reserved for an append with longer terms and node IDs than the one that is measured.
+const SIZE_MARGIN: usize = 256;
+
+/// Why an entry must not be proposed, from [`Group::check_entry`](crate::Group::check_entry).
+#[derive(Error, Clone, Debug)]
+#[non_exhaustive]
+pub enum EntryError {
+    /// The entry cannot be encoded, or a follower would not decode the same entry.
+    #[error("the entry cannot be encoded: {0}")]
+    Encode(CodecError),
+    /// The entry does not fit in a frame.
+    #[error(
+        "the entry needs a frame of {frame_size} bytes, but cluster.link.max_frame_size is {max_frame_size}; split the \
+         entry, or raise the limit on every replica"
+    )]
+    #[non_exhaustive]
+    TooLarge {
+        /// The size of a frame with only this entry, including a small margin.
+        frame_size: usize,
+        /// This replica's limit.
+        max_frame_size: usize,
+    },
+}
+
+/// Checks that the node `leader` could send an entry with `data`.
+pub(crate) fn check<C: RaftTypeConfig>(
+    router: &Router,
+    leader: &C::NodeId,
+    data: &C::D,
+) -> Result<(), EntryError> {
+    let copy = router.encoding.round_trip(data).map_err(EntryError::Encode)?;
+    let append_size = append_size::<C>(router.encoding, leader, copy).map_err(EntryError::Encode)?;
+    // A simulated cluster has no handle.
+    let Some(handle) = router.cluster.handle() else { return Ok(()) };
+    let frame_size = HEADER_SIZE + append_size + SIZE_MARGIN;
+    let max_frame_size = handle.config().link.max_frame_size as usize;
+    if frame_size > max_frame_size {
+        return Err(EntryError::TooLarge { frame_size, max_frame_size });
+    }
+    Ok(())
+}
+
+/// Encodes an append whose only entry has `data`, and returns its size.
+///
+/// This can fail although `data` alone has passed, because the entry adds levels of nesting.
+fn append_size<C: RaftTypeConfig>(
+    encoding: Encoding,
+    leader: &C::NodeId,
+    data: C::D,
+) -> Result<usize, CodecError> {
+    let leader_id = C::LeaderId::new(C::Term::default(), leader.clone());
+    let log_id = LogIdOf::<C>::new(leader_id.to_committed(), u64::MAX);
+    let vote = C::Vote::from_leader_id(leader_id, true);
+    let mut append = Vec::new();
+    // The leader's ID stands in for the target's, and `log_id` for `prev_log_id` and `leader_commit`.
+    encoding.write(&mut append, leader)?;
+    encoding.write(&mut append, &(vote, Some(&log_id), Some(&log_id)))?;
+    encoding.write_entry(&mut append, &C::Entry::new_normal(log_id, data))?;
+    Ok(Header::SIZE + append.len())
+}

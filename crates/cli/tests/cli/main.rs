@@ -28,6 +28,7 @@ mod proxy;
 mod readme;
 #[cfg(target_os = "linux")]
 mod rotate;
+#[cfg(target_os = "linux")]
 mod rotate_joined;
 mod rotation;
 #[cfg(target_os = "linux")]

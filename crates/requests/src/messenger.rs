@@ -102,17 +102,17 @@ impl Messenger {
     /// Takes the next item. A peer can send about one window more than has been taken, and then waits.
     #[inline]
     pub fn recv(&mut self) -> Option<Received> {
-        self.ready.extend(self.layer.poll_ready());
+        self.ready.extend(self.layer.take_ready());
         while let Some(token) = self.ready.pop_front() {
             if token == Token::capacity(token.peer()) {
                 return Some(Received::Drained(token.peer()));
             }
-            if let Some(result) = self.layer.take_reply(token) {
+            if let Some(result) = self.layer.take_result(token) {
                 return Some(Received::Reply(RequestId(token.number()), result));
             }
         }
         loop {
-            return Some(match self.layer.poll_delivery()? {
+            return Some(match self.layer.take_delivery()? {
                 Delivery::Message(peer, payload) => Received::Message(peer, payload),
                 // A reply would tell the caller that its body has been read.
                 Delivery::Request(token, Mode::Push, _) => {
@@ -132,9 +132,9 @@ impl Messenger {
     pub fn flush(&mut self) -> Option<Duration> {
         let (now, had_deliveries) = (self.layer.node_time(), self.layer.has_deliveries());
         self.layer.flush(now);
-        self.layer.poll_unwritten().for_each(|link| link.request_write());
+        self.layer.take_unwritten().for_each(|link| link.request_write());
         let count = self.ready.len();
-        self.ready.extend(self.layer.poll_ready());
+        self.ready.extend(self.layer.take_ready());
         if self.ready.len() > count || self.layer.has_deliveries() && !had_deliveries {
             return Some(Duration::ZERO);
         }
@@ -187,7 +187,7 @@ impl Messenger {
     #[inline]
     #[expect(clippy::needless_pass_by_value, reason = "a request is answered only once")]
     pub fn reply(&mut self, request: OpenRequest, mut reply: Bytes) -> Result<(), PeerError> {
-        without_turn(self.layer.poll_reply(request.0, &mut reply, None))
+        without_waiter(self.layer.poll_send_reply(request.0, &mut reply, None))
             .inspect_err(|_| self.layer.refuse(request.0, Reason::Dropped))
     }
 
@@ -207,7 +207,7 @@ impl Messenger {
 }
 
 #[inline]
-fn without_turn(polled: Poll<Result<(), PeerError>>) -> Result<(), PeerError> {
-    let Poll::Ready(result) = polled else { unreachable!("only a sender with a turn waits") };
+fn without_waiter(polled: Poll<Result<(), PeerError>>) -> Result<(), PeerError> {
+    let Poll::Ready(result) = polled else { unreachable!("only a sender with a waiter waits") };
     result
 }

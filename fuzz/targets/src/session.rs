@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{GoodbyeReason, ReplicaId};
-use replink_requests::internals::{Class, Layer, Options, Phase};
+use replink_requests::internals::{Class, Layer, Options, PeerLink, Phase};
 use replink_transport::mesh::{DownReason, Loss};
 
 use application::Application;
@@ -248,7 +248,7 @@ impl World {
         let (now, peer, choice, takes_events) =
             (self.node.time(), step.peer(), step.arguments[0], self.takes_events());
         let Lane { links, remote, .. } = &mut self.lanes[usize::from(step.route & 3)];
-        let route = |link: &Link| (peer, step.lane(), link.id);
+        let route = |link: &Link| PeerLink { peer, lane: step.lane(), link: link.id };
         let wants_link = matches!((action, links.len()), (Action::Up, 0 | 1) | (Action::Renew, 1));
         if wants_link && takes_events && !self.node.state().is_stopping {
             links.iter().for_each(|older| older.close());
@@ -298,7 +298,7 @@ impl World {
         let frames = remote.frames(action, step, (&link.state().sent, link.payload_max, is_main), input);
         for Frame { header, body } in &frames {
             classes.insert(frames::class_of(header));
-            let route = (step.peer(), step.lane(), link.id);
+            let route = PeerLink { peer: step.peer(), lane: step.lane(), link: link.id };
             self.layer.handle_frame(route, header, Bytes::clone(body), self.node.time());
         }
         frames.len().max(step.repetitions())
@@ -329,7 +329,7 @@ impl World {
             if flushes == 0 && !self.takes_events() || self.is_flush_due(now) {
                 self.layer.flush(now);
             }
-            self.layer.poll_unwritten().for_each(|link| link.write());
+            self.layer.take_unwritten().for_each(|link| link.write());
             self.application.wake(&mut self.layer, &mut self.reached);
             if !self.is_flush_due(now) {
                 break;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_requests::ErrorKind;
-use replink_requests::internals::{CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Token, Turn};
+use replink_requests::internals::{CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Token, Waiter};
 use replink_simulation::{Pair, Testbed};
 use replink_transport::mesh::{DownReason, Loss};
 
@@ -35,14 +35,14 @@ fn request(testbed: &mut Testbed, class: Class, mode: Mode, payload: &'static st
 
 /// Takes the next entry of replica 1, which must be a request.
 fn take_request(testbed: &mut Testbed) -> (Token, Bytes) {
-    match testbed.layer(1).poll_delivery() {
+    match testbed.layer(1).take_delivery() {
         Some(Delivery::Request(request, _, payload)) => (request, payload),
         other => panic!("expected a request, got {other:?}"),
     }
 }
 
 /// Sends `payload` from replica 0 until the sender has to wait.
-fn fill_queue(testbed: &mut Testbed, to: u8, class: Class, payload: &Bytes, turn: &mut Turn) {
+fn fill_queue(testbed: &mut Testbed, to: u8, class: Class, payload: &Bytes, turn: &mut Waiter) {
     while let Poll::Ready(sent) =
         testbed.layer(0).poll_send(ReplicaId(to), class, &mut payload.clone(), Some(turn))
     {
@@ -56,7 +56,7 @@ fn take_messages(testbed: &mut Testbed, replica: u8) -> usize {
         Delivery::Message(_, payload) => payload.len(),
         other => panic!("expected a message, got {other:?}"),
     };
-    std::iter::from_fn(|| testbed.layer(replica).poll_delivery()).map(size).sum()
+    std::iter::from_fn(|| testbed.layer(replica).take_delivery()).map(size).sum()
 }
 
 /// A request body that replica 0 pushes to replica 1, as fast as the layer accepts it.
@@ -64,7 +64,7 @@ struct Push {
     call: Token,
     request: Token,
     part: Bytes,
-    turn: Turn,
+    turn: Waiter,
     /// The bytes that are not written yet.
     left: usize,
     read: usize,
@@ -78,7 +78,7 @@ impl Push {
         let (request, _) = take_request(testbed);
         testbed.layer(1).read_body(request).unwrap();
         let part = vec![7; 64 * KIB].into();
-        Self { call, request, part, turn: Turn::default(), left: len, read: 0, is_complete: false }
+        Self { call, request, part, turn: Waiter::default(), left: len, read: 0, is_complete: false }
     }
 
     fn write(&mut self, testbed: &mut Testbed) {
@@ -131,11 +131,11 @@ fn push_within_the_memory_cap(len: usize) {
     let cap = WINDOW_MAX + 256 * KIB + 65 * KIB;
     assert!((WINDOW_MAX as u64 / 2..=cap as u64).contains(&peak), "{peak} bytes were held");
 
-    assert!(testbed.layer(1).poll_reply(push.request, &mut "stored".into(), None).is_ready());
+    assert!(testbed.layer(1).poll_send_reply(push.request, &mut "stored".into(), None).is_ready());
     testbed.run(SECOND, |_| false);
     let now = testbed.now();
     assert!(
-        matches!(testbed.layer(0).poll_push_reply(push.call, now), Poll::Ready(Ok(reply)) if reply == "stored")
+        matches!(testbed.layer(0).poll_push_result(push.call, now), Poll::Ready(Ok(reply)) if reply == "stored")
     );
 }
 
@@ -155,7 +155,7 @@ fn bulk_rate_holds_is_shared_equally_and_follows_a_reload() {
     let mut testbed = Testbed::new(3, NEAR, MIB, Options::default());
     // The second peer gets much larger messages, which must not give it a larger share.
     let payloads = [4 * KIB, 32 * KIB].map(|len| Bytes::from(vec![7; len]));
-    let mut turns = [Turn::default(), Turn::default()];
+    let mut turns = [Waiter::default(), Waiter::default()];
     let mut measure = |rate: Option<usize>, time: Duration, peers: u8| {
         testbed.set_bulk_rate(0, rate.map(|rate| rate as u64));
         let mut received = [0; 2];
@@ -198,7 +198,7 @@ fn writer_that_waits_for_the_queue_is_woken_when_its_request_times_out() {
     push.write(&mut testbed);
     let turn =
         push.turn.token().filter(|&turn| turn != push.call).expect("the writer is in the queue's line");
-    assert!(testbed.run(TIMEOUT, |testbed| testbed.layer(0).poll_ready().any(|ready| ready == turn)));
+    assert!(testbed.run(TIMEOUT, |testbed| testbed.layer(0).take_ready().any(|ready| ready == turn)));
     let now = testbed.now();
     let written = testbed.layer(0).poll_write(push.call, None, &mut push.turn, now);
     assert!(matches!(written, Poll::Ready(Err(error)) if error.kind() == ErrorKind::Timeout));
@@ -209,7 +209,7 @@ fn urgent_request_is_answered_next_while_the_ordinary_window_is_full() {
     const WINDOW: u64 = 64 * KIB as u64;
     let mut testbed =
         Testbed::new(2, NEAR, MIB, Options { receive_window: Some(WINDOW), ..Options::default() });
-    let (entry, mut turn) = (Bytes::from(vec![7; KIB]), Turn::default());
+    let (entry, mut turn) = (Bytes::from(vec![7; KIB]), Waiter::default());
     testbed.run(SECOND, |testbed| {
         fill_queue(testbed, 1, Class::Ordered, &entry, &mut turn);
         false
@@ -222,16 +222,16 @@ fn urgent_request_is_answered_next_while_the_ordinary_window_is_full() {
     testbed.run(NEAR, |_| false);
     let (request, payload) = take_request(&mut testbed);
     assert_eq!(payload, "vote?");
-    assert!(testbed.layer(1).poll_reply(request, &mut "granted".into(), None).is_ready());
+    assert!(testbed.layer(1).poll_send_reply(request, &mut "granted".into(), None).is_ready());
     testbed.run(NEAR, |_| false);
-    assert_eq!(testbed.layer(0).take_reply(urgent).unwrap().unwrap(), "granted");
-    assert!(testbed.layer(0).take_reply(ordinary).is_none());
+    assert_eq!(testbed.layer(0).take_result(urgent).unwrap().unwrap(), "granted");
+    assert!(testbed.layer(0).take_result(ordinary).is_none());
 }
 
 /// Sends bulk over a round trip of 50 ms for half a second. Returns the bytes that arrive in the last round trip.
 fn bulk_per_round_trip(options: Options) -> usize {
     let mut testbed = Testbed::new(2, FAR, 16 * MIB, options);
-    let (payload, mut turn) = (Bytes::from(vec![7; 64 * KIB]), Turn::default());
+    let (payload, mut turn) = (Bytes::from(vec![7; 64 * KIB]), Waiter::default());
     let round_trip = |_| {
         let mut received = 0;
         testbed.run(2 * FAR, |testbed| {
@@ -326,11 +326,11 @@ fn reply_to_a_body_outlasts_a_shutdown() {
     }));
     let now = testbed.now();
     testbed.layer(0).shutdown(now + TIMEOUT, now);
-    assert!(testbed.layer(1).poll_reply(push.request, &mut "stored".into(), None).is_ready());
+    assert!(testbed.layer(1).poll_send_reply(push.request, &mut "stored".into(), None).is_ready());
     assert!(testbed.run(TIMEOUT, |testbed| testbed.layer(0).phase() == Phase::Stopped));
     // `BodySender::finish` ends the body again before it takes the reply.
     push.write(&mut testbed);
-    let reply = testbed.layer(0).poll_push_reply(push.call, now);
+    let reply = testbed.layer(0).poll_push_result(push.call, now);
     assert!(matches!(reply, Poll::Ready(Ok(reply)) if reply == "stored"));
 }
 
@@ -353,10 +353,10 @@ fn call(pair: &mut Pair, from: u8, class: Class, payload: Bytes) -> Token {
 /// Answers a layer's requests with `reply`, and returns the size of its messages.
 fn serve(layer: &mut Layer, reply: &Bytes) -> usize {
     let mut received = 0;
-    while let Some(delivery) = layer.poll_delivery() {
+    while let Some(delivery) = layer.take_delivery() {
         match delivery {
             Delivery::Request(request, ..) => {
-                assert!(layer.poll_reply(request, &mut reply.clone(), None).is_ready());
+                assert!(layer.poll_send_reply(request, &mut reply.clone(), None).is_ready());
             }
             Delivery::Message(_, payload) => received += payload.len(),
             Delivery::Up(_) => {}
@@ -376,7 +376,7 @@ fn requests_behind_bulk(pair: &mut Pair, count: usize) -> (Duration, u128) {
         assert!(pair.run(SECOND, |pair| {
             while pair.layer(0).try_send(ReplicaId(1), Class::Bulk, bulk.clone()).is_ok() {}
             received += serve(pair.layer(1), &Bytes::new());
-            pair.layer(0).take_reply(request).map(Result::unwrap).is_some()
+            pair.layer(0).take_result(request).map(Result::unwrap).is_some()
         }));
         slowest = slowest.max(pair.now() - sent);
     }
@@ -446,7 +446,7 @@ fn lanes_share_the_bulk_rate() {
         false
     });
     let messages = serve(pair.layer(1), &payload) / payload.len();
-    let replies = requests.into_iter().filter_map(|request| pair.layer(1).take_reply(request)).count();
+    let replies = requests.into_iter().filter_map(|request| pair.layer(1).take_result(request)).count();
     assert!([messages, replies].iter().all(|count| (6..=9).contains(count)), "{messages} and {replies}");
 }
 
@@ -477,7 +477,7 @@ fn end_of_the_peers_main_lane_is_reported_at_both_ends() {
     for replica in [0, 1] {
         serve(pair.layer(replica), &Bytes::new());
         pair.end_link(replica, 1, DownReason::Lost(Loss::Reset));
-        assert!(matches!(pair.layer(replica).poll_delivery(), Some(Delivery::Down(_))), "replica {replica}");
+        assert!(matches!(pair.layer(replica).take_delivery(), Some(Delivery::Down(_))), "replica {replica}");
     }
 }
 
@@ -539,7 +539,7 @@ fn successor_discards_the_pieces_of_an_item_that_is_sent_again_whole() {
     assert!(pair.run(SECOND, |pair| pair.layer(1).usage(ReplicaId(0)).reassembly > 0));
     assert!(pair.run(SECOND, |pair| {
         serve(pair.layer(1), &"stored".into());
-        pair.layer(0).take_reply(request).map(Result::unwrap).is_some()
+        pair.layer(0).take_result(request).map(Result::unwrap).is_some()
     }));
     assert_eq!(pair.layer(1).usage(ReplicaId(0)).reassembly, 0);
 }

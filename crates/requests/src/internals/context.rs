@@ -1,116 +1,204 @@
-//! [`Context`]: the state that all peers of a layer share, and the outputs that they leave for its caller.
+//! [`Context`]: what every part of the layer may know about its node, and the outputs that they leave for the shell.
 
 use std::fmt;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Instant;
 
 use replink_frame::{ClusterId, ReplicaId};
 use replink_transport::internals::{Host, HostSettings, LinkQueue};
 
-use super::inbox::Inbox;
-use super::item::Kind;
-use super::options::Options;
-use super::phase::Phase;
+use super::base::{Options, Phase, Token};
+use super::recv::Inbox;
+use super::wire::Kind;
 
-/// Identifies something that the application can wait for: a request in either direction, or a turn in a queue.
-///
-/// Tokens are never reused. Those of one peer increase, and their lowest byte is that peer's ID.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Token(NonZeroU64);
-
-impl Token {
-    /// Returns the token that becomes ready when a queue of `peer` that refused an item has capacity again.
-    pub fn capacity(peer: ReplicaId) -> Self {
-        Self::new(0, peer)
-    }
-
-    fn new(index: u64, peer: ReplicaId) -> Self {
-        Self(NonZeroU64::MIN.saturating_add(index << 8 | 255).saturating_add(peer.0.into()))
-    }
-
-    /// Returns the token of the request that has this number on the wire.
-    pub(super) fn from_number(number: u64) -> Option<Self> {
-        NonZeroU64::new(number).map(Self)
-    }
-
-    pub(crate) fn number(self) -> u64 {
-        self.0.get()
-    }
-
-    /// Returns the replica at the other end.
-    #[inline]
-    pub fn peer(self) -> ReplicaId {
-        ReplicaId(self.0.get().to_le_bytes()[0])
-    }
-}
-
-pub(super) struct Context {
-    pub(super) host: Box<dyn Host>,
-    pub(super) replica: ReplicaId,
-    pub(super) cluster: ClusterId,
-    pub(super) settings: HostSettings,
-    pub(super) options: Options,
-    /// The lane of ordered and urgent items.
-    pub(super) main_lane: u16,
-    pub(super) phase: Phase,
-    pub(super) inbox: Inbox,
-    /// The tokens whose waiters should try again.
-    pub(super) ready: Vec<Token>,
-    /// The links that have frames to write.
-    pub(super) unwritten: Vec<Arc<dyn LinkQueue>>,
-    /// No timer expires before this.
-    pub(super) timeout: Option<Instant>,
-    /// Whether the phase, the roster or a peer's link has changed since the caller last asked.
-    pub(super) has_changed: bool,
+pub(crate) struct Context {
+    host: Box<dyn Host>,
+    replica: ReplicaId,
+    cluster: ClusterId,
+    settings: HostSettings,
+    settings_version: u64,
+    options: Options,
+    main_lane: u16,
+    phase: Phase,
     last_token: u64,
     last_session: u64,
+
+    // Outputs.
+    inbox: Inbox,
+    /// The tokens whose operations should be tried again.
+    ready: Vec<Token>,
+    /// The links that have frames to write.
+    unwritten: Vec<Arc<dyn LinkQueue>>,
+    /// No timer expires before this.
+    timeout: Option<Instant>,
+    /// Whether the phase, the roster or a peer's link has changed since the shell last asked.
+    has_changed: bool,
 }
 
 impl Context {
-    pub(super) fn new(host: Box<dyn Host>, options: Options, main_lane: u16, random: u64) -> Self {
+    pub(crate) fn new(host: Box<dyn Host>, options: Options, main_lane: u16, random: u64) -> Self {
         Self {
             replica: host.replica(),
             cluster: host.cluster(),
+            // The version is read first, so that a concurrent reload is not missed.
+            settings_version: host.settings_version(),
             settings: host.settings(),
             host,
             options,
             main_lane,
             phase: Phase::Running,
+            last_token: 0,
+            last_session: random >> 1, // It never wraps around to 0.
             inbox: Inbox::default(),
             ready: Vec::new(),
             unwritten: Vec::new(),
             timeout: None,
             has_changed: false,
-            last_token: 0,
-            last_session: random >> 1, // It never wraps around to 0.
         }
     }
 
+    // The node.
+
     #[inline]
-    pub(super) fn token(&mut self, peer: ReplicaId) -> Token {
+    pub(crate) fn host(&self) -> &dyn Host {
+        &*self.host
+    }
+
+    #[inline]
+    pub(crate) fn replica(&self) -> ReplicaId {
+        self.replica
+    }
+
+    #[inline]
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    #[inline]
+    pub(crate) fn settings(&self) -> &HostSettings {
+        &self.settings
+    }
+
+    /// Adopts the node's latest settings. Returns whether they may have changed.
+    #[inline]
+    pub(crate) fn refresh_settings(&mut self) -> bool {
+        let version = self.host.settings_version();
+        if version == self.settings_version {
+            return false;
+        }
+        self.settings_version = version;
+        self.settings = self.host.settings();
+        true
+    }
+
+    #[inline]
+    pub(crate) fn options(&self) -> &Options {
+        &self.options
+    }
+
+    /// Returns the lane of ordered and urgent items.
+    #[inline]
+    pub(crate) fn main_lane(&self) -> u16 {
+        self.main_lane
+    }
+
+    #[inline]
+    pub(crate) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub(crate) fn set_phase(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.has_changed = true;
+    }
+
+    /// Returns whether the command policy lets this replica send items of `kind`.
+    #[inline]
+    pub(crate) fn may_send(&self, kind: Kind) -> bool {
+        self.host.permits(self.replica, kind.command())
+    }
+
+    // Identifiers.
+
+    #[inline]
+    pub(crate) fn new_token(&mut self, peer: ReplicaId) -> Token {
         self.last_token += 1;
         Token::new(self.last_token, peer)
     }
 
     /// Returns a nonzero number that no other session of this replica has.
-    pub(super) fn session_id(&mut self) -> u64 {
+    pub(crate) fn new_session_id(&mut self) -> u64 {
         self.last_session += 1;
         self.last_session
     }
 
+    // Producing outputs.
+
+    #[inline]
+    pub(crate) fn inbox(&self) -> &Inbox {
+        &self.inbox
+    }
+
+    #[inline]
+    pub(crate) fn inbox_mut(&mut self) -> &mut Inbox {
+        &mut self.inbox
+    }
+
+    /// Asks the shell to try the operation of `token` again.
+    #[inline]
+    pub(crate) fn wake(&mut self, token: Token) {
+        self.ready.push(token);
+    }
+
     /// Makes sure that the timers are checked at `deadline` or earlier.
     #[inline]
-    pub(super) fn wake_at(&mut self, deadline: Instant) {
+    pub(crate) fn wake_at(&mut self, deadline: Instant) {
         if self.timeout.is_none_or(|timeout| deadline < timeout) {
             self.timeout = Some(deadline);
         }
     }
 
-    /// Returns whether the command policy lets this replica send items of `kind`.
     #[inline]
-    pub(super) fn may_send(&self, kind: Kind) -> bool {
-        self.host.permits(self.replica, kind.command())
+    pub(crate) fn request_write(&mut self, link: Arc<dyn LinkQueue>) {
+        self.unwritten.push(link);
+    }
+
+    /// Records that the roster or a peer's link has changed.
+    pub(crate) fn notify_change(&mut self) {
+        self.has_changed = true;
+    }
+
+    // Taking outputs.
+
+    #[inline]
+    pub(crate) fn has_outputs(&self) -> bool {
+        !self.unwritten.is_empty() || !self.ready.is_empty() || self.has_changed
+    }
+
+    #[inline]
+    pub(crate) fn timeout(&self) -> Option<Instant> {
+        self.timeout
+    }
+
+    /// Clears the timeout if it has passed, and returns whether it has. The timers that remain must then set it again.
+    #[inline]
+    pub(crate) fn take_expired_timeout(&mut self, now: Instant) -> bool {
+        self.timeout.take_if(|timeout| *timeout <= now).is_some()
+    }
+
+    #[inline]
+    pub(crate) fn take_ready(&mut self) -> impl ExactSizeIterator<Item = Token> + '_ {
+        self.ready.drain(..)
+    }
+
+    #[inline]
+    pub(crate) fn take_unwritten(&mut self) -> impl ExactSizeIterator<Item = Arc<dyn LinkQueue>> + '_ {
+        self.unwritten.drain(..)
+    }
+
+    #[inline]
+    pub(crate) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
     }
 }
 

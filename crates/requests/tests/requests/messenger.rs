@@ -279,8 +279,8 @@ fn request_with_a_streamed_body_is_refused() {
         }
         call = call.or_else(|| layer.request(B, Bytes::new(), &push, Instant::now()).ok());
         layer.flush(Instant::now());
-        layer.poll_unwritten().for_each(|link| link.write());
-        let result = call.and_then(|call| layer.take_reply(call));
+        layer.take_unwritten().for_each(|link| link.write());
+        let result = call.and_then(|call| layer.take_result(call));
         result.map(|result| assert_eq!(result.unwrap_err().kind(), ErrorKind::BadRequest)).is_some()
     });
     b.expect_up(A);

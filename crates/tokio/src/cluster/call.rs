@@ -133,7 +133,7 @@ impl<C: Codec> Call<C> {
                 return Poll::Pending; // `start` has registered the task.
             }
             shared.with(|state| {
-                let reply = state.layer.take_reply(*token).map_or(Poll::Pending, Poll::Ready);
+                let reply = state.layer.take_result(*token).map_or(Poll::Pending, Poll::Ready);
                 state.wait_if_pending(reply, *token, context)
             })
         })

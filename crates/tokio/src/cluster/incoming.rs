@@ -97,7 +97,7 @@ impl<C: Codec> Incoming<C> {
                 notice = state.notices.pop().map(Box::new);
                 return Poll::Ready(None);
             }
-            match state.layer.poll_delivery() {
+            match state.layer.take_delivery() {
                 None if state.layer.phase() != Phase::Stopped => {
                     state.receiver = Some(context.waker().clone());
                     Poll::Pending

@@ -239,7 +239,7 @@ impl<C: Codec> Cluster<C> {
         let sent = match encoded {
             Ok(mut payload) => {
                 self.shared
-                    .enqueue(|layer, turn| layer.poll_send(peer, class, &mut payload, Some(turn)))
+                    .enqueue(|layer, waiter| layer.poll_send(peer, class, &mut payload, Some(waiter)))
                     .await
             }
             Err(error) => Err(error.for_peer(peer, ErrorKind::Encode)),

@@ -4,7 +4,7 @@ use std::io;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use replink_requests::internals::Turn;
+use replink_requests::internals::Waiter;
 use tokio::io::ReadBuf;
 use tokio::task::coop;
 
@@ -85,12 +85,12 @@ impl PartReader {
 pub(super) struct PartWriter {
     pub(super) exchange: Exchange,
     /// The place in line of an `AsyncWrite` call.
-    turn: Turn,
+    waiter: Waiter,
 }
 
 impl PartWriter {
     pub(super) fn new(exchange: Exchange) -> Self {
-        Self { exchange, turn: Turn::default() }
+        Self { exchange, waiter: Waiter::default() }
     }
 
     /// Queues a part or, with `None`, the end of the stream.
@@ -98,7 +98,7 @@ impl PartWriter {
         self.leave();
         let Exchange { shared, token, .. } = &self.exchange;
         let written =
-            shared.enqueue(|layer, turn| layer.poll_write(*token, part, turn, shared.clock.now())).await;
+            shared.enqueue(|layer, waiter| layer.poll_write(*token, part, waiter, shared.clock.now())).await;
         yield_on_error(written).await
     }
 
@@ -122,17 +122,16 @@ impl PartWriter {
         let budget = ready!(coop::poll_proceed(context));
         let Exchange { shared, token, .. } = &self.exchange;
         let now = shared.clock.now();
-        let written = ready!(
-            shared
-                .poll_turn(&mut self.turn, context, |layer, turn| layer.poll_write(*token, part, turn, now))
-        );
+        let written = ready!(shared.poll_enqueue(&mut self.waiter, context, |layer, waiter| {
+            layer.poll_write(*token, part, waiter, now)
+        }));
         budget.made_progress();
         Poll::Ready(written.map_err(io_error))
     }
 
     fn leave(&mut self) {
-        if self.turn.token().is_some() {
-            self.exchange.shared.with(|state| state.leave(&mut self.turn));
+        if self.waiter.token().is_some() {
+            self.exchange.shared.with(|state| state.leave(&mut self.waiter));
         }
     }
 }

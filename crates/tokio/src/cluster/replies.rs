@@ -155,7 +155,7 @@ impl<C: Codec> Replies<C> {
         };
         let (index, result) = ready!(self.shared.with(|state| {
             let ended = self.left.iter().enumerate().find_map(|(index, recipient)| match &recipient.call {
-                Ok(call) => Some((index, state.layer.take_reply(*call)?)),
+                Ok(call) => Some((index, state.layer.take_result(*call)?)),
                 Err(error) => Some((index, Err(error.clone()))),
             });
             state.wait_if_pending(ended.map_or(Poll::Pending, Poll::Ready), group, context)

@@ -78,7 +78,7 @@ impl<C: Codec> Responder<C> {
             let replied = match encoded {
                 Ok(mut payload) => {
                     self.shared
-                        .enqueue(|layer, turn| layer.poll_reply(request, &mut payload, Some(turn)))
+                        .enqueue(|layer, waiter| layer.poll_send_reply(request, &mut payload, Some(waiter)))
                         .await
                 }
                 Err(error) => Err(error.for_peer(self.peer(), ErrorKind::Encode)),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use replink_requests::internals::{Layer, Throttle, Token, Turn, deadline_after};
+use replink_requests::internals::{Layer, Throttle, Token, Waiter, deadline_after};
 use replink_transport::Event;
 use replink_transport::frame::ReplicaId;
 use rustc_hash::FxHashMap;
@@ -87,9 +87,9 @@ impl State {
     }
 
     /// Gives up a sender's place in a line.
-    pub(super) fn leave(&mut self, turn: &mut Turn) {
-        turn.token().into_iter().for_each(|token| self.stop_waiting(token));
-        self.layer.leave(turn);
+    pub(super) fn leave(&mut self, waiter: &mut Waiter) {
+        waiter.token().into_iter().for_each(|token| self.stop_waiting(token));
+        self.layer.cancel_send(waiter);
     }
 
     /// Returns whether the cluster's task is waiting, and must flush before its timer fires.
@@ -106,7 +106,7 @@ impl State {
         let is_task_due = self.is_task_due();
         let Self { layer, waiters, receiver, task, .. } = self;
         let mut wakers = SmallVec::new();
-        for token in layer.poll_ready() {
+        for token in layer.take_ready() {
             wakers.extend(waiters.remove(&token));
         }
         if let Some(receiver) = receiver.take_if(|_| layer.has_deliveries() || has_changed) {
@@ -181,9 +181,9 @@ impl Shared {
         if state.layer.needs_immediate_flush() {
             state.layer.flush_immediate(self.clock.now());
         }
-        let has_changed = state.layer.poll_changed();
+        let has_changed = state.layer.take_changed();
         let wakers = state.take_wakers(has_changed);
-        let links: SmallVec<[_; 4]> = state.layer.poll_unwritten().collect();
+        let links: SmallVec<[_; 4]> = state.layer.take_unwritten().collect();
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
         if has_changed {
@@ -194,18 +194,18 @@ impl Shared {
 
     /// Makes one attempt to queue an item. If the sender must wait, it is woken when its turn has come.
     #[inline]
-    pub(super) fn poll_turn(
+    pub(super) fn poll_enqueue(
         &self,
-        turn: &mut Turn,
+        waiter: &mut Waiter,
         context: &Context<'_>,
-        offer: impl FnOnce(&mut Layer, &mut Turn) -> Poll<Result<(), PeerError>>,
+        offer: impl FnOnce(&mut Layer, &mut Waiter) -> Poll<Result<(), PeerError>>,
     ) -> Poll<Result<(), PeerError>> {
         self.with(|state| {
-            turn.token().into_iter().for_each(|token| state.stop_waiting(token));
-            let offered = offer(&mut state.layer, turn);
-            match turn.token() {
+            waiter.token().into_iter().for_each(|token| state.stop_waiting(token));
+            let offered = offer(&mut state.layer, waiter);
+            match waiter.token() {
                 Some(token) if offered.is_pending() => state.wait_for(token, context),
-                Some(_) => state.leave(turn),
+                Some(_) => state.leave(waiter),
                 None => {}
             }
             offered
@@ -216,10 +216,10 @@ impl Shared {
     #[inline]
     pub(super) async fn enqueue(
         &self,
-        mut offer: impl FnMut(&mut Layer, &mut Turn) -> Poll<Result<(), PeerError>>,
+        mut offer: impl FnMut(&mut Layer, &mut Waiter) -> Poll<Result<(), PeerError>>,
     ) -> Result<(), PeerError> {
-        let mut waiting = WaitingSender { shared: self, turn: Turn::default() };
-        std::future::poll_fn(|context| self.poll_turn(&mut waiting.turn, context, &mut offer)).await
+        let mut waiting = WaitingSender { shared: self, waiter: Waiter::default() };
+        std::future::poll_fn(|context| self.poll_enqueue(&mut waiting.waiter, context, &mut offer)).await
     }
 
     /// Waits until `poll` is ready. It is called again whenever the phase, the roster or a peer's link changes.
@@ -270,14 +270,14 @@ pub(super) async fn yield_on_error<T>(result: Result<(), T>) -> Result<(), T> {
 /// Takes a sender out of its line when its future is dropped.
 struct WaitingSender<'a> {
     shared: &'a Shared,
-    turn: Turn,
+    waiter: Waiter,
 }
 
 impl Drop for WaitingSender<'_> {
     #[inline]
     fn drop(&mut self) {
-        if self.turn.token().is_some() {
-            self.shared.with(|state| state.leave(&mut self.turn));
+        if self.waiter.token().is_some() {
+            self.shared.with(|state| state.leave(&mut self.waiter));
         }
     }
 }

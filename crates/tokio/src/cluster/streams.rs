@@ -131,7 +131,7 @@ impl<C: Codec> BodySender<C> {
         let reply = poll_fn(|context| {
             let now = shared.clock.now();
             shared.with(|state| {
-                let reply = state.layer.poll_push_reply(*token, now);
+                let reply = state.layer.poll_push_result(*token, now);
                 state.wait_if_pending(reply, *token, context)
             })
         });

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
-use replink_requests::internals::{CallOptions, Class, Delivery, Layer, Mode, Reason, Token, Turn};
+use replink_requests::internals::{CallOptions, Class, Delivery, Layer, Mode, Reason, Token, Waiter};
 use replink_requests::{ErrorKind, PeerError};
 
 use super::remote::{MAIN_LANE_BYTE, payload};
@@ -22,7 +22,7 @@ const TASKS_MAX: usize = 32;
 struct Task {
     state: State,
     /// The task's place among the senders that wait for a full queue.
-    turn: Turn,
+    waiter: Waiter,
 }
 
 /// What a [`Task`] is doing. A *call* is a request that this replica has made.
@@ -154,10 +154,10 @@ impl Application {
         let peer = step.peer();
         let class = step.class();
         let mut message = payload(step.size(), false);
-        let mut turn = Turn::default();
+        let mut waiter = Waiter::default();
         let polled = match SendMethod::decode(step) {
             SendMethod::Try => layer.poll_send(peer, class, &mut message, None),
-            SendMethod::Wait => layer.poll_send(peer, class, &mut message, Some(&mut turn)),
+            SendMethod::Wait => layer.poll_send(peer, class, &mut message, Some(&mut waiter)),
             SendMethod::Broadcast => {
                 for error in layer.broadcast(class, &message) {
                     count_refusal(&error, reached);
@@ -169,9 +169,9 @@ impl Application {
             Poll::Ready(Ok(())) => {}
             Poll::Ready(Err(error)) => count_refusal(&error, reached),
             Poll::Pending => {
-                assert!(turn.token().is_some(), "only a sender with a turn waits");
+                assert!(waiter.token().is_some(), "only a sender with a waiter waits");
                 reached.waits += 1;
-                self.add_task(layer, State::Sending { peer, class, message }, turn);
+                self.add_task(layer, State::Sending { peer, class, message }, waiter);
             }
         }
     }
@@ -190,13 +190,13 @@ impl Application {
             Mode::Stream => State::StreamCall(token),
             Mode::Push => State::PushCall(token),
         };
-        self.add_task(layer, state, Turn::default());
+        self.add_task(layer, state, Waiter::default());
     }
 
     /// Takes an entry of the inbox. Returns `false` if there is none.
     pub(super) fn take(&mut self, layer: &mut Layer, reached: &mut Reached) -> bool {
         let has_deliveries = layer.has_deliveries();
-        let delivery = layer.poll_delivery();
+        let delivery = layer.take_delivery();
         assert_eq!(has_deliveries, delivery.is_some());
         let Some(delivery) = delivery else {
             // With an empty inbox, the events so far must add up to the state of each peer.
@@ -216,7 +216,7 @@ impl Application {
                 reached.requests += 1;
                 self.check_sender_is_up(token.peer(), &payload);
                 self.record_token(token);
-                self.add_task(layer, State::Received(token, mode), Turn::default());
+                self.add_task(layer, State::Received(token, mode), Waiter::default());
             }
         }
         true
@@ -230,7 +230,7 @@ impl Application {
     /// Performs one [`Operation`] on the task that the step's first argument selects.
     pub(super) fn advance(&mut self, layer: &mut Layer, step: Step, now: Instant, reached: &mut Reached) {
         let Some(index) = self.select_task(step.arguments[0]) else { return };
-        let Task { state, turn } = &mut self.tasks[index];
+        let Task { state, waiter } = &mut self.tasks[index];
         let mut payload = payload(step.size(), false);
         if let State::Received(token, _) = *state {
             // Any result is valid, but the layer must not panic.
@@ -238,7 +238,7 @@ impl Application {
         }
         let has_ended = match Operation::decode(state, step) {
             Operation::RetrySend { peer, class, mut message } => {
-                layer.poll_send(peer, class, &mut message, Some(turn)).is_ready()
+                layer.poll_send(peer, class, &mut message, Some(waiter)).is_ready()
             }
             Operation::PollAccepted(token) => {
                 let _ = layer.poll_accepted(token);
@@ -246,24 +246,24 @@ impl Application {
             }
             Operation::DropIfAccepted(token) => layer.poll_accepted(token).is_ready(),
             Operation::PollPushReply(token) => {
-                layer.leave(turn);
-                layer.poll_push_reply(token, now).is_ready()
+                layer.cancel_send(waiter);
+                layer.poll_push_result(token, now).is_ready()
             }
             Operation::StartReplyStream(token) => {
-                layer.leave(turn); // An earlier `Reply` may still wait.
+                layer.cancel_send(waiter); // An earlier `Reply` may still wait.
                 *state = State::WritingReply(token);
                 layer.stream_reply(token).is_err()
             }
             Operation::StartReadingBody(token) => {
-                layer.leave(turn);
+                layer.cancel_send(waiter);
                 *state = State::ReadingBody(token);
                 layer.read_body(token).is_err()
             }
-            Operation::Reply(token) => layer.poll_reply(token, &mut payload, Some(turn)).is_ready(),
-            Operation::TryReply(token) => layer.poll_reply(token, &mut payload, None).is_ready(),
+            Operation::Reply(token) => layer.poll_send_reply(token, &mut payload, Some(waiter)).is_ready(),
+            Operation::TryReply(token) => layer.poll_send_reply(token, &mut payload, None).is_ready(),
             Operation::ReadPart(token) => self.read_part(layer, token, now, reached),
-            Operation::WritePart(token) => write_part(layer, token, Some(&payload), turn, now, reached),
-            Operation::EndStream(token) => write_part(layer, token, None, turn, now, reached),
+            Operation::WritePart(token) => write_part(layer, token, Some(&payload), waiter, now, reached),
+            Operation::EndStream(token) => write_part(layer, token, None, waiter, now, reached),
         };
         if has_ended {
             self.drop_task(layer, index);
@@ -295,17 +295,17 @@ impl Application {
 
     /// Takes the tokens that the layer has woken, and finishes the calls with a single reply among them.
     pub(super) fn wake(&mut self, layer: &mut Layer, reached: &mut Reached) {
-        let ready: Vec<_> = layer.poll_ready().collect();
+        let ready: Vec<_> = layer.take_ready().collect();
         for woken in ready {
             self.sleeping_readers.remove(&woken);
             let is_woken_call =
                 |task: &Task| matches!(task.state, State::SingleCall { token, .. } if token == woken);
             let Some(index) = self.tasks.iter().position(is_woken_call) else { continue };
-            match layer.take_reply(woken).expect("a request is ready only when it has ended") {
+            match layer.take_result(woken).expect("a request is ready only when it has ended") {
                 Ok(_) => reached.replies += 1,
                 Err(error) => reached.timeouts += usize::from(error.kind() == ErrorKind::Timeout),
             }
-            assert!(layer.take_reply(woken).is_none(), "a request ends twice");
+            assert!(layer.take_result(woken).is_none(), "a request ends twice");
             self.tasks.remove(index);
         }
     }
@@ -314,7 +314,7 @@ impl Application {
     pub(super) fn check_waiters(&self, layer: &mut Layer, now: Instant) {
         for task in &self.tasks {
             if let State::SingleCall { token, deadline } = task.state {
-                assert!(layer.take_reply(token).is_none(), "a request has ended without waking its caller");
+                assert!(layer.take_result(token).is_none(), "a request has ended without waking its caller");
                 assert!(now < deadline, "a request has outlived its deadline");
                 assert!(layer.timeout().is_some_and(|timeout| timeout <= deadline), "a request has no timer");
             }
@@ -327,23 +327,23 @@ impl Application {
     /// Checks that no task waits in a layer that has stopped, and drops them all.
     pub(super) fn finish(&mut self, layer: &mut Layer, now: Instant, reached: &mut Reached) {
         while self.take(layer, reached) {}
-        while let Some(Task { state, turn }) = self.tasks.last_mut() {
+        while let Some(Task { state, waiter }) = self.tasks.last_mut() {
             let has_ended = match *state {
                 State::Sending { peer, class, ref mut message } => {
-                    layer.poll_send(peer, class, message, Some(turn)).is_ready()
+                    layer.poll_send(peer, class, message, Some(waiter)).is_ready()
                 }
                 // `wake` has removed every such call that has ended.
                 State::SingleCall { .. } => false,
-                State::PushCall(token) => layer.poll_push_reply(token, now).is_ready(),
+                State::PushCall(token) => layer.poll_push_result(token, now).is_ready(),
                 State::StreamCall(token) | State::ReadingBody(token) => loop {
                     match layer.poll_read(token, now) {
                         Poll::Ready(Ok(Some(_))) => {}
                         end => break end.is_ready(),
                     }
                 },
-                State::WritingReply(token) => layer.poll_write(token, None, turn, now).is_ready(),
+                State::WritingReply(token) => layer.poll_write(token, None, waiter, now).is_ready(),
                 State::Received(token, _) => {
-                    layer.poll_reply(token, &mut Bytes::new(), Some(turn)).is_ready()
+                    layer.poll_send_reply(token, &mut Bytes::new(), Some(waiter)).is_ready()
                 }
             };
             assert!(has_ended, "a task still waits after the layer has stopped");
@@ -372,8 +372,8 @@ impl Application {
     }
 
     /// Adds a task, and drops the oldest if there are too many.
-    fn add_task(&mut self, layer: &mut Layer, state: State, turn: Turn) {
-        self.tasks.push(Task { state, turn });
+    fn add_task(&mut self, layer: &mut Layer, state: State, waiter: Waiter) {
+        self.tasks.push(Task { state, waiter });
         if self.tasks.len() > TASKS_MAX {
             self.drop_task(layer, 0);
         }
@@ -381,8 +381,8 @@ impl Application {
 
     /// Does what `Cluster` does when the application drops a future, a request or a stream.
     fn drop_task(&mut self, layer: &mut Layer, index: usize) {
-        let Task { state, mut turn } = self.tasks.remove(index);
-        layer.leave(&mut turn);
+        let Task { state, mut waiter } = self.tasks.remove(index);
+        layer.cancel_send(&mut waiter);
         match state {
             State::Sending { .. } => {}
             State::SingleCall { token, .. } | State::StreamCall(token) | State::PushCall(token) => {
@@ -407,11 +407,11 @@ fn write_part(
     layer: &mut Layer,
     token: Token,
     part: Option<&Bytes>,
-    turn: &mut Turn,
+    waiter: &mut Waiter,
     now: Instant,
     reached: &mut Reached,
 ) -> bool {
-    let Poll::Ready(result) = layer.poll_write(token, part, turn, now) else { return false };
+    let Poll::Ready(result) = layer.poll_write(token, part, waiter, now) else { return false };
     if result.is_ok() {
         reached.parts_written += 1;
     }

@@ -84,7 +84,7 @@ impl Application {
 
     /// Schedules the tasks whose tokens are ready. Returns whether there were any tokens.
     fn wake_tasks(&mut self, cx: &mut Context<'_>) -> bool {
-        let ready: Vec<_> = cx.shell.layer.poll_ready().collect();
+        let ready: Vec<_> = cx.shell.layer.take_ready().collect();
         for &token in &ready {
             if self.refused_by.take_if(|peer| token == Token::capacity(*peer)).is_some() {
                 cx.ledger.count("capacity reported");
@@ -103,7 +103,7 @@ impl Application {
     // ---- Receiving ----
 
     pub(super) fn take_inbox(&mut self, cx: &mut Context<'_>) -> Result<(), Broken> {
-        while let Some(delivery) = cx.shell.layer.poll_delivery() {
+        while let Some(delivery) = cx.shell.layer.take_delivery() {
             match delivery {
                 Delivery::Message(peer, payload) => {
                     deliver(peer, None, &payload, cx)?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, ReplicaId};
-use replink_requests::internals::{Layer, Options};
+use replink_requests::internals::{Layer, Options, PeerLink};
 use replink_transport::SendError;
 use replink_transport::internals::{Host, HostSettings, LinkQueue, Waiting};
 use replink_transport::mesh::{DownReason, LinkId, Role};
@@ -100,7 +100,8 @@ impl Pair {
     fn bring_up(&mut self, replica: u8) {
         let now = self.now();
         for (lane, &link) in (0..).zip(&self.lanes) {
-            self.layers[usize::from(replica)].handle_up((ReplicaId(1 - replica), lane, link), now);
+            self.layers[usize::from(replica)]
+                .handle_up(PeerLink { peer: ReplicaId(1 - replica), lane, link }, now);
         }
     }
 
@@ -138,8 +139,8 @@ impl Pair {
         let (new, now) = (self.path.add_link(lane), self.now());
         let old = std::mem::replace(&mut self.lanes[usize::from(lane)], new);
         for (layer, peer) in self.layers.iter_mut().zip([1, 0].map(ReplicaId)) {
-            layer.handle_up((peer, lane, new), now);
-            layer.handle_renewed((peer, lane, old), new, now);
+            layer.handle_up(PeerLink { peer, lane, link: new }, now);
+            layer.handle_renewed(PeerLink { peer, lane, link: old }, new, now);
         }
     }
 
@@ -165,7 +166,7 @@ impl Pair {
             let (peer, is_exported) = (ReplicaId(1 - replica), exported.contains(&link));
             layer.handle_down(peer, link, is_exported.then_some(DownReason::HandedOver), now);
             if is_exported {
-                successor.handle_up((peer, lane, link), now);
+                successor.handle_up(PeerLink { peer, lane, link }, now);
             }
         }
         layer.stop(now);
@@ -202,7 +203,7 @@ impl Pair {
         let layer = &mut self.layers[usize::from(replica)];
         if let Some((_, lane, header, body)) = frame {
             layer.handle_frame(
-                (ReplicaId(1 - replica), lane, self.lanes[usize::from(lane)]),
+                PeerLink { peer: ReplicaId(1 - replica), lane, link: self.lanes[usize::from(lane)] },
                 &header,
                 body,
                 now,
@@ -210,8 +211,8 @@ impl Pair {
         }
         layer.flush(now);
         layer.check_invariants();
-        layer.poll_unwritten().for_each(drop);
-        if layer.poll_ready().count() > 0 || has_arrived { Some(now) } else { self.due(replica) }
+        layer.take_unwritten().for_each(drop);
+        if layer.take_ready().count() > 0 || has_arrived { Some(now) } else { self.due(replica) }
     }
 
     /// Returns when a layer's next frame or timer is due.

@@ -126,14 +126,14 @@ impl Shell {
 
     fn flush(&mut self, now: u64) {
         self.layer.flush(self.instant(now));
-        self.layer.poll_unwritten().for_each(|link| link.write());
+        self.layer.take_unwritten().for_each(|link| link.write());
     }
 
     /// Does what must follow each call of the application.
     pub(super) fn after_call(&mut self, now: u64) {
         if self.layer.needs_immediate_flush() {
             self.layer.flush_immediate(self.instant(now));
-            self.layer.poll_unwritten().for_each(|link| link.write());
+            self.layer.take_unwritten().for_each(|link| link.write());
         }
     }
 

@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
-use replink_requests::internals::{Class, Mode, Reason, Token, Turn};
+use replink_requests::internals::{Class, Mode, Reason, Token, Waiter};
 use replink_requests::{ErrorKind, PeerError};
 use replink_sim::Random;
 use replink_sim::internals::network::MILLISECOND;
@@ -31,7 +31,7 @@ pub(super) struct Context<'a> {
 pub(super) struct Task {
     item: ItemId,
     work: Work,
-    turn: Turn,
+    waiter: Waiter,
     /// When the task continues, or `None` while it waits for the layer.
     pub(super) resumes_at: Option<u64>,
     /// When the application gives the task up.
@@ -84,7 +84,7 @@ enum Progress {
 
 impl Task {
     fn new(item: ItemId, work: Work, resumes_at: u64) -> Self {
-        Self { item, work, turn: Turn::default(), resumes_at: Some(resumes_at), cancels_at: None }
+        Self { item, work, waiter: Waiter::default(), resumes_at: Some(resumes_at), cancels_at: None }
     }
 
     /// Creates a task that waits to send a message.
@@ -111,7 +111,7 @@ impl Task {
     pub(super) fn waits_for(&self, ready: Token) -> bool {
         let is_own =
             matches!(self.work, Work::Call { token, .. } | Work::Serve { token, .. } if token == ready);
-        self.resumes_at.is_none() && self.turn.token().map_or(is_own, |turn| turn == ready)
+        self.resumes_at.is_none() && self.waiter.token().map_or(is_own, |waiter| waiter == ready)
     }
 
     /// Checks that a caller is not left waiting after its time limit.
@@ -155,7 +155,7 @@ impl Task {
 
     /// Releases what the task has in the layer, as the destructors of the real shell do.
     fn end(&mut self, cx: &mut Context<'_>) {
-        cx.shell.layer.leave(&mut self.turn);
+        cx.shell.layer.cancel_send(&mut self.waiter);
         match self.work {
             Work::Send { .. } => {}
             Work::Call { token, .. } => {
@@ -172,10 +172,10 @@ impl Task {
     }
 
     fn step(&mut self, cx: &mut Context<'_>) -> Result<Progress, Broken> {
-        let (item, turn) = (self.item, &mut self.turn);
+        let (item, waiter) = (self.item, &mut self.waiter);
         let polled = match &mut self.work {
             Work::Send { to, class, payload } => {
-                let polled = cx.shell.layer.poll_send(*to, *class, payload, Some(turn));
+                let polled = cx.shell.layer.poll_send(*to, *class, payload, Some(waiter));
                 match polled {
                     Poll::Pending => cx.ledger.count("sender waits"),
                     Poll::Ready(Ok(())) => cx.ledger.accept(item),
@@ -184,7 +184,7 @@ impl Task {
                 polled.map_ok(|()| Progress::Done)
             }
             Work::Call { token, timeout, step } => {
-                let polled = step.run(item, *token, turn, cx)?;
+                let polled = step.run(item, *token, waiter, cx)?;
                 let waits_until = &mut cx.ledger.call(item).waits_until;
                 match &polled {
                     Poll::Pending => _ = waits_until.get_or_insert(cx.now + *timeout),
@@ -193,9 +193,9 @@ impl Task {
                 }
                 polled.map_ok(|has_ended| step.follow_call(has_ended, item, cx))
             }
-            Work::Serve { token, step } => {
-                step.run(item, *token, turn, cx)?.map_ok(|has_ended| step.follow_service(has_ended, item, cx))
-            }
+            Work::Serve { token, step } => step
+                .run(item, *token, waiter, cx)?
+                .map_ok(|has_ended| step.follow_service(has_ended, item, cx)),
         };
         Ok(match polled {
             Poll::Pending => Progress::Blocked,
@@ -223,7 +223,7 @@ impl fmt::Display for Task {
             Some(Step::Read) => "reading",
             Some(Step::Write { .. }) => "writing",
         };
-        write!(f, "the {role} of {:?} is {activity}, with {:?}", self.item, self.turn)
+        write!(f, "the {role} of {:?} is {activity}, with {:?}", self.item, self.waiter)
     }
 }
 
@@ -261,7 +261,7 @@ impl Step {
         &mut self,
         item: ItemId,
         token: Token,
-        turn: &mut Turn,
+        waiter: &mut Waiter,
         cx: &mut Context<'_>,
     ) -> Result<Polled, Broken> {
         let (now, mode) = (cx.shell.instant(cx.now), cx.ledger.call(item).mode);
@@ -289,15 +289,16 @@ impl Step {
                 }
             },
             Self::Reply(payload) => {
-                let turn = (turn.token().is_some() || cx.random.once_in(2)).then_some(turn);
-                let polled = respond(item, token, cx, |shell| shell.layer.poll_reply(token, payload, turn))?;
+                let waiter = (waiter.token().is_some() || cx.random.once_in(2)).then_some(waiter);
+                let polled =
+                    respond(item, token, cx, |shell| shell.layer.poll_send_reply(token, payload, waiter))?;
                 cx.ledger.call(item).is_answered = matches!(polled, Poll::Ready(Ok(())));
                 polled.map_ok(|()| true)
             }
             Self::Read => read(item, token, cx)?,
             Self::Write { next, .. } => {
                 let (polled, is_last) =
-                    (cx.shell.layer.poll_write(token, next.as_ref(), turn, now), next.is_none());
+                    (cx.shell.layer.poll_write(token, next.as_ref(), waiter, now), next.is_none());
                 match polled {
                     Poll::Pending => cx.ledger.count("writer waits"),
                     Poll::Ready(Ok(())) if is_last => cx.ledger.call(item).is_finished = true,
@@ -309,7 +310,7 @@ impl Step {
                     Poll::Ready(Err(ref error))
                         if mode == Mode::Push && error.kind() == ErrorKind::StreamClosed =>
                     {
-                        cx.shell.layer.leave(turn);
+                        cx.shell.layer.cancel_send(waiter);
                         return Ok(Poll::Ready(Ok(true)));
                     }
                     Poll::Ready(Err(_)) => {}
@@ -345,10 +346,10 @@ impl Step {
 fn await_reply(item: ItemId, token: Token, cx: &mut Context<'_>) -> Result<Polled, Broken> {
     let (now, call) = (cx.shell.instant(cx.now), cx.ledger.call(item));
     let polled = match call.mode {
-        Mode::Push => cx.shell.layer.poll_push_reply(token, now),
-        _ => cx.shell.layer.take_reply(token).map_or(Poll::Pending, Poll::Ready),
+        Mode::Push => cx.shell.layer.poll_push_result(token, now),
+        _ => cx.shell.layer.take_result(token).map_or(Poll::Pending, Poll::Ready),
     };
-    if polled.is_ready() && cx.shell.layer.take_reply(token).is_some() {
+    if polled.is_ready() && cx.shell.layer.take_result(token).is_some() {
         return Err(broken!(Requests, "{call:?} has ended twice"));
     }
     if let Poll::Ready(Ok(reply)) = &polled {

@@ -34,7 +34,7 @@ impl Testbed {
         testbed.run(Duration::from_secs(2), |_| false);
         for shell in &mut testbed.shells {
             assert!((0..replicas).all(|peer| peer == shell.host.0 || shell.layer.is_up(ReplicaId(peer))));
-            while shell.layer.poll_delivery().is_some() {}
+            while shell.layer.take_delivery().is_some() {}
         }
         testbed
     }
@@ -66,8 +66,8 @@ impl Testbed {
                 return true;
             }
             for Shell { layer, .. } in &mut self.shells {
-                layer.poll_changed();
-                layer.poll_ready().for_each(drop);
+                layer.take_changed();
+                layer.take_ready().for_each(drop);
             }
             let next = self.poll_shells();
             if self.shells.iter().any(|shell| shell.layer.has_outputs()) {

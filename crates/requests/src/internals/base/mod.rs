@@ -1,0 +1,16 @@
+//! The small types that all parts of the layer share.
+
+mod loss;
+mod options;
+mod phase;
+mod throttle;
+mod token;
+mod usage;
+
+pub(crate) use loss::Loss;
+pub use options::Options;
+pub(crate) use options::{BASIC_STREAMS_MAX, PENDING_REQUESTS_MAX, URGENT_PAYLOAD_MAX, URGENT_WINDOW};
+pub use phase::Phase;
+pub use throttle::Throttle;
+pub use token::Token;
+pub use usage::Usage;

@@ -1,0 +1,236 @@
+//! [`Lanes`]: the lanes of one peer, and the way into their send queues.
+
+mod lane;
+
+use std::task::Poll;
+use std::time::Instant;
+
+use replink_frame::ReplicaId;
+use replink_transport::mesh::LinkId;
+
+use super::base::Token;
+use super::context::Context;
+use super::send::{Admission, Queue, QueueId};
+use super::session::Session;
+use super::wire::{Item, cost_of};
+use crate::ErrorKind;
+
+pub(crate) use lane::Lane;
+
+/// The lane that carries bulk and streams if it is up and lane 0 is the main lane.
+const BULK_LANE: u16 = 1;
+
+/// The state of a sender that can wait for a full queue. Pass the same one to each attempt, and to
+/// `Layer::cancel_send` after giving up.
+#[derive(Debug, Default)]
+pub struct Waiter {
+    token: Option<Token>,
+}
+
+impl Waiter {
+    /// Returns the token that becomes ready when the sender should try again, if it is waiting.
+    #[inline]
+    pub fn token(&self) -> Option<Token> {
+        self.token
+    }
+
+    /// Makes the sender wait for `token`, without a place in any queue.
+    pub(crate) fn wait_for(&mut self, token: Token) {
+        self.token = Some(token);
+    }
+
+    pub(crate) fn take(&mut self) -> Option<Token> {
+        self.token.take()
+    }
+}
+
+/// One send queue of a peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Destination {
+    pub(crate) lane: u16,
+    pub(crate) queue: QueueId,
+}
+
+/// The lanes on which a peer has had a link.
+#[derive(Debug)]
+pub(crate) struct Lanes {
+    peer: ReplicaId,
+    lanes: Vec<Lane>,
+}
+
+impl Lanes {
+    pub(crate) fn new(peer: ReplicaId) -> Self {
+        Self { peer, lanes: Vec::new() }
+    }
+
+    #[inline]
+    pub(crate) fn peer(&self) -> ReplicaId {
+        self.peer
+    }
+
+    // Lanes and their sessions.
+
+    /// Returns the lanes in the order of their first links, which is not that of their indices.
+    #[inline]
+    pub(crate) fn all(&self) -> &[Lane] {
+        &self.lanes
+    }
+
+    #[inline]
+    pub(crate) fn all_mut(&mut self) -> &mut [Lane] {
+        &mut self.lanes
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, index: u16) -> Option<&mut Lane> {
+        self.lanes.iter_mut().find(|lane| lane.index() == index)
+    }
+
+    pub(crate) fn get_or_insert(&mut self, index: u16, cx: &Context) -> &mut Lane {
+        let position = self.lanes.iter().position(|lane| lane.index() == index).unwrap_or(self.lanes.len());
+        if position == self.lanes.len() {
+            self.lanes.push(Lane::new(index, cx));
+        }
+        &mut self.lanes[position]
+    }
+
+    pub(crate) fn with_link(&mut self, link: LinkId) -> Option<&mut Lane> {
+        self.lanes.iter_mut().find(|lane| lane.has_link(link))
+    }
+
+    /// Returns the indices of the matching lanes, so that the caller can change the lanes while it visits them.
+    pub(crate) fn indices_where(&self, matches: impl Fn(&Lane) -> bool) -> Vec<u16> {
+        self.lanes.iter().filter(|lane| matches(lane)).map(Lane::index).collect()
+    }
+
+    #[inline]
+    pub(crate) fn session(&self, index: u16) -> Option<&Session> {
+        self.lanes.iter().find(|lane| lane.index() == index)?.session()
+    }
+
+    #[inline]
+    pub(crate) fn session_mut(&mut self, index: u16) -> Option<&mut Session> {
+        self.get_mut(index)?.session_mut()
+    }
+
+    pub(crate) fn sessions(&self) -> impl Iterator<Item = &Session> {
+        self.lanes.iter().filter_map(Lane::session)
+    }
+
+    pub(crate) fn sessions_mut(&mut self) -> impl Iterator<Item = &mut Session> {
+        self.lanes.iter_mut().filter_map(Lane::session_mut)
+    }
+
+    /// Returns the lane for a new message or request.
+    #[inline]
+    pub(crate) fn select(&self, prefers_bulk_lane: bool, cx: &Context) -> u16 {
+        let uses_bulk_lane = prefers_bulk_lane && cx.main_lane() == 0 && self.session(BULK_LANE).is_some();
+        if uses_bulk_lane { BULK_LANE } else { cx.main_lane() }
+    }
+
+    // Send queues.
+
+    /// Returns a queue, unless its lane has no session.
+    #[inline]
+    pub(crate) fn queue(&self, to: Destination) -> Option<&Queue> {
+        Some(&self.session(to.lane)?.outbox()[to.queue])
+    }
+
+    /// Queues a refusal or flow control, which never waits. Does nothing if the lane has no session.
+    pub(crate) fn signal(&mut self, lane: u16, queue: QueueId, item: Item, cx: &mut Context) {
+        let peer = self.peer;
+        if let Some(session) = self.session_mut(lane)
+            && cx.may_send(item.tag.kind())
+        {
+            session.outbox_mut()[queue].push(item.into(), peer, cx);
+        }
+    }
+
+    /// Offers a queue an item whose payload has `len` bytes. `make_item` is called only if the queue accepts it, so
+    /// the sender keeps its payload otherwise.
+    ///
+    /// If the queue is full, a sender with a `waiter` joins its wait queue, and any other gets `QueueFull`.
+    #[inline]
+    pub(crate) fn offer(
+        &mut self,
+        to: Destination,
+        len: usize,
+        make_item: impl FnOnce() -> Item,
+        waiter: Option<&mut Waiter>,
+        cx: &mut Context,
+    ) -> Poll<Result<(), ErrorKind>> {
+        let peer = self.peer;
+        let place = waiter.as_deref().and_then(|waiter| self.confirm_place(waiter, to));
+        let session = self.session_mut(to.lane).ok_or(ErrorKind::PeerDown)?;
+        let limits = session.peer_limits();
+        if len > limits.payload_max {
+            return Poll::Ready(Err(ErrorKind::TooLarge));
+        }
+        let queue = &mut session.outbox_mut()[to.queue];
+
+        let Some(waiter) = waiter else {
+            if queue.refuses() {
+                cx.host().count_backpressure();
+                return Poll::Ready(Err(ErrorKind::QueueFull));
+            }
+            queue.push(make_item().into(), peer, cx);
+            return Poll::Ready(Ok(()));
+        };
+        let cost = cost_of(len);
+        match place {
+            Some(token) if queue.is_notified(token) == Some(true) => queue.fill(token, make_item().into()),
+            Some(_) => return Poll::Pending,
+            None if queue.has_capacity() && !limits.holds(cost, None) => {
+                queue.push(make_item().into(), peer, cx)
+            }
+            None => {
+                let token = cx.new_token(peer);
+                queue.wait(token, cost);
+                waiter.token = Some(token);
+                return Poll::Pending;
+            }
+        }
+        waiter.token = None;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the token of the sender's place in the wait queue of `to`, if it has one there.
+    ///
+    /// A place elsewhere is cancelled. A bulk sender has one if the bulk lane has come up while it waited.
+    #[inline]
+    fn confirm_place(&mut self, waiter: &Waiter, to: Destination) -> Option<Token> {
+        let token = waiter.token?;
+        if self.queue(to).is_some_and(|queue| queue.is_notified(token).is_some()) {
+            return Some(token);
+        }
+        self.cancel(token);
+        None
+    }
+
+    /// Removes a sender or request from whichever wait queue has it.
+    pub(crate) fn cancel(&mut self, token: Token) {
+        for queue in self.sessions_mut().flat_map(|session| session.outbox_mut().queues()) {
+            queue.cancel(token);
+        }
+    }
+
+    /// Advances every wait queue, and adds the requests that have left one to `admissions`. Returns whether there may
+    /// be new items to send.
+    #[inline]
+    pub(crate) fn admit_waiters(
+        &mut self,
+        admissions: &mut Vec<Admission>,
+        cx: &mut Context,
+        now: Instant,
+    ) -> bool {
+        let peer = self.peer;
+        let mut has_advanced = false;
+        for session in self.sessions_mut() {
+            let limits = session.peer_limits();
+            for queue in session.outbox_mut().queues().filter(|queue| queue.has_waiters()) {
+                has_advanced |= queue.advance(limits, admissions, peer, cx, now);
+            }
+        }
+        has_advanced
+    }
+}

@@ -1,0 +1,658 @@
+//! [`Layer`]: the entry points of the message layer.
+
+mod batching;
+mod export;
+mod lifecycle;
+mod peers;
+
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use replink_frame::{GenericHeader, ReplicaId};
+use replink_transport::internals::{Host, LinkQueue};
+use replink_transport::mesh::{DownReason, LinkId, Role};
+#[cfg(feature = "node")]
+use replink_transport::node::Event;
+
+use super::base::{Options, Phase, Token, URGENT_PAYLOAD_MAX, Usage};
+use super::calls::{CallOptions, Reason};
+use super::context::Context;
+use super::lanes::{Destination, Waiter};
+use super::peer::Peer;
+use super::recv::Entry;
+use super::send::QueueId;
+use super::session::Session;
+#[cfg(feature = "node")]
+use super::wire::is_layer_command;
+use super::wire::{Class, Item, Kind, Mode, cost_of};
+use crate::{ErrorKind, PeerError};
+use peers::Peers;
+
+/// A link, with the peer and the lane that it serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PeerLink {
+    /// The replica at the other end.
+    pub peer: ReplicaId,
+    /// The index of the lane.
+    pub lane: u16,
+    /// The link itself.
+    pub link: LinkId,
+}
+
+/// An entry of the inbox.
+#[derive(Debug)]
+pub enum Delivery {
+    /// A message, and its sender.
+    Message(ReplicaId, Bytes),
+    /// A request. The application must reply to it, stream a reply, or refuse it.
+    Request(Token, Mode, Bytes),
+    /// The peer has a session.
+    Up(ReplicaId),
+    /// The peer's session has ended, and items in both directions may be lost.
+    Down(ReplicaId),
+}
+
+/// The messages, requests and streams between one shard and its peers.
+///
+/// A layer has no socket, clock, lock or waker. The code that supplies those is its *shell*. The methods are of five
+/// kinds, and appear in this order:
+///
+/// 1. **Events** (`handle_*`) say what has happened on the shard's links.
+/// 2. **Outputs** say what the shell must do. After a call of any other kind, it calls [`flush`](Self::flush) soon if
+///    [`needs_flush`](Self::needs_flush), and in any case at [`timeout`](Self::timeout). It writes the links from
+///    [`take_unwritten`](Self::take_unwritten), and wakes the operations from [`take_ready`](Self::take_ready).
+/// 3. **Operations** are the application's: sending, receiving, and streams. A `poll_*` method that returns `Pending`
+///    must be called again when its [`Token`] is ready.
+/// 4. **The lifecycle** moves the layer from one [`Phase`] to another.
+/// 5. **Inspection** changes nothing.
+#[derive(Debug)]
+pub struct Layer {
+    cx: Context,
+    peers: Peers,
+}
+
+impl Layer {
+    /// Creates a layer whose ordered items use `main_lane`. `random` must differ between the layers of a replica,
+    /// including those of other processes.
+    pub fn new(host: Box<dyn Host>, options: Options, main_lane: u16, random: u64, now: Instant) -> Self {
+        let mut layer = Self { cx: Context::new(host, options, main_lane, random), peers: Peers::default() };
+        layer.apply_settings(now);
+        layer
+    }
+
+    // Events.
+
+    /// Handles an event of the shard. Returns it unless it is a frame of this layer.
+    #[cfg(feature = "node")]
+    #[inline]
+    pub fn handle_event<'a>(&mut self, event: Event<'a>, now: Instant) -> Option<Event<'a>> {
+        match event {
+            Event::Frame { link, peer, lane, frame } if is_layer_command(frame.header().command) => {
+                let header = *frame.header();
+                self.handle_frame(PeerLink { peer, lane, link }, &header, frame.into_body(), now);
+                return None;
+            }
+            Event::Up(ref up) => {
+                self.handle_up(PeerLink { peer: up.peer.replica, lane: up.peer.lane, link: up.link }, now);
+            }
+            Event::Adopted { link, peer, .. } => {
+                // A link that has been replaced meanwhile gets its session with its first frame.
+                if let Some(queue) = self.cx.host().link(link) {
+                    self.handle_up(PeerLink { peer, lane: queue.lane(), link }, now);
+                }
+            }
+            Event::Renewed { link, peer, lane, by, .. } => {
+                self.handle_renewed(PeerLink { peer, lane, link }, by, now)
+            }
+            Event::Down(ref down) => self.handle_down(down.peer.replica, down.link, Some(down.reason), now),
+            Event::Released { link, peer, .. } => self.handle_down(peer, link, None, now),
+            Event::Drained { peer, .. } => self.handle_drained(peer),
+            Event::Reloaded(_) => self.refresh(now),
+            Event::Stopped => self.stop(now),
+            _ => {}
+        }
+        Some(event)
+    }
+
+    /// Handles a link that has come up.
+    pub fn handle_up(&mut self, up: PeerLink, now: Instant) {
+        self.refresh(now); // The peer may just have been added.
+        if self.cx.phase() != Phase::Stopped {
+            self.peers.get_or_insert(up.peer).handle_up(up.lane, up.link, &mut self.cx, now);
+            self.peers.mark_dirty(up.peer);
+        }
+    }
+
+    /// Handles the replacement of the link `old` by the link `new`.
+    pub fn handle_renewed(&mut self, old: PeerLink, new: LinkId, now: Instant) {
+        let peer = self.peers.get_or_insert(old.peer);
+        let has_moved =
+            peer.lanes_mut().get_mut(old.lane).is_some_and(|lane| lane.handle_renewed(old.link, new));
+        if !has_moved {
+            // The new link is on another shard, or has ended already.
+            peer.handle_down(old.link, None, &mut self.cx, now);
+        }
+        self.peers.mark_dirty(old.peer);
+    }
+
+    /// Handles the end of a link. `reason` is `None` if the link has moved to another shard.
+    pub fn handle_down(&mut self, id: ReplicaId, link: LinkId, reason: Option<DownReason>, now: Instant) {
+        self.peers.get_or_insert(id).handle_down(link, reason, &mut self.cx, now);
+        self.peers.mark_dirty(id);
+    }
+
+    /// Handles a link whose send queue has become empty.
+    pub fn handle_drained(&mut self, id: ReplicaId) {
+        self.peers.mark_dirty(id);
+    }
+
+    /// Handles a frame. If its lane has no session, this starts one.
+    #[inline]
+    pub fn handle_frame(&mut self, from: PeerLink, header: &GenericHeader, body: Bytes, now: Instant) {
+        self.peers.mark_dirty(from.peer);
+        if self.peers.get_or_insert(from.peer).lanes().session(from.lane).is_none() {
+            self.handle_up(from, now);
+        }
+        self.peers.get_or_insert(from.peer).handle_frame(from.lane, header, body, &mut self.cx, now);
+    }
+
+    /// Adopts the node's latest roster and settings. [`Layer::flush`] does this too.
+    #[inline]
+    pub fn refresh(&mut self, now: Instant) {
+        if self.cx.refresh_settings() {
+            self.apply_settings(now);
+        }
+    }
+
+    fn apply_settings(&mut self, now: Instant) {
+        let learned = self.cx.settings().learned.iter().copied();
+        let members: Vec<_> = self.members().map(|(id, _)| id).chain(learned).collect();
+        for &id in &members {
+            self.peers.mark_dirty(id); // This adds the new members to the table.
+        }
+        self.peers.mark_all_dirty();
+        for peer in self.peers.iter_mut() {
+            peer.set_member(members.contains(&peer.id()), &mut self.cx, now);
+        }
+        self.cx.notify_change();
+        if let Some(deadline) = self.cx.settings().shutdown_by {
+            self.shutdown(deadline, now);
+        }
+    }
+
+    // Outputs.
+
+    /// Runs the timers, passes frames to the links, and ends a drain that is over.
+    pub fn flush(&mut self, now: Instant) {
+        self.refresh(now);
+        // The timeout does not say whose timer has expired. During a pause, no event says which link has drained.
+        let has_timer_expired = self.cx.take_expired_timeout(now);
+        if has_timer_expired || self.cx.phase().is_paused() {
+            self.peers.mark_all_dirty();
+        }
+        self.flush_immediate(now);
+        self.peers.flush_dirty(&mut self.cx, now);
+        while let Some(next) = lifecycle::next_phase(&mut self.peers, &self.cx, now) {
+            self.enter(next, now);
+            self.peers.flush_dirty(&mut self.cx, now);
+        }
+        if let Some(deadline) = self.cx.phase().deadline() {
+            self.cx.wake_at(deadline);
+        }
+    }
+
+    /// Returns whether [`Layer::flush`] has work now.
+    #[inline]
+    pub fn needs_flush(&self) -> bool {
+        self.peers.has_dirty() || self.needs_immediate_flush()
+    }
+
+    /// Returns whether an item was accepted that is likely to stay alone, and so should not wait for the shard.
+    #[inline]
+    pub fn needs_immediate_flush(&self) -> bool {
+        self.peers.has_immediate()
+    }
+
+    /// Passes the items that should not wait for the shard to the links.
+    #[inline]
+    pub fn flush_immediate(&mut self, now: Instant) {
+        self.peers.flush_immediate(&mut self.cx, now);
+    }
+
+    /// Returns when [`Layer::flush`] must be called at the latest.
+    #[inline]
+    pub fn timeout(&self) -> Option<Instant> {
+        self.cx.timeout()
+    }
+
+    /// Returns whether an immediate flush or any of the following `take_*` methods has work.
+    #[inline]
+    pub fn has_outputs(&self) -> bool {
+        self.needs_immediate_flush() || self.cx.has_outputs()
+    }
+
+    /// Takes the links that have new frames.
+    #[inline]
+    pub fn take_unwritten(&mut self) -> impl ExactSizeIterator<Item = Arc<dyn LinkQueue>> + '_ {
+        self.cx.take_unwritten()
+    }
+
+    /// Takes the tokens whose operations may now complete, in the order in which that happened.
+    #[inline]
+    pub fn take_ready(&mut self) -> impl ExactSizeIterator<Item = Token> + '_ {
+        self.cx.take_ready()
+    }
+
+    /// Returns whether the phase, the roster or a peer's link has changed since the last call.
+    #[inline]
+    pub fn take_changed(&mut self) -> bool {
+        self.cx.take_changed()
+    }
+
+    // Operations: sending.
+
+    /// Queues a message, and takes `payload` if that succeeds. Without a `waiter`, a full queue is an error.
+    #[inline]
+    pub fn poll_send(
+        &mut self,
+        id: ReplicaId,
+        class: Class,
+        payload: &mut Bytes,
+        waiter: Option<&mut Waiter>,
+    ) -> Poll<Result<(), PeerError>> {
+        let len = payload.len();
+        self.check_open(id, Kind::Message, class, len)?;
+        let lanes = self.peers.get_or_insert(id).lanes_mut();
+        let lane = lanes.select(class == Class::Bulk, &self.cx);
+        let to = Destination { lane, queue: QueueId::of(class) };
+        let offered = lanes.offer(to, len, || Item::message(std::mem::take(payload)), waiter, &mut self.cx);
+        if lane != self.cx.main_lane()
+            && let Some(session) = lanes.session_mut(lane)
+        {
+            session.note_message(); // The main lane must report it if this lane ends before the message has arrived.
+        }
+        self.after_offer(id, offered.map_ok(|()| class != Class::Bulk))
+    }
+
+    /// Queues a message without waiting.
+    #[inline]
+    pub fn try_send(&mut self, id: ReplicaId, class: Class, mut payload: Bytes) -> Result<(), PeerError> {
+        match self.poll_send(id, class, &mut payload, None) {
+            Poll::Ready(result) => result,
+            Poll::Pending => Err(PeerError::undelivered(id, ErrorKind::QueueFull)),
+        }
+    }
+
+    /// Queues a message for every peer in the roster without waiting. Returns the errors.
+    #[inline]
+    pub fn broadcast(&mut self, class: Class, payload: &Bytes) -> Vec<PeerError> {
+        let mut errors = Vec::new();
+        for index in 0..self.cx.settings().members.len() {
+            let (id, _) = self.cx.settings().members[index];
+            if id != self.cx.replica()
+                && let Err(error) = self.try_send(id, class, payload.clone())
+            {
+                errors.push(error);
+            }
+        }
+        errors
+    }
+
+    /// Starts a request. The application must [close](Layer::close) it, unless it takes a single reply.
+    #[inline]
+    pub fn request(
+        &mut self,
+        id: ReplicaId,
+        payload: Bytes,
+        options: &CallOptions,
+        now: Instant,
+    ) -> Result<Token, PeerError> {
+        self.check_open(id, Kind::Request, options.class, payload.len())?;
+        let (exchanges, lanes) = self.peers.get_or_insert(id).exchanges_mut();
+        let started = exchanges.start_call(payload, options, lanes, &mut self.cx, now);
+        let token = started.map_err(|kind| PeerError::undelivered(id, kind))?;
+        self.peers.schedule_item(id, options.class != Class::Bulk, &self.cx);
+        Ok(token)
+    }
+
+    /// Returns a token that no operation has, for [`CallOptions::notifies`].
+    pub fn group_token(&mut self) -> Token {
+        self.cx.new_token(self.cx.replica())
+    }
+
+    /// Waits until the queue has accepted a request with a stream.
+    pub fn poll_accepted(&mut self, call: Token) -> Poll<Result<(), PeerError>> {
+        let (exchanges, _) = self.peers.get_or_insert(call.peer()).exchanges_mut();
+        exchanges.poll_accepted(call)
+    }
+
+    /// Takes the result of a request with [`Mode::Single`], if it has ended.
+    #[inline]
+    pub fn take_result(&mut self, call: Token) -> Option<Result<Bytes, PeerError>> {
+        let (exchanges, _) = self.peers.get_or_insert(call.peer()).exchanges_mut();
+        exchanges.take_result(call)
+    }
+
+    /// Waits for the result of a request with [`Mode::Push`], under its time limit.
+    pub fn poll_push_result(&mut self, call: Token, now: Instant) -> Poll<Result<Bytes, PeerError>> {
+        let (exchanges, _) = self.peers.get_or_insert(call.peer()).exchanges_mut();
+        exchanges.poll_push_result(call, &mut self.cx, now)
+    }
+
+    /// Cancels a request of this replica, or closes a stream.
+    #[inline]
+    pub fn close(&mut self, token: Token) {
+        let peer = self.peers.get_or_insert(token.peer());
+        let (exchanges, lanes) = peer.exchanges_mut();
+        let may_send = exchanges.close(token, lanes, &mut self.cx);
+        // A drain may have waited for this request.
+        if may_send || peer.is_draining(&self.cx) {
+            self.peers.mark_dirty(token.peer());
+        }
+    }
+
+    /// Gives up the place of a sender that was waiting. Its item is not sent.
+    pub fn cancel_send(&mut self, waiter: &mut Waiter) {
+        if let Some(token) = waiter.take() {
+            self.peers.get_or_insert(token.peer()).lanes_mut().cancel(token);
+            self.peers.mark_dirty(token.peer());
+        }
+    }
+
+    // Operations: receiving and replying.
+
+    /// Returns whether [`Layer::take_delivery`] has an entry.
+    #[inline]
+    pub fn has_deliveries(&self) -> bool {
+        !self.cx.inbox().is_empty()
+    }
+
+    /// Takes the next entry of the inbox, and returns its credit.
+    #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
+    #[inline(always)]
+    pub fn take_delivery(&mut self) -> Option<Delivery> {
+        let (id, arrival) = match self.cx.inbox_mut().pop()? {
+            (id, Entry::Item(arrival)) => (id, arrival),
+            (id, Entry::Up) => return Some(Delivery::Up(id)),
+            (id, Entry::Down) => return Some(Delivery::Down(id)),
+        };
+        let lane = self.peers.get_or_insert(id).lanes_mut().get_mut(arrival.lane);
+        let is_status_due =
+            lane.is_some_and(|lane| lane.count_taken(arrival.class, cost_of(arrival.payload.len())));
+        if is_status_due {
+            self.peers.mark_dirty(id);
+        }
+        Some(match arrival.request {
+            None => Delivery::Message(id, arrival.payload),
+            Some(token) => Delivery::Request(token, arrival.mode, arrival.payload),
+        })
+    }
+
+    /// Discards all messages and refuses all requests from now on, because the application takes no more.
+    pub fn close_inbox(&mut self) {
+        self.cx.inbox_mut().close();
+        while let Some(delivery) = self.take_delivery() {
+            if let Delivery::Request(request, ..) = delivery {
+                self.refuse(request, Reason::Unavailable);
+            }
+        }
+    }
+
+    /// Queues the reply to a request, and takes `payload` if that succeeds. Otherwise the request stays open.
+    #[inline]
+    pub fn poll_send_reply(
+        &mut self,
+        request: Token,
+        payload: &mut Bytes,
+        waiter: Option<&mut Waiter>,
+    ) -> Poll<Result<(), PeerError>> {
+        self.check_may_reply().map_err(|kind| PeerError::undelivered(request.peer(), kind))?;
+        let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
+        let offered = exchanges.poll_send_reply(request, payload, waiter, lanes, &mut self.cx);
+        self.after_offer(request.peer(), offered)
+    }
+
+    /// Refuses a request, so that its caller gets an error. Does nothing if it has had a reply.
+    pub fn refuse(&mut self, request: Token, reason: Reason) {
+        let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
+        exchanges.refuse(request, reason, lanes, &mut self.cx);
+        self.peers.mark_dirty(request.peer());
+    }
+
+    /// Returns how long the caller of an open request will still wait at most, if it has said so.
+    pub fn remaining(&mut self, request: Token, now: Instant) -> Option<Duration> {
+        let (exchanges, _) = self.peers.get_or_insert(request.peer()).exchanges_mut();
+        exchanges.remaining(request, now)
+    }
+
+    /// Starts the streamed reply to a request. The application must [close](Layer::close) the stream.
+    pub fn stream_reply(&mut self, request: Token) -> Result<(), PeerError> {
+        let error = |kind| PeerError::undelivered(request.peer(), kind);
+        self.check_may_reply().map_err(error)?;
+        let (exchanges, _) = self.peers.get_or_insert(request.peer()).exchanges_mut();
+        exchanges.stream_reply(request).map_err(error)
+    }
+
+    /// Starts to read the body of a request. The application must [close](Layer::close) the stream.
+    pub fn read_body(&mut self, request: Token) -> Result<(), PeerError> {
+        let error = |kind| PeerError::unanswered(request.peer(), kind);
+        self.check_may_reply().map_err(error)?;
+        self.peers.mark_dirty(request.peer());
+        let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
+        exchanges.read_body(request, lanes, &mut self.cx).map_err(error)
+    }
+
+    // Operations: streams.
+
+    /// Takes the next part of a streamed reply or of a body. Returns `None` after the last.
+    pub fn poll_read(&mut self, stream: Token, now: Instant) -> Poll<Result<Option<Bytes>, PeerError>> {
+        let (exchanges, lanes) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
+        let (part, has_granted) = exchanges.poll_read(stream, lanes, &mut self.cx, now);
+        if has_granted {
+            self.peers.mark_dirty(stream.peer());
+        }
+        part
+    }
+
+    /// Queues the next part of a streamed reply or of a body or, with `None`, its end.
+    pub fn poll_write(
+        &mut self,
+        stream: Token,
+        part: Option<&Bytes>,
+        waiter: &mut Waiter,
+        now: Instant,
+    ) -> Poll<Result<(), PeerError>> {
+        self.peers.mark_dirty(stream.peer());
+        let (exchanges, lanes) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
+        exchanges.poll_write(stream, part, waiter, lanes, &mut self.cx, now)
+    }
+
+    // The lifecycle.
+
+    /// Starts a graceful shutdown, or brings the deadline of one forward.
+    pub fn shutdown(&mut self, deadline: Instant, now: Instant) {
+        self.enter(self.cx.phase().after_shutdown(deadline), now);
+    }
+
+    /// Like [`Layer::shutdown`], for the layers of all shards.
+    pub fn shutdown_all(&mut self, deadline: Instant, now: Instant) {
+        self.cx.host().announce_shutdown(deadline);
+        self.refresh(now);
+    }
+
+    /// Starts a pause, unless the layer is pausing or stopping already.
+    pub fn pause(&mut self, deadline: Instant, now: Instant) {
+        if self.cx.phase() == Phase::Running {
+            self.enter(Phase::Pausing(deadline), now);
+        }
+    }
+
+    /// Ends a pause.
+    pub fn resume(&mut self, now: Instant) {
+        if matches!(self.cx.phase(), Phase::Pausing(_) | Phase::Paused) {
+            self.enter(Phase::Running, now);
+        }
+    }
+
+    /// Stops accepting messages and requests, before the node's hand-off starts. Returns `false` unless paused.
+    pub fn begin_hand_off(&mut self, now: Instant) -> bool {
+        let is_paused = self.cx.phase() == Phase::Paused;
+        if is_paused {
+            self.enter(Phase::HandingOff { shutdown: None }, now);
+        }
+        is_paused
+    }
+
+    /// Handles the return of the node's hand-off. If it found no successor, the layer continues.
+    pub fn end_hand_off(&mut self, now: Instant) {
+        if let Phase::HandingOff { shutdown } = self.cx.phase()
+            && !self.cx.host().is_stopping()
+        {
+            self.enter(shutdown.map_or(Phase::Running, Phase::Draining), now);
+        }
+    }
+
+    /// Ends every session and every wait, because the node has stopped.
+    pub fn stop(&mut self, now: Instant) {
+        self.enter(Phase::Stopped, now);
+    }
+
+    fn enter(&mut self, phase: Phase, now: Instant) {
+        lifecycle::enter(phase, &mut self.peers, &mut self.cx, now);
+    }
+
+    // Inspection.
+
+    /// Returns the stage of the layer's life.
+    #[inline]
+    pub fn phase(&self) -> Phase {
+        self.cx.phase()
+    }
+
+    /// Returns whether accepted items wait only for a link or the rate limit, so that a hand-off would lose fewer
+    /// of them later.
+    pub fn is_writing(&self) -> bool {
+        self.peers.iter().flat_map(|peer| peer.lanes().sessions()).any(Session::is_writing)
+    }
+
+    /// Returns this replica's ID, and its role.
+    pub fn local(&self) -> (ReplicaId, Role) {
+        let role = self
+            .cx
+            .settings()
+            .members
+            .iter()
+            .find(|&&(id, _)| id == self.cx.replica())
+            .map(|&(_, role)| role);
+        (self.cx.replica(), role.unwrap_or(Role::Standby))
+    }
+
+    /// Returns the other replicas in the roster, in ascending order.
+    #[inline]
+    pub fn members(&self) -> impl Iterator<Item = (ReplicaId, Role)> + '_ {
+        self.cx.settings().members.iter().copied().filter(|&(id, _)| id != self.cx.replica())
+    }
+
+    /// Returns the voters of the committed roster, which may include this replica. There are none without `set_roster`.
+    pub fn committed_voters(&self) -> &[ReplicaId] {
+        &self.cx.settings().committed_voters
+    }
+
+    /// Returns the time on the node's clock.
+    pub fn node_time(&self) -> Instant {
+        self.cx.host().now()
+    }
+
+    /// Returns whether the peer's main lane has a session.
+    pub fn is_up(&self, id: ReplicaId) -> bool {
+        self.peers.get(id).is_some_and(|peer| peer.is_up(&self.cx))
+    }
+
+    /// Waits until a peer in the roster is up. [`Layer::take_changed`] says when to ask again.
+    pub fn poll_up(&self, id: ReplicaId) -> Poll<Result<(), PeerError>> {
+        if !self.cx.phase().accepts_replies() {
+            return Poll::Ready(Err(PeerError::undelivered(id, ErrorKind::Stopped)));
+        }
+        match self.peers.get(id).filter(|peer| peer.is_member()) {
+            Some(peer) if peer.is_up(&self.cx) => Poll::Ready(Ok(())),
+            Some(_) => Poll::Pending,
+            None => Poll::Ready(Err(self.undelivered_error(id, ErrorKind::UnknownPeer))),
+        }
+    }
+
+    /// Returns the largest payload that `peer` accepts in a stream.
+    pub fn payload_max(&self, id: ReplicaId) -> usize {
+        let sessions = self.peers.get(id).into_iter().flat_map(|peer| peer.lanes().sessions());
+        sessions.map(Session::payload_max).min().unwrap_or(self.cx.settings().payload_max)
+    }
+
+    /// Returns the peers to which the last drain has not delivered everything for certain, with the number of items.
+    pub fn undelivered(&self) -> impl Iterator<Item = (ReplicaId, u64)> + '_ {
+        let peers = self.peers.iter().map(|peer| (peer.id(), peer.undelivered(&self.cx)));
+        peers.filter(|&(_, items)| items > 0)
+    }
+
+    /// Returns what the layer holds for a peer.
+    pub fn usage(&self, id: ReplicaId) -> Usage {
+        self.peers.get(id).map(Peer::usage).unwrap_or_default()
+    }
+
+    /// Panics if the layer's state is inconsistent.
+    pub fn check_invariants(&self) {
+        self.peers.iter().for_each(|peer| peer.check_invariants(&self.cx));
+    }
+
+    // Steps that several operations share.
+
+    /// Checks that a new message or request with a payload of `len` bytes may be sent to a peer.
+    #[inline]
+    fn check_open(&self, id: ReplicaId, kind: Kind, class: Class, len: usize) -> Result<(), PeerError> {
+        let error = |kind| self.undelivered_error(id, kind);
+        if !self.cx.may_send(kind) {
+            return Err(error(ErrorKind::NotPermitted));
+        }
+        if !self.cx.phase().accepts_items() {
+            return Err(error(ErrorKind::Stopped));
+        }
+        let peer = self.peers.get(id).ok_or_else(|| error(ErrorKind::UnknownPeer))?;
+        peer.check_open(&self.cx).map_err(error)?;
+        if class == Class::Urgent && len > URGENT_PAYLOAD_MAX {
+            return Err(error(ErrorKind::TooLarge));
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn check_may_reply(&self) -> Result<(), ErrorKind> {
+        if !self.cx.may_send(Kind::Reply) {
+            Err(ErrorKind::NotPermitted)
+        } else if !self.cx.phase().accepts_replies() {
+            Err(ErrorKind::Stopped)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Schedules the flush after an attempt to queue an item. `Ok` holds whether the item goes ahead of bulk.
+    #[inline]
+    fn after_offer(
+        &mut self,
+        id: ReplicaId,
+        offered: Poll<Result<bool, ErrorKind>>,
+    ) -> Poll<Result<(), PeerError>> {
+        if offered.is_pending() {
+            self.peers.mark_dirty(id); // The flush advances the wait queue.
+        }
+        let is_small = ready!(offered).map_err(|kind| PeerError::undelivered(id, kind))?;
+        self.peers.schedule_item(id, is_small, &self.cx);
+        Poll::Ready(Ok(()))
+    }
+
+    #[cold]
+    fn undelivered_error(&self, id: ReplicaId, kind: ErrorKind) -> PeerError {
+        let error = PeerError::undelivered(id, kind);
+        if id == self.cx.replica() && kind == ErrorKind::UnknownPeer { error.to_self() } else { error }
+    }
+}

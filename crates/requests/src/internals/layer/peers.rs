@@ -1,0 +1,116 @@
+//! [`Peers`]: the table of peers, and which of them the next flush must serve.
+
+use std::time::Instant;
+
+use replink_frame::ReplicaId;
+
+use super::batching::Batching;
+use crate::internals::context::Context;
+use crate::internals::peer::Peer;
+
+/// A peer is *dirty* if something has happened that may give its links a frame to send. A flush serves only those.
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    /// Indexed by replica ID.
+    entries: Vec<Option<Box<PeerEntry>>>,
+    dirty: Vec<ReplicaId>,
+    /// The peers with an item that should be written at once.
+    immediate: Vec<ReplicaId>,
+}
+
+#[derive(Debug)]
+struct PeerEntry {
+    peer: Peer,
+    batching: Batching,
+    /// Whether the peer is in `Peers::dirty`.
+    is_dirty: bool,
+}
+
+impl Peers {
+    #[inline]
+    pub(super) fn get(&self, id: ReplicaId) -> Option<&Peer> {
+        Some(&self.entries.get(usize::from(id.0))?.as_ref()?.peer)
+    }
+
+    /// Returns a peer, which is added if it is new. If the caller gives it something to send, it must also call
+    /// [`Peers::mark_dirty`].
+    #[inline]
+    pub(super) fn get_or_insert(&mut self, id: ReplicaId) -> &mut Peer {
+        &mut Self::entry(&mut self.entries, id).peer
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Peer> {
+        self.entries.iter().flatten().map(|entry| &entry.peer)
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+        self.entries.iter_mut().flatten().map(|entry| &mut entry.peer)
+    }
+
+    /// Makes the next flush serve a peer, which is added if it is new.
+    #[inline]
+    pub(super) fn mark_dirty(&mut self, id: ReplicaId) {
+        let entry = Self::entry(&mut self.entries, id);
+        if !entry.is_dirty {
+            entry.is_dirty = true;
+            self.dirty.push(id);
+        }
+    }
+
+    pub(super) fn mark_all_dirty(&mut self) {
+        for entry in self.entries.iter_mut().flatten().filter(|entry| !entry.is_dirty) {
+            entry.is_dirty = true;
+            self.dirty.push(entry.peer.id());
+        }
+    }
+
+    /// Schedules the flush for an item that a queue has accepted. `is_small` says that it goes ahead of bulk.
+    #[inline]
+    pub(super) fn schedule_item(&mut self, id: ReplicaId, is_small: bool, cx: &Context) {
+        let entry = Self::entry(&mut self.entries, id);
+        let is_likely_alone = entry.batching.count();
+        if is_likely_alone && is_small && !entry.is_dirty && !entry.peer.is_draining(cx) {
+            self.immediate.push(id);
+        } else {
+            self.mark_dirty(id);
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn has_immediate(&self) -> bool {
+        !self.immediate.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn flush_immediate(&mut self, cx: &mut Context, now: Instant) {
+        for id in self.immediate.drain(..) {
+            Self::entry(&mut self.entries, id).peer.flush(cx, now);
+        }
+    }
+
+    #[inline]
+    pub(super) fn flush_dirty(&mut self, cx: &mut Context, now: Instant) {
+        while let Some(id) = self.dirty.pop() {
+            let entry = Self::entry(&mut self.entries, id);
+            entry.is_dirty = false;
+            entry.batching.end_batch();
+            entry.peer.flush(cx, now);
+        }
+    }
+
+    #[inline]
+    fn entry(entries: &mut Vec<Option<Box<PeerEntry>>>, id: ReplicaId) -> &mut PeerEntry {
+        let index = usize::from(id.0);
+        if entries.len() <= index {
+            entries.resize_with(index + 1, || None);
+        }
+        entries[index].get_or_insert_with(|| {
+            Box::new(PeerEntry { peer: Peer::new(id), batching: Batching::new(), is_dirty: false })
+        })
+    }
+}

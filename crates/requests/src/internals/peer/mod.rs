@@ -1,0 +1,399 @@
+//! [`Peer`]: one other replica. It connects what happens on its lanes with its requests and with the inbox.
+//!
+//! A session ends in one of three ways: its link goes down, the peer starts a new session, or this end finds that items
+//! cannot be delivered and calls [`Peer::restart_session`]. Each fails the requests in flight and reports `PeerDown`.
+//! Nothing else discards an accepted item, except the command policy and an application that has dropped its receiver.
+
+mod drain;
+mod intake;
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use replink_frame::{GenericHeader, ReplicaId};
+use replink_transport::mesh::{DownReason, LinkId};
+
+use super::base::{Loss, Phase, Throttle, Usage};
+use super::calls::Exchanges;
+use super::context::Context;
+use super::lanes::{Lane, Lanes};
+use super::send::Pacer;
+use super::session::{Continuity, Session};
+use super::wire::{Class, Frame, Malformed, Piece, Status};
+use crate::ErrorKind;
+use drain::Drain;
+use intake::{Intake, Recipient};
+
+#[derive(Debug)]
+pub(crate) struct Peer {
+    lanes: Lanes,
+    exchanges: Exchanges,
+    drain: Drain,
+    pacer: Pacer,
+    /// The position of the lane that is flushed first. It follows the last that sent bulk, so that the lanes share the
+    /// pacer's allowance (M-15).
+    first_lane: usize,
+    loss_log: Throttle,
+    denial_log: Throttle,
+}
+
+impl Peer {
+    /// Creates a peer that is not in the roster.
+    pub(crate) fn new(id: ReplicaId) -> Self {
+        Self {
+            lanes: Lanes::new(id),
+            exchanges: Exchanges::default(),
+            drain: Drain::default(),
+            pacer: Pacer::default(),
+            first_lane: 0,
+            loss_log: Throttle::default(),
+            denial_log: Throttle::default(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn id(&self) -> ReplicaId {
+        self.lanes.peer()
+    }
+
+    #[inline]
+    pub(crate) fn lanes(&self) -> &Lanes {
+        &self.lanes
+    }
+
+    #[inline]
+    pub(crate) fn lanes_mut(&mut self) -> &mut Lanes {
+        &mut self.lanes
+    }
+
+    /// Borrows the requests together with the lanes on which they send.
+    #[inline]
+    pub(crate) fn exchanges_mut(&mut self) -> (&mut Exchanges, &mut Lanes) {
+        (&mut self.exchanges, &mut self.lanes)
+    }
+
+    #[inline]
+    pub(crate) fn is_member(&self) -> bool {
+        self.drain.is_member()
+    }
+
+    #[inline]
+    pub(crate) fn is_up(&self, cx: &Context) -> bool {
+        self.lanes.session(cx.main_lane()).is_some()
+    }
+
+    /// Checks that the peer takes new messages and requests.
+    #[inline]
+    pub(crate) fn check_open(&self, cx: &Context) -> Result<(), ErrorKind> {
+        if !self.is_member() {
+            return Err(ErrorKind::UnknownPeer);
+        }
+        let session = self.lanes.session(cx.main_lane()).ok_or(ErrorKind::PeerDown)?;
+        if session.is_refused() { Err(ErrorKind::Refused) } else { Ok(()) }
+    }
+
+    /// Adds the peer to the roster, or removes it. A removal starts a drain.
+    pub(crate) fn set_member(&mut self, is_member: bool, cx: &mut Context, now: Instant) {
+        if is_member == self.is_member() {
+            return;
+        }
+        self.drain.set_member(is_member, cx);
+        if !is_member {
+            return self.begin_drain();
+        }
+        // The end of the link would have reported the messages that were refused, but the link now stays up.
+        for lane in self.lanes.indices_where(|lane| lane.session().is_some_and(Session::has_refused_message))
+        {
+            self.restart_session(lane, Loss::Readmitted, cx, now);
+        }
+    }
+
+    // Losses.
+
+    /// Ends the session on `lane` because items cannot be delivered, and starts the next (M-10). Both ends report it.
+    pub(crate) fn restart_session(&mut self, lane: u16, loss: Loss, cx: &mut Context, now: Instant) {
+        if self.lanes.session(lane).is_none() {
+            return;
+        }
+        if let Some(suppressed) = self.loss_log.admit(now) {
+            let (replica, peer) = (cx.replica(), self.id());
+            tracing::warn!(%replica, %peer, suppressed, "messages were lost, so the peer counts as reconnected: {loss}");
+        }
+        // The requests end first, so that the restart also discards the refusals and stops that this queues.
+        self.exchanges.end_all(lane, ErrorKind::PeerDown, &mut self.lanes, cx);
+        let discarded = self.lanes.session_mut(lane).map_or(0, |session| session.restart(cx));
+        self.report_reconnect(discarded, cx);
+    }
+
+    /// Reports a loss to the application as `PeerDown` and `PeerUp`, while the links stay up.
+    fn report_reconnect(&mut self, lost: u64, cx: &mut Context) {
+        self.drain.count_lost(lost, cx);
+        if self.is_up(cx) {
+            cx.inbox_mut().push_down(self.id());
+            cx.inbox_mut().push_up(self.id());
+        }
+    }
+
+    // Link events.
+
+    pub(crate) fn handle_up(&mut self, lane: u16, link: LinkId, cx: &mut Context, now: Instant) {
+        self.drain.handle_up();
+        let has_new_session = self.lanes.get_or_insert(lane, cx).handle_up(link, cx, now);
+        if has_new_session && lane == cx.main_lane() {
+            cx.inbox_mut().push_up(self.id());
+            cx.notify_change();
+        }
+    }
+
+    /// Handles the end of a link on this shard. `reason` is `None` if the link went to another shard.
+    pub(crate) fn handle_down(
+        &mut self,
+        link: LinkId,
+        reason: Option<DownReason>,
+        cx: &mut Context,
+        now: Instant,
+    ) {
+        let Some(lane) = self.lanes.with_link(link) else { return };
+        let Some(session) = lane.handle_down(link) else { return };
+        let index = lane.index();
+        let was_peers_main = lane.was_peers_main();
+        let next_link = lane.take_next_link();
+
+        let has_messages_at_risk = session.has_messages_at_risk();
+        self.discard_session(*session, reason, cx);
+        let is_stopping = matches!(cx.phase(), Phase::Exporting | Phase::Closing | Phase::Stopped);
+        let error = if is_stopping { ErrorKind::Stopped } else { ErrorKind::PeerDown };
+        self.exchanges.end_all(index, error, &mut self.lanes, cx);
+
+        // The application sees only the main lane go down. The end of another shows as a reconnect, if it lost anything.
+        let has_peer_left = matches!(reason, Some(DownReason::Left(_)));
+        if index == cx.main_lane() {
+            cx.inbox_mut().push_down(self.id());
+            cx.notify_change();
+        } else if has_messages_at_risk && !is_stopping && self.is_member() {
+            self.restart_session(cx.main_lane(), Loss::Lane(index), cx, now);
+        } else if was_peers_main && !is_stopping && !has_peer_left {
+            self.report_reconnect(0, cx); // M-10: the peer has more shards, and one of them has reported this.
+        }
+        if let Some(link) = next_link {
+            self.handle_up(index, link, cx, now);
+        }
+    }
+
+    /// Discards the items of a session whose link has ended, and counts those that a drain has thereby lost.
+    fn discard_session(&mut self, mut session: Session, reason: Option<DownReason>, cx: &mut Context) {
+        if let Some(DownReason::Left(_)) = reason {
+            session.confirm_written();
+        }
+        let lost = match reason {
+            // The successor writes the frames in the link's queue, and reports their loss.
+            Some(DownReason::HandedOver) => session.outbox().counted(),
+            _ => session.unconfirmed(),
+        };
+        self.drain.count_lost(lost, cx);
+        if lost > 0 && self.is_draining(cx) {
+            let (replica, peer) = (cx.replica(), self.id());
+            tracing::warn!(%replica, %peer, items = lost, "the link closed before the peer had confirmed all items");
+        }
+        session.outbox_mut().clear(cx);
+    }
+
+    /// Ends every session, because the node has stopped.
+    pub(crate) fn stop(&mut self, cx: &mut Context, now: Instant) {
+        // The end of one session may start another, on a link that has waited for it.
+        loop {
+            let Some(link) = self.lanes.sessions().map(Session::link).next() else { break };
+            self.handle_down(link, None, cx, now);
+        }
+    }
+
+    // Receiving.
+
+    /// Handles a frame of the link that has the session on `lane`.
+    #[inline]
+    pub(crate) fn handle_frame(
+        &mut self,
+        lane: u16,
+        header: &GenericHeader,
+        body: Bytes,
+        cx: &mut Context,
+        now: Instant,
+    ) {
+        let handled = match Frame::decode(header, body) {
+            Ok(Frame::Status(status)) => self.handle_status(lane, status, cx, now),
+            Ok(Frame::Item(class, item)) => self.intake(lane, class, now).take_single(item, cx),
+            Ok(Frame::Pack(class, body)) => self.intake(lane, class, now).take_pack(body, cx),
+            Ok(Frame::Piece(class, piece)) => self.handle_piece(lane, class, piece, cx, now),
+            Ok(Frame::Unknown) => Ok(()),
+            Err(Malformed) => Err(Loss::Malformed),
+        };
+        if let Err(loss) = handled {
+            self.restart_session(lane, loss, cx, now);
+        }
+    }
+
+    fn handle_status(
+        &mut self,
+        index: u16,
+        status: Status,
+        cx: &mut Context,
+        now: Instant,
+    ) -> Result<(), Loss> {
+        let Some(lane) = self.lanes.get_mut(index) else { return Ok(()) };
+        match lane.handle_status(status, now)? {
+            Continuity::Unchanged => {}
+            Continuity::HandedOff => self.exchanges.handle_hand_off(index, &mut self.lanes, cx),
+            // The outbox stays. Discarding it would make a gap after the peer's own report.
+            Continuity::Restarted { unconfirmed } => {
+                self.exchanges.end_all(index, ErrorKind::PeerDown, &mut self.lanes, cx);
+                self.report_reconnect(unconfirmed, cx);
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_piece(
+        &mut self,
+        index: u16,
+        class: Class,
+        piece: Piece,
+        cx: &mut Context,
+        now: Instant,
+    ) -> Result<(), Loss> {
+        let Some(lane) = self.lanes.get_mut(index) else { return Ok(()) };
+        match lane.handle_piece(class, piece)? {
+            Some(item) => self.intake(index, class, now).take_single(item, cx),
+            None => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn intake(&mut self, lane: u16, class: Class, now: Instant) -> Intake<'_> {
+        let recipient = Recipient {
+            is_member: self.drain.is_member(),
+            lanes: &mut self.lanes,
+            exchanges: &mut self.exchanges,
+            denial_log: &mut self.denial_log,
+        };
+        Intake::new(recipient, lane, class, now)
+    }
+
+    // Sending.
+
+    /// Runs the timers, admits waiting senders, and passes frames to the links.
+    pub(crate) fn flush(&mut self, cx: &mut Context, now: Instant) {
+        self.exchanges.handle_timeout(&mut self.lanes, cx, now);
+        self.flush_lanes(cx, now);
+        if self.is_draining(cx) {
+            self.lanes.sessions_mut().for_each(Session::confirm_written);
+            let is_drained = self.poll_drained(cx);
+            self.flush_lanes(cx, now); // `poll_drained` may have made a status due, which asks for confirmation.
+            if is_drained {
+                self.drain.handle_drained(&self.lanes, cx);
+            }
+        }
+        for session in self.lanes.sessions_mut() {
+            session.finish_flush(cx);
+        }
+    }
+
+    /// Passes frames to the links. That frees capacity for waiting senders, so this repeats until none is admitted.
+    #[inline]
+    fn flush_lanes(&mut self, cx: &mut Context, now: Instant) {
+        loop {
+            let first = self.first_lane;
+            let count = self.lanes.all().len();
+            for position in (first..count).chain(0..first) {
+                if let Err(loss) = self.flush_lane(position, cx, now) {
+                    self.handle_unsendable(position, loss, cx, now);
+                }
+            }
+            if !self.exchanges.admit_waiters(&mut self.lanes, cx, now) {
+                break;
+            }
+        }
+    }
+
+    /// Flushes the lane at `position`. Fails if an accepted item can never be sent.
+    #[inline]
+    fn flush_lane(&mut self, position: usize, cx: &mut Context, now: Instant) -> Result<(), Loss> {
+        let refusing = !self.is_member();
+        let lane = &mut self.lanes.all_mut()[position];
+        let flushed = lane.flush(&mut self.pacer, refusing, cx, now);
+        if self.pacer.take_spent() {
+            self.first_lane = position + 1;
+        }
+        while let Some(call) =
+            lane.session_mut().and_then(|session| session.outbox_mut().pop_windowed_by_parts())
+        {
+            self.exchanges.window_by_parts(call);
+        }
+        flushed
+    }
+
+    /// Handles a failed flush of the lane at `position`, and finishes that flush.
+    #[cold]
+    fn handle_unsendable(&mut self, position: usize, mut loss: Loss, cx: &mut Context, now: Instant) {
+        let index = self.lanes.all()[position].index();
+        // The error of an oversized request reports its loss, so the session can continue without it.
+        while self.exchanges.fail_oversized_call(index, &mut self.lanes, cx) {
+            match self.flush_lane(position, cx, now) {
+                Ok(()) => return,
+                Err(next) => loss = next,
+            }
+        }
+        self.restart_session(index, loss, cx, now);
+        let flushed = self.flush_lane(position, cx, now);
+        debug_assert!(flushed.is_ok(), "a new session has only statuses to send: {flushed:?}");
+    }
+
+    // Draining (M-11).
+
+    #[inline]
+    pub(crate) fn is_draining(&self, cx: &Context) -> bool {
+        self.drain.is_active(cx)
+    }
+
+    /// Starts a drain, or starts it again so that it also covers the items that were sent since.
+    pub(crate) fn begin_drain(&mut self) {
+        self.lanes.sessions_mut().for_each(Session::begin_drain);
+    }
+
+    /// Forgets what earlier drains have lost.
+    pub(crate) fn forget_losses(&mut self) {
+        self.drain.forget_losses(&self.lanes);
+    }
+
+    /// Returns whether no request is in flight in either direction, and the links have taken every item.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.exchanges.is_idle() && self.lanes.all().iter().all(Lane::is_idle)
+    }
+
+    /// Returns whether the peer is idle and has received everything. This is the one definition of "drained".
+    ///
+    /// The first call that finds the peer idle asks it to confirm, so a flush must follow.
+    pub(crate) fn poll_drained(&mut self, cx: &Context) -> bool {
+        self.is_idle() && Drain::poll_confirmed(&mut self.lanes, cx)
+    }
+
+    /// Returns the number of items that the last drain has not delivered for certain.
+    pub(crate) fn undelivered(&self, cx: &Context) -> u64 {
+        self.drain.undelivered(&self.lanes, cx)
+    }
+
+    // Inspection.
+
+    pub(crate) fn usage(&self) -> Usage {
+        let mut usage = Usage::default();
+        self.exchanges.add_usage(&mut usage);
+        for lane in self.lanes.all() {
+            lane.add_usage(&mut usage);
+        }
+        usage
+    }
+
+    pub(crate) fn check_invariants(&self, cx: &Context) {
+        self.lanes.sessions().for_each(Session::check_invariants);
+        self.exchanges.check_invariants(cx);
+    }
+}

@@ -1,0 +1,313 @@
+//! [`Inbox`]: the items and link events that wait for the application, and the order in which it gets them.
+//!
+//! The inbox has no limit of its own. Each peer's credit bounds its items, and link events that cancel each other
+//! out are removed.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use replink_frame::ReplicaId;
+
+use crate::internals::base::Token;
+use crate::internals::wire::{Class, Mode};
+
+/// The number of items that may overtake a waiting item of a lower class in a row.
+const OVERTAKES_MAX: u32 = 16;
+
+/// A message or request that the application has not taken.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) payload: Bytes,
+    /// `None` for a message.
+    pub(crate) request: Option<Token>,
+    pub(crate) mode: Mode,
+    pub(crate) class: Class,
+    /// The lane whose credit the item occupies.
+    pub(crate) lane: u16,
+}
+
+#[derive(Debug)]
+pub(crate) enum Entry {
+    Item(Arrival),
+    Up,
+    Down,
+}
+
+/// Where a peer's next entry is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Item(Class),
+    Event,
+}
+
+/// Serves the peers in turn, one entry at a time. Urgent items have turns of their own, which come first.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    /// Indexed by replica ID.
+    peers: Vec<PeerInbox>,
+    /// Every peer that has an entry, and possibly some whose last entry was taken as urgent.
+    turns: VecDeque<ReplicaId>,
+    urgent_turns: VecDeque<ReplicaId>,
+    /// The number of urgent items that were served in a row.
+    urgent_streak: u32,
+    len: usize,
+    /// Whether the application has dropped its receiver.
+    is_closed: bool,
+}
+
+impl Inbox {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    #[inline]
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Makes the inbox ignore further link events. The caller stops adding items.
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, id: ReplicaId, arrival: Arrival) {
+        let class = arrival.class;
+        let peer = self.add_entry(id);
+        peer.classes[class as usize].items.push_back(arrival);
+        if class == Class::Urgent {
+            self.add_urgent_turn(id);
+        }
+    }
+
+    pub(crate) fn push_up(&mut self, id: ReplicaId) {
+        if !self.is_closed {
+            self.add_entry(id).push_event(true);
+        }
+    }
+
+    pub(crate) fn push_down(&mut self, id: ReplicaId) {
+        if self.is_closed {
+            return;
+        }
+        if self.add_entry(id).cancel_last_up() {
+            self.len -= 2;
+        } else {
+            self.peers[usize::from(id.0)].push_event(false);
+        }
+    }
+
+    /// Gives the newest `count` items of a class buffers of their own, so that they keep no larger one alive.
+    pub(crate) fn copy_newest(&mut self, id: ReplicaId, class: Class, count: usize) {
+        let Some(peer) = self.peers.get_mut(usize::from(id.0)) else { return };
+        for arrival in peer.classes[class as usize].items.iter_mut().rev().take(count) {
+            arrival.payload = Bytes::copy_from_slice(&arrival.payload);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn pop(&mut self) -> Option<(ReplicaId, Entry)> {
+        // The entry is moved only once it is chosen. Passing it through the choice is measurably slower.
+        let (id, next) = match self.next_urgent_turn() {
+            Some(id) => (id, Next::Item(Class::Urgent)),
+            None => self.next_turn()?,
+        };
+        self.len -= 1;
+        Some((id, self.peers[usize::from(id.0)].take(next)))
+    }
+
+    #[inline]
+    fn next_urgent_turn(&mut self) -> Option<ReplicaId> {
+        while self.urgent_streak < OVERTAKES_MAX
+            && let Some(id) = self.urgent_turns.pop_front()
+        {
+            let peer = &mut self.peers[usize::from(id.0)];
+            peer.has_urgent_turn = false;
+            if peer.has(Class::Urgent) {
+                self.urgent_streak += 1;
+                self.add_urgent_turn(id);
+                return Some(id);
+            }
+        }
+        None
+    }
+
+    #[inline]
+    fn next_turn(&mut self) -> Option<(ReplicaId, Next)> {
+        self.urgent_streak = 0;
+        loop {
+            let id = self.turns.pop_front()?;
+            let peer = &mut self.peers[usize::from(id.0)];
+            let Some(next) = peer.choose() else {
+                peer.has_turn = false;
+                continue;
+            };
+            self.turns.push_back(id);
+            if next == Next::Event {
+                self.add_urgent_turn(id); // Urgent items may have waited for this event.
+            }
+            return Some((id, next));
+        }
+    }
+
+    /// Counts an entry that the caller is about to add, and gives its peer a turn.
+    #[inline]
+    fn add_entry(&mut self, id: ReplicaId) -> &mut PeerInbox {
+        let index = usize::from(id.0);
+        if self.peers.len() <= index {
+            self.peers.resize_with(index + 1, PeerInbox::default);
+        }
+        self.len += 1;
+        if !std::mem::replace(&mut self.peers[index].has_turn, true) {
+            self.turns.push_back(id);
+        }
+        &mut self.peers[index]
+    }
+
+    fn add_urgent_turn(&mut self, id: ReplicaId) {
+        if !std::mem::replace(&mut self.peers[usize::from(id.0)].has_urgent_turn, true) {
+            self.urgent_turns.push_back(id);
+        }
+    }
+}
+
+/// The entries of one peer. No item passes a link event in either direction.
+#[derive(Debug, Default)]
+struct PeerInbox {
+    /// Indexed by [`Class`].
+    classes: [ClassInbox; 3],
+    events: VecDeque<LinkEvent>,
+    /// The number of ordered items that were served in a row while a bulk item waited.
+    ordered_streak: u32,
+    has_turn: bool,
+    has_urgent_turn: bool,
+}
+
+#[derive(Debug, Default)]
+struct ClassInbox {
+    items: VecDeque<Arrival>,
+    taken: u64,
+}
+
+#[derive(Debug)]
+struct LinkEvent {
+    is_up: bool,
+    /// The number of items of each class that had arrived before the event.
+    position: [u64; 3],
+}
+
+impl PeerInbox {
+    fn position(&self) -> [u64; 3] {
+        self.classes.each_ref().map(|class| class.taken + class.items.len() as u64)
+    }
+
+    fn push_event(&mut self, is_up: bool) {
+        self.events.push_back(LinkEvent { is_up, position: self.position() });
+    }
+
+    /// Removes the last event if it is an `Up` after which nothing arrived, and an earlier `Down` still reports the
+    /// loss. Returns whether it did.
+    fn cancel_last_up(&mut self) -> bool {
+        let position = self.position();
+        let is_redundant = self.events.len() >= 2
+            && self.events.back().is_some_and(|last| last.is_up && last.position == position);
+        is_redundant && self.events.pop_back().is_some()
+    }
+
+    /// Returns whether an item of `class` precedes the next event.
+    #[inline]
+    fn has(&self, class: Class) -> bool {
+        let ClassInbox { items, taken } = &self.classes[class as usize];
+        !items.is_empty() && self.events.front().is_none_or(|event| *taken < event.position[class as usize])
+    }
+
+    /// Chooses the entry for this peer's ordinary turn.
+    #[inline]
+    fn choose(&mut self) -> Option<Next> {
+        let has_bulk = self.has(Class::Bulk);
+        if self.has(Class::Ordered) && !(has_bulk && self.ordered_streak >= OVERTAKES_MAX) {
+            self.ordered_streak += u32::from(has_bulk);
+            Some(Next::Item(Class::Ordered))
+        } else if has_bulk {
+            self.ordered_streak = 0;
+            Some(Next::Item(Class::Bulk))
+        } else if self.has(Class::Urgent) {
+            Some(Next::Item(Class::Urgent))
+        } else {
+            (!self.events.is_empty()).then_some(Next::Event)
+        }
+    }
+
+    #[inline]
+    fn take(&mut self, next: Next) -> Entry {
+        let Next::Item(class) = next else {
+            let event = self.events.pop_front().expect("only an existing entry is chosen");
+            return if event.is_up { Entry::Up } else { Entry::Down };
+        };
+        let class = &mut self.classes[class as usize];
+        class.taken += 1;
+        Entry::Item(class.items.pop_front().expect("only an existing entry is chosen"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Adds entries for `peer`: `+` and `-` are link events, and `o`, `b` and `u` are items of the three classes.
+    fn fill(inbox: &mut Inbox, peer: u8, entries: &str) {
+        for entry in entries.chars() {
+            let arrival =
+                |class| Arrival { payload: Bytes::new(), request: None, mode: Mode::Single, class, lane: 0 };
+            match entry {
+                '+' => inbox.push_up(ReplicaId(peer)),
+                '-' => inbox.push_down(ReplicaId(peer)),
+                'o' => inbox.push(ReplicaId(peer), arrival(Class::Ordered)),
+                'b' => inbox.push(ReplicaId(peer), arrival(Class::Bulk)),
+                _ => inbox.push(ReplicaId(peer), arrival(Class::Urgent)),
+            }
+        }
+    }
+
+    /// Returns the order in which the entries of two peers are served. Those of the second are in upper case.
+    fn order(first: &str, second: &str) -> String {
+        let mut inbox = Inbox::default();
+        fill(&mut inbox, 0, first);
+        fill(&mut inbox, 1, second);
+        let served = std::iter::from_fn(|| inbox.pop()).map(|(peer, entry)| {
+            let name = match entry {
+                Entry::Up => '+',
+                Entry::Down => '-',
+                Entry::Item(arrival) => ['o', 'b', 'u'][arrival.class as usize],
+            };
+            if peer.0 == 0 { name } else { name.to_ascii_uppercase() }
+        });
+        let served = served.collect();
+        assert!(inbox.is_empty());
+        served
+    }
+
+    #[test]
+    fn peers_take_turns_and_urgent_items_go_first() {
+        assert_eq!(order("bbooo", "oou"), "UoOoOobb");
+    }
+
+    #[test]
+    fn no_class_starves() {
+        let (ordered, urgent) = ("o".repeat(16), "u".repeat(16));
+        assert_eq!(order(&format!("b{ordered}o"), ""), format!("{ordered}bo"));
+        assert_eq!(order(&format!("o{urgent}u"), ""), format!("{urgent}ou"));
+    }
+
+    #[test]
+    fn link_events_keep_their_place() {
+        assert_eq!(order("+bo-+ou", ""), "+ob-+uo");
+    }
+
+    #[test]
+    fn flapping_link_does_not_grow_the_queue() {
+        assert_eq!(order(&"+-".repeat(100), ""), "+-");
+        assert_eq!(order("+-+o-+-", ""), "+-+o-");
+    }
+}

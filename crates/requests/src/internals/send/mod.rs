@@ -1,0 +1,12 @@
+//! The sending side. An item goes from a [`Queue`] of the [`Outbox`], through the [`Transmitter`], to the link.
+
+mod credit;
+mod outbox;
+mod pacer;
+mod queue;
+mod transmitter;
+
+pub(crate) use outbox::{Framing, Outbox, QueueId};
+pub(crate) use pacer::Pacer;
+pub(crate) use queue::{Admission, PeerLimits, Queue, Queued};
+pub(crate) use transmitter::Transmitter;

@@ -1,0 +1,395 @@
+//! [`Outbox`]: the items that wait to be sent on one link, and the order in which they become frames.
+
+use std::ops::{Index, IndexMut};
+use std::time::Instant;
+
+use replink_transport::internals::Waiting;
+
+use super::credit::SendCredit;
+use super::pacer::Pacer;
+use super::queue::{Queue, Queued};
+use crate::internals::base::{Loss, Token};
+use crate::internals::context::Context;
+use crate::internals::wire::{
+    self, Account, CHUNK_SIZE, Class, Item, Outgoing, PACKED_PAYLOAD_MAX, PART_WINDOW, Support, Tag,
+};
+
+/// One of an outbox's queues. Replies have their own, because they need no credit and must not wait for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum QueueId {
+    /// Refusals, flow control for streams, and replies to urgent requests.
+    Control,
+    Urgent,
+    Replies,
+    Ordered,
+    /// Large replies, and the parts of all streams.
+    Parts,
+    Bulk,
+}
+
+impl QueueId {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Control, Self::Urgent, Self::Replies, Self::Ordered, Self::Parts, Self::Bulk];
+
+    /// Returns the queue for a message or request.
+    #[inline]
+    pub(crate) fn of(class: Class) -> Self {
+        match class {
+            Class::Ordered => Self::Ordered,
+            Class::Bulk => Self::Bulk,
+            Class::Urgent => Self::Urgent,
+        }
+    }
+
+    /// Returns the class of this queue's frames.
+    #[inline]
+    fn class(self, support: Support) -> Class {
+        match self {
+            // The class must not wait for the peer's status, or later urgent items would overtake the first ones.
+            Self::Urgent if support != Support::Basic => Class::Urgent,
+            Self::Control | Self::Urgent | Self::Replies | Self::Ordered => Class::Ordered,
+            Self::Parts | Self::Bulk => Class::Bulk,
+        }
+    }
+}
+
+/// What an outbox must know in order to build a frame.
+pub(crate) struct Framing<'a> {
+    pub(crate) support: Support,
+    /// The largest payload that both the link and the peer accept.
+    pub(crate) payload_max: usize,
+    /// Whether bulk items go in pieces, if the peer supports that.
+    pub(crate) splits_bulk: bool,
+    pub(crate) pacer: &'a mut Pacer,
+    pub(crate) now: Instant,
+}
+
+/// The unsent items of one session.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    queues: [Queue; 6],
+    /// The queue whose first item is being sent in pieces, and the offset of the next piece.
+    transfer: Option<(QueueId, usize)>,
+    /// Selects the next of replies, ordered items and bulk to get a frame.
+    turn: usize,
+    /// Whether `Bulk` goes before `Parts` next time.
+    prefers_bulk: bool,
+    credit: SendCredit,
+    /// Whether this end is handing off too, and the peer has the extension. If both ends kept their messages for the
+    /// other's successor, neither would ever drain (M-8).
+    cannot_await_successor: bool,
+    /// The number of counted items that have become frames (M-9).
+    items_sent: u64,
+    /// The requests for a stream that went out with a window in parts.
+    windowed_by_parts: Vec<Token>,
+}
+
+impl Index<QueueId> for Outbox {
+    type Output = Queue;
+
+    #[inline]
+    fn index(&self, id: QueueId) -> &Queue {
+        &self.queues[id as usize]
+    }
+}
+
+impl IndexMut<QueueId> for Outbox {
+    #[inline]
+    fn index_mut(&mut self, id: QueueId) -> &mut Queue {
+        &mut self.queues[id as usize]
+    }
+}
+
+impl Outbox {
+    #[inline]
+    pub(crate) fn credit(&self) -> &SendCredit {
+        &self.credit
+    }
+
+    pub(crate) fn credit_mut(&mut self) -> &mut SendCredit {
+        &mut self.credit
+    }
+
+    #[inline]
+    pub(crate) fn items_sent(&self) -> u64 {
+        self.items_sent
+    }
+
+    #[inline]
+    pub(crate) fn set_cannot_await_successor(&mut self, cannot_await: bool) {
+        self.cannot_await_successor = cannot_await;
+    }
+
+    /// Takes a request for a stream that went out with a window in parts. Its reader must count in parts too.
+    #[inline]
+    pub(crate) fn pop_windowed_by_parts(&mut self) -> Option<Token> {
+        self.windowed_by_parts.pop()
+    }
+
+    pub(crate) fn queues(&mut self) -> impl Iterator<Item = &mut Queue> {
+        self.queues.iter_mut()
+    }
+
+    /// Returns whether no item and no sender waits.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues.iter().all(Queue::is_empty)
+    }
+
+    /// Returns the number of accepted items that an application has supplied.
+    pub(crate) fn counted(&self) -> u64 {
+        self.queues.iter().map(|queue| queue.counted() as u64).sum()
+    }
+
+    /// Returns the size of the queues, for statistics.
+    pub(crate) fn waiting(&self, support: Support) -> Waiting {
+        let mut waiting = Waiting::default();
+        for id in QueueId::ALL {
+            let (items, bytes) = self[id].accepted();
+            waiting.items += items;
+            waiting.bytes += bytes;
+            waiting.lacks_credit |=
+                self[id].items().front().is_some_and(|first| !self.may_send(id, &first.item, support));
+        }
+        waiting
+    }
+
+    /// Returns whether the peer's credit and state allow any item to be sent.
+    pub(crate) fn has_sendable(&self, support: Support) -> bool {
+        let is_sendable = |id: QueueId| {
+            let needs_pieces =
+                id.class(support) == Class::Bulk && (self.transfer.is_some() || support.has_credit());
+            let has_credit = !needs_pieces || self.credit.is_open(Account::Pieces);
+            has_credit
+                && self[id].items().front().is_some_and(|first| self.may_send(id, &first.item, support))
+        };
+        QueueId::ALL.into_iter().any(is_sendable)
+    }
+
+    /// Returns whether some but not all pieces of an item have been sent.
+    pub(crate) fn is_mid_transfer(&self) -> bool {
+        self.transfer.is_some()
+    }
+
+    /// Sends the current item from its first piece again, because the peer has lost the earlier ones (M-6).
+    pub(crate) fn restart_transfer(&mut self) {
+        self.transfer = None;
+    }
+
+    /// Discards all items. The totals continue.
+    pub(crate) fn clear(&mut self, cx: &mut Context) {
+        self.transfer = None;
+        self.queues.iter_mut().for_each(|queue| queue.clear(cx));
+    }
+
+    /// Removes a request that is first in its queue, exceeds `payload_max`, and whose call `is_awaited`. Returns that call.
+    pub(crate) fn remove_oversized_request(
+        &mut self,
+        payload_max: usize,
+        is_awaited: impl Fn(Token) -> bool,
+    ) -> Option<Token> {
+        for id in [QueueId::Urgent, QueueId::Ordered, QueueId::Bulk] {
+            let is_mid_transfer = self.transfer.is_some_and(|(queue, _)| queue == id);
+            if !is_mid_transfer
+                && let Some(first) = self[id].items().front()
+                && first.item.payload.len() > payload_max
+                && let Some(call) = Token::from_number(first.item.key.number)
+                && is_awaited(call)
+            {
+                self[id].pop();
+                return Some(call);
+            }
+        }
+        None
+    }
+
+    /// Returns the next frame that does not wait for a congested link.
+    pub(crate) fn poll_priority(
+        &mut self,
+        framing: &Framing<'_>,
+        cx: &Context,
+    ) -> Result<Option<Outgoing>, Loss> {
+        match self.poll_small(QueueId::Control, framing, cx)? {
+            None => self.poll_small(QueueId::Urgent, framing, cx),
+            frame => Ok(frame),
+        }
+    }
+
+    /// Returns the next other frame. Replies, ordered items and bulk take turns.
+    pub(crate) fn poll_ordinary(
+        &mut self,
+        framing: &mut Framing<'_>,
+        cx: &mut Context,
+    ) -> Result<Option<Outgoing>, Loss> {
+        for _ in 0..3 {
+            let frame = match self.turn {
+                0 => self.poll_small(QueueId::Replies, framing, cx),
+                1 => self.poll_small(QueueId::Ordered, framing, cx),
+                _ => self.poll_bulk(framing, cx),
+            }?;
+            self.turn = (self.turn + 1) % 3;
+            if frame.is_some() {
+                return Ok(frame);
+            }
+        }
+        self.turn = 0; // After a pause, small items go first.
+        Ok(None)
+    }
+
+    /// Returns a frame with the first item of a queue, or a pack with as many as fit.
+    #[inline]
+    fn poll_small(
+        &mut self,
+        id: QueueId,
+        framing: &Framing<'_>,
+        cx: &Context,
+    ) -> Result<Option<Outgoing>, Loss> {
+        if !self.is_first_sendable(id, framing)? {
+            return Ok(None);
+        }
+        let class = id.class(framing.support);
+        let (count, len) = self.measure_pack(id, framing);
+        if count < 2 {
+            return Ok(Some(Outgoing::whole(cx.cluster(), class, self.take_first(id, framing))));
+        }
+        let mut pack = Vec::with_capacity(len);
+        for _ in 0..count {
+            wire::pack_into(&mut pack, &self.take_first(id, framing));
+        }
+        Ok(Some(Outgoing::pack(cx.cluster(), class, pack)))
+    }
+
+    /// Returns how many items at the front of a queue fit in one pack, and that pack's length.
+    fn measure_pack(&self, id: QueueId, framing: &Framing<'_>) -> (usize, usize) {
+        let (mut count, mut len) = (0, 0);
+        if framing.support.has_credit() {
+            for Queued { item, .. } in self[id].items() {
+                let longer = len + wire::packed_len(item);
+                let is_packable = item.payload.len() <= PACKED_PAYLOAD_MAX && item.tag != Tag::PushRequest;
+                if !is_packable || longer > framing.payload_max.min(CHUNK_SIZE) {
+                    break;
+                }
+                (count, len) = (count + 1, longer);
+            }
+        }
+        (count, len)
+    }
+
+    /// Returns the next frame of the two bulk queues, which take turns item by item.
+    fn poll_bulk(&mut self, framing: &mut Framing<'_>, cx: &mut Context) -> Result<Option<Outgoing>, Loss> {
+        let (id, offset) = if let Some(transfer) = self.transfer {
+            transfer
+        } else {
+            let [first, second] = if self.prefers_bulk {
+                [QueueId::Bulk, QueueId::Parts]
+            } else {
+                [QueueId::Parts, QueueId::Bulk]
+            };
+            match (self.is_first_sendable(first, framing)?, self.is_first_sendable(second, framing)?) {
+                (true, _) => (first, 0),
+                (_, true) => (second, 0),
+                _ => return Ok(None),
+            }
+        };
+        let in_pieces = self.transfer.is_some() || framing.splits_bulk && framing.support.has_credit();
+        if in_pieces && !self.credit.is_open(Account::Pieces) || !framing.pacer.is_open(cx, framing.now) {
+            return Ok(None);
+        }
+        self.prefers_bulk = id == QueueId::Parts;
+        let frame = if in_pieces {
+            self.next_piece(id, offset, framing, cx)
+        } else {
+            Outgoing::whole(cx.cluster(), Class::Bulk, self.take_first(id, framing))
+        };
+        framing.pacer.spend(frame.size());
+        Ok(Some(frame))
+    }
+
+    fn next_piece(&mut self, id: QueueId, offset: usize, framing: &Framing<'_>, cx: &Context) -> Outgoing {
+        let (size, first) = (framing.payload_max.clamp(1, CHUNK_SIZE), &self[id].items()[0].item);
+        let is_last = offset + size >= first.payload.len();
+        // The receiver takes the mark from the last piece.
+        let frame = if is_last {
+            Outgoing::piece(cx.cluster(), &self.take_first(id, framing), offset, size)
+        } else {
+            Outgoing::piece(cx.cluster(), first, offset, size)
+        };
+        self.credit.spend(Account::Pieces, frame.size());
+        self.transfer = (!is_last).then_some((id, offset + size));
+        frame
+    }
+
+    /// Returns whether a queue has an item that may be sent now. Fails if that item can never be sent.
+    #[inline]
+    fn is_first_sendable(&self, id: QueueId, framing: &Framing<'_>) -> Result<bool, Loss> {
+        let Some(Queued { item, .. }) = self[id].items().front() else { return Ok(false) };
+        if item.payload.len() > framing.payload_max {
+            return Err(Loss::TooLarge { len: item.payload.len(), payload_max: framing.payload_max });
+        }
+        let is_sendable = self.may_send(id, item, framing.support);
+        if is_sendable
+            && item.tag == Tag::PushRequest
+            && !matches!(framing.support, Support::Extended | Support::HandingOff)
+        {
+            return Err(Loss::Downgraded);
+        }
+        Ok(is_sendable)
+    }
+
+    /// Returns whether the peer's credit and state allow `item` (M-2, M-4, M-8).
+    #[inline]
+    fn may_send(&self, id: QueueId, item: &Item, support: Support) -> bool {
+        let account = id.class(support).into();
+        let needs_layer = matches!(item.tag, Tag::Message | Tag::PushRequest);
+        let has_initial_credit = self.credit.has_initial(account);
+        !item.tag.costs_credit()
+            || match support {
+                Support::Extended | Support::Basic => self.credit.is_open(account),
+                Support::HandingOff => {
+                    !needs_layer || self.cannot_await_successor && self.credit.is_open(account)
+                }
+                Support::Expected => false,
+                Support::Awaited => {
+                    !needs_layer && has_initial_credit && item.payload.len() <= PACKED_PAYLOAD_MAX
+                }
+                Support::Silent => has_initial_credit,
+                Support::Plain => true,
+            }
+    }
+
+    /// Removes the first item of a queue, counts it, and gives a request the form that the peer understands.
+    #[expect(clippy::inline_always, reason = "otherwise every item of a pack is copied through the stack")]
+    #[inline(always)]
+    fn take_first(&mut self, id: QueueId, framing: &Framing<'_>) -> Item {
+        let Queued { mut item, deadline } = self[id].pop().expect("the caller has seen the item");
+        self.items_sent += u64::from(item.tag.is_counted());
+        if item.tag.costs_credit() {
+            self.credit.spend(id.class(framing.support).into(), item.cost());
+        }
+        match deadline {
+            None => {}
+            // M-13: the time is rounded up, so that the responder never gives up before the caller.
+            Some(deadline) if framing.support == Support::Extended && item.tag == Tag::TimedRequest => {
+                let remaining =
+                    deadline.saturating_duration_since(framing.now).as_nanos().div_ceil(1_000_000);
+                item.value = u32::try_from(remaining).unwrap_or(u32::MAX);
+            }
+            // The time limit of a stream starts again with each wait, so the caller cannot say when it gives up.
+            Some(_) if framing.support == Support::Extended || item.tag == Tag::PushRequest => {
+                item.value = u32::MAX;
+            }
+            Some(_) if item.tag == Tag::StreamRequest => {
+                self.windowed_by_parts.extend(Token::from_number(item.key.number));
+                (item.tag, item.value) = (Tag::Request, PART_WINDOW);
+            }
+            Some(_) => (item.tag, item.value) = (Tag::Request, 0),
+        }
+        item
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        self.queues.iter().for_each(Queue::check_invariants);
+        if let Some((id, offset)) = self.transfer {
+            assert!(offset < self[id].items()[0].item.payload.len(), "a transfer has pieces left");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! [`Transmitter`]: passes a session's frames to its current link.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replink_transport::internals::{LinkQueue, Waiting};
+use replink_transport::mesh::LinkId;
+
+use crate::internals::base::Loss;
+use crate::internals::context::Context;
+use crate::internals::wire::Outgoing;
+
+/// The bytes in the link's send queue above which ordinary frames stay in the outbox, where urgent ones can pass.
+const BACKLOG_MAX: u64 = 256 * 1024;
+
+pub(crate) struct Transmitter {
+    link: LinkId,
+    /// `None` if the link had already ended or been replaced when its `Up` event was handled.
+    queue: Option<Arc<dyn LinkQueue>>,
+    payload_max: usize,
+    /// A frame that the link has refused. Nothing may pass it.
+    unsent: Option<Outgoing>,
+    /// An upper bound of the bytes in the link's send queue.
+    backlog: u64,
+    has_appended: bool,
+    published: Waiting,
+}
+
+impl Transmitter {
+    pub(crate) fn new(link: LinkId, cx: &Context) -> Self {
+        let queue = cx.host().link(link);
+        // A link that has moved here still shows the outbox of its previous shard.
+        if let Some(queue) = &queue {
+            queue.set_waiting(Waiting::default());
+        }
+        let payload_max = queue.as_ref().map_or(cx.settings().payload_max, |queue| queue.payload_max());
+        Self {
+            link,
+            queue,
+            payload_max,
+            unsent: None,
+            backlog: 0,
+            has_appended: false,
+            published: Waiting::default(),
+        }
+    }
+
+    pub(crate) fn link(&self) -> LinkId {
+        self.link
+    }
+
+    #[inline]
+    pub(crate) fn payload_max(&self) -> usize {
+        self.payload_max
+    }
+
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.queue.as_ref()?.round_trip()
+    }
+
+    /// Continues on the link that has replaced the current one.
+    pub(crate) fn renew(&mut self, next: Self) {
+        *self = Self { unsent: self.unsent.take(), ..next };
+    }
+
+    /// Returns whether the link has accepted every frame so far, and so may accept another.
+    #[inline]
+    pub(crate) fn is_open(&self) -> bool {
+        self.queue.is_some() && self.unsent.is_none()
+    }
+
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.unsent.is_some()
+    }
+
+    /// Returns whether ordinary frames should wait. If so, a `Drained` event follows.
+    #[inline]
+    pub(crate) fn is_congested(&mut self) -> bool {
+        self.backlog >= BACKLOG_MAX && self.measure_backlog() >= BACKLOG_MAX
+    }
+
+    /// Returns whether every frame has been written to the socket. If not, an event of the link follows.
+    pub(crate) fn is_written(&mut self) -> bool {
+        self.is_open() && self.measure_backlog() == 0
+    }
+
+    /// Offers the link the frame that it refused last time, if there is one.
+    #[inline]
+    pub(crate) fn retry(&mut self) -> Result<(), Loss> {
+        self.unsent.take().map_or(Ok(()), |frame| self.send(frame))
+    }
+
+    /// Passes a frame to the link, or keeps it until the link has drained or been renewed.
+    pub(crate) fn send(&mut self, frame: Outgoing) -> Result<(), Loss> {
+        let Some(queue) = &self.queue else {
+            self.unsent = Some(frame);
+            return Ok(());
+        };
+        let size = frame.size();
+        match queue.append(&frame.header, frame.body) {
+            Ok(()) => (self.backlog, self.has_appended) = (self.backlog + size, true),
+            Err(error) if error.is_misuse() => return Err(Loss::Refused(error.cause())),
+            Err(error) => {
+                let (header, body) = error.into_frame();
+                self.unsent = Some(Outgoing { header, body });
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the layer's caller to write the new frames, and publishes the size of the outbox.
+    pub(crate) fn finish(&mut self, waiting: Waiting, cx: &mut Context) {
+        let Some(queue) = &self.queue else { return };
+        if std::mem::take(&mut self.has_appended) {
+            cx.request_write(Arc::clone(queue));
+        }
+        if std::mem::replace(&mut self.published, waiting) != waiting {
+            queue.set_waiting(waiting);
+        }
+    }
+
+    fn measure_backlog(&mut self) -> u64 {
+        self.backlog = self.queue.as_ref().map_or(0, |queue| queue.backlog());
+        self.backlog
+    }
+}
+
+impl fmt::Debug for Transmitter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transmitter")
+            .field("link", &self.link)
+            .field("is_open", &self.is_open())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,533 @@
+//! [`Session`]: one end's state for one peer and lane, from the time a link comes up until it is lost.
+//!
+//! A session continues on the new link after a renewal, so a key rotation loses no message or request.
+
+mod probe;
+mod remote;
+
+use std::time::{Duration, Instant};
+
+use replink_transport::mesh::LinkId;
+
+use super::base::{Loss, Token};
+use super::context::Context;
+use super::recv::{Assembled, Reassembly, ReceiveCredit};
+use super::send::{Framing, Outbox, Pacer, PeerLimits, QueueId, Transmitter};
+use super::wire::{
+    Account, CHUNK_SIZE, Class, Extension, Item, Piece, Status, Support, Tag, Totals, cost_of,
+};
+use probe::Probe;
+use remote::Remote;
+
+pub(crate) use remote::History;
+
+/// The most items in a queue of refusals and flow control. They cannot wait, and only a peer that keeps sending
+/// without reading can cause this many.
+const SIGNALS_MAX: usize = 160_000;
+
+/// What a status says about the peer's session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Continuity {
+    /// The session is the same as before, or this is its first status.
+    Unchanged,
+    /// A successor has taken the link, and nothing was lost (M-8).
+    HandedOff,
+    /// The peer has ended its session (M-3). This many items that it had not confirmed may be lost.
+    Restarted { unconfirmed: u64 },
+}
+
+/// The flags of a status. A change of any makes a status due (M-1).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+struct Flags {
+    handing_off: bool,
+    ready_for_hand_off: bool,
+    refusing: bool,
+}
+
+/// The flag *handing off* as the peer knows it. A peer that saw it last takes a new session for a successor, and
+/// reports no loss.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum HandOffFlag {
+    /// The last status of this replica had the flag.
+    Set,
+    /// An earlier status may have had it, and the peer has not answered a later one.
+    Clearing,
+    Clear,
+}
+
+/// What the peer has confirmed, in units of `Outbox::items_sent` (M-9).
+#[derive(Debug, Default)]
+struct Receipts {
+    confirmed: u64,
+    /// The count that a drain waits for. It is set when the drain first finds the peer idle.
+    awaited: Option<u64>,
+    has_carried_message: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    id: u64,
+    is_main_lane: bool,
+    /// The ID of a session whose last status is still to be sent (M-10).
+    ended_id: Option<u64>,
+    transmitter: Transmitter,
+    outbox: Outbox,
+    remote: Remote,
+    probe: Probe,
+    receipts: Receipts,
+    reassembly: Reassembly,
+    /// The number of counted items from the peer, in the peer's numbering.
+    items_received: u64,
+    /// The last count that may be confirmed, once a message of a removed peer has been refused (M-11).
+    confirmable: Option<u64>,
+    /// The flags of the last status, or `None` if another is due whatever its flags.
+    announced: Option<Flags>,
+    hand_off_flag: HandOffFlag,
+}
+
+impl Session {
+    /// Starts a session on a link. `announces_loss` makes the peer report a loss even if it saw no link fail.
+    pub(crate) fn new(
+        link: LinkId,
+        lane: u16,
+        history: History,
+        announces_loss: bool,
+        cx: &mut Context,
+        now: Instant,
+    ) -> Self {
+        Self {
+            ended_id: announces_loss.then(|| cx.new_session_id()),
+            id: cx.new_session_id(),
+            is_main_lane: lane == cx.main_lane(),
+            transmitter: Transmitter::new(link, cx),
+            outbox: Outbox::default(),
+            remote: Remote::new(history, now),
+            probe: Probe::new(),
+            receipts: Receipts::default(),
+            reassembly: Reassembly::default(),
+            items_received: 0,
+            confirmable: None,
+            announced: None,
+            hand_off_flag: if announces_loss || history == History::Inherited {
+                HandOffFlag::Clearing
+            } else {
+                HandOffFlag::Clear
+            },
+        }
+    }
+
+    #[inline]
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    #[inline]
+    pub(crate) fn link(&self) -> LinkId {
+        self.transmitter.link()
+    }
+
+    #[inline]
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    #[inline]
+    pub(crate) fn outbox_mut(&mut self) -> &mut Outbox {
+        &mut self.outbox
+    }
+
+    #[inline]
+    pub(crate) fn support(&self) -> Support {
+        self.remote.support()
+    }
+
+    /// Returns the peer's last status.
+    pub(crate) fn peer_status(&self) -> Option<&Status> {
+        self.remote.status()
+    }
+
+    /// Returns whether the peer has removed this replica from its roster (M-11).
+    #[inline]
+    pub(crate) fn is_refused(&self) -> bool {
+        self.remote.extension().is_some_and(|extension| extension.refusing)
+    }
+
+    /// Returns the largest payload that the link carries.
+    #[inline]
+    pub(crate) fn link_payload_max(&self) -> usize {
+        self.transmitter.payload_max()
+    }
+
+    pub(crate) fn peer_may_expect_successor(&self) -> bool {
+        self.hand_off_flag != HandOffFlag::Clear
+    }
+
+    /// Returns the largest payload that both the link and the peer accept.
+    #[inline]
+    pub(crate) fn payload_max(&self) -> usize {
+        let own = self.transmitter.payload_max();
+        self.remote.extension().map_or(own, |extension| own.min(extension.payload_max as usize))
+    }
+
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.probe.round_trip()
+    }
+
+    /// Returns what decides whether an item is accepted now.
+    #[inline]
+    pub(crate) fn peer_limits(&self) -> PeerLimits {
+        PeerLimits {
+            awaits_status: self.remote.support().awaits_status(),
+            payload_max: self.payload_max(),
+            is_extended: self.remote.extension().is_some(),
+            lacks_extension: self.remote.lacks_extension(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn note_message(&mut self) {
+        self.receipts.has_carried_message = true;
+    }
+
+    /// Continues on the link that has replaced the current one. The next status shows the peer any gap.
+    pub(crate) fn renew(&mut self, next: Transmitter) {
+        self.transmitter.renew(next);
+        self.probe.restart();
+    }
+
+    /// Ends this session and starts the next on the same link (M-10). Returns the number of discarded items.
+    ///
+    /// The totals and the incoming direction continue, because the peer's session does.
+    pub(crate) fn restart(&mut self, cx: &mut Context) -> u64 {
+        let discarded = self.outbox.counted();
+        self.outbox.clear(cx);
+        self.ended_id.get_or_insert(self.id);
+        self.id = cx.new_session_id();
+        self.confirmable = None;
+        self.probe.request();
+        discarded
+    }
+
+    // Draining.
+
+    /// Starts a drain, or starts it again.
+    pub(crate) fn begin_drain(&mut self) {
+        self.receipts.awaited = None;
+        self.probe.request();
+    }
+
+    /// Returns whether the link has taken every item, and is not being renewed.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.outbox.is_empty() && self.transmitter.is_open() && self.ended_id.is_none()
+    }
+
+    /// Returns whether the peer has received everything that was sent up to the first call in this drain (M-11).
+    /// That call asks the peer to confirm, so a flush must follow it.
+    pub(crate) fn poll_confirmed(&mut self) -> bool {
+        self.confirm_written();
+        let Receipts { confirmed, awaited, .. } = &mut self.receipts;
+        if awaited.is_none() && *confirmed < self.outbox.items_sent() {
+            self.probe.request();
+        }
+        *confirmed >= *awaited.get_or_insert(self.outbox.items_sent())
+    }
+
+    /// Counts what the socket has taken as received, if the peer confirms nothing itself.
+    pub(crate) fn confirm_written(&mut self) {
+        if self.remote.lacks_extension() && self.transmitter.is_written() {
+            self.receipts.confirmed = self.outbox.items_sent();
+        }
+    }
+
+    /// Returns the number of accepted items that the peer has not confirmed.
+    pub(crate) fn unconfirmed(&self) -> u64 {
+        self.outbox.counted() + self.outbox.items_sent() - self.receipts.confirmed
+    }
+
+    /// Returns whether the end of this session's link may lose a message that its sender would not learn of.
+    pub(crate) fn has_messages_at_risk(&self) -> bool {
+        let may_be_in_flight = self.remote.extension().is_none() || self.unconfirmed() > 0;
+        // A predecessor at either end may have left messages in the link.
+        let is_changing_hands = self.remote.support() == Support::HandingOff
+            || self.peer_may_expect_successor() && !matches!(self.remote, Remote::Plain | Remote::Silent);
+        self.receipts.has_carried_message && may_be_in_flight || is_changing_hands
+    }
+
+    /// Returns whether the peer sends only frames that any successor understands (M-8).
+    pub(crate) fn is_peer_ready_for_hand_off(&self) -> bool {
+        match self.remote.status() {
+            Some(status) => status.ready_for_hand_off && self.hand_off_flag == HandOffFlag::Set,
+            None => !self.remote.support().awaits_status(),
+        }
+    }
+
+    /// Returns whether an item waits only for the link or for the rate limit.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.transmitter.has_unsent() || self.outbox.has_sendable(self.remote.support())
+    }
+
+    /// Returns whether the link has taken every status that is due, and the other frames before it.
+    pub(crate) fn is_announced(&self) -> bool {
+        self.transmitter.is_open() && self.ended_id.is_none() && !self.probe.is_due()
+    }
+
+    /// Returns whether a hand-off now would lose an item in either direction.
+    pub(crate) fn would_lose_in_hand_off(&self, credit: &ReceiveCredit) -> bool {
+        // M-6: a peer that lacks the credit to finish its item sends it again to the successor.
+        let finishable = credit.outstanding(Account::Pieces).saturating_add(CHUNK_SIZE as u64);
+        self.outbox.counted() > 0 || (1..=finishable).contains(&(self.reassembly.missing() as u64))
+    }
+
+    // Sending.
+
+    /// Passes the status and as many items as possible to the link. `refusing` says that the peer is not in the roster.
+    pub(crate) fn flush(
+        &mut self,
+        credit: &mut ReceiveCredit,
+        pacer: &mut Pacer,
+        refusing: bool,
+        cx: &mut Context,
+        now: Instant,
+    ) -> Result<(), Loss> {
+        if let Some(timeout) = self.remote.poll_timeout(now) {
+            cx.wake_at(timeout);
+        }
+        if [QueueId::Control, QueueId::Parts].into_iter().any(|id| self.outbox[id].accepted().0 > SIGNALS_MAX)
+        {
+            return Err(Loss::NotReading);
+        }
+        self.transmitter.retry()?;
+        credit.set_measuring(self.probe.is_measuring() && self.remote.extension().is_some());
+        // M-1: the status goes first, because a request before it would tell the peer that this end is plain.
+        self.flush_status(credit, refusing, cx, now)?;
+        if self.outbox.is_empty() {
+            return Ok(());
+        }
+        self.outbox
+            .set_cannot_await_successor(cx.phase().is_handing_off() && self.remote.extension().is_some());
+        let mut framing = Framing {
+            support: self.remote.support(),
+            payload_max: self.payload_max(),
+            // Pieces let small items pass on a shared lane, and keep a rate limit smooth.
+            splits_bulk: self.is_main_lane || cx.settings().bulk_rate.is_some(),
+            pacer,
+            now,
+        };
+        while self.transmitter.is_open() {
+            let frame = match self.outbox.poll_priority(&framing, cx)? {
+                None if cx.phase().keeps_link_queues_short() && self.transmitter.is_congested() => None,
+                None => self.outbox.poll_ordinary(&mut framing, cx)?,
+                frame => frame,
+            };
+            let Some(frame) = frame else { break };
+            self.transmitter.send(frame)?;
+        }
+        self.flush_status(credit, refusing, cx, now)
+    }
+
+    /// Asks the shell to write the frames of the last flushes, and publishes the size of the outbox.
+    #[inline]
+    pub(crate) fn finish_flush(&mut self, cx: &mut Context) {
+        self.transmitter.finish(self.outbox.waiting(self.remote.support()), cx);
+    }
+
+    /// Removes a queued request that has turned out to be too large, if its call `is_awaited`. Returns that call.
+    pub(crate) fn remove_oversized_request(&mut self, is_awaited: impl Fn(Token) -> bool) -> Option<Token> {
+        self.outbox.remove_oversized_request(self.payload_max(), is_awaited)
+    }
+
+    #[inline]
+    fn flush_status(
+        &mut self,
+        credit: &mut ReceiveCredit,
+        refusing: bool,
+        cx: &Context,
+        now: Instant,
+    ) -> Result<(), Loss> {
+        let support = self.remote.support();
+        let flags = Flags {
+            handing_off: cx.phase().is_handing_off(),
+            ready_for_hand_off: support == Support::HandingOff && !self.outbox.is_mid_transfer(),
+            refusing,
+        };
+        let is_due = self.announced != Some(flags)
+            || self.probe.is_due()
+            || self.remote.status().is_some() && credit.is_update_due()
+            || support == Support::Basic && self.outbox.credit().has_run_out();
+        if is_due && self.transmitter.is_open() { self.send_status(flags, credit, cx, now) } else { Ok(()) }
+    }
+
+    fn send_status(
+        &mut self,
+        flags: Flags,
+        credit: &mut ReceiveCredit,
+        cx: &Context,
+        now: Instant,
+    ) -> Result<(), Loss> {
+        if let Some(session) = self.ended_id.take() {
+            // M-10: without an echo, this status confirms nothing and changes no limit.
+            let last = Status { session, echo: 0, ..self.status(Flags::default(), Totals::default(), 0) };
+            self.transmitter.send(last.encode(cx.cluster()))?;
+            if !self.transmitter.is_open() {
+                return Ok(());
+            }
+        }
+        if flags.handing_off {
+            self.hand_off_flag = HandOffFlag::Set;
+        } else if self.hand_off_flag == HandOffFlag::Set {
+            self.hand_off_flag = HandOffFlag::Clearing;
+            self.remote.forget_readiness();
+            self.probe.request();
+        }
+        if let Some(sample) = self.transmitter.round_trip() {
+            self.probe.add_sample(sample);
+        }
+        let limits = credit.announce(self.probe.round_trip(), now);
+        let ping = self.probe.ping(now);
+        self.announced = Some(flags);
+        self.outbox.credit_mut().mark_announced();
+        self.transmitter.send(self.status(flags, limits, ping).encode(cx.cluster()))
+    }
+
+    fn status(&self, flags: Flags, limits: Totals, ping: u32) -> Status {
+        let extension = Extension {
+            payload_max: u32::try_from(self.transmitter.payload_max()).unwrap_or(u32::MAX),
+            ping,
+            pong: self.remote.extension().map_or(0, |extension| extension.ping),
+            items_sent: self.outbox.items_sent(),
+            items_received: self.confirmable.unwrap_or(self.items_received),
+            refusing: flags.refusing,
+            is_main_lane: self.is_main_lane,
+        };
+        Status {
+            session: self.id,
+            echo: self.remote.status().map_or(0, |status| status.session),
+            sent: self.outbox.credit().sent(),
+            limits,
+            handing_off: flags.handing_off,
+            ready_for_hand_off: flags.ready_for_hand_off,
+            extension: Some(extension),
+        }
+    }
+
+    // Receiving.
+
+    /// Handles a status. Fails if it shows that items are missing.
+    pub(crate) fn handle_status(
+        &mut self,
+        status: Status,
+        credit: &mut ReceiveCredit,
+        now: Instant,
+    ) -> Result<Continuity, Loss> {
+        let previous = self.remote.status().copied();
+        self.remote = Remote::Known(status);
+        let items_sent = status.extension.map(|extension| extension.items_sent);
+        let is_new = previous.is_none_or(|previous| previous.session != status.session);
+        // M-9: `sent` covers exactly the frames before the status.
+        let has_gap = !is_new
+            && (status.sent != credit.received()
+                || items_sent.is_some_and(|sent| sent != self.items_received));
+        if is_new || has_gap {
+            credit.synchronize(status.sent);
+            self.items_received = items_sent.unwrap_or(0);
+        }
+        let continuity = match previous.filter(|_| is_new) {
+            None => Continuity::Unchanged,
+            Some(previous) => self.handle_new_session(previous.handing_off),
+        };
+        // A change of the flag makes a status due even if it changes back before the next flush (M-8).
+        let asks_for =
+            |status: &Status| (status.session, status.handing_off, status.extension.map(|e| e.ping));
+        if previous.as_ref().map(asks_for) != Some(asks_for(&status)) {
+            self.announced = None;
+        }
+        // M-6: a peer that has just learned of this session starts its item again, or has discarded it.
+        let is_first_echo =
+            status.echo == self.id && previous.is_none_or(|previous| previous.echo != self.id);
+        if is_first_echo && status.extension.is_some() {
+            self.reassembly = Reassembly::default();
+        }
+        if status.echo == self.id && !has_gap {
+            self.handle_echo(&status, now);
+        }
+        if has_gap { Err(Loss::Gap) } else { Ok(continuity) }
+    }
+
+    /// Handles a change of the peer's session ID (M-3, M-6).
+    fn handle_new_session(&mut self, was_handing_off: bool) -> Continuity {
+        self.reassembly = Reassembly::default();
+        self.outbox.restart_transfer();
+        self.outbox.credit_mut().set_limits(Totals::default());
+        if was_handing_off {
+            return Continuity::HandedOff;
+        }
+        let confirmed = std::mem::replace(&mut self.receipts.confirmed, self.outbox.items_sent());
+        Continuity::Restarted { unconfirmed: self.outbox.items_sent() - confirmed }
+    }
+
+    /// Handles the fields of a status that refer to this session.
+    fn handle_echo(&mut self, status: &Status, now: Instant) {
+        self.outbox.credit_mut().set_limits(status.limits);
+        let is_current = match status.extension {
+            Some(extension) => {
+                let received = extension.items_received.min(self.outbox.items_sent());
+                self.receipts.confirmed = self.receipts.confirmed.max(received);
+                self.probe.handle_pong(extension.pong, now)
+            }
+            None => true,
+        };
+        if self.hand_off_flag == HandOffFlag::Clearing && is_current && !status.ready_for_hand_off {
+            self.hand_off_flag = HandOffFlag::Clear;
+        }
+    }
+
+    /// Handles a piece, and returns its item if that is now complete. Fails if the item is lost.
+    pub(crate) fn handle_piece(
+        &mut self,
+        class: Class,
+        piece: Piece,
+        credit: &mut ReceiveCredit,
+    ) -> Result<Option<Item>, Loss> {
+        credit.count_piece((replink_frame::HEADER_SIZE + piece.item.payload.len()) as u64);
+        let (tag, len, payload_max) = (piece.item.tag, piece.length, self.transmitter.payload_max());
+        match self.reassembly.push(piece, payload_max) {
+            Assembled::Incomplete => Ok(None),
+            Assembled::Complete(item) => Ok(Some(item)),
+            Assembled::Lost => {
+                self.count_received(class, tag, len, credit);
+                Err(Loss::Incomplete { len, payload_max })
+            }
+        }
+    }
+
+    /// Counts an item that has arrived, whether or not it is delivered (M-4, M-9).
+    #[inline]
+    pub(crate) fn count_received(&mut self, class: Class, tag: Tag, len: usize, credit: &mut ReceiveCredit) {
+        self.items_received = self.items_received.wrapping_add(tag.is_counted().into());
+        if tag.costs_credit() {
+            credit.count_received(class.into(), cost_of(len));
+        }
+        if !matches!(tag, Tag::Message | Tag::Unknown(_)) {
+            self.remote.handle_marked_item();
+        }
+    }
+
+    /// Stops confirming items, because the one that was just counted is a refused message.
+    pub(crate) fn refuse_message(&mut self) {
+        self.confirmable.get_or_insert(self.items_received.wrapping_sub(1));
+    }
+
+    pub(crate) fn has_refused_message(&self) -> bool {
+        self.confirmable.is_some()
+    }
+
+    /// Returns the memory that a partly received item occupies.
+    pub(crate) fn reassembling(&self) -> u64 {
+        self.reassembly.reserved() as u64
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        self.outbox.check_invariants();
+        assert!(self.receipts.confirmed <= self.outbox.items_sent(), "only sent items are confirmed");
+    }
+}

@@ -1,0 +1,16 @@
+//! Items, the frames that carry them, and the numbers that both ends must agree on.
+
+mod frame;
+mod item;
+mod support;
+mod totals;
+
+pub use frame::is_layer_command;
+pub(crate) use frame::{
+    CHUNK_SIZE, Extension, Frame, Malformed, Outgoing, PACKED_PAYLOAD_MAX, Piece, Status, pack_into,
+    packed_len, unpack_from,
+};
+pub use item::{COMMAND, Class, Mode};
+pub(crate) use item::{Item, Kind, PART_WINDOW, Tag, cost_of};
+pub(crate) use support::Support;
+pub(crate) use totals::{Account, INITIAL_CREDIT, Totals};

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
@@ -49,6 +49,7 @@ pub struct Messenger {
     layer: Layer,
     /// The requests that have ended, and the peers that have capacity again.
     ready: VecDeque<Token>,
+    last_flush: Option<Instant>,
 }
 
 /// An item from [`Messenger::recv`].
@@ -87,7 +88,11 @@ impl Messenger {
         let options = Options::default();
         let host = shard.handle().attach_layer(COMMAND, options.removal_grace);
         let now = host.now();
-        Self { layer: Layer::new(host, options, shard.lane(), shard.random(), now), ready: VecDeque::new() }
+        Self {
+            layer: Layer::new(host, options, shard.lane(), shard.random(), now),
+            ready: VecDeque::new(),
+            last_flush: None,
+        }
     }
 
     /// Handles an event of the shard. Pass it every event, in order.
@@ -131,8 +136,11 @@ impl Messenger {
     /// Returns the longest time for which that poll may wait. It is zero if there are new results to receive.
     pub fn flush(&mut self) -> Option<Duration> {
         let (now, had_deliveries) = (self.layer.node_time(), self.layer.has_deliveries());
+        // The shard has been polled since the last flush, so that poll has read what had arrived by then.
+        self.layer.handle_input_read(self.last_flush.replace(now));
         self.layer.flush(now);
         self.layer.take_unwritten().for_each(|link| link.request_write());
+        self.layer.take_deferred().run();
         let count = self.ready.len();
         self.ready.extend(self.layer.take_ready());
         if self.ready.len() > count || self.layer.has_deliveries() && !had_deliveries {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, ReplicaId};
 
-use crate::SendError;
+use crate::SendCause;
 use crate::mesh::{LinkId, Role};
 
 /// The node beneath a message layer.
@@ -92,10 +92,12 @@ pub trait LinkQueue: Send + Sync {
 
     /// Adds a frame. It is written after the next [`LinkQueue::write`] or [`LinkQueue::request_write`].
     ///
+    /// This never drops `body`, whose destructor may be the application's. It takes it, or leaves it to the caller.
+    ///
     /// # Errors
     ///
-    /// Returns a frame that the link refuses. After backpressure, the link's shard emits `Drained`.
-    fn append(&self, header: &GenericHeader, body: Bytes) -> Result<(), SendError>;
+    /// Returns why the link refuses the frame, and leaves `body` unchanged. After backpressure, the link's shard emits `Drained`.
+    fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause>;
 
     /// Returns the bytes that are not written yet. If there are any, the link's shard emits `Drained` later.
     fn backlog(&self) -> u64;

@@ -330,6 +330,7 @@ impl World {
                 self.layer.flush(now);
             }
             self.layer.take_unwritten().for_each(|link| link.write());
+            self.layer.take_deferred().run();
             self.application.wake(&mut self.layer, &mut self.reached);
             if !self.is_flush_due(now) {
                 break;

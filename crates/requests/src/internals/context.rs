@@ -4,10 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use replink_frame::{ClusterId, ReplicaId};
 use replink_transport::internals::{Host, HostSettings, LinkQueue};
 
-use super::base::{Options, Phase, Token};
+use super::base::{Deferred, Options, Phase, Token, Warning};
 use super::recv::Inbox;
 use super::wire::Kind;
 
@@ -20,6 +21,8 @@ pub(crate) struct Context {
     options: Options,
     main_lane: u16,
     phase: Phase,
+    /// See [`Context::input_time`].
+    read_until: Option<Instant>,
     last_token: u64,
     last_session: u64,
 
@@ -29,6 +32,7 @@ pub(crate) struct Context {
     ready: Vec<Token>,
     /// The links that have frames to write.
     unwritten: Vec<Arc<dyn LinkQueue>>,
+    deferred: Deferred,
     /// No timer expires before this.
     timeout: Option<Instant>,
     /// Whether the phase, the roster or a peer's link has changed since the shell last asked.
@@ -47,11 +51,13 @@ impl Context {
             options,
             main_lane,
             phase: Phase::Running,
+            read_until: None,
             last_token: 0,
             last_session: random >> 1, // It never wraps around to 0.
             inbox: Inbox::default(),
             ready: Vec::new(),
             unwritten: Vec::new(),
+            deferred: Deferred::default(),
             timeout: None,
             has_changed: false,
         }
@@ -118,6 +124,17 @@ impl Context {
         self.host.permits(self.replica, kind.command())
     }
 
+    /// Returns the time up to which the shell has read its sockets. Only a call whose limit ended by then may time out.
+    #[inline]
+    pub(crate) fn input_time(&self, now: Instant) -> Instant {
+        self.read_until.map_or(now, |read_until| read_until.min(now))
+    }
+
+    #[inline]
+    pub(crate) fn set_read_until(&mut self, time: Option<Instant>) {
+        self.read_until = time;
+    }
+
     // Identifiers.
 
     #[inline]
@@ -163,6 +180,22 @@ impl Context {
         self.unwritten.push(link);
     }
 
+    /// Lets the shell drop a payload of the application. The layer never does, because the destructor may call the shell.
+    #[inline]
+    pub(crate) fn discard(&mut self, payload: Bytes) {
+        self.deferred.discard(payload);
+    }
+
+    /// Like [`Context::discard`], for a link whose queue may hold such payloads.
+    pub(crate) fn discard_link(&mut self, link: Arc<dyn LinkQueue>) {
+        self.deferred.discard_link(link);
+    }
+
+    /// Lets the shell log a warning.
+    pub(crate) fn warn(&mut self, peer: ReplicaId, warning: Warning) {
+        self.deferred.warn(self.replica, peer, warning);
+    }
+
     /// Records that the roster or a peer's link has changed.
     pub(crate) fn notify_change(&mut self) {
         self.has_changed = true;
@@ -172,7 +205,7 @@ impl Context {
 
     #[inline]
     pub(crate) fn has_outputs(&self) -> bool {
-        !self.unwritten.is_empty() || !self.ready.is_empty() || self.has_changed
+        !self.unwritten.is_empty() || !self.ready.is_empty() || self.has_changed || !self.deferred.is_empty()
     }
 
     #[inline]
@@ -194,6 +227,11 @@ impl Context {
     #[inline]
     pub(crate) fn take_unwritten(&mut self) -> impl ExactSizeIterator<Item = Arc<dyn LinkQueue>> + '_ {
         self.unwritten.drain(..)
+    }
+
+    #[inline]
+    pub(crate) fn take_deferred(&mut self) -> Deferred {
+        std::mem::take(&mut self.deferred)
     }
 
     #[inline]

@@ -280,6 +280,7 @@ fn request_with_a_streamed_body_is_refused() {
         call = call.or_else(|| layer.request(B, Bytes::new(), &push, Instant::now()).ok());
         layer.flush(Instant::now());
         layer.take_unwritten().for_each(|link| link.write());
+        layer.take_deferred().run();
         let result = call.and_then(|call| layer.take_result(call));
         result.map(|result| assert_eq!(result.unwrap_err().kind(), ErrorKind::BadRequest)).is_some()
     });

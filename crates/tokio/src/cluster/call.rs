@@ -56,7 +56,7 @@ impl<C: Codec> Call<C> {
     /// Sends the request, and lets the peer answer with [a stream of replies](super::Responder::stream).
     ///
     /// Like a bulk transfer, the request uses the second lane if there is one, so it may overtake earlier messages.
-    /// It waits while [too many streams](super::ClusterOptions::streams_max) to the peer are open.
+    /// It waits while [too many streams](super::ClusterOptions::streams_max) to the peer are open, and later items pass it then.
     ///
     /// # Errors
     ///
@@ -88,8 +88,9 @@ impl<C: Codec> Call<C> {
 
     /// Starts a request with a stream, and waits until its queue has accepted it.
     async fn open(self, mode: Mode) -> Result<Exchange, PeerError> {
+        let started = self.start(mode, |_, _| {}); // The request takes its place before the task can yield.
         coop::consume_budget().await;
-        let exchange = self.start(mode, |_, _| {})?;
+        let exchange = started?;
         let Exchange { shared, token, .. } = &exchange;
         poll_fn(|context| {
             shared.with(|state| {

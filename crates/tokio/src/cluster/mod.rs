@@ -77,12 +77,20 @@ const HAND_OFF_FLUSH_MAX: Duration = Duration::from_secs(2);
 ///
 /// # Delivery
 ///
-/// A peer receives messages and requests at most once, in the order in which they were queued. If a message is
+/// A peer receives messages and requests at most once, in their [order](#order). If a message is
 /// lost, usually because the link has failed, both ends get [`Received::PeerDown`]. A key rotation loses nothing.
 /// Nothing is queued for a peer that is down: resend what it lacks after [`Received::PeerUp`].
 ///
-/// Every queue is bounded, and each peer has its own. Senders that wait are served in the order of their arrival.
-/// Every future is cancel-safe.
+/// Every queue is bounded, and each peer has its own. Every future is cancel-safe.
+///
+/// # Order
+///
+/// A message or request takes its place when its future is first polled, or when [`try_send`](Self::try_send) or
+/// [`broadcast`](Self::broadcast) is called. It keeps that place while it waits, and fails if the link is lost meanwhile.
+/// Urgent items have an order of their own. Bulk transfers and requests with a stream have none.
+///
+/// Later items wait for a [`send`](Self::send) whose task is late. If it holds them up for a whole second, they pass it,
+/// so that a future that is never polled again cannot stop the link. Its message is still sent when it is polled.
 ///
 /// # Examples
 ///

@@ -3,7 +3,7 @@
 //! This lets a [`Cluster`](super::Cluster) have the same type on real sockets and in a simulation.
 
 use std::any::Any;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use replink_transport::config::{Config, NodeConfig, UnusableConfig};
 use replink_transport::driver::Socket;
@@ -11,7 +11,10 @@ use replink_transport::membership::{CommittedRoster, Standing};
 use replink_transport::node::{Handle, NodeStats, ReloadError};
 
 use super::ReconfigureError;
-use super::shared::lock;
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The methods of a node that a cluster uses besides those of the message layer.
 pub(super) trait AnyNode: Send + Sync {

@@ -1,15 +1,17 @@
 //! [`PartReader`] and [`PartWriter`]: the two ends of any stream, as parts or as bytes.
 
+use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use replink_requests::internals::Waiter;
+use replink_requests::internals::{Token, Waiter};
 use tokio::io::ReadBuf;
 use tokio::task::coop;
 
 use super::call::Exchange;
-use super::shared::yield_on_error;
+use super::shared::{Shared, yield_on_error};
 use super::{ErrorKind, PeerError};
 
 /// The largest part that one `AsyncWrite` call makes.
@@ -29,8 +31,26 @@ impl PartReader {
         Self { exchange, rest: Bytes::new(), end: opened.is_err().then_some((opened, false)) }
     }
 
-    /// Returns the next part. An error is returned once, and `None` after it.
+    /// Waits for the next part. The time limit stops if the future is dropped.
+    pub(super) async fn next(&mut self) -> Option<Result<Bytes, PeerError>> {
+        let shared = Arc::clone(&self.exchange.shared);
+        let wait = CancelWaitOnDrop { shared: &shared, stream: self.exchange.token };
+        let part = poll_fn(|context| self.poll_tracked(context)).await;
+        std::mem::forget(wait);
+        part
+    }
+
+    /// Polls for the next part, for a caller that may stop polling without notice.
     pub(super) fn poll_part(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, PeerError>>> {
+        let part = self.poll_tracked(context);
+        if part.is_pending() {
+            untrack_wait(&self.exchange);
+        }
+        part
+    }
+
+    /// Returns the next part. An error is returned once, and `None` after it.
+    fn poll_tracked(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, PeerError>>> {
         let budget = ready!(coop::poll_proceed(context));
         let part = if self.rest.is_empty() {
             ready!(self.poll_layer(context))
@@ -84,7 +104,7 @@ impl PartReader {
 
 pub(super) struct PartWriter {
     pub(super) exchange: Exchange,
-    /// The place in line of an `AsyncWrite` call.
+    /// The place in the wait queue of an `AsyncWrite` call.
     waiter: Waiter,
 }
 
@@ -95,10 +115,12 @@ impl PartWriter {
 
     /// Queues a part or, with `None`, the end of the stream.
     pub(super) async fn write(&mut self, part: Option<&Bytes>) -> Result<(), PeerError> {
-        self.leave();
+        self.cancel_send();
         let Exchange { shared, token, .. } = &self.exchange;
+        let wait = CancelWaitOnDrop { shared, stream: *token };
         let written =
             shared.enqueue(|layer, waiter| layer.poll_write(*token, part, waiter, shared.clock.now())).await;
+        std::mem::forget(wait);
         yield_on_error(written).await
     }
 
@@ -122,24 +144,44 @@ impl PartWriter {
         let budget = ready!(coop::poll_proceed(context));
         let Exchange { shared, token, .. } = &self.exchange;
         let now = shared.clock.now();
-        let written = ready!(shared.poll_enqueue(&mut self.waiter, context, |layer, waiter| {
+        let written = shared.poll_enqueue(&mut self.waiter, context, |layer, waiter| {
             layer.poll_write(*token, part, waiter, now)
-        }));
+        });
+        let Poll::Ready(written) = written else {
+            untrack_wait(&self.exchange);
+            return Poll::Pending;
+        };
         budget.made_progress();
         Poll::Ready(written.map_err(io_error))
     }
 
-    fn leave(&mut self) {
+    fn cancel_send(&mut self) {
         if self.waiter.token().is_some() {
-            self.exchange.shared.with(|state| state.leave(&mut self.waiter));
+            self.exchange.shared.with(|state| state.cancel_send(&mut self.waiter));
         }
     }
 }
 
 impl Drop for PartWriter {
     fn drop(&mut self) {
-        self.leave();
+        self.cancel_send();
     }
+}
+
+/// Stops the time limit of a stream if a future that waits for it is dropped. Forget it when the wait is over.
+struct CancelWaitOnDrop<'a> {
+    shared: &'a Shared,
+    stream: Token,
+}
+
+impl Drop for CancelWaitOnDrop<'_> {
+    fn drop(&mut self) {
+        self.shared.with_time(|layer, now| layer.cancel_wait(self.stream, now));
+    }
+}
+
+fn untrack_wait(exchange: &Exchange) {
+    exchange.shared.with(|state| state.layer.untrack_wait(exchange.token));
 }
 
 /// Wraps `error`, which `io::Error::downcast` returns again.

@@ -85,6 +85,9 @@ impl<C: Codec> Replies<C> {
     /// The voters are those of the roster when the requests are sent. Call this instead of [`next`](Self::next): a
     /// voter whose result has been taken does not count as agreeing.
     ///
+    /// **A follower that lags can miss a request.** Once there is a majority, the requests that still wait for capacity are
+    /// cancelled, and no `PeerDown` reports that. Let followers detect gaps, for example from an entry's index.
+    ///
     /// With [`set_roster`](super::Cluster::set_roster), a majority of the committed roster's voters must agree too. So while
     /// the voters change, the two sides of a partition cannot both have a majority.
     ///
@@ -103,8 +106,8 @@ impl<C: Codec> Replies<C> {
         mut self,
         mut accepts: impl FnMut(ReplicaId, &C::Reply) -> bool,
     ) -> Result<Vec<(ReplicaId, C::Reply)>, NoMajority> {
+        self.send(); // The requests take their places before the task can yield.
         coop::consume_budget().await;
-        self.send();
         let mut agreeing = Voters::default().with([self.shared.replica]);
         let mut agreed = Vec::new();
         let mut errors = Vec::new();

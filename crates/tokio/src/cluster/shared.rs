@@ -1,9 +1,10 @@
 //! The state that a cluster's handles and its task share: the message layer behind one lock, and the wakers.
 //!
-//! Nothing encrypts, writes or wakes a task while the lock is held. [`Shared::with`] does that afterwards.
+//! While the lock is held, nothing encrypts, writes, logs, wakes a task or drops a payload. [`Shared::with`] does that
+//! afterwards, so the code of the application that runs then may call the cluster.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -15,13 +16,13 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::task::coop;
 
-use super::node::AnyNode;
+use super::node::{AnyNode, lock};
 use super::notices::Notices;
 use super::{CodecError, ErrorKind, PeerError};
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+/// The number of accepted items that cost one unit of a task's cooperative budget. Yielding after every 128 small
+/// messages would cost more than sending them.
+const SENDS_PER_BUDGET_UNIT: u8 = 8;
 
 /// The source of the times that the layer gets. Tests can pause a runtime's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,6 +46,8 @@ pub(super) struct State {
     pub(super) layer: Layer,
     pub(super) notices: Notices,
     waiters: FxHashMap<Token, Waker>,
+    /// The number of items that were accepted since a sender last paid for them with its budget.
+    unpaid_sends: u8,
     /// The task that waits in `Incoming::recv`.
     pub(super) receiver: Option<Waker>,
     /// The cluster's task if it is waiting, and when its timer fires.
@@ -86,8 +89,8 @@ impl State {
         self.layer.close(token);
     }
 
-    /// Gives up a sender's place in a line.
-    pub(super) fn leave(&mut self, waiter: &mut Waiter) {
+    /// Gives up a sender's place in a wait queue.
+    pub(super) fn cancel_send(&mut self, waiter: &mut Waiter) {
         waiter.token().into_iter().for_each(|token| self.stop_waiting(token));
         self.layer.cancel_send(waiter);
     }
@@ -137,6 +140,7 @@ impl Shared {
             layer,
             notices: Notices::default(),
             waiters: FxHashMap::default(),
+            unpaid_sends: 0,
             receiver: None,
             task: None,
         });
@@ -184,32 +188,52 @@ impl Shared {
         let has_changed = state.layer.take_changed();
         let wakers = state.take_wakers(has_changed);
         let links: SmallVec<[_; 4]> = state.layer.take_unwritten().collect();
+        let deferred = state.layer.take_deferred();
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
         if has_changed {
             self.changed.notify_waiters();
         }
         links.into_iter().for_each(|link| link.write());
+        deferred.run();
     }
 
-    /// Makes one attempt to queue an item. If the sender must wait, it is woken when its turn has come.
+    /// Makes one attempt to queue an item. If the sender must wait, it is woken when it should try again.
+    ///
+    /// A task without budget must yield before its item is accepted, or cancelling the future would still send it. It
+    /// takes its place first, so that yielding changes no order.
     #[inline]
     pub(super) fn poll_enqueue(
         &self,
         waiter: &mut Waiter,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         offer: impl FnOnce(&mut Layer, &mut Waiter) -> Poll<Result<(), PeerError>>,
     ) -> Poll<Result<(), PeerError>> {
-        self.with(|state| {
-            waiter.token().into_iter().for_each(|token| state.stop_waiting(token));
+        let must_yield = waiter.token().is_none() && !coop::has_budget_remaining();
+        waiter.set_must_yield(must_yield);
+        let mut must_pay = false;
+        let offered = self.with(|state| {
+            if let Some(token) = waiter.token() {
+                state.stop_waiting(token);
+            }
             let offered = offer(&mut state.layer, waiter);
             match waiter.token() {
                 Some(token) if offered.is_pending() => state.wait_for(token, context),
-                Some(_) => state.leave(waiter),
-                None => {}
+                Some(_) => state.cancel_send(waiter),
+                None => {
+                    state.unpaid_sends = (state.unpaid_sends + 1) % SENDS_PER_BUDGET_UNIT;
+                    must_pay = state.unpaid_sends == 0;
+                }
             }
             offered
-        })
+        });
+        // Without budget, `poll_proceed` wakes this task again after the others.
+        if (must_pay || must_yield)
+            && let Poll::Ready(budget) = coop::poll_proceed(context)
+        {
+            budget.made_progress();
+        }
+        offered
     }
 
     /// Queues an item, waiting for capacity. If the future is dropped, the item is not sent.
@@ -267,7 +291,7 @@ pub(super) async fn yield_on_error<T>(result: Result<(), T>) -> Result<(), T> {
     result
 }
 
-/// Takes a sender out of its line when its future is dropped.
+/// Takes a sender out of its wait queue when its future is dropped.
 struct WaitingSender<'a> {
     shared: &'a Shared,
     waiter: Waiter,
@@ -277,7 +301,7 @@ impl Drop for WaitingSender<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.waiter.token().is_some() {
-            self.shared.with(|state| state.leave(&mut self.waiter));
+            self.shared.with(|state| state.cancel_send(&mut self.waiter));
         }
     }
 }
@@ -287,6 +311,11 @@ pub(super) struct ShutdownOnDrop(pub(super) Arc<Shared>);
 
 impl Drop for ShutdownOnDrop {
     fn drop(&mut self) {
-        self.0.begin_shutdown(self.0.request_timeout);
+        self.0.with_time(|layer, now| {
+            // A shutdown that the application has started keeps its grace period.
+            if !layer.phase().is_shutting_down() {
+                layer.shutdown(deadline_after(now, self.0.request_timeout), now);
+            }
+        });
     }
 }

@@ -32,7 +32,8 @@ impl<C: Codec> ReplyStream<C> {
 
     /// Waits for the next part. Returns `None` after the last. This method is cancel-safe.
     pub async fn next(&mut self) -> Option<Result<C::Reply, PeerError>> {
-        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+        let part = self.0.next().await?;
+        Some(part.and_then(|part| self.0.exchange.decode_reply::<C>(part)))
     }
 }
 
@@ -153,7 +154,7 @@ impl Body {
 
     /// Waits for the next part. Returns `None` after the last. This method is cancel-safe.
     pub async fn next(&mut self) -> Option<Result<Bytes, PeerError>> {
-        poll_fn(|context| self.0.poll_part(context)).await
+        self.0.next().await
     }
 }
 

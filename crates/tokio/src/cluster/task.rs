@@ -4,7 +4,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use replink_requests::internals::{Layer, Phase};
@@ -24,6 +24,12 @@ const PAUSED_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// and the allocator reuses their memory. Reading a whole window at once takes three times the CPU.
 const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
 
+/// How late the task must run before it assumes that its thread was blocked, and that replies wait in the sockets.
+const BLOCKED_AFTER: Duration = Duration::from_millis(10);
+
+/// How long the task then reads before it lets requests time out.
+const CATCH_UP_TIME: Duration = Duration::from_millis(20);
+
 pub(super) struct Task<D: Driver> {
     /// `None` only while the task is dropped.
     shard: Option<AsyncShard<D>>,
@@ -37,13 +43,22 @@ struct Flusher {
     timer: Timer,
     /// The phase as of the last flush.
     phase: Phase,
+    /// Set while the task reads what has arrived since its thread was blocked.
+    catch_up: Option<CatchUp>,
+}
+
+#[derive(Clone, Copy)]
+struct CatchUp {
+    /// A time before the first timer that the task has missed.
+    read_until: Instant,
+    ends_at: Instant,
 }
 
 impl<D: Driver> Task<D> {
     pub(super) fn new(node: AsyncShard<D>, shared: Arc<Shared>, on_event: Option<EventHook>) -> Self {
         Self {
             shard: Some(node),
-            flusher: Flusher { shared, timer: Timer::default(), phase: Phase::Running },
+            flusher: Flusher { shared, timer: Timer::default(), phase: Phase::Running, catch_up: None },
             on_event,
         }
     }
@@ -113,6 +128,11 @@ impl Flusher {
         let now = self.shared.clock.now();
         let timeout;
         (self.phase, timeout) = self.shared.with(|state| {
+            self.catch_up = match self.catch_up {
+                Some(catch_up) => (now < catch_up.ends_at).then_some(catch_up),
+                None => state.layer.timeout().and_then(|timeout| CatchUp::after(timeout, now)),
+            };
+            state.layer.handle_input_read(self.catch_up.map(|catch_up| catch_up.read_until));
             state.layer.flush(now);
             let timeout = state.layer.timeout();
             match &mut state.task {
@@ -121,6 +141,11 @@ impl Flusher {
             }
             (state.layer.phase(), timeout)
         });
+        // While the task catches up, the timers that it has missed stay due.
+        let timeout = match (timeout, self.catch_up) {
+            (Some(timeout), Some(catch_up)) if timeout <= now => Some(catch_up.ends_at),
+            _ => timeout,
+        };
         if timeout.is_some_and(|timeout| self.timer.poll(timeout.into(), context).is_ready()) {
             context.waker().wake_by_ref();
         }
@@ -134,6 +159,16 @@ impl Flusher {
             sleep.as_mut().poll(context)
         })
         .await;
+    }
+}
+
+impl CatchUp {
+    /// Starts to catch up if the task has missed `timeout` by much.
+    fn after(timeout: Instant, now: Instant) -> Option<Self> {
+        if now < timeout + BLOCKED_AFTER {
+            return None;
+        }
+        Some(Self { read_until: timeout.checked_sub(Duration::from_nanos(1))?, ends_at: now + CATCH_UP_TIME })
     }
 }
 

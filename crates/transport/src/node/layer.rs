@@ -15,7 +15,7 @@ use super::shared::{Shared, lock};
 use crate::driver::Socket;
 use crate::internals::{Host, HostSettings, LinkQueue, Waiting};
 use crate::mesh::LinkId;
-use crate::{DURATION_MAX, SendCause, SendError};
+use crate::{DURATION_MAX, SendCause};
 
 /// The state that the message layers on a node's shards share with the node and with each other.
 #[derive(Default)]
@@ -202,16 +202,15 @@ impl<S: Socket> LinkQueue for NodeLink<S> {
         self.link.round_trip().map(|round_trip| round_trip.last)
     }
 
-    fn append(&self, header: &GenericHeader, mut body: Bytes) -> Result<(), SendError> {
+    fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         let Self { shared, link } = self;
         if shared.denies(shared.replica, header.command) {
-            return Err(SendError::new(*header, body, SendCause::Denied(header.command)));
+            return Err(SendCause::Denied(header.command));
         }
-        link.outbound.append(header, &mut body).map(drop).map_err(|cause| {
+        link.outbound.append(header, body).map(drop).inspect_err(|cause| {
             if cause.is_backpressure() {
                 shared.flusher.request_drained(link);
             }
-            SendError::new(*header, body, cause)
         })
     }
 

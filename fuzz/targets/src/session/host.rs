@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, FrameError, GenericHeader, HEADER_SIZE, ReplicaId};
+use replink_transport::SendCause;
 use replink_transport::internals::{Host, HostSettings, LinkQueue, Waiting};
 use replink_transport::mesh::{LinkId, Role};
-use replink_transport::{SendCause, SendError};
 
 use super::frames::{CLUSTER, LAYER, Traffic};
 use super::{PAYLOAD_MAX, PEERS, Reached};
@@ -234,13 +234,13 @@ impl LinkQueue for Link {
         (self.id.0 % 2 == 1).then_some(Duration::from_millis(20))
     }
 
-    fn append(&self, header: &GenericHeader, body: Bytes) -> Result<(), SendError> {
+    fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         let mut state = self.state();
         let is_inherited = std::mem::take(&mut state.may_inherit_frame);
         let cause = if body.len() > self.payload_max {
             assert!(is_inherited, "a body of {} bytes exceeds the link's {}", body.len(), self.payload_max);
             // The layer has counted the frame, and the peer finds the gap.
-            state.sent.add(header, &body);
+            state.sent.add(header, body);
             let (found, limit) = ((HEADER_SIZE + body.len()) as u32, (HEADER_SIZE + self.payload_max) as u32);
             SendCause::Frame(FrameError::Size { found, limit })
         } else if state.is_closed {
@@ -248,13 +248,14 @@ impl LinkQueue for Link {
         } else if state.capacity == 0 {
             SendCause::Backpressure { frames: 1, bytes: state.backlog }
         } else {
-            state.sent.add(header, &body);
+            state.sent.add(header, body);
             state.capacity -= 1;
             state.backlog += (HEADER_SIZE + body.len()) as u64;
             state.needs_write = true;
+            body.clear();
             return Ok(());
         };
-        Err(SendError::new(*header, body, cause))
+        Err(cause)
     }
 
     fn backlog(&self) -> u64 {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, ReplicaId};
 use replink_requests::internals::{Layer, Options, PeerLink};
-use replink_transport::SendError;
+use replink_transport::SendCause;
 use replink_transport::internals::{Host, HostSettings, LinkQueue, Waiting};
 use replink_transport::mesh::{DownReason, LinkId, Role};
 
@@ -212,6 +212,7 @@ impl Pair {
         layer.flush(now);
         layer.check_invariants();
         layer.take_unwritten().for_each(drop);
+        layer.take_deferred().run();
         if layer.take_ready().count() > 0 || has_arrived { Some(now) } else { self.due(replica) }
     }
 
@@ -328,12 +329,12 @@ impl LinkQueue for Link {
         None
     }
 
-    fn append(&self, header: &GenericHeader, body: Bytes) -> Result<(), SendError> {
+    fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         let Path { now, delay, ends, .. } = &mut *self.node.path.lock();
         let peer = &mut ends[usize::from(1 - self.node.replica)];
         peer.busy_until =
             peer.busy_until.max(*now) + BYTE_TIME * u32::try_from(HEADER_SIZE + body.len()).unwrap();
-        peer.arriving.push_back((peer.busy_until + *delay, self.lane, *header, body));
+        peer.arriving.push_back((peer.busy_until + *delay, self.lane, *header, std::mem::take(body)));
         Ok(())
     }
 

@@ -127,6 +127,7 @@ impl Shell {
     fn flush(&mut self, now: u64) {
         self.layer.flush(self.instant(now));
         self.layer.take_unwritten().for_each(|link| link.write());
+        self.layer.take_deferred().run();
     }
 
     /// Does what must follow each call of the application.
@@ -134,6 +135,7 @@ impl Shell {
         if self.layer.needs_immediate_flush() {
             self.layer.flush_immediate(self.instant(now));
             self.layer.take_unwritten().for_each(|link| link.write());
+            self.layer.take_deferred().run();
         }
     }
 

@@ -1,16 +1,21 @@
 //! The small types that all parts of the layer share.
 
+mod deferred;
 mod loss;
 mod options;
 mod phase;
+mod shrink;
 mod throttle;
 mod token;
 mod usage;
 
+pub use deferred::Deferred;
+pub(crate) use deferred::Warning;
 pub(crate) use loss::Loss;
 pub use options::Options;
 pub(crate) use options::{BASIC_STREAMS_MAX, PENDING_REQUESTS_MAX, URGENT_PAYLOAD_MAX, URGENT_WINDOW};
 pub use phase::Phase;
+pub(crate) use shrink::{shrink_deque, shrink_table};
 pub use throttle::Throttle;
 pub use token::Token;
 pub use usage::Usage;

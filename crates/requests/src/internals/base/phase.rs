@@ -57,6 +57,11 @@ impl Phase {
         matches!(self, Self::Paused | Self::HandingOff { .. })
     }
 
+    /// Returns whether a shutdown has been requested and still has a deadline.
+    pub fn is_shutting_down(self) -> bool {
+        matches!(self, Self::Draining(_) | Self::Confirming(_) | Self::HandingOff { shutdown: Some(_) })
+    }
+
     /// Returns whether the application may start a message or a request.
     #[inline]
     pub(crate) fn accepts_items(self) -> bool {

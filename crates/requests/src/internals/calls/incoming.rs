@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::streams::{Content, STREAM_WINDOW, Streams, WireId};
-use crate::internals::base::{PENDING_REQUESTS_MAX, Token, URGENT_PAYLOAD_MAX};
+use crate::internals::base::{PENDING_REQUESTS_MAX, Token, URGENT_PAYLOAD_MAX, shrink_table};
 use crate::internals::context::Context;
 use crate::internals::lanes::{Destination, Lanes, Waiter};
 use crate::internals::send::QueueId;
@@ -112,13 +112,13 @@ impl OpenRequests {
         let len = payload.len();
         let item = || Item { tag: Tag::Reply, key, value: 0, payload: std::mem::take(payload) };
         ready!(lanes.offer(Destination { lane, queue }, len, item, waiter, cx))?;
-        self.0.remove(&token);
+        self.remove(token);
         Poll::Ready(Ok(queue != QueueId::Parts))
     }
 
     /// Tells the caller that there will be no reply. Does nothing if the request is gone.
     pub(crate) fn refuse(&mut self, token: Token, reason: Reason, lanes: &mut Lanes, cx: &mut Context) {
-        if let Some(request) = self.0.remove(&token) {
+        if let Some(request) = self.remove(token) {
             reason.send(request.wire_id, lanes, cx);
         }
     }
@@ -133,7 +133,7 @@ impl OpenRequests {
         };
         check_stream_capacity(request.wire_id, streams)?;
         streams.write(token, request.wire_id, content, limit);
-        self.0.remove(&token);
+        self.remove(token);
         Ok(())
     }
 
@@ -179,6 +179,7 @@ impl OpenRequests {
     /// Forgets the requests on `lane`, because their callers no longer wait.
     pub(crate) fn forget_all(&mut self, lane: u16) {
         self.0.retain(|_, request| request.wire_id.lane != lane);
+        shrink_table(&mut self.0);
     }
 
     /// Forgets the requests on `lane` that have a stream. The others can still be answered.
@@ -196,6 +197,12 @@ impl OpenRequests {
         for token in tokens {
             self.refuse(token, reason, lanes, cx);
         }
+    }
+
+    #[inline]
+    fn remove(&mut self, token: Token) -> Option<OpenRequest> {
+        shrink_table(&mut self.0);
+        self.0.remove(&token)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -1,5 +1,6 @@
 //! [`Exchanges`]: the requests between this replica and one peer, in both directions, and their streams.
 
+mod deadlines;
 mod incoming;
 mod outgoing;
 mod streams;
@@ -97,7 +98,7 @@ impl Exchanges {
     /// there was one.
     pub(crate) fn fail_oversized_call(&mut self, lane: u16, lanes: &mut Lanes, cx: &mut Context) -> bool {
         let Some(session) = lanes.session_mut(lane) else { return false };
-        let Some(call) = session.remove_oversized_request(|call| self.calls.is_accepted(call)) else {
+        let Some(call) = session.remove_oversized_request(|call| self.calls.is_accepted(call), cx) else {
             return false;
         };
         self.calls.fail_unsent(call, ErrorKind::TooLarge, &mut self.streams, lanes, cx);
@@ -202,6 +203,15 @@ impl Exchanges {
         // The peer may have the request of a body, and may have answered it.
         let error = if is_body { PeerError::unanswered } else { PeerError::undelivered };
         written.map_err(|kind| error(stream.peer(), kind))
+    }
+
+    /// Stops the time limit of a stream, because the application no longer waits for it.
+    pub(crate) fn cancel_wait(&mut self, stream: Token, cx: &mut Context, now: Instant) {
+        self.calls.set_waiting(stream, false, cx, now);
+    }
+
+    pub(crate) fn untrack_wait(&mut self, stream: Token) {
+        self.calls.set_untracked(stream);
     }
 
     // The peer and its links.

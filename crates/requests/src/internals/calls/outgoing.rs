@@ -15,9 +15,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
+use super::deadlines::Deadlines;
 use super::incoming::Reason;
 use super::streams::{Content, Streams, WireId};
-use crate::internals::base::{BASIC_STREAMS_MAX, PENDING_REQUESTS_MAX, Token};
+use crate::internals::base::{BASIC_STREAMS_MAX, PENDING_REQUESTS_MAX, Token, shrink_table};
 use crate::internals::context::Context;
 use crate::internals::lanes::Lanes;
 use crate::internals::send::{Admission, QueueId, Queued};
@@ -25,6 +26,9 @@ use crate::internals::session::Session;
 use crate::internals::wire::{Class, Item, Mode, Tag};
 use crate::mark::Key;
 use crate::{ErrorKind, PeerError};
+
+/// How soon a reader or writer must answer the wake-up at its time limit, if the shell cannot tell whether it still waits.
+const PRESENCE_MAX: Duration = Duration::from_millis(250);
 
 /// Returns the time after `duration`. A duration that could overflow counts as a year.
 #[inline]
@@ -55,12 +59,25 @@ struct Call {
     timeout: Duration,
     /// `None` while the application is not waiting for a stream, and after the end.
     deadline: Option<Instant>,
+    wait: Wait,
     stage: Stage,
+}
+
+/// Whether the application still waits for a call, as far as the shell knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Wait {
+    /// The shell reports it if the application gives up.
+    Tracked,
+    /// The application polls the stream directly, and may have given up.
+    Untracked,
+    /// The time limit of an untracked wait ended at this time. The call fails only if the application comes back for that.
+    Expired(Instant),
 }
 
 #[derive(Debug)]
 enum Stage {
     /// Too many other calls are in flight, or the peer may not accept a body. The request is in `Calls::without_slot`.
+    /// Unless it has a stream, it has a place in its wait queue already, under the token of the call.
     NoSlot,
     /// The request has this place in a wait queue.
     Waiting(Token),
@@ -77,14 +94,13 @@ pub(crate) struct Calls {
     /// The number of calls that are `Waiting` or `Accepted`, and how many of those have a stream.
     active: usize,
     active_streams: usize,
-    /// No call expires before this.
-    next_deadline: Option<Instant>,
+    deadlines: Deadlines,
     /// Whether a caller was refused for lack of a slot, and has not been notified of a free one.
     has_refused: bool,
 }
 
 impl Calls {
-    /// Starts a request.
+    /// Starts a request to a peer that is up.
     #[inline]
     pub(crate) fn start(
         &mut self,
@@ -103,13 +119,17 @@ impl Calls {
         let is_next =
             class == Class::Urgent || self.without_slot[usize::from(mode != Mode::Single)].is_empty();
         let has_slot = is_next && self.has_slot(mode, class, lane, lanes, cx);
-        let session = lanes.session_mut(lane).ok_or(ErrorKind::PeerDown)?;
+        let session = lanes.session_mut(lane).expect("the selected lane of a peer that is up has a session");
         let tag = [Tag::TimedRequest, Tag::StreamRequest, Tag::PushRequest][mode as usize];
         let item = Item { tag, key: Key { life: session.id(), number: token.number() }, value: 0, payload };
-        session.peer_limits().check(&item)?;
+        if let Err(kind) = session.peer_limits().check(&item) {
+            cx.discard(item.payload);
+            return Err(kind);
+        }
         if !waits && (!has_slot || session.outbox_mut()[queue].refuses()) {
             self.has_refused |= !has_slot;
             cx.host().count_backpressure();
+            cx.discard(item.payload);
             return Err(ErrorKind::QueueFull);
         }
         let (wire_id, deadline) = (WireId { lane, key: item.key }, deadline_after(now, timeout));
@@ -119,17 +139,29 @@ impl Calls {
             Mode::Push => streams.write(token, wire_id, Content::Body, 0),
         }
         let notifies = notifies.filter(|_| mode == Mode::Single).unwrap_or(token);
-        let mut call =
-            Call { wire_id, mode, notifies, timeout, deadline: Some(deadline), stage: Stage::NoSlot };
+        let mut call = Call {
+            wire_id,
+            mode,
+            notifies,
+            timeout,
+            deadline: Some(deadline),
+            wait: Wait::Tracked,
+            stage: Stage::NoSlot,
+        };
         let request = Queued { item, deadline: Some(deadline) };
         if has_slot {
             self.take_slot(mode);
             call.enqueue(queue, request, waits, lanes, cx);
         } else {
+            // A stream takes its place only with its slot. Others may stay open for good, and would stop the whole queue.
+            if mode == Mode::Single {
+                session.outbox_mut()[queue].wait_for_slot(token, request.item.cost());
+            }
             self.without_slot[usize::from(mode != Mode::Single)].insert(token, (queue, request));
         }
         self.table.insert(token, call);
-        self.note_deadline(deadline, cx);
+        self.deadlines.insert(deadline, token);
+        cx.wake_at(deadline);
         Ok(token)
     }
 
@@ -174,8 +206,12 @@ impl Calls {
             self.take_slot(mode);
             let waiting = self.without_slot[usize::from(mode != Mode::Single)].remove(&token);
             if let Some(((queue, request), call)) = waiting.zip(self.table.get_mut(&token)) {
-                call.enqueue(queue, request, true, lanes, cx);
-                if mode != Mode::Single {
+                if mode == Mode::Single {
+                    let session = lanes.session_mut(call.wire_id.lane).expect("calls end with their session");
+                    session.outbox_mut()[queue].wait_with_request(token, request);
+                    call.stage = Stage::Waiting(token);
+                } else {
+                    call.enqueue(queue, request, true, lanes, cx);
                     cx.wake(token);
                 }
             }
@@ -242,6 +278,7 @@ impl Calls {
             return None;
         }
         let Stage::Ended(result) = entry.remove().stage else { return None };
+        shrink_table(&mut self.table);
         Some(result)
     }
 
@@ -265,6 +302,7 @@ impl Calls {
         cx: &mut Context,
     ) -> bool {
         let Some(call) = self.table.remove(&token) else { return false };
+        shrink_table(&mut self.table);
         match call {
             Call { mode: Mode::Single, stage: Stage::Accepted, .. } => self.active -= 1,
             Call { mode: Mode::Single, stage: Stage::Ended(_), .. } => {}
@@ -291,12 +329,29 @@ impl Calls {
         if call.mode == Mode::Single || !matches!(call.stage, Stage::Accepted) {
             return true;
         }
-        call.deadline =
-            is_waiting.then(|| call.deadline.unwrap_or_else(|| deadline_after(now, call.timeout)));
-        if let Some(deadline) = call.deadline {
-            self.note_deadline(deadline, cx);
+        if !is_waiting {
+            call.deadline = None;
+            call.wait = Wait::Tracked;
+        } else if call.deadline.is_none() {
+            let has_timed_out = matches!(call.wait, Wait::Expired(at) if now <= at + PRESENCE_MAX);
+            let deadline = if has_timed_out { now } else { deadline_after(now, call.timeout) };
+            call.deadline = Some(deadline);
+            if !has_timed_out {
+                call.wait = Wait::Tracked;
+            }
+            self.deadlines.insert(deadline, token);
+            cx.wake_at(deadline);
         }
         true
+    }
+
+    /// Records that the application may give up its current wait for a stream without saying so.
+    pub(crate) fn set_untracked(&mut self, token: Token) {
+        if let Some(call) = self.table.get_mut(&token)
+            && call.wait == Wait::Tracked
+        {
+            call.wait = Wait::Untracked;
+        }
     }
 
     // The peer.
@@ -325,6 +380,7 @@ impl Calls {
             (Tag::Refusal, _) => self.end(token, Err(Reason::error(item.value)), streams, lanes, cx),
             (Tag::Reply | Tag::Part | Tag::LastPart, Mode::Stream) => {
                 call.deadline = None;
+                call.wait = Wait::Tracked;
                 let index = if item.tag == Tag::Reply { 0 } else { item.value };
                 // M-7: an empty last part only ends the stream.
                 let payload =
@@ -337,7 +393,13 @@ impl Calls {
                 }
             }
             (Tag::BodyGrant, Mode::Push) => {
-                call.deadline = call.deadline.map(|_| deadline_after(now, call.timeout));
+                if let Some(deadline) = &mut call.deadline {
+                    *deadline = deadline_after(now, call.timeout);
+                    self.deadlines.insert(*deadline, token);
+                }
+                if matches!(call.wait, Wait::Expired(_)) {
+                    call.wait = Wait::Untracked;
+                }
                 streams.handle_grant(token, &item, cx);
             }
             (Tag::BodyStop, Mode::Push) => {
@@ -362,20 +424,29 @@ impl Calls {
         cx: &mut Context,
         now: Instant,
     ) {
-        if self.next_deadline.is_some_and(|deadline| deadline <= now) {
-            for token in self.select(|call| call.deadline.is_some_and(|deadline| deadline <= now)) {
-                let Some(call) = self.table.get_mut(&token) else { continue };
-                if matches!(call.stage, Stage::NoSlot | Stage::Waiting(_)) {
-                    cx.host().count_backpressure();
-                } else if streams.is_writable(token, lanes) {
-                    call.deadline = None; // The wait is over, but the application had cancelled its write.
-                    continue;
-                }
-                self.end(token, Err(ErrorKind::Timeout), streams, lanes, cx);
+        while let Some((deadline, token)) = self.deadlines.pop_expired(now) {
+            let Some(call) = self.table.get_mut(&token).filter(|call| call.deadline == Some(deadline)) else {
+                continue;
+            };
+            if matches!(call.stage, Stage::NoSlot | Stage::Waiting(_)) {
+                cx.host().count_backpressure();
+            } else if streams.is_writable(token, lanes) {
+                call.deadline = None; // The wait is over, but the application had cancelled its write.
+                continue;
+            } else if call.wait == Wait::Untracked {
+                call.deadline = None;
+                call.wait = Wait::Expired(now);
+                streams.wake(token, cx);
+                continue;
             }
-            self.next_deadline = self.table.values().filter_map(|call| call.deadline).min();
+            self.end(token, Err(ErrorKind::Timeout), streams, lanes, cx);
         }
-        self.next_deadline.into_iter().for_each(|deadline| cx.wake_at(deadline));
+        let is_current =
+            |deadline, token| self.table.get(&token).is_some_and(|call| call.deadline == Some(deadline));
+        self.deadlines.compact(self.table.len(), is_current);
+        if let Some(deadline) = self.deadlines.next() {
+            cx.wake_at(deadline);
+        }
     }
 
     /// Fails every call on `lane`.
@@ -405,14 +476,21 @@ impl Calls {
         let Some(call) = self.table.get_mut(&token) else { return };
         match call.stage {
             Stage::Ended(_) => return,
-            Stage::NoSlot => drop(self.without_slot[usize::from(call.mode != Mode::Single)].remove(&token)),
+            Stage::NoSlot => {
+                lanes.cancel(token, cx);
+                if let Some((_, request)) =
+                    self.without_slot[usize::from(call.mode != Mode::Single)].remove(&token)
+                {
+                    cx.discard(request.item.payload);
+                }
+            }
             Stage::Waiting(_) | Stage::Accepted => {
                 self.active -= 1;
                 self.active_streams -= usize::from(call.mode != Mode::Single);
             }
         }
         if let Stage::Waiting(place) = call.stage {
-            lanes.cancel(place);
+            lanes.cancel(place, cx);
         }
         let result = result.map_err(|kind| match call.stage {
             Stage::Accepted => PeerError::unanswered(token.peer(), kind),
@@ -431,14 +509,6 @@ impl Calls {
             self.table.iter().filter(|(_, call)| matches(call)).map(|(&token, _)| token).collect();
         tokens.sort_unstable();
         tokens
-    }
-
-    #[inline]
-    fn note_deadline(&mut self, deadline: Instant, cx: &mut Context) {
-        if self.next_deadline.is_none_or(|next| deadline < next) {
-            self.next_deadline = Some(deadline);
-            cx.wake_at(deadline);
-        }
     }
 
     // Inspection.
@@ -466,7 +536,7 @@ impl Calls {
         let without_slot = self.table.values().filter(|call| matches!(call.stage, Stage::NoSlot)).count();
         assert_eq!(without_slot, self.without_slot.iter().map(BTreeMap::len).sum::<usize>());
         let mut deadlines = self.table.values().filter_map(|call| call.deadline);
-        assert!(deadlines.all(|deadline| self.next_deadline.is_some_and(|next| next <= deadline)));
+        assert!(deadlines.all(|deadline| self.deadlines.next().is_some_and(|next| next <= deadline)));
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
-use crate::internals::base::Token;
+use crate::internals::base::{Token, shrink_table};
 use crate::internals::context::Context;
 use crate::internals::lanes::{Destination, Lanes, Waiter};
 use crate::internals::recv::Window;
@@ -200,9 +200,19 @@ impl Streams {
         writer.limit > 0
     }
 
+    /// Wakes the application's reader or writer of a stream, whatever it waits for.
+    pub(crate) fn wake(&self, token: Token, cx: &mut Context) {
+        cx.wake(token);
+        if let Some(place) = self.writers.get(&token).and_then(|writer| writer.place) {
+            cx.wake(place);
+        }
+    }
+
     /// Forgets a stream that the application has dropped, and tells the peer if it belongs to the peer's request.
     pub(crate) fn close(&mut self, token: Token, lanes: &mut Lanes, cx: &mut Context) {
         self.abort_served(token, ErrorKind::Dropped, lanes, cx);
+        shrink_table(&mut self.readers);
+        shrink_table(&mut self.writers);
         let reader = self.readers.remove(&token).inspect(|reader| self.growth -= reader.growth());
         let wire_id =
             reader.map(|reader| reader.wire_id).or(self.writers.remove(&token).map(|writer| writer.wire_id));

@@ -67,18 +67,20 @@ impl Lane {
     }
 
     /// Moves the session from the link `old` to the link `new`. Returns `false` unless this lane has both.
-    pub(crate) fn handle_renewed(&mut self, old: LinkId, new: LinkId) -> bool {
+    pub(crate) fn handle_renewed(&mut self, old: LinkId, new: LinkId, cx: &mut Context) -> bool {
         let Some(session) = self.session.as_mut().filter(|session| session.link() == old) else {
             return false;
         };
         let Some(position) = self.next_links.iter().position(|next| next.link() == new) else { return false };
-        session.renew(self.next_links.remove(position));
+        session.renew(self.next_links.remove(position), cx);
         true
     }
 
     /// Forgets a link. Returns its session, if it has one.
-    pub(crate) fn handle_down(&mut self, link: LinkId) -> Option<Box<Session>> {
-        self.next_links.retain(|next| next.link() != link);
+    pub(crate) fn handle_down(&mut self, link: LinkId, cx: &mut Context) -> Option<Box<Session>> {
+        if let Some(position) = self.next_links.iter().position(|next| next.link() == link) {
+            self.next_links.remove(position).close(cx);
+        }
         let session = self.session.take_if(|session| session.link() == link)?;
         self.announces_loss = session.peer_may_expect_successor();
         if let Some(status) = session.peer_status() {
@@ -97,8 +99,10 @@ impl Lane {
     }
 
     /// Removes the oldest link that waits for the end of a session.
-    pub(crate) fn take_next_link(&mut self) -> Option<LinkId> {
-        if self.next_links.is_empty() { None } else { Some(self.next_links.remove(0).link()) }
+    pub(crate) fn take_next_link(&mut self, cx: &mut Context) -> Option<LinkId> {
+        let link = self.next_links.first()?.link();
+        self.next_links.remove(0).close(cx);
+        Some(link)
     }
 
     pub(super) fn has_link(&self, link: LinkId) -> bool {

@@ -25,6 +25,9 @@ const BULK_LANE: u16 = 1;
 #[derive(Debug, Default)]
 pub struct Waiter {
     token: Option<Token>,
+    /// The lane and the ID of the session in which the sender has taken its place.
+    session: Option<(u16, u64)>,
+    must_yield: bool,
 }
 
 impl Waiter {
@@ -34,12 +37,21 @@ impl Waiter {
         self.token
     }
 
+    /// If set, the next attempt only takes the sender's place, even if the queue has capacity. The shell can then let
+    /// other tasks run, and try again without waiting for the token.
+    #[inline]
+    pub fn set_must_yield(&mut self, must_yield: bool) {
+        self.must_yield = must_yield;
+    }
+
     /// Makes the sender wait for `token`, without a place in any queue.
     pub(crate) fn wait_for(&mut self, token: Token) {
         self.token = Some(token);
+        self.session = None;
     }
 
     pub(crate) fn take(&mut self) -> Option<Token> {
+        self.session = None;
         self.token.take()
     }
 }
@@ -160,8 +172,15 @@ impl Lanes {
         cx: &mut Context,
     ) -> Poll<Result<(), ErrorKind>> {
         let peer = self.peer;
-        let place = waiter.as_deref().and_then(|waiter| self.confirm_place(waiter, to));
+        let place = waiter.as_deref().and_then(|waiter| self.confirm_place(waiter, to, cx));
         let session = self.session_mut(to.lane).ok_or(ErrorKind::PeerDown)?;
+        let session_id = session.id();
+        let has_lost_session =
+            |waiter: &Waiter| waiter.session.is_some_and(|(lane, id)| lane == to.lane && id != session_id);
+        if waiter.as_deref().is_some_and(has_lost_session) {
+            // Later items may have been lost with that session. This one would hide the gap.
+            return Poll::Ready(Err(ErrorKind::PeerDown));
+        }
         let limits = session.peer_limits();
         if len > limits.payload_max {
             return Poll::Ready(Err(ErrorKind::TooLarge));
@@ -177,20 +196,24 @@ impl Lanes {
             return Poll::Ready(Ok(()));
         };
         let cost = cost_of(len);
+        let has_capacity = queue.has_capacity() && !limits.holds(cost, None);
         match place {
             Some(token) if queue.is_notified(token) == Some(true) => queue.fill(token, make_item().into()),
             Some(_) => return Poll::Pending,
-            None if queue.has_capacity() && !limits.holds(cost, None) => {
-                queue.push(make_item().into(), peer, cx)
-            }
+            None if has_capacity && !waiter.must_yield => queue.push(make_item().into(), peer, cx),
             None => {
                 let token = cx.new_token(peer);
-                queue.wait(token, cost);
+                if has_capacity {
+                    queue.reserve(token, cost);
+                } else {
+                    queue.wait(token, cost);
+                }
                 waiter.token = Some(token);
+                waiter.session = Some((to.lane, session_id));
                 return Poll::Pending;
             }
         }
-        waiter.token = None;
+        waiter.take();
         Poll::Ready(Ok(()))
     }
 
@@ -198,19 +221,21 @@ impl Lanes {
     ///
     /// A place elsewhere is cancelled. A bulk sender has one if the bulk lane has come up while it waited.
     #[inline]
-    fn confirm_place(&mut self, waiter: &Waiter, to: Destination) -> Option<Token> {
+    fn confirm_place(&mut self, waiter: &Waiter, to: Destination, cx: &mut Context) -> Option<Token> {
         let token = waiter.token?;
         if self.queue(to).is_some_and(|queue| queue.is_notified(token).is_some()) {
             return Some(token);
         }
-        self.cancel(token);
+        self.cancel(token, cx);
         None
     }
 
     /// Removes a sender or request from whichever wait queue has it.
-    pub(crate) fn cancel(&mut self, token: Token) {
+    pub(crate) fn cancel(&mut self, token: Token, cx: &mut Context) {
         for queue in self.sessions_mut().flat_map(|session| session.outbox_mut().queues()) {
-            queue.cancel(token);
+            if let Some(payload) = queue.cancel(token) {
+                cx.discard(payload);
+            }
         }
     }
 

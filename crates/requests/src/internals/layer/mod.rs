@@ -16,7 +16,7 @@ use replink_transport::mesh::{DownReason, LinkId, Role};
 #[cfg(feature = "node")]
 use replink_transport::node::Event;
 
-use super::base::{Options, Phase, Token, URGENT_PAYLOAD_MAX, Usage};
+use super::base::{Deferred, Options, Phase, Token, URGENT_PAYLOAD_MAX, Usage};
 use super::calls::{CallOptions, Reason};
 use super::context::Context;
 use super::lanes::{Destination, Waiter};
@@ -63,6 +63,7 @@ pub enum Delivery {
 /// 2. **Outputs** say what the shell must do. After a call of any other kind, it calls [`flush`](Self::flush) soon if
 ///    [`needs_flush`](Self::needs_flush), and in any case at [`timeout`](Self::timeout). It writes the links from
 ///    [`take_unwritten`](Self::take_unwritten), and wakes the operations from [`take_ready`](Self::take_ready).
+///    Last, and without any lock, it runs [`take_deferred`](Self::take_deferred).
 /// 3. **Operations** are the application's: sending, receiving, and streams. A `poll_*` method that returns `Pending`
 ///    must be called again when its [`Token`] is ready.
 /// 4. **The lifecycle** moves the layer from one [`Phase`] to another.
@@ -128,8 +129,10 @@ impl Layer {
     /// Handles the replacement of the link `old` by the link `new`.
     pub fn handle_renewed(&mut self, old: PeerLink, new: LinkId, now: Instant) {
         let peer = self.peers.get_or_insert(old.peer);
-        let has_moved =
-            peer.lanes_mut().get_mut(old.lane).is_some_and(|lane| lane.handle_renewed(old.link, new));
+        let has_moved = peer
+            .lanes_mut()
+            .get_mut(old.lane)
+            .is_some_and(|lane| lane.handle_renewed(old.link, new, &mut self.cx));
         if !has_moved {
             // The new link is on another shard, or has ended already.
             peer.handle_down(old.link, None, &mut self.cx, now);
@@ -156,6 +159,15 @@ impl Layer {
             self.handle_up(from, now);
         }
         self.peers.get_or_insert(from.peer).handle_frame(from.lane, header, body, &mut self.cx, now);
+    }
+
+    /// Records that the shell has passed on the frames that had arrived by `time`.
+    ///
+    /// From now on, a call whose limit ends later does not time out before the next such record, because its reply may
+    /// be in a socket. That matters after the shell's thread has been blocked. With `None`, the clock alone decides.
+    #[inline]
+    pub fn handle_input_read(&mut self, time: Option<Instant>) {
+        self.cx.set_read_until(time);
     }
 
     /// Adopts the node's latest roster and settings. [`Layer::flush`] does this too.
@@ -245,6 +257,12 @@ impl Layer {
         self.cx.take_ready()
     }
 
+    /// Takes the payloads to drop and the records to log.
+    #[inline]
+    pub fn take_deferred(&mut self) -> Deferred {
+        self.cx.take_deferred()
+    }
+
     /// Returns whether the phase, the roster or a peer's link has changed since the last call.
     #[inline]
     pub fn take_changed(&mut self) -> bool {
@@ -279,10 +297,14 @@ impl Layer {
     /// Queues a message without waiting.
     #[inline]
     pub fn try_send(&mut self, id: ReplicaId, class: Class, mut payload: Bytes) -> Result<(), PeerError> {
-        match self.poll_send(id, class, &mut payload, None) {
+        let result = match self.poll_send(id, class, &mut payload, None) {
             Poll::Ready(result) => result,
             Poll::Pending => Err(PeerError::undelivered(id, ErrorKind::QueueFull)),
+        };
+        if result.is_err() {
+            self.cx.discard(payload);
         }
+        result
     }
 
     /// Queues a message for every peer in the roster without waiting. Returns the errors.
@@ -309,7 +331,10 @@ impl Layer {
         options: &CallOptions,
         now: Instant,
     ) -> Result<Token, PeerError> {
-        self.check_open(id, Kind::Request, options.class, payload.len())?;
+        if let Err(error) = self.check_open(id, Kind::Request, options.class, payload.len()) {
+            self.cx.discard(payload);
+            return Err(error);
+        }
         let (exchanges, lanes) = self.peers.get_or_insert(id).exchanges_mut();
         let started = exchanges.start_call(payload, options, lanes, &mut self.cx, now);
         let token = started.map_err(|kind| PeerError::undelivered(id, kind))?;
@@ -356,7 +381,7 @@ impl Layer {
     /// Gives up the place of a sender that was waiting. Its item is not sent.
     pub fn cancel_send(&mut self, waiter: &mut Waiter) {
         if let Some(token) = waiter.take() {
-            self.peers.get_or_insert(token.peer()).lanes_mut().cancel(token);
+            self.peers.get_or_insert(token.peer()).lanes_mut().cancel(token, &mut self.cx);
             self.peers.mark_dirty(token.peer());
         }
     }
@@ -467,6 +492,19 @@ impl Layer {
         self.peers.mark_dirty(stream.peer());
         let (exchanges, lanes) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
         exchanges.poll_write(stream, part, waiter, lanes, &mut self.cx, now)
+    }
+
+    /// Stops the time limit of a stream, because the application has cancelled its read or write.
+    pub fn cancel_wait(&mut self, stream: Token, now: Instant) {
+        let (exchanges, _) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
+        exchanges.cancel_wait(stream, &mut self.cx, now);
+    }
+
+    /// Records that the shell cannot see whether the application cancels the read or write that is pending. At the time
+    /// limit, the token becomes ready, and the stream fails only if it is then polled promptly.
+    pub fn untrack_wait(&mut self, stream: Token) {
+        let (exchanges, _) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
+        exchanges.untrack_wait(stream);
     }
 
     // The lifecycle.

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::internals::base::{Loss, Throttle};
+use crate::internals::base::{Loss, Throttle, Warning};
 use crate::internals::calls::Exchanges;
 use crate::internals::context::Context;
 use crate::internals::lanes::Lanes;
@@ -143,13 +143,7 @@ impl<'a> Intake<'a> {
     #[cold]
     fn log_denial(&mut self, kind: Kind, cx: &mut Context) {
         if let Some(suppressed) = self.to.denial_log.admit(self.now) {
-            tracing::warn!(
-                replica = %cx.replica(),
-                peer = %self.to.lanes.peer(),
-                suppressed,
-                "discarded an item, because the peer's role may not send {}; compare its role in cluster.nodes on both ends",
-                kind.command()
-            );
+            cx.warn(self.to.lanes.peer(), Warning::Denied { command: kind.command(), suppressed });
         }
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use replink_frame::{GenericHeader, ReplicaId};
 use replink_transport::mesh::{DownReason, LinkId};
 
-use super::base::{Loss, Phase, Throttle, Usage};
+use super::base::{Loss, Phase, Throttle, Usage, Warning};
 use super::calls::Exchanges;
 use super::context::Context;
 use super::lanes::{Lane, Lanes};
@@ -116,8 +116,7 @@ impl Peer {
             return;
         }
         if let Some(suppressed) = self.loss_log.admit(now) {
-            let (replica, peer) = (cx.replica(), self.id());
-            tracing::warn!(%replica, %peer, suppressed, "messages were lost, so the peer counts as reconnected: {loss}");
+            cx.warn(self.id(), Warning::Lost { loss, suppressed });
         }
         // The requests end first, so that the restart also discards the refusals and stops that this queues.
         self.exchanges.end_all(lane, ErrorKind::PeerDown, &mut self.lanes, cx);
@@ -154,10 +153,10 @@ impl Peer {
         now: Instant,
     ) {
         let Some(lane) = self.lanes.with_link(link) else { return };
-        let Some(session) = lane.handle_down(link) else { return };
+        let Some(session) = lane.handle_down(link, cx) else { return };
         let index = lane.index();
         let was_peers_main = lane.was_peers_main();
-        let next_link = lane.take_next_link();
+        let next_link = lane.take_next_link(cx);
 
         let has_messages_at_risk = session.has_messages_at_risk();
         self.discard_session(*session, reason, cx);
@@ -192,10 +191,9 @@ impl Peer {
         };
         self.drain.count_lost(lost, cx);
         if lost > 0 && self.is_draining(cx) {
-            let (replica, peer) = (cx.replica(), self.id());
-            tracing::warn!(%replica, %peer, items = lost, "the link closed before the peer had confirmed all items");
+            cx.warn(self.id(), Warning::Unconfirmed { items: lost });
         }
-        session.outbox_mut().clear(cx);
+        session.close(cx);
     }
 
     /// Ends every session, because the node has stopped.
@@ -282,7 +280,7 @@ impl Peer {
 
     /// Runs the timers, admits waiting senders, and passes frames to the links.
     pub(crate) fn flush(&mut self, cx: &mut Context, now: Instant) {
-        self.exchanges.handle_timeout(&mut self.lanes, cx, now);
+        self.exchanges.handle_timeout(&mut self.lanes, cx, cx.input_time(now));
         self.flush_lanes(cx, now);
         if self.is_draining(cx) {
             self.lanes.sessions_mut().for_each(Session::confirm_written);

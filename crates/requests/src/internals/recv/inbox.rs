@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 
-use crate::internals::base::Token;
+use crate::internals::base::{Token, shrink_deque};
 use crate::internals::wire::{Class, Mode};
 
 /// The number of items that may overtake a waiting item of a lower class in a row.
@@ -247,6 +247,7 @@ impl PeerInbox {
         };
         let class = &mut self.classes[class as usize];
         class.taken += 1;
+        shrink_deque(&mut class.items);
         Entry::Item(class.items.pop_front().expect("only an existing entry is chosen"))
     }
 }

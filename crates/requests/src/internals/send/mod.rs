@@ -4,6 +4,7 @@ mod credit;
 mod outbox;
 mod pacer;
 mod queue;
+mod share;
 mod transmitter;
 
 pub(crate) use outbox::{Framing, Outbox, QueueId};

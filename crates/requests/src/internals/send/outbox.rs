@@ -3,11 +3,13 @@
 use std::ops::{Index, IndexMut};
 use std::time::Instant;
 
+use replink_frame::HEADER_SIZE;
 use replink_transport::internals::Waiting;
 
 use super::credit::SendCredit;
 use super::pacer::Pacer;
 use super::queue::{Queue, Queued};
+use super::share::FairShare;
 use crate::internals::base::{Loss, Token};
 use crate::internals::context::Context;
 use crate::internals::wire::{
@@ -53,6 +55,8 @@ impl QueueId {
     }
 }
 
+const BULK_QUEUES: [QueueId; 2] = [QueueId::Parts, QueueId::Bulk];
+
 /// What an outbox must know in order to build a frame.
 pub(crate) struct Framing<'a> {
     pub(crate) support: Support,
@@ -70,10 +74,10 @@ pub(crate) struct Outbox {
     queues: [Queue; 6],
     /// The queue whose first item is being sent in pieces, and the offset of the next piece.
     transfer: Option<(QueueId, usize)>,
-    /// Selects the next of replies, ordered items and bulk to get a frame.
-    turn: usize,
-    /// Whether `Bulk` goes before `Parts` next time.
-    prefers_bulk: bool,
+    /// Shares the link between replies, ordered items and bulk, frame by frame.
+    frames: FairShare<3>,
+    /// Shares the bulk frames between the queues in [`BULK_QUEUES`], item by item.
+    bulk_items: FairShare<2>,
     credit: SendCredit,
     /// Whether this end is handing off too, and the peer has the extension. If both ends kept their messages for the
     /// other's successor, neither would ever drain (M-8).
@@ -186,6 +190,7 @@ impl Outbox {
         &mut self,
         payload_max: usize,
         is_awaited: impl Fn(Token) -> bool,
+        cx: &mut Context,
     ) -> Option<Token> {
         for id in [QueueId::Urgent, QueueId::Ordered, QueueId::Bulk] {
             let is_mid_transfer = self.transfer.is_some_and(|(queue, _)| queue == id);
@@ -195,7 +200,7 @@ impl Outbox {
                 && let Some(call) = Token::from_number(first.item.key.number)
                 && is_awaited(call)
             {
-                self[id].pop();
+                cx.discard(self[id].pop()?.item.payload);
                 return Some(call);
             }
         }
@@ -206,7 +211,7 @@ impl Outbox {
     pub(crate) fn poll_priority(
         &mut self,
         framing: &Framing<'_>,
-        cx: &Context,
+        cx: &mut Context,
     ) -> Result<Option<Outgoing>, Loss> {
         match self.poll_small(QueueId::Control, framing, cx)? {
             None => self.poll_small(QueueId::Urgent, framing, cx),
@@ -214,24 +219,24 @@ impl Outbox {
         }
     }
 
-    /// Returns the next other frame. Replies, ordered items and bulk take turns.
+    /// Returns the next other frame. Replies, ordered items and bulk get equal shares of the bytes (M-15).
     pub(crate) fn poll_ordinary(
         &mut self,
         framing: &mut Framing<'_>,
         cx: &mut Context,
     ) -> Result<Option<Outgoing>, Loss> {
-        for _ in 0..3 {
-            let frame = match self.turn {
+        for source in self.frames.order() {
+            let frame = match source {
                 0 => self.poll_small(QueueId::Replies, framing, cx),
                 1 => self.poll_small(QueueId::Ordered, framing, cx),
                 _ => self.poll_bulk(framing, cx),
             }?;
-            self.turn = (self.turn + 1) % 3;
-            if frame.is_some() {
-                return Ok(frame);
+            if let Some(frame) = frame {
+                // A small item must not wait for more than a piece, even if a huge one has preceded it.
+                self.frames.charge(source, frame.size().min(CHUNK_SIZE as u64));
+                return Ok(Some(frame));
             }
         }
-        self.turn = 0; // After a pause, small items go first.
         Ok(None)
     }
 
@@ -241,7 +246,7 @@ impl Outbox {
         &mut self,
         id: QueueId,
         framing: &Framing<'_>,
-        cx: &Context,
+        cx: &mut Context,
     ) -> Result<Option<Outgoing>, Loss> {
         if !self.is_first_sendable(id, framing)? {
             return Ok(None);
@@ -253,7 +258,9 @@ impl Outbox {
         }
         let mut pack = Vec::with_capacity(len);
         for _ in 0..count {
-            wire::pack_into(&mut pack, &self.take_first(id, framing));
+            let item = self.take_first(id, framing);
+            wire::pack_into(&mut pack, &item);
+            cx.discard(item.payload);
         }
         Ok(Some(Outgoing::pack(cx.cluster(), class, pack)))
     }
@@ -274,16 +281,12 @@ impl Outbox {
         (count, len)
     }
 
-    /// Returns the next frame of the two bulk queues, which take turns item by item.
+    /// Returns the next frame of the two bulk queues, which get equal shares of the bytes (M-15).
     fn poll_bulk(&mut self, framing: &mut Framing<'_>, cx: &mut Context) -> Result<Option<Outgoing>, Loss> {
         let (id, offset) = if let Some(transfer) = self.transfer {
             transfer
         } else {
-            let [first, second] = if self.prefers_bulk {
-                [QueueId::Bulk, QueueId::Parts]
-            } else {
-                [QueueId::Parts, QueueId::Bulk]
-            };
+            let [first, second] = self.bulk_items.order().map(|source| BULK_QUEUES[source]);
             match (self.is_first_sendable(first, framing)?, self.is_first_sendable(second, framing)?) {
                 (true, _) => (first, 0),
                 (_, true) => (second, 0),
@@ -294,7 +297,9 @@ impl Outbox {
         if in_pieces && !self.credit.is_open(Account::Pieces) || !framing.pacer.is_open(cx, framing.now) {
             return Ok(None);
         }
-        self.prefers_bulk = id == QueueId::Parts;
+        if self.transfer.is_none() {
+            self.charge_bulk_item(id);
+        }
         let frame = if in_pieces {
             self.next_piece(id, offset, framing, cx)
         } else {
@@ -304,7 +309,23 @@ impl Outbox {
         Ok(Some(frame))
     }
 
-    fn next_piece(&mut self, id: QueueId, offset: usize, framing: &Framing<'_>, cx: &Context) -> Outgoing {
+    /// Counts the first item of a bulk queue against that queue's share.
+    fn charge_bulk_item(&mut self, id: QueueId) {
+        let source = usize::from(id == BULK_QUEUES[1]);
+        let len = self[id].items()[0].item.payload.len();
+        // An item that has delayed nothing must not make the next one wait for as many bytes.
+        let is_contended = !self[BULK_QUEUES[1 - source]].items().is_empty();
+        let charged = if is_contended { len } else { len.min(CHUNK_SIZE) };
+        self.bulk_items.charge(source, (HEADER_SIZE + charged) as u64);
+    }
+
+    fn next_piece(
+        &mut self,
+        id: QueueId,
+        offset: usize,
+        framing: &Framing<'_>,
+        cx: &mut Context,
+    ) -> Outgoing {
         let (size, first) = (framing.payload_max.clamp(1, CHUNK_SIZE), &self[id].items()[0].item);
         let is_last = offset + size >= first.payload.len();
         // The receiver takes the mark from the last piece.

@@ -1,15 +1,22 @@
-//! [`Queue`]: one queue of an outbox, and the line of senders that wait for it.
+//! [`Queue`]: one send queue of an outbox, and the wait queue in front of it.
 //!
-//! A sender that finds the queue full takes a place in the line. Later items queue behind that place, even those of
-//! senders that cannot wait. Items are therefore sent in the order in which their senders arrived.
+//! This file defines the order of items. An item takes its *place* with the first attempt to send it, whether or not
+//! there is capacity, and items are sent in the order of their places. An item that is accepted while an earlier sender
+//! still waits therefore stays in the wait queue, behind that sender.
+//!
+//! A waiting sender keeps its payload, so that cancelling it sends nothing. It must come back to fill its place. A
+//! future that is kept but never polled again does not, and it must not block the queue for good. So there is one
+//! exception to the order: accepted items pass a sender that has held them up for [`BLOCK_MAX`]. That sender is
+//! accepted as soon as it returns.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use replink_frame::ReplicaId;
 
 use crate::ErrorKind;
-use crate::internals::base::Token;
+use crate::internals::base::{Token, shrink_deque};
 use crate::internals::context::Context;
 use crate::internals::wire::{Item, PACKED_PAYLOAD_MAX, Tag, cost_of};
 
@@ -19,8 +26,11 @@ pub(crate) const WAIT_THRESHOLD: u64 = 256 * 1024;
 /// The cost of accepted items above which senders that cannot wait are refused.
 pub(crate) const QUEUE_MAX: u64 = 8 << 20;
 
-/// How long a sender has to use its turn. A future that is no longer polled must not block the line for good.
-const TURN_MAX: Duration = Duration::from_millis(250);
+/// How long capacity stays reserved for a sender that was notified. After that, the next senders are notified too.
+const RESERVATION_MAX: Duration = Duration::from_millis(250);
+
+/// How long accepted items wait behind a sender that was notified and has not returned.
+const BLOCK_MAX: Duration = Duration::from_secs(1);
 
 /// An accepted item.
 #[derive(Debug)]
@@ -37,14 +47,19 @@ impl From<Item> for Queued {
     }
 }
 
-/// A place in the line.
+/// A place in the wait queue.
 #[derive(Debug)]
 enum Place {
-    /// A sender that still has its item, which has this cost. The item is sent only if the sender returns.
+    /// A sender that waits for capacity, and the cost of its item.
     Waiting(u64),
-    /// A sender that was woken for its turn. It loses its place at the given time.
-    Notified(u64, Instant),
-    /// A request that is accepted when its turn comes, without its caller.
+    /// A sender that may fill its place. `since` is set by the first [`Queue::advance`] that sees it.
+    Notified {
+        cost: u64,
+        since: Option<Instant>,
+    },
+    /// A request that waits because too many others are in flight, and its cost.
+    NoSlot(u64),
+    /// A request that is accepted when there is capacity, without its caller.
     Request(Queued),
     Accepted(Queued),
 }
@@ -52,7 +67,7 @@ enum Place {
 impl Place {
     fn cost(&self) -> u64 {
         match self {
-            Self::Waiting(cost) | Self::Notified(cost, _) => *cost,
+            Self::Waiting(cost) | Self::Notified { cost, .. } | Self::NoSlot(cost) => *cost,
             Self::Request(queued) | Self::Accepted(queued) => queued.item.cost(),
         }
     }
@@ -104,10 +119,14 @@ pub(crate) struct Queue {
     items: VecDeque<Queued>,
     items_cost: u64,
     /// Every sender and item from the first waiting sender on, in the order of arrival.
-    line: BTreeMap<Token, Place>,
-    line_cost: u64,
-    /// The number and the cost of the accepted items in `line`.
-    accepted_in_line: (usize, u64),
+    places: BTreeMap<Token, Place>,
+    places_cost: u64,
+    /// The number and the cost of the accepted items in `places`.
+    accepted_places: (usize, u64),
+    /// The senders that later items have passed.
+    overtaken: BTreeSet<Token>,
+    /// The first sender and the time, if accepted items wait only for its return.
+    blocked: Option<(Token, Instant)>,
     /// Whether a sender was refused, and has not been notified of new capacity.
     has_refused: bool,
 }
@@ -121,33 +140,33 @@ impl Queue {
     /// Returns the number and the cost of the accepted items.
     #[inline]
     pub(crate) fn accepted(&self) -> (usize, u64) {
-        (self.items.len() + self.accepted_in_line.0, self.items_cost + self.accepted_in_line.1)
+        (self.items.len() + self.accepted_places.0, self.items_cost + self.accepted_places.1)
     }
 
     /// Returns the number of accepted items that an application has supplied.
     pub(crate) fn counted(&self) -> usize {
-        let in_line = self.line.values().filter_map(|place| match place {
+        let in_places = self.places.values().filter_map(|place| match place {
             Place::Accepted(queued) => Some(queued),
             _ => None,
         });
-        self.items.iter().chain(in_line).filter(|queued| queued.item.tag.is_counted()).count()
+        self.items.iter().chain(in_places).filter(|queued| queued.item.tag.is_counted()).count()
     }
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.items.is_empty() && self.line.is_empty()
+        self.items.is_empty() && self.places.is_empty()
     }
 
     /// Returns whether [`Queue::advance`] may have work.
     #[inline]
     pub(crate) fn has_waiters(&self) -> bool {
-        !self.line.is_empty() || self.has_refused
+        !self.places.is_empty() || self.has_refused
     }
 
     /// Returns whether a new sender that can wait need not.
     #[inline]
     pub(crate) fn has_capacity(&self) -> bool {
-        self.items_cost + self.line_cost < WAIT_THRESHOLD
+        self.items_cost + self.places_cost < WAIT_THRESHOLD
     }
 
     /// Returns whether a sender that cannot wait must be refused. If so, the peer's capacity token becomes ready
@@ -162,7 +181,7 @@ impl Queue {
     /// Accepts an item behind all others. The caller has checked the capacity.
     #[inline]
     pub(crate) fn push(&mut self, queued: Queued, peer: ReplicaId, cx: &mut Context) {
-        if self.line.is_empty() {
+        if self.places.is_empty() {
             self.push_item(queued);
         } else {
             self.insert(cx.new_token(peer), Place::Accepted(queued));
@@ -173,42 +192,59 @@ impl Queue {
     pub(crate) fn pop(&mut self) -> Option<Queued> {
         let queued = self.items.pop_front()?;
         self.items_cost -= queued.item.cost();
+        shrink_deque(&mut self.items);
         Some(queued)
     }
 
-    /// Gives a sender a place at the end of the line. `turn` becomes ready when the sender should return.
-    pub(crate) fn wait(&mut self, turn: Token, cost: u64) {
-        self.insert(turn, Place::Waiting(cost));
+    /// Gives a sender the last place. `token` becomes ready when there is capacity for it.
+    pub(crate) fn wait(&mut self, token: Token, cost: u64) {
+        self.insert(token, Place::Waiting(cost));
     }
 
-    /// Gives a request a place at the end of the line.
-    pub(crate) fn wait_with_request(&mut self, turn: Token, request: Queued) {
-        self.insert(turn, Place::Request(request));
+    /// Gives a sender the last place, which it may fill at any time. The caller has checked the capacity.
+    pub(crate) fn reserve(&mut self, token: Token, cost: u64) {
+        self.insert(token, Place::Notified { cost, since: None });
     }
 
-    /// Returns whether it is the turn of a sender, or `None` if it has no place here.
-    pub(crate) fn is_notified(&self, turn: Token) -> Option<bool> {
-        self.line.get(&turn).map(|place| matches!(place, Place::Notified(..)))
+    /// Gives the last place to a request that must wait for a slot. [`Queue::wait_with_request`] fills that place.
+    pub(crate) fn wait_for_slot(&mut self, token: Token, cost: u64) {
+        self.insert(token, Place::NoSlot(cost));
     }
 
-    /// Accepts the item of a sender whose turn it is.
-    pub(crate) fn fill(&mut self, turn: Token, queued: Queued) {
-        self.cancel(turn);
-        self.insert(turn, Place::Accepted(queued));
-        self.move_accepted();
+    /// Gives a request the place that `token` has, or else the last.
+    pub(crate) fn wait_with_request(&mut self, token: Token, request: Queued) {
+        self.cancel(token);
+        self.insert(token, Place::Request(request));
     }
 
-    /// Removes a waiting sender or request, if it has a place here.
-    pub(crate) fn cancel(&mut self, turn: Token) {
-        if let Some(place) = self.line.remove(&turn) {
-            debug_assert!(!matches!(place, Place::Accepted(_)), "an accepted item cannot be withdrawn");
-            self.line_cost -= place.cost();
+    /// Returns whether a sender may fill its place, or `None` if it has no place here.
+    pub(crate) fn is_notified(&self, token: Token) -> Option<bool> {
+        match self.places.get(&token) {
+            Some(place) => Some(matches!(place, Place::Notified { .. })),
+            None => self.overtaken.contains(&token).then_some(true),
         }
     }
 
-    /// Calls the senders whose turn has come, and accepts such requests. Returns whether the line has moved.
+    /// Accepts the item of a sender that was notified.
+    pub(crate) fn fill(&mut self, token: Token, queued: Queued) {
+        self.cancel(token);
+        self.insert(token, Place::Accepted(queued));
+        self.move_accepted();
+    }
+
+    /// Removes a waiting sender or request, if it has a place here. Returns the payload of a request.
+    pub(crate) fn cancel(&mut self, token: Token) -> Option<Bytes> {
+        self.overtaken.remove(&token);
+        let place = self.places.remove(&token)?;
+        debug_assert!(!matches!(place, Place::Accepted(_)), "an accepted item cannot be withdrawn");
+        self.places_cost -= place.cost();
+        if let Place::Request(request) = place { Some(request.item.payload) } else { None }
+    }
+
+    /// Notifies the senders for which there is capacity, and accepts such requests. Returns whether there may be new
+    /// items to send.
     ///
-    /// Each request whose turn has come is added to `admissions`, with its error if the peer would not accept it.
+    /// Each request that is accepted, or that the peer would not accept, is added to `admissions`.
     pub(crate) fn advance(
         &mut self,
         limits: PeerLimits,
@@ -217,58 +253,99 @@ impl Queue {
         cx: &mut Context,
         now: Instant,
     ) -> bool {
-        let (mut ahead, mut gone) = (self.items_cost, Vec::new());
-        for (&turn, place) in &mut self.line {
+        let mut ahead = self.items_cost;
+        let mut rejected = Vec::new();
+        for (&token, place) in &mut self.places {
             let cost = place.cost();
             match place {
-                Place::Notified(_, until) if *until <= now => gone.push(turn),
-                Place::Notified(_, until) => cx.wake_at(*until),
+                Place::Notified { since, .. } => {
+                    let reserved_until = *since.get_or_insert(now) + RESERVATION_MAX;
+                    if reserved_until <= now {
+                        continue;
+                    }
+                    cx.wake_at(reserved_until);
+                }
                 _ if ahead >= WAIT_THRESHOLD => break,
                 Place::Accepted(_) => {}
+                Place::NoSlot(_) => break,
                 Place::Waiting(_) if limits.holds(cost, None) => break,
                 Place::Waiting(_) => {
-                    *place = Place::Notified(cost, now + TURN_MAX);
-                    cx.wake_at(now + TURN_MAX);
-                    cx.wake(turn);
+                    *place = Place::Notified { cost, since: Some(now) };
+                    cx.wake_at(now + RESERVATION_MAX);
+                    cx.wake(token);
                 }
                 Place::Request(request) if limits.holds(cost, Some(&request.item)) => break,
                 Place::Request(request) => {
                     let result = limits.check(&request.item);
-                    admissions.extend(
-                        Token::from_number(request.item.key.number).map(|call| Admission { call, result }),
-                    );
+                    if let Some(call) = Token::from_number(request.item.key.number) {
+                        admissions.push(Admission { call, result });
+                    }
                     if result.is_err() {
-                        gone.push(turn);
+                        rejected.push(token);
                         continue;
                     }
-                    let Place::Request(request) = std::mem::replace(place, Place::Waiting(0)) else {
-                        continue;
-                    };
-                    *place = Place::Accepted(request);
-                    self.accepted_in_line = (self.accepted_in_line.0 + 1, self.accepted_in_line.1 + cost);
+                    let item = Item { payload: std::mem::take(&mut request.item.payload), ..request.item };
+                    *place = Place::Accepted(Queued { item, deadline: request.deadline });
+                    self.accepted_places = (self.accepted_places.0 + 1, self.accepted_places.1 + cost);
                 }
             }
             ahead += cost;
         }
-        let (count, has_lost_places) = (self.items.len(), !gone.is_empty());
-        for turn in gone {
-            self.cancel(turn);
+        let count = self.items.len();
+        for &token in &rejected {
+            if let Some(payload) = self.cancel(token) {
+                cx.discard(payload);
+            }
         }
         self.move_accepted();
+        while self.overtake_absent_senders(cx, now) {
+            self.move_accepted();
+        }
         if self.has_refused && self.accepted().1 < QUEUE_MAX / 2 {
             self.has_refused = false;
             cx.wake(Token::capacity(peer));
         }
-        has_lost_places || self.items.len() > count
+        !rejected.is_empty() || self.items.len() > count
     }
 
-    /// Discards everything, and tells the waiting senders to try again.
+    /// If the first sender has held up accepted items for [`BLOCK_MAX`], lets those pass it and every other sender that
+    /// has been absent for as long. Returns whether it did. Otherwise sets the timer for that.
+    fn overtake_absent_senders(&mut self, cx: &mut Context, now: Instant) -> bool {
+        let first = match self.places.first_key_value() {
+            Some((&first, Place::Notified { .. })) if self.accepted_places.0 > 0 => first,
+            _ => return false,
+        };
+        let blocked_since = match self.blocked {
+            Some((sender, since)) if sender == first => since,
+            _ => now,
+        };
+        self.blocked = Some((first, blocked_since));
+        if now < blocked_since + BLOCK_MAX {
+            cx.wake_at(blocked_since + BLOCK_MAX);
+            return false;
+        }
+        let is_absent = |place: &Place| matches!(place, Place::Notified { since: Some(since), .. } if *since <= blocked_since);
+        let absent: Vec<_> =
+            self.places.iter().filter(|(_, place)| is_absent(place)).map(|(&token, _)| token).collect();
+        for &token in &absent {
+            self.cancel(token);
+            self.overtaken.insert(token);
+        }
+        !absent.is_empty()
+    }
+
+    /// Discards everything, and wakes the waiting senders.
     pub(crate) fn clear(&mut self, cx: &mut Context) {
-        let has_refused = self.has_refused;
-        let line = std::mem::replace(self, Self { has_refused, ..Self::default() }).line.into_iter();
-        for (turn, place) in line {
-            if matches!(place, Place::Waiting(_)) {
-                cx.wake(turn);
+        let old = std::mem::take(self);
+        self.has_refused = old.has_refused;
+        for queued in old.items {
+            cx.discard(queued.item.payload);
+        }
+        for (token, place) in old.places {
+            match place {
+                Place::Waiting(_) => cx.wake(token),
+                Place::Request(queued) | Place::Accepted(queued) => cx.discard(queued.item.payload),
+                Place::Notified { .. } | Place::NoSlot(_) => {}
             }
         }
     }
@@ -276,9 +353,9 @@ impl Queue {
     /// Panics if the totals are wrong.
     pub(crate) fn check_invariants(&self) {
         assert_eq!(self.items_cost, self.items.iter().map(|queued| queued.item.cost()).sum::<u64>());
-        assert_eq!(self.line_cost, self.line.values().map(Place::cost).sum::<u64>());
-        let accepted = self.line.values().filter(|place| matches!(place, Place::Accepted(_)));
-        assert_eq!(self.accepted_in_line, (accepted.clone().count(), accepted.map(Place::cost).sum()));
+        assert_eq!(self.places_cost, self.places.values().map(Place::cost).sum::<u64>());
+        let accepted = self.places.values().filter(|place| matches!(place, Place::Accepted(_)));
+        assert_eq!(self.accepted_places, (accepted.clone().count(), accepted.map(Place::cost).sum()));
     }
 
     #[inline]
@@ -287,23 +364,23 @@ impl Queue {
         self.items.push_back(queued);
     }
 
-    fn insert(&mut self, turn: Token, place: Place) {
-        self.line_cost += place.cost();
+    fn insert(&mut self, token: Token, place: Place) {
+        self.places_cost += place.cost();
         if matches!(place, Place::Accepted(_)) {
-            self.accepted_in_line = (self.accepted_in_line.0 + 1, self.accepted_in_line.1 + place.cost());
+            self.accepted_places = (self.accepted_places.0 + 1, self.accepted_places.1 + place.cost());
         }
-        self.line.insert(turn, place);
+        self.places.insert(token, place);
     }
 
-    /// Moves the accepted items at the front of the line to `items`.
+    /// Moves the accepted items at the front of the wait queue to `items`.
     fn move_accepted(&mut self) {
         while let Some(first) =
-            self.line.first_entry().filter(|first| matches!(first.get(), Place::Accepted(_)))
+            self.places.first_entry().filter(|first| matches!(first.get(), Place::Accepted(_)))
             && let Place::Accepted(queued) = first.remove()
         {
             let cost = queued.item.cost();
-            self.line_cost -= cost;
-            self.accepted_in_line = (self.accepted_in_line.0 - 1, self.accepted_in_line.1 - cost);
+            self.places_cost -= cost;
+            self.accepted_places = (self.accepted_places.0 - 1, self.accepted_places.1 - cost);
             self.push_item(queued);
         }
     }

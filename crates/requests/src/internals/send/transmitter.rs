@@ -60,8 +60,19 @@ impl Transmitter {
     }
 
     /// Continues on the link that has replaced the current one.
-    pub(crate) fn renew(&mut self, next: Self) {
-        *self = Self { unsent: self.unsent.take(), ..next };
+    pub(crate) fn renew(&mut self, next: Self, cx: &mut Context) {
+        let unsent = self.unsent.take();
+        std::mem::replace(self, Self { unsent, ..next }).close(cx);
+    }
+
+    /// Gives up the link, and the frame that it has refused.
+    pub(crate) fn close(self, cx: &mut Context) {
+        if let Some(queue) = self.queue {
+            cx.discard_link(queue);
+        }
+        if let Some(frame) = self.unsent {
+            cx.discard(frame.body);
+        }
     }
 
     /// Returns whether the link has accepted every frame so far, and so may accept another.
@@ -87,24 +98,30 @@ impl Transmitter {
 
     /// Offers the link the frame that it refused last time, if there is one.
     #[inline]
-    pub(crate) fn retry(&mut self) -> Result<(), Loss> {
-        self.unsent.take().map_or(Ok(()), |frame| self.send(frame))
+    pub(crate) fn retry(&mut self, cx: &mut Context) -> Result<(), Loss> {
+        self.unsent.take().map_or(Ok(()), |frame| self.send(frame, cx))
     }
 
     /// Passes a frame to the link, or keeps it until the link has drained or been renewed.
-    pub(crate) fn send(&mut self, frame: Outgoing) -> Result<(), Loss> {
+    pub(crate) fn send(&mut self, mut frame: Outgoing, cx: &mut Context) -> Result<(), Loss> {
         let Some(queue) = &self.queue else {
             self.unsent = Some(frame);
             return Ok(());
         };
         let size = frame.size();
-        match queue.append(&frame.header, frame.body) {
-            Ok(()) => (self.backlog, self.has_appended) = (self.backlog + size, true),
-            Err(error) if error.is_misuse() => return Err(Loss::Refused(error.cause())),
-            Err(error) => {
-                let (header, body) = error.into_frame();
-                self.unsent = Some(Outgoing { header, body });
+        match queue.append(&frame.header, &mut frame.body) {
+            Ok(()) => {
+                self.backlog += size;
+                self.has_appended = true;
+                if frame.has_user_body {
+                    cx.discard(frame.body); // The link leaves a body that it has copied.
+                }
             }
+            Err(cause) if cause.is_misuse() => {
+                cx.discard(frame.body);
+                return Err(Loss::Refused(cause));
+            }
+            Err(_) => self.unsent = Some(frame),
         }
         Ok(())
     }

@@ -190,8 +190,8 @@ impl Session {
     }
 
     /// Continues on the link that has replaced the current one. The next status shows the peer any gap.
-    pub(crate) fn renew(&mut self, next: Transmitter) {
-        self.transmitter.renew(next);
+    pub(crate) fn renew(&mut self, next: Transmitter, cx: &mut Context) {
+        self.transmitter.renew(next, cx);
         self.probe.restart();
     }
 
@@ -206,6 +206,12 @@ impl Session {
         self.confirmable = None;
         self.probe.request();
         discarded
+    }
+
+    /// Ends this session because its link has ended, and discards its items.
+    pub(crate) fn close(mut self, cx: &mut Context) {
+        self.outbox.clear(cx);
+        self.transmitter.close(cx);
     }
 
     // Draining.
@@ -296,7 +302,7 @@ impl Session {
         {
             return Err(Loss::NotReading);
         }
-        self.transmitter.retry()?;
+        self.transmitter.retry(cx)?;
         credit.set_measuring(self.probe.is_measuring() && self.remote.extension().is_some());
         // M-1: the status goes first, because a request before it would tell the peer that this end is plain.
         self.flush_status(credit, refusing, cx, now)?;
@@ -320,7 +326,7 @@ impl Session {
                 frame => frame,
             };
             let Some(frame) = frame else { break };
-            self.transmitter.send(frame)?;
+            self.transmitter.send(frame, cx)?;
         }
         self.flush_status(credit, refusing, cx, now)
     }
@@ -332,8 +338,12 @@ impl Session {
     }
 
     /// Removes a queued request that has turned out to be too large, if its call `is_awaited`. Returns that call.
-    pub(crate) fn remove_oversized_request(&mut self, is_awaited: impl Fn(Token) -> bool) -> Option<Token> {
-        self.outbox.remove_oversized_request(self.payload_max(), is_awaited)
+    pub(crate) fn remove_oversized_request(
+        &mut self,
+        is_awaited: impl Fn(Token) -> bool,
+        cx: &mut Context,
+    ) -> Option<Token> {
+        self.outbox.remove_oversized_request(self.payload_max(), is_awaited, cx)
     }
 
     #[inline]
@@ -341,7 +351,7 @@ impl Session {
         &mut self,
         credit: &mut ReceiveCredit,
         refusing: bool,
-        cx: &Context,
+        cx: &mut Context,
         now: Instant,
     ) -> Result<(), Loss> {
         let support = self.remote.support();
@@ -361,13 +371,13 @@ impl Session {
         &mut self,
         flags: Flags,
         credit: &mut ReceiveCredit,
-        cx: &Context,
+        cx: &mut Context,
         now: Instant,
     ) -> Result<(), Loss> {
         if let Some(session) = self.ended_id.take() {
             // M-10: without an echo, this status confirms nothing and changes no limit.
             let last = Status { session, echo: 0, ..self.status(Flags::default(), Totals::default(), 0) };
-            self.transmitter.send(last.encode(cx.cluster()))?;
+            self.transmitter.send(last.encode(cx.cluster()), cx)?;
             if !self.transmitter.is_open() {
                 return Ok(());
             }
@@ -386,7 +396,7 @@ impl Session {
         let ping = self.probe.ping(now);
         self.announced = Some(flags);
         self.outbox.credit_mut().mark_announced();
-        self.transmitter.send(self.status(flags, limits, ping).encode(cx.cluster()))
+        self.transmitter.send(self.status(flags, limits, ping).encode(cx.cluster()), cx)
     }
 
     fn status(&self, flags: Flags, limits: Totals, ping: u32) -> Status {

@@ -67,11 +67,13 @@ impl Remote {
         matches!(self, Self::Plain | Self::Known(Status { extension: None, .. }))
     }
 
-    /// Handles a request or reply. On an inherited link, those precede the status of any peer (M-8).
+    /// Handles a request or reply. Unless a status precedes it, the peer is plain.
+    ///
+    /// There are two exceptions, in which the peer's session has begun on an earlier link. This process may have
+    /// inherited the link (M-8). Or the peer has completed a renewal that this end saw fail.
     #[inline]
     pub(crate) fn handle_marked_item(&mut self) {
-        if matches!(self, Self::Silent | Self::Awaited { history: History::Unknown | History::Statuses, .. })
-        {
+        if matches!(self, Self::Silent | Self::Awaited { history: History::Unknown, .. }) {
             *self = Self::Plain;
         }
     }

@@ -140,7 +140,11 @@ impl Status {
                 ..fields
             };
         }
-        Outgoing { header: GenericHeader::new(cluster, COMMAND, 0).with_fields(&fields), body: Bytes::new() }
+        Outgoing {
+            header: GenericHeader::new(cluster, COMMAND, 0).with_fields(&fields),
+            body: Bytes::new(),
+            has_user_body: false,
+        }
     }
 
     fn decode(fields: &StatusFields) -> Result<Self, Malformed> {
@@ -176,11 +180,17 @@ impl Status {
 pub(crate) struct Outgoing {
     pub(crate) header: GenericHeader,
     pub(crate) body: Bytes,
+    /// Whether the body is a payload of the application, or a slice of one.
+    pub(crate) has_user_body: bool,
 }
 
 impl Outgoing {
     fn new(cluster: ClusterId, command: Command, fields: &ItemFields, body: Bytes) -> Self {
-        Self { header: GenericHeader::new(cluster, command, body.len()).with_fields(fields), body }
+        Self {
+            header: GenericHeader::new(cluster, command, body.len()).with_fields(fields),
+            body,
+            has_user_body: fields.frame != PACK,
+        }
     }
 
     /// Returns the frame that carries only `item`.
@@ -383,7 +393,7 @@ mod tests {
     #[test]
     fn oversized_pack_is_malformed() {
         let decode = |len| {
-            let Outgoing { header, body } = Outgoing::pack(CLUSTER, Class::Ordered, vec![0; len]);
+            let Outgoing { header, body, .. } = Outgoing::pack(CLUSTER, Class::Ordered, vec![0; len]);
             Frame::decode(&header, body)
         };
         assert!(matches!(
@@ -394,7 +404,7 @@ mod tests {
 
     #[test]
     fn piece_beyond_its_item_is_malformed() {
-        let Outgoing { header, body } = Outgoing::piece(CLUSTER, &request("0123456789"), 8, 4);
+        let Outgoing { header, body, .. } = Outgoing::piece(CLUSTER, &request("0123456789"), 8, 4);
         assert!(matches!(Frame::decode(&header, body), Ok(Frame::Piece(Class::Bulk, _))));
         assert!(Frame::decode(&header, "890".into()).is_err());
     }

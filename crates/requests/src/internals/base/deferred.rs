@@ -1,0 +1,83 @@
+//! [`Deferred`]: the effects of a layer that run the application's code.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use replink_frame::{Command, ReplicaId};
+use replink_transport::internals::LinkQueue;
+
+use super::loss::Loss;
+
+/// A record for the log.
+#[derive(Debug)]
+pub(crate) enum Warning {
+    Lost { loss: Loss, suppressed: u64 },
+    Unconfirmed { items: u64 },
+    Denied { command: Command, suppressed: u64 },
+}
+
+/// Payloads to drop, and records to log. A payload's destructor or a log writer may call the layer's shell, so the shell
+/// must release its lock before it calls [`Deferred::run`].
+#[must_use = "the warnings are logged only by `run`"]
+#[derive(Default)]
+pub struct Deferred {
+    payloads: Vec<Bytes>,
+    /// Links that have ended. The last reference to one drops the payloads in its queue.
+    links: Vec<Arc<dyn LinkQueue>>,
+    /// Each has the local replica and the peer.
+    warnings: Vec<(ReplicaId, ReplicaId, Warning)>,
+}
+
+impl Deferred {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.payloads.is_empty() && self.links.is_empty() && self.warnings.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn discard(&mut self, payload: Bytes) {
+        self.payloads.push(payload);
+    }
+
+    pub(crate) fn discard_link(&mut self, link: Arc<dyn LinkQueue>) {
+        self.links.push(link);
+    }
+
+    pub(crate) fn warn(&mut self, replica: ReplicaId, peer: ReplicaId, warning: Warning) {
+        self.warnings.push((replica, peer, warning));
+    }
+
+    /// Logs the records, and drops the payloads.
+    #[inline]
+    pub fn run(self) {
+        for (replica, peer, warning) in &self.warnings {
+            warning.log(*replica, *peer);
+        }
+    }
+}
+
+impl std::fmt::Debug for Deferred {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Deferred").field("warnings", &self.warnings).finish_non_exhaustive()
+    }
+}
+
+impl Warning {
+    #[cold]
+    fn log(&self, replica: ReplicaId, peer: ReplicaId) {
+        match self {
+            Self::Lost { loss, suppressed } => {
+                tracing::warn!(%replica, %peer, suppressed, "messages were lost, so the peer counts as reconnected: {loss}");
+            }
+            Self::Unconfirmed { items } => {
+                tracing::warn!(%replica, %peer, items, "the link closed before the peer had confirmed all items");
+            }
+            Self::Denied { command, suppressed } => tracing::warn!(
+                %replica,
+                %peer,
+                suppressed,
+                "discarded an item, because the peer's role may not send {command}; compare its role in cluster.nodes on both ends"
+            ),
+        }
+    }
+}

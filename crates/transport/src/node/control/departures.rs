@@ -5,8 +5,10 @@ use std::time::Instant;
 
 use replink_frame::{KeyId, ReplicaId};
 
+use crate::config::{Address, Config};
 use crate::mesh::{MeshSettings, Role};
 use crate::node::lane::PeerLane;
+use crate::node::settings::Settings;
 
 /// The members that the roster has lost, but that the mesh still counts. They cannot complete a new handshake.
 #[derive(Default)]
@@ -15,6 +17,8 @@ pub(super) struct Departures(BTreeMap<ReplicaId, Departure>);
 struct Departure {
     deadline: Instant,
     role: Role,
+    /// `None` for a learned member, which the configuration did not list.
+    address: Option<Address>,
     /// The member's pair keys, which left the configuration with it.
     pair_keys: Vec<KeyId>,
     /// The lanes on which the layer has nothing more to deliver.
@@ -23,13 +27,27 @@ struct Departure {
 
 impl Departures {
     /// Starts a departure for each member of `before` that `after` lacks. Ends those of members that are back.
-    pub(super) fn reconfigure(&mut self, before: &MeshSettings, after: &MeshSettings, deadline: Instant) {
+    pub(super) fn reconfigure(&mut self, before: &Settings, after: &MeshSettings, deadline: Instant) {
         self.0.retain(|peer, _| !after.members.contains_key(peer));
-        for (&peer, &role) in before.members.iter().filter(|(peer, _)| !after.members.contains_key(peer)) {
-            let keys = before.keys.iter().flatten().copied();
-            let pair_keys = keys.filter(|key| before.pairs.get(key) == Some(&peer)).collect();
-            self.0.insert(peer, Departure { deadline, role, pair_keys, released: BTreeSet::new() });
+        for (&peer, &role) in before.mesh.members.iter().filter(|(peer, _)| !after.members.contains_key(peer))
+        {
+            let address = before.config.node(peer).map(|node| node.address.clone());
+            let keys = before.mesh.keys.iter().flatten().copied();
+            let pair_keys = keys.filter(|key| before.mesh.pairs.get(key) == Some(&peer)).collect();
+            self.0.insert(peer, Departure { deadline, role, address, pair_keys, released: BTreeSet::new() });
         }
+    }
+
+    /// Ends the departures of members that `config` lists at another address. Returns whether any ended.
+    ///
+    /// Such a member has been replaced, so its links lead to the wrong process.
+    pub(super) fn end_replaced(&mut self, config: &Config) -> bool {
+        let count = self.0.len();
+        self.0.retain(|&peer, departure| match (&departure.address, config.node(peer)) {
+            (Some(address), Some(node)) => *address == node.address,
+            _ => true,
+        });
+        self.0.len() < count
     }
 
     pub(super) fn contains(&self, peer: ReplicaId) -> bool {

@@ -853,7 +853,11 @@ impl<D: Driver> Control<D> {
         }
         self.addresses.look_up_all(now);
         if let Some(grace) = self.shared.layer.removal_grace() {
-            self.departures.reconfigure(&previous.mesh, &settings.mesh, now + grace);
+            if self.departures.end_replaced(&settings.config) {
+                // The mesh must see the removal before the addition, or it would keep the old links.
+                self.mesh.reconfigure(self.departures.add_to(&previous.mesh), now, driver.random());
+            }
+            self.departures.reconfigure(&previous, &settings.mesh, now + grace);
             // Only shard 0 emits `Reloaded`, but the layer on every shard must see the new roster.
             (1..self.shared.mailboxes.shard_count()).for_each(|shard| self.shared.mailboxes.wake(shard));
         }

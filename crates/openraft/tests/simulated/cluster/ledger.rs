@@ -33,6 +33,16 @@ pub(super) enum Method {
     Push,
 }
 
+impl Method {
+    fn order(self) -> Option<Order> {
+        match self {
+            Self::SendBulk | Self::RequestBulk | Self::Stream | Self::Push => None,
+            Self::SendUrgent | Self::RequestUrgent => Some(Order::Urgent),
+            _ => Some(Order::Ordinary),
+        }
+    }
+}
+
 /// Items of one order from one replica to another must arrive in the order of their IDs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Order {
@@ -89,7 +99,6 @@ struct Path {
 #[derive(Default)]
 pub(super) struct Ledger {
     has_cuts: bool,
-    has_two_lanes: bool,
     items: Vec<Item>,
     /// By sender and receiver.
     paths: BTreeMap<(ReplicaId, ReplicaId), Path>,
@@ -112,8 +121,8 @@ pub(super) fn payload(id: ItemId, part: usize, len: usize) -> Bytes {
 }
 
 impl Ledger {
-    pub(super) fn new(has_cuts: bool, has_two_lanes: bool) -> Self {
-        Self { has_cuts, has_two_lanes, ..Self::default() }
+    pub(super) fn new(has_cuts: bool) -> Self {
+        Self { has_cuts, ..Self::default() }
     }
 
     /// Records an item that the caller is about to send, with no `await` in between.
@@ -205,7 +214,7 @@ impl Ledger {
         let is_first = delivery.downs_at_arrival.replace(path.downs_at_receiver).is_none();
         self.require(is_first, 21, id, "it has arrived twice");
 
-        if let Some(order) = self.order(item.method)
+        if let Some(order) = item.method.order()
             && let Some(last) = self.path(from, to).last_arrivals.insert(order, id)
         {
             self.require(
@@ -255,7 +264,7 @@ impl Ledger {
 
     /// Returns whether the receiver got a `PeerDown` between the ordinary items before and after a lost one.
     fn is_gap_reported(&self, path: &Path, lost: ItemId) -> bool {
-        let is_ordinary = |id: ItemId| self.order(self.items[id].method) == Some(Order::Ordinary);
+        let is_ordinary = |id: ItemId| self.items[id].method.order() == Some(Order::Ordinary);
         let arrivals = || path.deliveries.iter().filter(|&(&id, _)| is_ordinary(id));
         let before =
             arrivals().filter(|&(&id, _)| id < lost).filter_map(|(_, sent)| sent.downs_at_arrival).max();
@@ -271,15 +280,6 @@ impl Ledger {
     /// Returns a hash of all events and their times.
     pub(super) fn trace_hash(&self) -> u64 {
         self.trace.finish()
-    }
-
-    fn order(&self, method: Method) -> Option<Order> {
-        match method {
-            Method::SendBulk | Method::RequestBulk => None,
-            Method::Stream | Method::Push if self.has_two_lanes => None,
-            Method::SendUrgent | Method::RequestUrgent => Some(Order::Urgent),
-            _ => Some(Order::Ordinary),
-        }
     }
 
     fn path(&mut self, from: ReplicaId, to: ReplicaId) -> &mut Path {

@@ -143,7 +143,7 @@ impl Run {
             .max_message_latency(2 * TICK)
             .simulation_duration(2 * RUN_MAX)
             .build();
-        let ledger = Rc::new(RefCell::new(Ledger::new(has_cuts, has_two_lanes)));
+        let ledger = Rc::new(RefCell::new(Ledger::new(has_cuts)));
         let world = Rc::new(World { ledger, ..World::default() });
         for n in 0..REPLICAS {
             let config = config.clone();

@@ -87,11 +87,7 @@ impl Sender {
                 let id = ledger.borrow_mut().add(item, recipients);
                 let operation = Operation { id, item, peer, ledger: &ledger };
                 let mut call = Box::pin(maybe_done(operation.start(&cluster)));
-                // A message has its place already. A request takes its place at the first poll.
-                let is_message = matches!(item.method, Method::Send | Method::SendUrgent | Method::SendBulk);
-                if !is_message || random.random_ratio(3, 4) {
-                    call.as_mut().now_or_never();
-                }
+                call.as_mut().now_or_never(); // The item takes its place.
                 calls.push(operation.handle(call, random_handling(&mut random)));
             }
             calls.shuffle(&mut random);

@@ -6,7 +6,7 @@ use tokio::task::coop::consume_budget;
 use super::losses::fill;
 use super::*;
 
-/// Longer than a blocking `fsync` usually takes. A waiting sender must keep its place for any length of time.
+/// Longer than a blocking `fsync` usually takes. Later items wait this long for a sender that has a place before them.
 const LATE: Duration = Duration::from_millis(600);
 
 /// Starts two replicas, and waits until the first knows what the second supports.
@@ -91,13 +91,13 @@ fn every_way_of_sending_takes_its_place_in_a_task_without_budget() {
 }
 
 #[test]
-fn message_takes_its_place_when_send_is_called() {
+fn message_takes_its_place_when_its_future_is_first_polled() {
     run(|| async {
         let [(a, _a), (_b, mut incoming)] = introduced(|options| options).await;
         let first = a.send(B, &numbered(0, 8));
         let second = a.send(B, &numbered(1, 8));
         tokio::try_join!(biased; second, first).unwrap();
-        assert_eq!(arrivals(&mut incoming, 2).await, [0, 1]);
+        assert_eq!(arrivals(&mut incoming, 2).await, [1, 0]);
     });
 }
 
@@ -129,6 +129,18 @@ fn sender_that_is_polled_late_does_not_wait_for_the_queue_again() {
         fill(&a, B, 100_000).await;
         yield_now().await; // This renews the task's budget.
         assert!(late.now_or_never().is_some(), "the sender waits behind later messages");
+    });
+}
+
+#[test]
+fn sender_that_is_never_polled_again_does_not_block_the_queue() {
+    run(|| async {
+        let [(a, _a), (_b, mut incoming)] = introduced(|options| options.receive_window(SMALL_WINDOW)).await;
+        let backlog = fill(&a, B, 100_000).await;
+        let _forgotten = polled_once(a.send(B, &numbered(1, 8)));
+        let later = polled_once(a.send(B, &numbered(2, 8)).map(Result::unwrap));
+        let ((), numbers) = tokio::join!(later, arrivals(&mut incoming, backlog + 1));
+        assert_eq!(numbers[backlog], 2);
     });
 }
 

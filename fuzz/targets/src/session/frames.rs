@@ -124,7 +124,7 @@ impl Item {
 pub(super) struct Traffic {
     /// The used credit, in the order of [`SENT`].
     pub(super) totals: [u64; 4],
-    /// The number of items that an application has supplied (M-9).
+    /// The number of items that an application has supplied (M-33).
     pub(super) items: u64,
     /// The session and the ping of the last status.
     pub(super) session: u64,
@@ -157,7 +157,7 @@ impl Traffic {
     fn add_status(&mut self, fields: &Fields) {
         let number = |offset| u64::from_le_bytes(get(fields, offset));
         assert_ne!(number(SESSION), 0, "M-1");
-        assert_eq!((SENT.map(number), number(ITEMS_SENT)), (self.totals, self.items), "M-9");
+        assert_eq!((SENT.map(number), number(ITEMS_SENT)), (self.totals, self.items), "M-34");
         self.restarts += usize::from(![0, number(SESSION)].contains(&self.session));
         (self.session, self.ping) = (number(SESSION), get(fields, PING));
     }
@@ -188,7 +188,7 @@ impl Traffic {
 
     fn add_item(&mut self, class: u8, kind: u8, mark: &[u8], len: usize) {
         let tag = (kind != MESSAGE).then(|| {
-            assert!(mark[8..16] != [0; 8] && mark[21..] == [0; 3], "M-7");
+            assert!(mark[8..16] != [0; 8] && mark[21..] == [0; 3], "the layout of the mark");
             mark[20]
         });
         let (costs_credit, is_counted) = match (kind, tag) {

@@ -73,7 +73,7 @@ impl Process {
         if self.shell.due(around.now) <= around.now {
             self.shell.poll(around.now);
         }
-        // M-8: a renewal that completes during the export closes its lane.
+        // M-30: a renewal that completes during the export closes its lane.
         if self.shell.has_late_link && around.ledger.life(self.shell.id).is_exporting {
             around.ledger.is_calm = false;
         }

@@ -1,4 +1,4 @@
-//! [`Loss`]: the reasons for which a session ends although its link is up (M-10).
+//! [`Loss`]: the reasons for which a session ends although its link is up (M-36).
 
 use replink_transport::SendCause;
 use thiserror::Error;

@@ -171,7 +171,7 @@ impl Calls {
         let has_stream_slot = || {
             let peer_max = match lanes.session(lane).map(Session::peer_limits) {
                 Some(limits) if limits.is_extended => usize::MAX,
-                // M-12: a body waits here until the peer is known, because it would hold up a wait queue.
+                // M-45: a body waits here until the peer is known, because it would hold up a wait queue.
                 Some(limits) if mode == Mode::Push && !limits.lacks_extension => 0,
                 _ => BASIC_STREAMS_MAX,
             };
@@ -290,7 +290,7 @@ impl Calls {
         }
     }
 
-    /// Ends and forgets a call, if it is one. A request that was accepted is still delivered.
+    /// Ends and forgets a call, if it is one (M-47). A request that was accepted is still delivered.
     ///
     /// Returns `true` if no stream and no queue is affected, as for a request that was not needed for a quorum.
     #[inline]
@@ -382,7 +382,7 @@ impl Calls {
                 call.deadline = None;
                 call.wait = Wait::Tracked;
                 let index = if item.tag == Tag::Reply { 0 } else { item.value };
-                // M-7: an empty last part only ends the stream.
+                // M-27: an empty last part only ends the stream.
                 let payload =
                     Some(item.payload).filter(|payload| item.tag != Tag::LastPart || !payload.is_empty());
                 if !streams.handle_part(token, index, payload, cx) {
@@ -590,7 +590,7 @@ impl Call {
     }
 }
 
-/// Stops a stream that the responder has opened for a call that had already ended, or that a predecessor made (M-12).
+/// Stops a stream that the responder has opened for a call that had already ended, or that a predecessor made (M-43).
 fn stop_late_stream(lane: u16, item: &Item, lanes: &mut Lanes, cx: &mut Context) {
     // A responder with the extension got a stop when the call ended, unless this is its first part.
     let is_extended = lanes.session(lane).is_some_and(|session| session.peer_limits().is_extended);

@@ -20,7 +20,7 @@ use crate::{ErrorKind, PeerError};
 /// The window with which a stream starts, in bytes.
 pub(crate) const STREAM_WINDOW: u64 = 256 * 1024;
 
-/// The time after which the reader of a body grants credit for any part that is read. The caller's time limit starts
+/// The time after which the reader of a body grants credit for any part that is read (M-46). The caller's time limit starts
 /// again with each grant, and a quarter of a grown window can take a slow reader much longer.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -256,7 +256,7 @@ impl Streams {
     // Reading.
 
     /// Adds a part or, with `None`, only checks the index of a last part without a payload. Returns `false` if the
-    /// part is out of order or beyond the window, or the stream has ended.
+    /// part is out of order or beyond the window, or the stream has ended (M-42).
     pub(crate) fn handle_part(
         &mut self,
         token: Token,
@@ -336,7 +336,7 @@ impl Streams {
         writer.limit = writer.limit.saturating_add(more.into());
     }
 
-    /// Queues a part or, with `None`, the end of the stream. Ending it again does nothing.
+    /// Queues a part or, with `None`, the end of the stream (M-41). Ending it again does nothing.
     pub(crate) fn poll_write(
         &mut self,
         token: Token,

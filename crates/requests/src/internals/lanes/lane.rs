@@ -20,7 +20,7 @@ pub(crate) struct Lane {
     /// Links that are up while the session's link is still closing, oldest first.
     next_links: Vec<Transmitter>,
     history: History,
-    /// Whether the next session must announce the end of the last one (M-10).
+    /// Whether the next session must announce the end of the last one (M-37).
     announces_loss: bool,
     was_peers_main: bool,
 }
@@ -93,7 +93,7 @@ impl Lane {
         Some(session)
     }
 
-    /// Returns whether the peer's ordered items used this lane, in the last ended session that had a status (M-10).
+    /// Returns whether the peer's ordered items used this lane, in the last ended session that had a status (M-38).
     pub(crate) fn was_peers_main(&self) -> bool {
         self.was_peers_main
     }
@@ -170,7 +170,7 @@ impl Lane {
         self.session().is_some_and(|session| session.would_lose_in_hand_off(&self.credit))
     }
 
-    /// Returns whether the peer would learn of any loss on this lane if the link went to a successor now.
+    /// Returns whether the peer would learn of any loss on this lane if the link went to a successor now (M-30).
     pub(crate) fn is_exportable(&self) -> bool {
         self.next_links.is_empty() && self.session().is_none_or(Session::is_announced)
     }

@@ -17,7 +17,7 @@ use crate::ErrorKind;
 
 pub(crate) use lane::Lane;
 
-/// The lane that carries bulk and streams if it is up and lane 0 is the main lane.
+/// The lane that carries bulk and streams if it is up and lane 0 is the main lane (M-19).
 const BULK_LANE: u16 = 1;
 
 /// The state of a sender that can wait for a full queue. Pass the same one to each attempt, and to

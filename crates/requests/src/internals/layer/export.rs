@@ -1,4 +1,4 @@
-//! [`Export`]: prepares the links of one peer for a successor (M-8).
+//! [`Export`]: prepares the links of one peer for a successor (M-29, M-30).
 //!
 //! The successor inherits the links, but none of the layer's state. Whatever the pause has not finished must therefore
 //! end now, and the peer must learn of each loss from this process.

@@ -94,7 +94,7 @@ impl<'a> Intake<'a> {
         if !lane.count_received(self.class, &item) {
             return;
         }
-        // M-5: the node has checked only the commands of plain frames.
+        // M-24: the node has checked only the commands of plain frames.
         if self.permitted != Some(kind) && !cx.host().permits(peer, kind.command()) {
             return self.log_denial(kind, cx);
         }

@@ -31,7 +31,7 @@ pub(crate) struct Peer {
     drain: Drain,
     pacer: Pacer,
     /// The position of the lane that is flushed first. It follows the last that sent bulk, so that the lanes share the
-    /// pacer's allowance (M-15).
+    /// pacer's allowance (M-52).
     first_lane: usize,
     loss_log: Throttle,
     denial_log: Throttle,
@@ -172,7 +172,7 @@ impl Peer {
         } else if has_messages_at_risk && !is_stopping && self.is_member() {
             self.restart_session(cx.main_lane(), Loss::Lane(index), cx, now);
         } else if was_peers_main && !is_stopping && !has_peer_left {
-            self.report_reconnect(0, cx); // M-10: the peer has more shards, and one of them has reported this.
+            self.report_reconnect(0, cx); // M-38: the peer has more shards, and one of them has reported this.
         }
         if let Some(link) = next_link {
             self.handle_up(index, link, cx, now);

@@ -1,4 +1,4 @@
-//! Flow control between two sessions (M-4).
+//! Flow control between two sessions (M-4, M-20, M-21).
 //!
 //! A receiver never stops reading a link, because replies to its own requests arrive there too. It limits the
 //! sender with credit instead. Both ends count the same running totals, and the receiver announces the total
@@ -26,7 +26,7 @@ pub(crate) struct ReceiveCredit {
     /// The limits in the last status.
     announced: Totals,
     /// Whether the session is measuring the round trip of a new link. A pong that waits behind a whole window of pieces
-    /// would make the path look long, and double that window. The sender therefore gets one piece at a time (M-14).
+    /// would make the path look long, and double that window. The sender therefore gets one piece at a time (M-48).
     is_measuring: bool,
 }
 
@@ -86,7 +86,7 @@ impl ReceiveCredit {
         self.has_grown(account)
     }
 
-    /// Returns whether more is queued than a sender that obeys its limits can cause.
+    /// Returns whether more is queued than a sender that obeys its limits can cause (M-22).
     pub(crate) fn is_overrun(&self, account: Account, payload_max: usize) -> bool {
         let (_, window_max) = self.bounds[account as usize];
         self.queued[account] > window_max.saturating_add(INITIAL_CREDIT + payload_max as u64)
@@ -108,7 +108,7 @@ impl ReceiveCredit {
         Account::ALL.into_iter().any(|account| self.has_grown(account))
     }
 
-    /// Tunes the windows, and returns the limits for a status.
+    /// Tunes the windows, and returns the limits for a status (M-14, M-21).
     pub(crate) fn announce(&mut self, round_trip: Option<Duration>, now: Instant) -> Totals {
         for account in Account::ALL {
             if let Some(round_trip) = round_trip.filter(|_| !self.is_measuring && self.has_grown(account)) {

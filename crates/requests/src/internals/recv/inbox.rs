@@ -40,7 +40,7 @@ enum Next {
     Event,
 }
 
-/// Serves the peers in turn, one entry at a time. Urgent items have turns of their own, which come first.
+/// Serves the peers in turn, one entry at a time (M-53). Urgent items have turns of their own, which come first.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     /// Indexed by replica ID.
@@ -172,7 +172,7 @@ impl Inbox {
     }
 }
 
-/// The entries of one peer. No item passes a link event in either direction.
+/// The entries of one peer (M-54). No item passes a link event in either direction.
 #[derive(Debug, Default)]
 struct PeerInbox {
     /// Indexed by [`Class`].

@@ -15,7 +15,7 @@ pub(crate) enum Assembled {
     /// More pieces follow, or the sender starts the item again.
     Incomplete,
     Complete(Item),
-    /// This was the last piece of an item that is too large, or whose earlier pieces went to another session.
+    /// This was the last piece of an item that is too large, or whose earlier pieces went to another session (M-25).
     Lost,
 }
 

@@ -43,7 +43,7 @@ impl QueueId {
         }
     }
 
-    /// Returns the class of this queue's frames.
+    /// Returns the class of this queue's frames (M-32).
     #[inline]
     fn class(self, support: Support) -> Class {
         match self {
@@ -80,9 +80,9 @@ pub(crate) struct Outbox {
     bulk_items: FairShare<2>,
     credit: SendCredit,
     /// Whether this end is handing off too, and the peer has the extension. If both ends kept their messages for the
-    /// other's successor, neither would ever drain (M-8).
+    /// other's successor, neither would ever drain (M-51).
     cannot_await_successor: bool,
-    /// The number of counted items that have become frames (M-9).
+    /// The number of counted items that have become frames (M-33).
     items_sent: u64,
     /// The requests for a stream that went out with a window in parts.
     windowed_by_parts: Vec<Token>,
@@ -174,7 +174,7 @@ impl Outbox {
         self.transfer.is_some()
     }
 
-    /// Sends the current item from its first piece again, because the peer has lost the earlier ones (M-6).
+    /// Sends the current item from its first piece again, because the peer has lost the earlier ones (M-26).
     pub(crate) fn restart_transfer(&mut self) {
         self.transfer = None;
     }
@@ -356,7 +356,7 @@ impl Outbox {
         Ok(is_sendable)
     }
 
-    /// Returns whether the peer's credit and state allow `item` (M-2, M-4, M-8).
+    /// Returns whether the peer's credit and state allow `item` (M-2, M-18, M-20, M-28).
     #[inline]
     fn may_send(&self, id: QueueId, item: &Item, support: Support) -> bool {
         let account = id.class(support).into();

@@ -1,4 +1,4 @@
-//! [`Pacer`]: one peer's share of the node's rate limit for bulk traffic (M-15).
+//! [`Pacer`]: one peer's share of the node's rate limit for bulk traffic (M-52).
 //!
 //! The node's time is divided into slots, and each slot is worth its share of the rate. A peer with bulk to send
 //! reserves the next free slot, and only one at a time. Busy peers therefore take turns, whichever shard has them.

@@ -84,7 +84,7 @@ pub(crate) struct PeerLimits {
 }
 
 impl PeerLimits {
-    /// Returns whether an item must wait for the peer's first status, which has its limits (M-2). `request` is `None`
+    /// Returns whether an item must wait for the peer's first status, which has its limits (M-18). `request` is `None`
     /// for any other item.
     #[inline]
     pub(crate) fn holds(self, cost: u64, request: Option<&Item>) -> bool {

@@ -36,7 +36,7 @@ pub(crate) enum Continuity {
     Restarted { unconfirmed: u64 },
 }
 
-/// The flags of a status. A change of any makes a status due (M-1).
+/// The flags of a status. A change of any makes a status due (M-16).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Flags {
     handing_off: bool,
@@ -55,7 +55,7 @@ enum HandOffFlag {
     Clear,
 }
 
-/// What the peer has confirmed, in units of `Outbox::items_sent` (M-9).
+/// What the peer has confirmed, in units of `Outbox::items_sent` (M-11).
 #[derive(Debug, Default)]
 struct Receipts {
     confirmed: u64,
@@ -68,7 +68,7 @@ struct Receipts {
 pub(crate) struct Session {
     id: u64,
     is_main_lane: bool,
-    /// The ID of a session whose last status is still to be sent (M-10).
+    /// The ID of a session whose last status is still to be sent (M-35).
     ended_id: Option<u64>,
     transmitter: Transmitter,
     outbox: Outbox,
@@ -78,7 +78,7 @@ pub(crate) struct Session {
     reassembly: Reassembly,
     /// The number of counted items from the peer, in the peer's numbering.
     items_received: u64,
-    /// The last count that may be confirmed, once a message of a removed peer has been refused (M-11).
+    /// The last count that may be confirmed, once a message of a removed peer has been refused (M-40).
     confirmable: Option<u64>,
     /// The flags of the last status, or `None` if another is due whatever its flags.
     announced: Option<Flags>,
@@ -162,7 +162,7 @@ impl Session {
         self.hand_off_flag != HandOffFlag::Clear
     }
 
-    /// Returns the largest payload that both the link and the peer accept.
+    /// Returns the largest payload that both the link and the peer accept (M-31).
     #[inline]
     pub(crate) fn payload_max(&self) -> usize {
         let own = self.transmitter.payload_max();
@@ -238,7 +238,7 @@ impl Session {
         *confirmed >= *awaited.get_or_insert(self.outbox.items_sent())
     }
 
-    /// Counts what the socket has taken as received, if the peer confirms nothing itself.
+    /// Counts what the socket has taken as received, if the peer confirms nothing itself (M-50).
     pub(crate) fn confirm_written(&mut self) {
         if self.remote.lacks_extension() && self.transmitter.is_written() {
             self.receipts.confirmed = self.outbox.items_sent();
@@ -259,7 +259,7 @@ impl Session {
         self.receipts.has_carried_message && may_be_in_flight || is_changing_hands
     }
 
-    /// Returns whether the peer sends only frames that any successor understands (M-8).
+    /// Returns whether the peer sends only frames that any successor understands (M-28).
     pub(crate) fn is_peer_ready_for_hand_off(&self) -> bool {
         match self.remote.status() {
             Some(status) => status.ready_for_hand_off && self.hand_off_flag == HandOffFlag::Set,
@@ -279,7 +279,7 @@ impl Session {
 
     /// Returns whether a hand-off now would lose an item in either direction.
     pub(crate) fn would_lose_in_hand_off(&self, credit: &ReceiveCredit) -> bool {
-        // M-6: a peer that lacks the credit to finish its item sends it again to the successor.
+        // M-29: a peer that lacks the credit to finish its item sends it again to the successor.
         let finishable = credit.outstanding(Account::Pieces).saturating_add(CHUNK_SIZE as u64);
         self.outbox.counted() > 0 || (1..=finishable).contains(&(self.reassembly.missing() as u64))
     }
@@ -375,7 +375,7 @@ impl Session {
         now: Instant,
     ) -> Result<(), Loss> {
         if let Some(session) = self.ended_id.take() {
-            // M-10: without an echo, this status confirms nothing and changes no limit.
+            // M-35: without an echo, this status confirms nothing and changes no limit.
             let last = Status { session, echo: 0, ..self.status(Flags::default(), Totals::default(), 0) };
             self.transmitter.send(last.encode(cx.cluster()), cx)?;
             if !self.transmitter.is_open() {
@@ -422,7 +422,7 @@ impl Session {
 
     // Receiving.
 
-    /// Handles a status. Fails if it shows that items are missing.
+    /// Handles a status (M-34). Fails if it shows that items are missing.
     pub(crate) fn handle_status(
         &mut self,
         status: Status,
@@ -433,7 +433,7 @@ impl Session {
         self.remote = Remote::Known(status);
         let items_sent = status.extension.map(|extension| extension.items_sent);
         let is_new = previous.is_none_or(|previous| previous.session != status.session);
-        // M-9: `sent` covers exactly the frames before the status.
+        // M-23: `sent` covers exactly the frames before the status.
         let has_gap = !is_new
             && (status.sent != credit.received()
                 || items_sent.is_some_and(|sent| sent != self.items_received));
@@ -445,13 +445,13 @@ impl Session {
             None => Continuity::Unchanged,
             Some(previous) => self.handle_new_session(previous.handing_off),
         };
-        // A change of the flag makes a status due even if it changes back before the next flush (M-8).
+        // A change of the flag makes a status due even if it changes back before the next flush (M-16).
         let asks_for =
             |status: &Status| (status.session, status.handing_off, status.extension.map(|e| e.ping));
         if previous.as_ref().map(asks_for) != Some(asks_for(&status)) {
             self.announced = None;
         }
-        // M-6: a peer that has just learned of this session starts its item again, or has discarded it.
+        // M-26: a peer that has just learned of this session starts its item again, or has discarded it.
         let is_first_echo =
             status.echo == self.id && previous.is_none_or(|previous| previous.echo != self.id);
         if is_first_echo && status.extension.is_some() {
@@ -463,7 +463,7 @@ impl Session {
         if has_gap { Err(Loss::Gap) } else { Ok(continuity) }
     }
 
-    /// Handles a change of the peer's session ID (M-3, M-6).
+    /// Handles a change of the peer's session ID (M-3, M-26).
     fn handle_new_session(&mut self, was_handing_off: bool) -> Continuity {
         self.reassembly = Reassembly::default();
         self.outbox.restart_transfer();
@@ -510,7 +510,7 @@ impl Session {
         }
     }
 
-    /// Counts an item that has arrived, whether or not it is delivered (M-4, M-9).
+    /// Counts an item that has arrived, whether or not it is delivered (M-33).
     #[inline]
     pub(crate) fn count_received(&mut self, class: Class, tag: Tag, len: usize, credit: &mut ReceiveCredit) {
         self.items_received = self.items_received.wrapping_add(tag.is_counted().into());

@@ -1,4 +1,4 @@
-//! [`Probe`]: asks the peer for a status, to learn what it has received and how long a round trip takes (M-9).
+//! [`Probe`]: asks the peer for a status, to learn what it has received and how long a round trip takes (M-11, M-16).
 
 use std::time::{Duration, Instant};
 

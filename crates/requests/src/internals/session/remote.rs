@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::internals::wire::{Extension, Status, Support};
 
-/// How long a session waits for the peer's first status before it sends without one.
+/// How long a session waits for the peer's first status before it sends without one (M-18).
 const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 /// What preceded a session on its lane.
@@ -61,16 +61,16 @@ impl Remote {
         }
     }
 
-    /// Returns whether the peer is known to lack the extension. A silent one may only be slow (M-11, M-12).
+    /// Returns whether the peer is known to lack the extension. A silent one may only be slow (M-45, M-50).
     #[inline]
     pub(crate) fn lacks_extension(&self) -> bool {
         matches!(self, Self::Plain | Self::Known(Status { extension: None, .. }))
     }
 
-    /// Handles a request or reply. Unless a status precedes it, the peer is plain.
+    /// Handles a request or reply. Unless a status precedes it, the peer is plain (M-17).
     ///
     /// There are two exceptions, in which the peer's session has begun on an earlier link. This process may have
-    /// inherited the link (M-8). Or the peer has completed a renewal that this end saw fail.
+    /// inherited the link (M-28). Or the peer has completed a renewal that this end saw fail.
     #[inline]
     pub(crate) fn handle_marked_item(&mut self) {
         if matches!(self, Self::Silent | Self::Awaited { history: History::Unknown, .. }) {

@@ -88,7 +88,7 @@ pub(crate) struct Status {
     pub(crate) handing_off: bool,
     /// The sender has seen `handing_off`, and sends only plain frames from now on.
     pub(crate) ready_for_hand_off: bool,
-    /// `None` if the sender knows only M-1 to M-8.
+    /// `None` if the sender lacks the extension (M-9).
     pub(crate) extension: Option<Extension>,
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Extension {
     pub(crate) items_sent: u64,
     /// The count of the session that `echo` names.
     pub(crate) items_received: u64,
-    /// The sender has removed the recipient from its roster (M-11).
+    /// The sender has removed the recipient from its roster (M-39).
     pub(crate) refusing: bool,
     /// Whether the sender's ordered items use this lane.
     pub(crate) is_main_lane: bool,

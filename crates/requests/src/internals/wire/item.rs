@@ -11,7 +11,7 @@ pub const COMMAND: Command = Command(247);
 /// M-4: the credit that an item costs in addition to its payload. It covers the receiver's bookkeeping.
 pub(crate) const ITEM_COST: u64 = 64;
 
-/// The window in parts, for a responder without the extension.
+/// The window in parts, for a responder without the extension (M-44).
 pub(crate) const PART_WINDOW: u32 = 8;
 
 /// What a request streams.
@@ -135,7 +135,7 @@ impl Tag {
         )
     }
 
-    /// Returns whether an application has supplied the item. Both ends count those (M-9).
+    /// Returns whether an application has supplied the item. Both ends count those (M-33).
     #[inline]
     pub(crate) fn is_counted(self) -> bool {
         self.costs_credit()

@@ -147,9 +147,9 @@ reviewed:
 release-check: reviewed features msrv packages docs-rs
     ! grep -n '^repository = "https://example' Cargo.toml
 
-# Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 12 minutes. See --help, or try: just workloads quorum --rounds 5
+# Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 15 minutes. See --help, or try: just workloads quorum --rounds 5
 workloads *options:
-    cargo run --profile default-release -p replink-workloads -- {{options}}
+    cargo run --profile default-release -p replink-workloads --features aws-lc -- {{options}}
 
 # Compare `replink bench` at a revision with the working tree, in alternating rounds: just bench-against main
 bench-against rev seconds="4" drivers="blocking,poll,io_uring":

@@ -39,6 +39,24 @@ impl Workload {
     pub(crate) fn is_distant(self) -> bool {
         matches!(self, Self::DistantReply { .. } | Self::DistantBulk)
     }
+
+    /// Describes the parameters.
+    pub(crate) fn label(self) -> String {
+        let bytes = |size: usize| match size {
+            _ if size.is_multiple_of(1 << 20) => format!("{} MiB", size >> 20),
+            _ if size.is_multiple_of(1 << 10) => format!("{} KiB", size >> 10),
+            _ => format!("{size} B"),
+        };
+        match self {
+            Self::Stream { size } => bytes(size),
+            Self::Quorum { size, in_flight } => format!("{}, {in_flight} in flight", bytes(size)),
+            Self::Request { in_flight } => format!("{}, {in_flight} in flight", bytes(REQUEST_SIZE)),
+            Self::DistantReply { size } => format!("{} parts", bytes(size)),
+            Self::Bulk { lanes: 1 } | Self::DistantBulk => "1 lane".to_owned(),
+            Self::Bulk { lanes } => format!("{lanes} lanes"),
+            Self::Idle => "idle".to_owned(),
+        }
+    }
 }
 
 pub(crate) const REQUEST_SIZE: usize = 128;
@@ -51,6 +69,8 @@ pub(crate) const IDLE_LINKS: u16 = 100;
 pub(crate) enum Contender {
     /// replink's async API
     Async,
+    /// The async API on multi-thread runtimes
+    AsyncThreads,
     /// replink's shard API
     Shard,
     /// The shard API, with a leader that proposes once per poll instead of after each acknowledgement
@@ -59,8 +79,10 @@ pub(crate) enum Contender {
     Messenger,
     /// tokio-rustls with its default cipher and buffers
     Rustls,
-    /// tokio-rustls with AES-128-GCM and large buffers, the base of all ratios
+    /// tokio-rustls with AES-128-GCM and large buffers, the base of the ratios
     RustlsTuned,
+    /// The tuned tokio-rustls on multi-thread runtimes, the base of `async-threads`
+    RustlsThreads,
     /// tonic over TLS, with a unary call for each request
     Tonic,
     /// tonic over TLS, with one bidirectional stream
@@ -75,16 +97,22 @@ impl Contender {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Async => "replink, async API",
+            Self::AsyncThreads => "replink, async API, multi-thread",
             Self::Shard => "replink, shard API",
             Self::ShardBatched => "replink, shard API, batched",
             Self::Messenger => "replink, message layer on a shard",
             Self::Rustls => "tokio-rustls",
             Self::RustlsTuned => "tokio-rustls, tuned",
+            Self::RustlsThreads => "tokio-rustls, tuned, multi-thread",
             Self::Tonic => "tonic, unary",
             Self::TonicStream => "tonic, one stream",
             Self::Quinn => "quinn",
             Self::Tcp => "raw TCP",
         }
+    }
+
+    pub(crate) fn is_multi_thread(self) -> bool {
+        matches!(self, Self::AsyncThreads | Self::RustlsThreads)
     }
 
     pub(crate) fn supports(self, workload: Workload) -> bool {
@@ -93,7 +121,7 @@ impl Contender {
             Self::Async | Self::Rustls | Self::RustlsTuned => workload != Idle,
             Self::Shard => matches!(workload, Stream { .. } | Quorum { .. } | Bulk { .. } | Idle),
             Self::ShardBatched => matches!(workload, Quorum { .. }),
-            Self::Messenger | Self::TonicStream => {
+            Self::AsyncThreads | Self::RustlsThreads | Self::Messenger | Self::TonicStream => {
                 matches!(workload, Stream { .. } | Quorum { .. } | Request { .. })
             }
             Self::Tonic => matches!(workload, Request { .. }),

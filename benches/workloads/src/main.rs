@@ -4,29 +4,37 @@
 //! own, so that no contender inherits another's heap, threads or sockets. A *round* runs every window once.
 //! Ratios compare windows of the same round, so a temporary slowdown of the machine affects both sides.
 //!
-//! The parent process is `options`, `rounds` and `report`. It passes a [`job::Job`] to each child, which runs
-//! `window` and prints a [`job::Outcome`].
+//! The parent process runs `rounds`. It passes a [`job::Job`] to each child, which runs `window` and prints a
+//! [`job::Outcome`]. The parent then prints the `report`, and can write it to `pages` and draw a `chart`.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
 #![allow(clippy::cast_precision_loss, reason = "measurements are approximate")]
 
+mod chart;
 mod contenders;
 mod delay_line;
 mod job;
 mod meter;
 mod network;
 mod options;
+mod pages;
 mod quorum;
+mod ratios;
 mod report;
 mod rounds;
+mod summary;
 mod testbed;
 mod window;
+
+use std::fs;
 
 use anyhow::{Context, Result};
 use clap::Parser;
 
 use crate::network::ShapedLink;
 use crate::options::Options;
+use crate::rounds::Series;
+use crate::summary::Summary;
 
 fn main() -> Result<()> {
     let options = Options::parse();
@@ -37,8 +45,25 @@ fn main() -> Result<()> {
     } else if options.probe_delay_line {
         ShapedLink::with_delay()?;
     } else {
-        let series = rounds::run(&options)?;
-        print!("{}", report::render(&options, &series));
+        publish(&options, &rounds::run(&options)?)?;
+    }
+    Ok(())
+}
+
+fn publish(options: &Options, all: &[Series]) -> Result<()> {
+    // Print first, so that an error in a file does not lose the results.
+    let sections = report::render(options, all);
+    let texts: Vec<_> = sections.iter().map(|section| section.text.as_str()).collect();
+    print!("{}", texts.join("\n"));
+
+    for page in &options.update {
+        pages::update(page, &sections)?;
+    }
+    if let Some(path) = &options.chart {
+        let summary =
+            Summary::of(all).context("the chart needs replink and tokio-rustls on a loopback workload")?;
+        fs::write(path, chart::render(&summary))
+            .with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }

@@ -46,7 +46,7 @@ impl Meter {
         self.progress.0.load(Relaxed)
     }
 
-    /// Adds one to the progress. Only one thread may call this, which saves an atomic read-modify-write.
+    /// Adds one to the progress. Only one thread at a time may call this, which saves an atomic read-modify-write.
     #[inline]
     pub(crate) fn advance(&self) {
         self.progress.0.store(self.progress() + 1, Relaxed);
@@ -71,7 +71,8 @@ impl Meter {
     /// Counts a commit or a reply. Records the time since `start`, unless the window is warming up or has ended.
     #[inline]
     pub(crate) fn complete(&self, start: Option<Instant>) {
-        self.advance();
+        // On a multi-thread runtime, several callers complete requests at the same time.
+        self.progress.0.fetch_add(1, Relaxed);
         if let Some(start) = start
             && self.recording.load(Relaxed)
         {

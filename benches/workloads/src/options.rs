@@ -22,7 +22,7 @@ pub(crate) struct Options {
         short,
         long,
         value_delimiter = ',',
-        default_value = "async,messenger,shard,rustls-tuned,tonic,tonic-stream,quinn,tcp"
+        default_value = "async,messenger,shard,rustls-tuned,async-threads,rustls-threads,tonic,tonic-stream,quinn,tcp"
     )]
     pub(crate) contenders: Vec<Contender>,
     /// Message sizes [default: 64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 4KiB,64KiB for distance]
@@ -58,6 +58,12 @@ pub(crate) struct Options {
     /// Another build of this program, whose shard API is measured as an extra contender
     #[arg(long)]
     pub(crate) baseline: Option<PathBuf>,
+    /// Draws the summary into this SVG file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) chart: Option<PathBuf>,
+    /// Replaces the tables between the `<!-- workloads: ... -->` lines of these Markdown files
+    #[arg(long, value_name = "FILES", value_delimiter = ',')]
+    pub(crate) update: Vec<PathBuf>,
     /// Runs one window. The parent process passes this to its children
     #[arg(long, hide = true)]
     pub(crate) job: Option<String>,

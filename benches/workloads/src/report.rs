@@ -2,13 +2,25 @@
 
 use std::{fs, iter, thread};
 
-use crate::delay_line::ROUND_TRIP;
-use crate::job::{Contender, Driver, IDLE_LINKS, Outcome, REQUEST_SIZE, Workload};
-use crate::options::Options;
-use crate::rounds::{Series, is_disturbed};
+use replink_benches::Spread;
 
-/// Returns a description of the run, followed by the tables of every workload in `all`.
-pub(crate) fn render(options: &Options, all: &[Series]) -> String {
+use crate::contenders::TLS_PROVIDER;
+use crate::delay_line::ROUND_TRIP;
+use crate::job::{Contender, Driver, IDLE_LINKS, Outcome, Workload};
+use crate::options::Options;
+use crate::ratios;
+use crate::rounds::{Series, is_disturbed};
+use crate::summary::{COLUMNS, Summary};
+
+/// A part of the report.
+pub(crate) struct Section {
+    /// The name by which a [page](crate::pages) includes this section.
+    pub(crate) name: &'static str,
+    pub(crate) text: String,
+}
+
+/// Returns a description of the run, a summary, and the tables of every workload in `all`.
+pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
     let select = |wanted: fn(Workload) -> bool| -> Vec<_> {
         all.iter().filter(|series| wanted(series.job.workload)).collect()
     };
@@ -22,20 +34,42 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> String {
         let (p50, p99) = (median_of(series, |outcome| outcome.p50), median_of(series, |outcome| outcome.p99));
         format!("{} / {}", number(p50 * 1e6), number(p99 * 1e6))
     };
-    let tables = [
-        grid("Stream", &streams, rate),
-        grid("CPU µs per message", &streams, cpu),
-        grid("Commits", &quorums, rate),
-        grid("Commit p50 / p99, µs", &quorums, latency),
-        grid("Requests", &requests, rate),
-        grid("Request p50 / p99, µs", &requests, latency),
-        bulk(&select(|workload| matches!(workload, Workload::Bulk { .. })), all),
-        grid(&format!("Streamed reply, {} ms round trip", ROUND_TRIP.as_millis()), &replies, rate),
-        distant_bulk(&select(|workload| workload == Workload::DistantBulk), all),
-        idle(&select(|workload| workload == Workload::Idle)),
+    let shaped = select(|workload| matches!(workload, Workload::Bulk { .. }));
+    let distant_replies =
+        grid(&format!("Streamed reply, {} ms round trip", ROUND_TRIP.as_millis()), &replies, rate);
+    let distant = select(|workload| workload == Workload::DistantBulk);
+    let sections = [
+        section("method", [Some(preamble(options, all))]),
+        section("summary", [summary(all)]),
+        section("streams", [grid("Stream", &streams, rate), grid("CPU µs per message", &streams, cpu)]),
+        section(
+            "commits",
+            [grid("Commits", &quorums, rate), grid("Commit p50 / p99, µs", &quorums, latency)],
+        ),
+        section(
+            "requests",
+            [grid("Requests", &requests, rate), grid("Request p50 / p99, µs", &requests, latency)],
+        ),
+        section("bulk", [bulk(&shaped, all)]),
+        section("distance", [distant_replies, distant_bulk(&distant, all)]),
+        section("idle", [idle(&select(|workload| workload == Workload::Idle))]),
     ];
-    let parts: Vec<_> = iter::once(preamble(options, all)).chain(tables.into_iter().flatten()).collect();
-    parts.join("\n")
+    sections.into_iter().flatten().collect()
+}
+
+/// Returns `None` if all `parts` are missing.
+fn section(name: &'static str, parts: impl IntoIterator<Item = Option<String>>) -> Option<Section> {
+    let parts: Vec<_> = parts.into_iter().flatten().collect();
+    (!parts.is_empty()).then(|| Section { name, text: parts.join("\n") })
+}
+
+fn summary(all: &[Series]) -> Option<String> {
+    let summary = Summary::of(all)?;
+    let title = format!("Rate relative to {}", summary.base);
+    let header: Vec<_> = iter::once(title.as_str()).chain(COLUMNS.map(|column| column.title)).collect();
+    let cell = |ratio: Option<f64>| ratio.map(|ratio| format!("{ratio:.2}×")).unwrap_or_default();
+    let rows = summary.rows.into_iter();
+    table(&header, rows.map(|row| iter::once(row.label).chain(row.ratios.map(cell)).collect()))
 }
 
 fn preamble(options: &Options, all: &[Series]) -> String {
@@ -56,11 +90,12 @@ fn preamble(options: &Options, all: &[Series]) -> String {
         let length = humantime::format_duration(series.job.length);
         format!("At a distance, medians of {} rounds with {length} windows.\n", series.outcomes.len())
     });
-    let base = base(all).map(|base| format!("Ratios are to {}.\n", base.name()));
+    let base = ratios::base(all).map(|base| format!("Ratios are to {}. ", base.name()));
     let notes: String = distance.into_iter().chain(base).collect();
     format!(
         "{model}, {cores} cores, Linux {}. Medians of {} rounds with {} windows{settings}.\n\
-         {notes}Other processes disturbed {disturbed} of {} windows.\n",
+         {notes}TLS and QUIC use {TLS_PROVIDER}.\n\
+         Other processes disturbed {disturbed} of {} windows.\n",
         kernel.trim(),
         options.rounds,
         humantime::format_duration(options.window),
@@ -87,7 +122,7 @@ fn rate(series: &Series, all: &[Series]) -> String {
 /// Returns a table with a row per contender and a column per workload.
 fn grid(title: &str, series: &[&Series], cell: impl Fn(&Series) -> String) -> Option<String> {
     let columns: Vec<_> = series.chunk_by(|a, b| a.job.workload == b.job.workload).collect();
-    let labels: Vec<_> = columns.iter().map(|column| label(column[0].job.workload)).collect();
+    let labels: Vec<_> = columns.iter().map(|column| column[0].job.workload.label()).collect();
     let header: Vec<_> = iter::once(title).chain(labels.iter().map(String::as_str)).collect();
     let rows = columns.first()?.iter().enumerate().map(|(row, first)| {
         iter::once(first.name.clone()).chain(columns.iter().map(|column| cell(column[row]))).collect()
@@ -99,7 +134,7 @@ fn bulk(series: &[&Series], all: &[Series]) -> Option<String> {
     let rows = series.iter().map(|series| {
         let p50 = Spread::of(series.outcomes.iter().map(|outcome| outcome.p50 * 1e3));
         vec![
-            format!("{}, {}", series.name, label(series.job.workload)),
+            format!("{}, {}", series.name, series.job.workload.label()),
             format!("{} ({}–{})", number(p50.median), number(p50.lowest), number(p50.highest)),
             ratio(series, all, |outcome| outcome.p50).unwrap_or_default(),
             number(median_of(series, |outcome| outcome.p99) * 1e3),
@@ -154,35 +189,9 @@ fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Option<Str
     (!rows.is_empty()).then(|| format!("| {} |\n|---|{rule}\n{}", header.join(" | "), rows.concat()))
 }
 
-fn label(workload: Workload) -> String {
-    let bytes = |size: usize| match size {
-        _ if size.is_multiple_of(1 << 20) => format!("{} MiB", size >> 20),
-        _ if size.is_multiple_of(1 << 10) => format!("{} KiB", size >> 10),
-        _ => format!("{size} B"),
-    };
-    match workload {
-        Workload::Stream { size } => bytes(size),
-        Workload::Quorum { size, in_flight } => format!("{}, {in_flight} in flight", bytes(size)),
-        Workload::Request { in_flight } => format!("{}, {in_flight} in flight", bytes(REQUEST_SIZE)),
-        Workload::DistantReply { size } => format!("{} parts", bytes(size)),
-        Workload::Bulk { lanes: 1 } | Workload::DistantBulk => "1 lane".to_owned(),
-        Workload::Bulk { lanes } => format!("{lanes} lanes"),
-        Workload::Idle => "idle".to_owned(),
-    }
-}
-
-/// Returns the base of the ratios: the tuned tokio-rustls, or the untuned one if only that was measured.
-fn base(all: &[Series]) -> Option<Contender> {
-    let was_measured = |contender: &Contender| all.iter().any(|series| series.job.contender == *contender);
-    [Contender::RustlsTuned, Contender::Rustls].into_iter().find(was_measured)
-}
-
-/// Formats the per-round ratios of `series` to the [`base`]. Returns `None` for the base itself, and if there is none.
+/// Formats the [ratios](ratios::of) of `series`, if it has any.
 fn ratio(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<String> {
-    let base = base(all).filter(|&base| base != series.job.contender)?;
-    let is_base = |s: &&Series| s.job.contender == base && s.job.workload == series.job.workload;
-    let rounds = iter::zip(&series.outcomes, &all.iter().find(is_base)?.outcomes);
-    let Spread { lowest, median, highest } = Spread::of(rounds.map(|(own, base)| figure(own) / figure(base)));
+    let Spread { lowest, median, highest } = ratios::of(series, all, figure)?;
     Some(format!("**{median:.2}×** ({lowest:.2}–{highest:.2})"))
 }
 
@@ -198,23 +207,6 @@ fn median_of(series: &Series, figure: fn(&Outcome) -> f64) -> f64 {
 fn number(value: f64) -> String {
     let decimals = usize::from(value < 100.0) + usize::from(value < 10.0);
     format!("{value:.decimals$}")
-}
-
-struct Spread {
-    lowest: f64,
-    median: f64,
-    highest: f64,
-}
-
-impl Spread {
-    /// Summarizes at least one value.
-    fn of(values: impl Iterator<Item = f64>) -> Self {
-        let mut sorted: Vec<_> = values.collect();
-        sorted.sort_by(f64::total_cmp);
-        let last = sorted.len() - 1;
-        let median = f64::midpoint(sorted[last / 2], sorted[sorted.len() / 2]);
-        Self { lowest: sorted[0], median, highest: sorted[last] }
-    }
 }
 
 #[cfg(test)]
@@ -237,6 +229,11 @@ mod tests {
         }
     }
 
+    fn text(name: &str, all: &[Series]) -> String {
+        let sections = render(&Options::parse_from(["workloads"]), all);
+        sections.into_iter().find(|section| section.name == name).unwrap().text
+    }
+
     #[test]
     fn ratios_pair_windows_of_the_same_round_and_workload() {
         let all = [
@@ -250,7 +247,19 @@ mod tests {
             |---|---:|---:|\n\
             | replink, shard API | 6.00 M/s, **1.00×** (0.25–3.00) | 4.10 GB/s, **2.00×** (2.00–2.00) |\n\
             | tokio-rustls | 4.00 M/s | 2.05 GB/s |\n";
-        let report = render(&Options::parse_from(["workloads"]), &all);
+        let report = text("streams", &all);
         assert!(report.contains(expected), "{report}");
+    }
+
+    #[test]
+    fn the_summary_compares_runtimes_of_the_same_kind() {
+        let all = [
+            stream(Contender::Async, 64, [6.0; 3]),
+            stream(Contender::RustlsTuned, 64, [4.0; 3]),
+            stream(Contender::AsyncThreads, 64, [1.0; 3]),
+            stream(Contender::RustlsThreads, 64, [2.0; 3]),
+        ];
+        let summary = text("summary", &all);
+        assert!(summary.ends_with("| Stream of 64 B | 1.50× | 0.50× |  |  |\n"), "{summary}");
     }
 }

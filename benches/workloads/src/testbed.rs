@@ -7,10 +7,15 @@ use std::{io, process, thread};
 use anyhow::{Result, anyhow};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
+use tokio::runtime::Builder;
 
+use crate::job::Contender;
 use crate::network::ShapedLink;
 
 const CALLING_THREAD: Pid = Pid::from_raw(0);
+
+/// The worker threads of each multi-thread runtime.
+const WORKERS: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum End {
@@ -20,20 +25,26 @@ pub(crate) enum End {
     Receiver,
 }
 
-/// Gives each end a core, and an address on loopback or on a shaped link.
+/// Gives each end a core, and an address on loopback or on a shaped link. Multi-thread runtimes are not pinned: they
+/// share all cores.
 #[derive(Clone)]
 pub(crate) struct Testbed {
     /// Indexed by [`End`].
     cores: [usize; 2],
+    is_multi_thread: bool,
     link: Option<Arc<ShapedLink>>,
 }
 
 impl Testbed {
     /// Uses the first two cores that the process may run on. If there is only one, the ends share it.
-    pub(crate) fn new(link: Option<ShapedLink>) -> Result<Self> {
+    pub(crate) fn new(link: Option<ShapedLink>, contender: Contender) -> Result<Self> {
         let allowed = sched_getaffinity(CALLING_THREAD)?;
         let cores: Vec<_> = (0..CpuSet::count()).filter(|&core| allowed.is_set(core) == Ok(true)).collect();
-        Ok(Self { cores: [cores[0], cores[1 % cores.len()]], link: link.map(Arc::new) })
+        Ok(Self {
+            cores: [cores[0], cores[1 % cores.len()]],
+            is_multi_thread: contender.is_multi_thread(),
+            link: link.map(Arc::new),
+        })
     }
 
     /// Binds a socket to a free port of `end`.
@@ -56,19 +67,23 @@ impl Testbed {
         thread::spawn(move || exit_on_error(testbed.enter(end).and_then(|()| work())));
     }
 
-    /// Like [`spawn`](Self::spawn), as a task on a current-thread tokio runtime. A task is cheaper to wake
-    /// than the future of `block_on`.
+    /// Like [`spawn`](Self::spawn), as a task on a new tokio runtime. A task is cheaper to wake than the future of
+    /// `block_on`.
     pub(crate) fn spawn_async(&self, end: End, work: impl Future<Output = Result<()>> + Send + 'static) {
+        let mut builder =
+            if self.is_multi_thread { Builder::new_multi_thread() } else { Builder::new_current_thread() };
         self.spawn(end, move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let runtime = builder.worker_threads(WORKERS).enable_all().build()?;
             runtime.block_on(runtime.spawn(work))?
         });
     }
 
     fn enter(&self, end: End) -> Result<()> {
-        let mut cores = CpuSet::new();
-        cores.set(self.cores[end as usize])?;
-        sched_setaffinity(CALLING_THREAD, &cores)?;
+        if !self.is_multi_thread {
+            let mut cores = CpuSet::new();
+            cores.set(self.cores[end as usize])?;
+            sched_setaffinity(CALLING_THREAD, &cores)?;
+        }
         self.link.as_ref().map_or(Ok(()), |link| link.enter(end))
     }
 }

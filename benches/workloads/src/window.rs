@@ -29,7 +29,7 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
         Workload::DistantReply { .. } | Workload::DistantBulk => Some(ShapedLink::with_delay()?),
         Workload::Stream { .. } | Workload::Quorum { .. } | Workload::Request { .. } | Workload::Idle => None,
     };
-    contenders::start(&Testbed::new(link)?, job)?;
+    contenders::start(&Testbed::new(link, job.contender)?, job)?;
 
     let ready = if job.workload == Workload::Idle { IDLE_LINKS.into() } else { 1 };
     ensure!(wait_until(START_TIMEOUT, || METER.progress() >= ready), "the contender made no progress");

@@ -1,8 +1,10 @@
 //! Runs every contender briefly, and checks the shape of the tables. No test asserts on speed.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::fs;
 use std::io::{Write, stderr};
-use std::process::{Command, Output};
+use std::path::Path;
+use std::process::{self, Command, Output};
 
 use replink_tests::children::Guard;
 use replink_tests::process::{children_of, is_running};
@@ -10,7 +12,8 @@ use replink_tests::shard_threads::wait_until;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_workloads");
 
-const ALL: &str = "async,shard,shard-batched,messenger,rustls,rustls-tuned,tonic,tonic-stream,quinn,tcp";
+const ALL: &str = "async,shard,shard-batched,messenger,rustls,rustls-tuned,tonic,tonic-stream,quinn,tcp,\
+                   async-threads,rustls-threads";
 
 fn run(arguments: &[&str]) -> Output {
     Command::new(PROGRAM).args(arguments).output_guarded().unwrap()
@@ -40,18 +43,18 @@ fn can_run_in_namespace(script: &str) -> bool {
 fn every_contender_streams() {
     let report = report(&["stream", "--contenders", ALL, "--sizes=64,4KiB", "--baseline", PROGRAM]);
     let rows = rows(&report, "Stream | 64 B | 4 KiB |");
-    assert_eq!(rows.len(), 9, "{report}");
-    assert_eq!(rows[8][0], "replink, shard API, baseline");
+    assert_eq!(rows.len(), 11, "{report}");
+    assert_eq!(rows[10][0], "replink, shard API, baseline");
     for row in rows {
         assert!(row[1].contains("M/s") && row[2].contains("GB/s"), "{report}");
-        assert_eq!(row[1].contains('×'), row[0] != "tokio-rustls, tuned", "{report}");
+        assert_eq!(row[1].contains('×'), !row[0].starts_with("tokio-rustls, tuned"), "{report}");
     }
 }
 
 #[test]
 fn every_contender_commits() {
     let report = report(&["quorum", "--contenders", ALL, "--sizes=128"]);
-    assert_eq!(rows(&report, "Commits | 128 B, 1 in flight | 128 B, 64 in flight |").len(), 9, "{report}");
+    assert_eq!(rows(&report, "Commits | 128 B, 1 in flight | 128 B, 64 in flight |").len(), 11, "{report}");
 }
 
 #[test]
@@ -64,6 +67,8 @@ fn requests_are_echoed() {
         "tokio-rustls, tuned",
         "tonic, unary",
         "tonic, one stream",
+        "replink, async API, multi-thread",
+        "tokio-rustls, tuned, multi-thread",
     ];
     for (title, unit) in [("Requests", "k/s"), ("Request p50 / p99, µs", " / ")] {
         let rows = rows(&report, &format!("{title} | 128 B, 1 in flight | 128 B, 64 in flight |"));
@@ -124,6 +129,35 @@ fn idle_links_report_their_memory() {
     let rows = rows(&report, "100 links, idle for 20ms");
     assert_eq!(rows[0][0], "replink, shard API, `poll`");
     assert!(rows[0][1].parse::<f64>().unwrap() > 0.0, "{report}");
+}
+
+#[test]
+fn a_run_updates_a_page_and_draws_the_chart() {
+    let page = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("workloads-{}.md", process::id()));
+    let chart = page.with_extension("svg");
+    fs::write(&page, "prose\n<!-- workloads: streams -->\nstale\n<!-- workloads: end -->\n").unwrap();
+    let update = format!("--update={}", page.display());
+    let draw = format!("--chart={}", chart.display());
+    let output = run(&[
+        "stream",
+        "--sizes=64",
+        "--contenders=async,rustls-tuned",
+        "--rounds=1",
+        "--window=20ms",
+        &update,
+        &draw,
+    ]);
+
+    let text = fs::read_to_string(&page).unwrap();
+    fs::remove_file(page).unwrap();
+    assert!(text.starts_with("prose\n") && !text.contains("stale"), "{text}");
+    assert_eq!(rows(&text, "Stream | 64 B |").len(), 2, "{text}");
+    // On a busy machine, the base may make no progress in its window. Then there is no ratio to draw.
+    if rows(&text, "Stream | 64 B |")[1][1] != "0.00 M/s" {
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(fs::read_to_string(&chart).unwrap().contains("Stream of 64 B"));
+        fs::remove_file(chart).unwrap();
+    }
 }
 
 #[test]

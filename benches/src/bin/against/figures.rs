@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use replink_benches::Spread;
+
 /// The name of the row for a whole run's CPU use, which includes raw TCP, round trips and handshakes.
 pub(crate) const WHOLE: &str = "whole command";
 
@@ -35,10 +37,9 @@ impl Rounds {
             if old.len() < self.old.len() || new.len() < self.new.len() {
                 continue;
             }
-            let mut ratios: Vec<_> = new.iter().zip(&old).map(|(new, old)| new / old).collect();
-            let [old, new, ratio] = [old, new, ratios.clone()].map(median);
-            ratios.sort_by(f64::total_cmp);
-            let (lowest, highest) = (ratios[0], ratios[ratios.len() - 1]);
+            let ratios = new.iter().zip(&old).map(|(new, old)| new / old);
+            let Spread { lowest, median: ratio, highest } = Spread::of(ratios);
+            let [old, new] = [old, new].map(|values| Spread::of(values).median);
             let [old, new] = [old, new].map(|value| format!("{value:.*}", digits(value)));
             let _ = writeln!(
                 text,
@@ -57,12 +58,6 @@ fn of(rounds: &[Vec<Figure>], row: &Figure) -> Vec<f64> {
         found.map(|one| one.value)
     };
     rounds.iter().filter_map(named).collect()
-}
-
-fn median(values: Vec<f64>) -> f64 {
-    let mut sorted = values;
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 fn digits(value: f64) -> usize {

@@ -8,11 +8,12 @@ mod machine;
 mod operations;
 mod report;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::process::ExitCode;
 
 use budget::{Budget, Budgets};
-use operations::OPERATIONS;
+use operations::{END_TO_END, OPERATIONS};
 
 /// An absolute path, so that the tool works from any directory.
 const BUDGET_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.toml");
@@ -67,12 +68,16 @@ fn update() -> Result<(), String> {
 /// Counts every operation. Returns `None` if valgrind is not installed.
 fn count() -> Result<Option<Budget>, String> {
     let Some(machine) = callgrind::machine()? else { return Ok(None) };
-    let counts = OPERATIONS.iter().map(|operation| {
-        let name = operation.name;
-        callgrind::count(name).map(|count| (name.to_owned(), count))
-    });
+    let mut counts = BTreeMap::new();
+    for operation in OPERATIONS {
+        counts.insert(operation.name.to_owned(), callgrind::count(operation.name)?);
+    }
+    let clock = callgrind::build_clock()?;
+    for operation in END_TO_END {
+        counts.insert(operation.name.to_owned(), callgrind::count_end_to_end(operation, &clock)?);
+    }
     let rustc = env!("REPLINK_RUSTC").to_owned();
-    Ok(Some(Budget { machine, rustc, counts: counts.collect::<Result<_, _>>()? }))
+    Ok(Some(Budget { machine, rustc, counts }))
 }
 
 fn read() -> Result<Budgets, String> {
@@ -82,8 +87,7 @@ fn read() -> Result<Budgets, String> {
 
 /// Runs one operation `times` times. This is the subcommand that callgrind measures.
 fn run(name: &str, times: &str) -> Result<(), String> {
-    let operation = OPERATIONS.iter().find(|operation| operation.name == name);
-    let operation = operation.ok_or_else(|| format!("there is no operation {name}"))?;
-    (operation.run)(times.parse().map_err(|_| USAGE.to_owned())?);
+    let run = operations::find(name).ok_or_else(|| format!("there is no operation {name}"))?;
+    run(times.parse().map_err(|_| USAGE.to_owned())?);
     Ok(())
 }

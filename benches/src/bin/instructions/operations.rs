@@ -1,7 +1,10 @@
 //! The operations whose instructions are counted. All inputs are deterministic.
 
+mod cluster;
 mod codecs;
 mod handshake;
+
+pub(crate) use cluster::COUNTED;
 
 /// The iterations in the shorter of an operation's two runs. Must be a multiple of [`BATCH`].
 pub(crate) const TIMES: usize = 1024;
@@ -17,7 +20,7 @@ pub(crate) struct Operation {
     pub(crate) run: fn(usize),
 }
 
-/// Every operation. The names are the keys in `instructions.toml`, and each function documents what it
+/// The operations without I/O. The names are the keys in `instructions.toml`, and each function documents what it
 /// counts.
 pub(crate) const OPERATIONS: &[Operation] = &[
     Operation { name: "header", run: codecs::header },
@@ -39,3 +42,26 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     Operation { name: "dialer", run: handshake::dialer },
     Operation { name: "acceptor", run: handshake::acceptor },
 ];
+
+/// An operation between replicas with real sockets. Its setup varies, so only the function [`COUNTED`] is counted.
+pub(crate) struct EndToEnd {
+    pub(crate) name: &'static str,
+    pub(crate) run: fn(usize),
+    /// Enough iterations to include periodic work, such as flow control.
+    pub(crate) times: usize,
+}
+
+/// The end-to-end operations. The names are keys in `instructions.toml` too.
+pub(crate) const END_TO_END: &[EndToEnd] = &[
+    EndToEnd { name: "cluster_commit", run: cluster::commit, times: 512 },
+    EndToEnd { name: "cluster_commit_x64", run: cluster::commit_pipelined, times: 4096 },
+    EndToEnd { name: "cluster_request", run: cluster::request, times: 512 },
+    EndToEnd { name: "cluster_stream_64B", run: cluster::stream, times: 16_384 },
+];
+
+/// Returns the function that runs the operation `name`.
+pub(crate) fn find(name: &str) -> Option<fn(usize)> {
+    let without_io = OPERATIONS.iter().map(|operation| (operation.name, operation.run));
+    let end_to_end = END_TO_END.iter().map(|operation| (operation.name, operation.run));
+    without_io.chain(end_to_end).find_map(|(candidate, run)| (candidate == name).then_some(run))
+}

@@ -1,11 +1,16 @@
-//! Opens the byte streams of the tokio contenders. TCP sockets have `TCP_NODELAY`, and TLS uses ring.
+//! Opens the byte streams of the tokio contenders. TCP sockets have `TCP_NODELAY`.
 
 use std::net::{self, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Endpoint, EndpointConfig, TokioRuntime};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
+#[cfg(feature = "aws-lc")]
+use rustls::crypto::aws_lc_rs as crypto;
+#[cfg(not(feature = "aws-lc"))]
+use rustls::crypto::ring as crypto;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConnectionCommon, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
@@ -13,6 +18,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::testbed::{End, Testbed, spawn_task};
+
+/// The library that encrypts for tokio-rustls, tonic and quinn.
+pub(crate) const TLS_PROVIDER: &str = if cfg!(feature = "aws-lc") { "aws-lc" } else { "ring" };
 
 pub(super) const SERVER_NAME: &str = "replica";
 
@@ -31,9 +39,9 @@ pub(super) enum Protocol {
 
 impl Protocol {
     pub(super) fn provider(self) -> CryptoProvider {
-        let mut provider = ring::default_provider();
+        let mut provider = crypto::default_provider();
         if self == Self::TunedTls {
-            provider.cipher_suites = vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256];
+            provider.cipher_suites = vec![crypto::cipher_suite::TLS13_AES_128_GCM_SHA256];
         }
         provider
     }
@@ -73,17 +81,17 @@ impl Server {
         let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
         let serve = move |connection| spawn_task(serve(connection));
 
+        let config = ServerConfig::builder_with_provider(protocol.provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, key)?;
         let address;
         if protocol == Protocol::Quic {
-            let config = quinn::ServerConfig::with_single_cert(chain, key)?;
+            let config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(config)?));
             let socket = testbed.bind(End::Receiver, UdpSocket::bind)?;
             address = socket.local_addr()?;
             testbed.spawn_async(End::Receiver, accept_quic(socket, config, serve));
         } else {
-            let config = ServerConfig::builder_with_provider(protocol.provider().into())
-                .with_safe_default_protocol_versions()?
-                .with_no_client_auth()
-                .with_single_cert(chain, key)?;
             let tls = TlsAcceptor::from(Arc::new(config));
             let listener = testbed.bind(End::Receiver, net::TcpListener::bind)?;
             address = listener.local_addr()?;
@@ -96,11 +104,15 @@ impl Server {
     pub(super) async fn connect(&self, count: u16) -> Result<Vec<Connection>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone())?;
+        let config = ClientConfig::builder_with_provider(self.protocol.provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let mut connections = Vec::new();
         if self.protocol == Protocol::Quic {
             let socket = self.testbed.bind(End::Sender, UdpSocket::bind)?;
             let endpoint = Endpoint::new(EndpointConfig::default(), None, socket, Arc::new(TokioRuntime))?;
-            let config = quinn::ClientConfig::with_root_certificates(Arc::new(roots))?;
+            let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(config)?));
             let connection = endpoint.connect_with(config, self.address, SERVER_NAME)?.await?;
             for index in 0..count {
                 let (write, read) = connection.open_bi().await?;
@@ -110,10 +122,6 @@ impl Server {
             return Ok(connections);
         }
 
-        let config = ClientConfig::builder_with_provider(self.protocol.provider().into())
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
         let tls = TlsConnector::from(Arc::new(config));
         for _ in 0..count {
             let stream = TcpStream::connect(self.address).await?;

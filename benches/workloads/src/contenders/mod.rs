@@ -16,6 +16,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 
 use self::connections::Protocol;
+pub(crate) use self::connections::TLS_PROVIDER;
 use self::shard::Proposals;
 use crate::job::{Contender, Job, Workload};
 use crate::testbed::Testbed;
@@ -24,12 +25,14 @@ use crate::testbed::Testbed;
 pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
     let Job { workload, tuning, .. } = job;
     match job.contender {
-        Contender::Async => cluster::start(testbed, workload, tuning),
+        Contender::Async | Contender::AsyncThreads => cluster::start(testbed, workload, tuning),
         Contender::Shard => shard::start(testbed, workload, tuning, Proposals::AfterEachEvent),
         Contender::ShardBatched => shard::start(testbed, workload, tuning, Proposals::AfterEachPoll),
         Contender::Messenger => messenger::start(testbed, workload, tuning),
         Contender::Rustls => framed::start(testbed, workload, Protocol::Tls),
-        Contender::RustlsTuned => framed::start(testbed, workload, Protocol::TunedTls),
+        Contender::RustlsTuned | Contender::RustlsThreads => {
+            framed::start(testbed, workload, Protocol::TunedTls)
+        }
         Contender::Tonic => grpc::start_unary(testbed, workload),
         Contender::TonicStream => grpc::start_streaming(testbed, workload),
         Contender::Quinn => framed::start(testbed, workload, Protocol::Quic),

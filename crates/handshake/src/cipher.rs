@@ -8,6 +8,10 @@ use aegis::aegis128x2::Aegis128X2;
 /// The size of an authentication tag.
 pub(crate) const TAG_LEN: usize = 16;
 
+/// The longest record that is copied and then processed in place, with one call. The incremental interface needs no
+/// copy, but it moves its 448-byte state several times and then wipes it byte by byte.
+const IN_PLACE_MAX: usize = 2048;
+
 /// The key and the nonce of one record.
 ///
 /// Neither this nor the cipher's state is wiped on drop. Use it inside
@@ -30,15 +34,15 @@ impl Cipher {
     /// Panics if `sealed` is not exactly [`TAG_LEN`] bytes longer than the pieces.
     #[inline]
     pub(crate) fn seal<'a>(&self, pieces: impl IntoIterator<Item = &'a [u8]>, sealed: &mut [u8]) {
-        let (mut ciphertext, tag) = sealed.split_at_mut(sealed.len() - TAG_LEN);
-        let mut encryptor = self.0.encryptor(&[]);
-        for piece in pieces {
-            let (into, rest) = ciphertext.split_at_mut(piece.len());
-            encryptor.update(piece, into);
-            ciphertext = rest;
+        let (ciphertext, tag) = sealed.split_at_mut(sealed.len() - TAG_LEN);
+        if ciphertext.len() <= IN_PLACE_MAX {
+            fill(ciphertext, pieces, |piece, into| into.copy_from_slice(piece));
+            tag.copy_from_slice(&self.0.encrypt_in_place(ciphertext, &[]));
+        } else {
+            let mut encryptor = self.0.encryptor(&[]);
+            fill(ciphertext, pieces, |piece, into| encryptor.update(piece, into));
+            tag.copy_from_slice(&encryptor.finalize());
         }
-        assert!(ciphertext.is_empty(), "the pieces do not fill the record");
-        tag.copy_from_slice(&encryptor.finalize());
     }
 
     /// Decrypts `ciphertext` into `plaintext`, which must be equally long. Zeroes it if `tag` does not verify.
@@ -49,9 +53,32 @@ impl Cipher {
         tag: &[u8; TAG_LEN],
         plaintext: &mut [u8],
     ) -> Result<(), WrongTag> {
+        if ciphertext.len() <= IN_PLACE_MAX {
+            plaintext.copy_from_slice(ciphertext);
+            if self.0.decrypt_in_place(plaintext, tag, &[]).is_err() {
+                plaintext.fill(0);
+                return Err(WrongTag);
+            }
+            return Ok(());
+        }
         let mut decryptor = self.0.decryptor(&[], plaintext);
         // The lengths are equal, so `update` cannot overflow.
         let opened = decryptor.update(ciphertext).and_then(|()| decryptor.finalize(tag).map(|_| ()));
         opened.map_err(|_| WrongTag)
     }
+}
+
+/// Calls `write` for each piece, with the part of `output` that belongs to it.
+#[inline]
+fn fill<'a>(
+    mut output: &mut [u8],
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+    mut write: impl FnMut(&[u8], &mut [u8]),
+) {
+    for piece in pieces {
+        let (into, rest) = output.split_at_mut(piece.len());
+        write(piece, into);
+        output = rest;
+    }
+    assert!(output.is_empty(), "the pieces do not fill the record");
 }

@@ -17,10 +17,9 @@ use backlog::Backlog;
 use streams::Streams;
 
 pub use outcome::{
-    AnswerLimits, AnswerStats, Answered, IncomingRequest, PartError, RequestFrame, Unanswered,
+    AnswerLimits, AnswerStats, Answered, IncomingRequest, PartError, RequestFrame, StreamId, Unanswered,
     UnansweredCause,
 };
-pub use streams::StreamId;
 
 /// The number of renewed links whose successor is remembered. A request that stays unanswered for more
 /// renewals than this is treated as if its link were down.

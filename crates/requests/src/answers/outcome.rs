@@ -1,11 +1,12 @@
 //! The limits, results, errors and counters of [`Answers`](crate::Answers).
 
+use std::fmt;
+
 use bytes::Bytes;
 use replink_frame::ClusterId;
 use replink_transport::SendCause;
 use thiserror::Error;
 
-use super::StreamId;
 use crate::Route;
 use crate::mark::{Key, Mark};
 
@@ -188,4 +189,14 @@ pub struct AnswerStats {
     pub late: u64,
     /// Frames that were not valid requests.
     pub malformed: u64,
+}
+
+/// Identifies a stream within its [`Answers`](super::Answers). Ids are never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct StreamId(pub(super) u64);
+
+impl fmt::Display for StreamId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "stream {}", self.0)
+    }
 }

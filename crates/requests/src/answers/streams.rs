@@ -1,23 +1,12 @@
 //! The table of streams: answers that are sent in parts under flow control.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use replink_transport::mesh::LinkId;
 
-use super::IncomingRequest;
+use super::{IncomingRequest, StreamId};
 use crate::Route;
 use crate::mark::Key;
-
-/// Identifies a stream within its [`Answers`](super::Answers). Ids are never reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct StreamId(u64);
-
-impl fmt::Display for StreamId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "stream {}", self.0)
-    }
-}
 
 #[derive(Default)]
 pub(super) struct Streams {

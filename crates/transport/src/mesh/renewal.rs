@@ -15,8 +15,12 @@
 //!                         handle_peer_goodbye
 //! ```
 //!
-//! No transition leads back to `Idle`. The mesh repeats a dial that fails, and drops the [`Renewal`] when
-//! this end closes the link. The replacement gets a `Renewal` of its own.
+//! No transition leads back to `Idle`. The mesh drops the [`Renewal`] when this end closes the link, and the
+//! replacement gets one of its own.
+//!
+//! This file only decides when the first dial starts, and when to give up. If that dial fails, the mesh repeats it like any
+//! other, after the delay from `Redial::back_off` in `redial.rs`. IDs such as D-13 name the rules in
+//! `docs/internals/protocol.md`.
 
 use std::time::{Duration, Instant};
 
@@ -234,7 +238,7 @@ impl Renewal {
         }
     }
 
-    /// Starts [`Timer::Outdated`], unless it is running or a renewal is in progress. A link without a goodbye
+    /// Starts [`Timer::Outdated`], unless it is running or a renewal is in progress. A link whose version has no goodbye
     /// is left alone, because closing it could lose frames.
     pub(super) fn mark_outdated(
         &mut self,

@@ -95,7 +95,7 @@ enum Operation {
     TryReply(Token),
     ReadPart(Token),
     WritePart(Token),
-    /// Write the last part of a stream.
+    /// End a stream.
     EndStream(Token),
 }
 

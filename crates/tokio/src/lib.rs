@@ -7,6 +7,8 @@
 
 #[cfg(feature = "stream")]
 mod acceptor;
+#[cfg(feature = "shard")]
+mod alarm;
 #[cfg(feature = "cluster")]
 mod cluster;
 #[cfg(feature = "stream")]

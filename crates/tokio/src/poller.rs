@@ -227,12 +227,14 @@ impl Wake for SocketWaker {
 
 impl ReadyQueue {
     /// Registers `task` to be woken once, by the next notification. Tokens already queued do not wake it.
-    pub(crate) fn register_task(&self, task: &Waker) {
+    /// Returns whether there are any.
+    pub(crate) fn register_task(&self, task: &Waker) -> bool {
         let mut state = self.lock();
         match &mut state.task {
             Some(waiting) => waiting.clone_from(task),
             None => state.task = Some(task.clone()),
         }
+        !state.tokens.is_empty()
     }
 
     /// Wakes the shard's task, and queues `token` if there is one.

@@ -14,8 +14,8 @@ use replink_transport::node::{Event, Events, Handle, Node, Shard};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
+use crate::alarm::Alarm;
 use crate::poller::{ReadyQueue, RuntimePoller};
-use crate::timer::Timer;
 
 /// The number of consecutive polls after which a busy shard yields to other tasks.
 const POLLS_BEFORE_YIELD: u32 = 8;
@@ -69,16 +69,14 @@ pub fn into_shards(node: Node, shards: usize) -> io::Result<Vec<AsyncShard>> {
 pub struct AsyncShard<D: Driver = RuntimeDriver> {
     shard: Shard<D>,
     ready_queue: Arc<ReadyQueue>,
-    timer: Timer,
+    alarm: Alarm,
     consecutive_polls: u32,
-    /// When the current wait for work began.
-    idle_since: Option<Instant>,
 }
 
 impl<D: Driver> AsyncShard<D> {
     /// Wraps a shard whose driver never blocks, and wakes the task of `ready_queue` when it has work.
     pub(crate) fn new(shard: Shard<D>, ready_queue: Arc<ReadyQueue>) -> Self {
-        Self { shard, ready_queue, timer: Timer::default(), consecutive_polls: 0, idle_since: None }
+        Self { shard, ready_queue, alarm: Alarm::default(), consecutive_polls: 0 }
     }
 
     /// Waits for work, performs it, and returns the resulting events. Events that the caller does not take
@@ -95,7 +93,6 @@ impl<D: Driver> AsyncShard<D> {
     /// Panics outside a runtime, or if the runtime lacks I/O (`enable_io`) or a timer (`enable_time`).
     pub async fn poll(&mut self) -> io::Result<Events<'_, D>> {
         poll_fn(|context| self.poll_due(context)).await;
-        self.idle_since = None;
         self.shard.poll(Some(Duration::ZERO))
     }
 
@@ -140,17 +137,19 @@ impl<D: Driver> AsyncShard<D> {
     fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.shard.write_queued();
         // Register before checking for work, so that no wake-up is lost.
-        self.ready_queue.register_task(context.waker());
-        let timeout = self.shard.timeout();
-        if timeout == Some(Duration::ZERO) {
+        let has_ready_sockets = self.ready_queue.register_task(context.waker());
+        let deadline = if has_ready_sockets { None } else { self.shard.prepare_wait() };
+        let Some(deadline) = deadline else { return self.continue_or_yield(context) };
+        if self.alarm.covers(deadline, context) {
+            self.consecutive_polls = 0;
+            return Poll::Pending;
+        }
+        let timeout = self.shard.time_until(deadline);
+        if timeout.is_zero() {
             return self.continue_or_yield(context);
         }
         self.consecutive_polls = 0;
-        self.shard.register_waker(context.waker());
-        // The health checks can tell an idle shard from a blocked one only if it is polled now and then.
-        let now = Instant::now();
-        let idle_until = *self.idle_since.get_or_insert(now) + self.shard.idle_poll_interval();
-        self.timer.poll(timeout.map_or(idle_until, |timeout| idle_until.min(now + timeout)), context)
+        self.alarm.poll(deadline, Instant::now() + timeout, context)
     }
 
     /// Lets a busy shard continue, but yields every [`POLLS_BEFORE_YIELD`] polls, because it may never be idle.

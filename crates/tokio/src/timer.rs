@@ -19,6 +19,13 @@ impl Timer {
         if Instant::now() >= due { Poll::Ready(()) } else { self.poll(due, context) }
     }
 
+    /// Returns whether the runtime's timer is set, and has not fired.
+    #[cfg(feature = "shard")]
+    #[inline]
+    pub(crate) fn is_running(&self) -> bool {
+        self.0.as_ref().is_some_and(|sleep| !sleep.is_elapsed())
+    }
+
     /// Waits until `due`.
     pub(crate) fn poll(&mut self, due: Instant, context: &mut Context<'_>) -> Poll<()> {
         let sleep = self.0.get_or_insert_with(|| Box::pin(sleep_until(due)));

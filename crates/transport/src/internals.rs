@@ -26,6 +26,11 @@ pub trait Host: Send + Sync {
     /// Returns whether the command policy lets `replica`, which may be this one, send `command`.
     fn permits(&self, replica: ReplicaId, command: Command) -> bool;
 
+    /// Returns `false` if [`Host::permits`] holds for every replica and command, and always will.
+    fn restricts_commands(&self) -> bool {
+        true
+    }
+
     /// Returns the send queue of `link`, unless the link has ended or been replaced.
     fn link(&self, link: LinkId) -> Option<Arc<dyn LinkQueue>>;
 

@@ -1,5 +1,6 @@
 //! [`Context`]: what every part of the layer may know about its node, and the outputs that they leave for the shell.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,6 +19,8 @@ pub(crate) struct Context {
     cluster: ClusterId,
     settings: HostSettings,
     settings_version: u64,
+    /// Whether the command policy forbids anything. A reload does not change that.
+    restricts_commands: bool,
     options: Options,
     main_lane: u16,
     phase: Phase,
@@ -29,9 +32,9 @@ pub(crate) struct Context {
     // Outputs.
     inbox: Inbox,
     /// The tokens whose operations should be tried again.
-    ready: Vec<Token>,
+    ready: VecDeque<Token>,
     /// The links that have frames to write.
-    unwritten: Vec<Arc<dyn LinkQueue>>,
+    unwritten: VecDeque<Arc<dyn LinkQueue>>,
     deferred: Deferred,
     /// No timer expires before this.
     timeout: Option<Instant>,
@@ -47,6 +50,7 @@ impl Context {
             // The version is read first, so that a concurrent reload is not missed.
             settings_version: host.settings_version(),
             settings: host.settings(),
+            restricts_commands: host.restricts_commands(),
             host,
             options,
             main_lane,
@@ -55,8 +59,8 @@ impl Context {
             last_token: 0,
             last_session: random >> 1, // It never wraps around to 0.
             inbox: Inbox::default(),
-            ready: Vec::new(),
-            unwritten: Vec::new(),
+            ready: VecDeque::new(),
+            unwritten: VecDeque::new(),
             deferred: Deferred::default(),
             timeout: None,
             has_changed: false,
@@ -83,6 +87,11 @@ impl Context {
     #[inline]
     pub(crate) fn settings(&self) -> &HostSettings {
         &self.settings
+    }
+
+    #[inline]
+    pub(crate) fn has_stale_settings(&self) -> bool {
+        self.host.settings_version() != self.settings_version
     }
 
     /// Adopts the node's latest settings. Returns whether they may have changed.
@@ -121,7 +130,13 @@ impl Context {
     /// Returns whether the command policy lets this replica send items of `kind`.
     #[inline]
     pub(crate) fn may_send(&self, kind: Kind) -> bool {
-        self.host.permits(self.replica, kind.command())
+        self.permits(self.replica, kind)
+    }
+
+    /// Returns whether the command policy lets `replica` send items of `kind`.
+    #[inline]
+    pub(crate) fn permits(&self, replica: ReplicaId, kind: Kind) -> bool {
+        !self.restricts_commands || self.host.permits(replica, kind.command())
     }
 
     /// Returns the time up to which the shell has read its sockets. Only a call whose limit ended by then may time out.
@@ -164,7 +179,7 @@ impl Context {
     /// Asks the shell to try the operation of `token` again.
     #[inline]
     pub(crate) fn wake(&mut self, token: Token) {
-        self.ready.push(token);
+        self.ready.push_back(token);
     }
 
     /// Makes sure that the timers are checked at `deadline` or earlier.
@@ -177,7 +192,7 @@ impl Context {
 
     #[inline]
     pub(crate) fn request_write(&mut self, link: Arc<dyn LinkQueue>) {
-        self.unwritten.push(link);
+        self.unwritten.push_back(link);
     }
 
     /// Lets the shell drop a payload of the application. The layer never does, because the destructor may call the shell.
@@ -220,13 +235,18 @@ impl Context {
     }
 
     #[inline]
-    pub(crate) fn take_ready(&mut self) -> impl ExactSizeIterator<Item = Token> + '_ {
-        self.ready.drain(..)
+    pub(crate) fn pop_ready(&mut self) -> Option<Token> {
+        self.ready.pop_front()
     }
 
     #[inline]
-    pub(crate) fn take_unwritten(&mut self) -> impl ExactSizeIterator<Item = Arc<dyn LinkQueue>> + '_ {
-        self.unwritten.drain(..)
+    pub(crate) fn pop_unwritten(&mut self) -> Option<Arc<dyn LinkQueue>> {
+        self.unwritten.pop_front()
+    }
+
+    #[inline]
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
     #[inline]

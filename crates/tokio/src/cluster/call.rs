@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::future::BoxFuture;
-use replink_requests::Class;
 use replink_requests::internals::{CallOptions, Mode, Token};
+use replink_requests::{Class, ErrorKind, PeerError};
 use replink_transport::frame::ReplicaId;
 use tokio::task::coop;
 
+use super::exchange::Exchange;
 use super::shared::{Shared, State};
-use super::{BodySender, Codec, CodecError, ErrorKind, PeerError, Raw, ReplyStream};
+use super::{BodySender, Codec, CodecError, Raw, ReplyStream};
 
 /// A request that has not been sent yet. Await it to send it and get the reply.
 ///
@@ -139,7 +140,7 @@ impl<C: Codec> Call<C> {
             })
         })
         .await;
-        exchange.is_closed = true;
+        exchange.mark_closed();
         exchange.decode_reply::<C>(reply?)
     }
 }
@@ -159,37 +160,5 @@ impl<C: Codec> fmt::Debug for Call<C> {
             .field("peer", &self.peer)
             .field("timeout", &self.timeout)
             .finish_non_exhaustive()
-    }
-}
-
-/// A request or a stream in the layer. Dropping it cancels the request, or closes the stream.
-pub(super) struct Exchange {
-    pub(super) shared: Arc<Shared>,
-    pub(super) token: Token,
-    is_closed: bool,
-}
-
-impl Exchange {
-    pub(super) fn new(shared: Arc<Shared>, token: Token) -> Self {
-        Self { shared, token, is_closed: false }
-    }
-
-    #[inline]
-    pub(super) fn close(&mut self) {
-        if !std::mem::replace(&mut self.is_closed, true) {
-            self.shared.with(|state| state.close(self.token));
-        }
-    }
-
-    #[inline]
-    pub(super) fn decode_reply<C: Codec>(&self, payload: Bytes) -> Result<C::Reply, PeerError> {
-        C::decode_reply(payload).map_err(|error| self.shared.decode_error(self.token.peer(), error))
-    }
-}
-
-impl Drop for Exchange {
-    #[inline]
-    fn drop(&mut self) {
-        self.close();
     }
 }

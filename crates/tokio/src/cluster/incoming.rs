@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use replink_requests::PeerError;
 use replink_requests::internals::{Delivery, Phase, Reason};
 use replink_transport::frame::ReplicaId;
 use replink_transport::membership::JoinRequest;
@@ -15,7 +16,7 @@ use tokio::task::coop;
 
 use super::notices::Notice;
 use super::shared::ShutdownOnDrop;
-use super::{Codec, PeerError, Raw, Responder};
+use super::{Codec, Raw, Responder};
 
 /// The number of items that cost one unit of the task's cooperative budget. Yielding after every 128 small messages
 /// would cost more than handling them.
@@ -90,33 +91,37 @@ impl<C: Codec> Incoming<C> {
     /// Polls for the next item. See [`Incoming::recv`].
     #[inline]
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Received<C>>> {
-        let budget = if self.prepaid == 0 { Some(ready!(coop::poll_proceed(context))) } else { None };
-        let mut notice = None;
-        let delivery = ready!(self.guard.0.with(|state| {
-            if state.notices.has_any() {
-                notice = state.notices.pop().map(Box::new);
-                return Poll::Ready(None);
-            }
-            match state.layer.take_delivery() {
-                None if state.layer.phase() != Phase::Stopped => {
-                    state.receiver = Some(context.waker().clone());
-                    Poll::Pending
-                }
-                delivery => Poll::Ready(delivery),
-            }
-        }));
-        if let Some(budget) = budget {
-            budget.made_progress();
+        if self.prepaid == 0 {
+            ready!(coop::poll_proceed(context)).made_progress();
             self.prepaid = ITEMS_PER_BUDGET_UNIT;
         }
+        let mut other = Poll::Pending;
+        let delivery = self.guard.0.with(|state| {
+            if state.notices.has_any() {
+                other = Poll::Ready(state.notices.pop().map(Box::new));
+                return None;
+            }
+            if !state.layer.has_deliveries() {
+                if state.layer.phase() == Phase::Stopped {
+                    other = Poll::Ready(None);
+                } else {
+                    state.receiver = Some(context.waker().clone());
+                }
+                return None;
+            }
+            state.layer.take_delivery()
+        });
+        let Some(delivery) = delivery else { return other.map(|notice| Some(Self::from_notice(*notice?))) };
         self.prepaid -= 1;
-        Poll::Ready(match delivery {
-            Some(delivery) => Some(self.decode(delivery)),
-            None => notice.map(|notice| match *notice {
-                Notice::Join(request) => Received::Join(request),
-                Notice::Removed(version) => Received::Removed(version),
-            }),
-        })
+        Poll::Ready(Some(self.decode(delivery)))
+    }
+
+    #[cold]
+    fn from_notice(notice: Notice) -> Received<C> {
+        match notice {
+            Notice::Join(request) => Received::Join(request),
+            Notice::Removed(version) => Received::Removed(version),
+        }
     }
 
     #[inline]

@@ -10,7 +10,9 @@
 mod call;
 mod codec;
 mod error;
+mod exchange;
 mod executor;
+mod few;
 mod incoming;
 mod node;
 mod notices;
@@ -20,6 +22,7 @@ mod parts;
 mod quorum;
 mod replies;
 mod responder;
+mod sending;
 mod shared;
 mod streams;
 mod task;
@@ -49,7 +52,8 @@ use replink_transport::node::{HandOverError, HandedOver};
 use crate::{AsyncShard, into_shards};
 use executor::Executor;
 use node::ClusterNode;
-use shared::{Clock, Shared, ShutdownOnDrop, yield_on_error};
+use sending::Sending;
+use shared::{Clock, Shared, ShutdownOnDrop};
 use task::Task;
 
 pub use call::Call;
@@ -238,21 +242,8 @@ impl<C: Codec> Cluster<C> {
     }
 
     #[inline]
-    async fn send_as(
-        &self,
-        class: Class,
-        peer: ReplicaId,
-        encoded: Result<Bytes, CodecError>,
-    ) -> Result<(), PeerError> {
-        let sent = match encoded {
-            Ok(mut payload) => {
-                self.shared
-                    .enqueue(|layer, waiter| layer.poll_send(peer, class, &mut payload, Some(waiter)))
-                    .await
-            }
-            Err(error) => Err(error.for_peer(peer, ErrorKind::Encode)),
-        };
-        if sent.is_ok() { Ok(()) } else { yield_on_error(sent).await }
+    fn send_as(&self, class: Class, peer: ReplicaId, encoded: Result<Bytes, CodecError>) -> Sending<'_> {
+        Sending::new(&self.shared, peer, class, encoded)
     }
 
     /// Sends a message without waiting.
@@ -262,8 +253,9 @@ impl<C: Codec> Cluster<C> {
     /// The errors of [`send`](Self::send), or [`ErrorKind::QueueFull`] if 8 MiB already wait for the peer.
     #[inline]
     pub fn try_send(&self, peer: ReplicaId, message: &C::Message) -> Result<(), PeerError> {
-        let payload = C::encode_message(message).map_err(|error| error.for_peer(peer, ErrorKind::Encode))?;
-        self.shared.with(|state| state.layer.try_send(peer, Class::Ordered, payload))
+        let mut payload =
+            C::encode_message(message).map_err(|error| error.for_peer(peer, ErrorKind::Encode))?;
+        self.shared.with(|state| state.layer.try_send_from(peer, Class::Ordered, &mut payload))
     }
 
     /// Sends a message to every peer in the roster without waiting, so a slow peer holds up no other.

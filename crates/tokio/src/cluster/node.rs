@@ -12,6 +12,7 @@ use replink_transport::node::{Handle, NodeStats, ReloadError};
 
 use super::ReconfigureError;
 
+#[inline]
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

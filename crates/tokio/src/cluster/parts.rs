@@ -7,12 +7,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use replink_requests::internals::{Token, Waiter};
+use replink_requests::{ErrorKind, PeerError};
 use tokio::io::ReadBuf;
 use tokio::task::coop;
 
-use super::call::Exchange;
+use super::exchange::Exchange;
 use super::shared::{Shared, yield_on_error};
-use super::{ErrorKind, PeerError};
 
 /// The largest part that one `AsyncWrite` call makes.
 const WRITE_MAX: usize = 64 * 1024;

@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
-use replink_requests::Class;
 use replink_requests::internals::{CallOptions, Mode, Token};
+use replink_requests::{Class, ErrorKind, PeerError};
 use replink_transport::frame::ReplicaId;
 use smallvec::SmallVec;
 use tokio::task::coop;
 
 use super::quorum::{Quorum, Tally, Voters};
 use super::shared::{Shared, State};
-use super::{Codec, CodecError, ErrorKind, PeerError, Raw};
+use super::{Codec, CodecError, Raw};
 
 /// One result for each peer, as they arrive. See [`Cluster::request_all`](super::Cluster::request_all).
 /// It is also a [`Stream`].

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replink_requests::internals::{Mode, Reason, Token};
+use replink_requests::{ErrorKind, PeerError};
 use replink_transport::frame::ReplicaId;
 
-use super::call::Exchange;
+use super::exchange::Exchange;
 use super::parts::PartReader;
 use super::shared::{Shared, yield_on_error};
-use super::{Body, Codec, ErrorKind, PeerError, Raw, ReplySender};
+use super::{Body, Codec, Raw, ReplySender};
 
 /// The right to answer one request. It can be moved to another task.
 ///

@@ -9,16 +9,17 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use replink_requests::internals::{Layer, Throttle, Token, Waiter, deadline_after};
+use replink_requests::{ErrorKind, PeerError};
 use replink_transport::Event;
 use replink_transport::frame::ReplicaId;
 use rustc_hash::FxHashMap;
-use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::task::coop;
 
+use super::CodecError;
+use super::few::Few;
 use super::node::{AnyNode, lock};
 use super::notices::Notices;
-use super::{CodecError, ErrorKind, PeerError};
 
 /// The number of accepted items that cost one unit of a task's cooperative budget. Yielding after every 128 small
 /// messages would cost more than sending them.
@@ -46,8 +47,8 @@ pub(super) struct State {
     pub(super) layer: Layer,
     pub(super) notices: Notices,
     waiters: FxHashMap<Token, Waker>,
-    /// The number of items that were accepted since a sender last paid for them with its budget.
-    unpaid_sends: u8,
+    /// The number of items that may be accepted before a sender pays with its budget again.
+    prepaid_sends: u8,
     /// The task that waits in `Incoming::recv`.
     pub(super) receiver: Option<Waker>,
     /// The cluster's task if it is waiting, and when its timer fires.
@@ -103,22 +104,12 @@ impl State {
             || self.layer.timeout().is_some_and(|due| armed.is_none_or(|armed| due < armed))
     }
 
-    /// Returns the wakers of everything that can continue after a change of the layer.
+    /// Returns whether [`Shared::unlock`] has work.
     #[inline]
-    fn take_wakers(&mut self, has_changed: bool) -> SmallVec<[Waker; 4]> {
-        let is_task_due = self.is_task_due();
-        let Self { layer, waiters, receiver, task, .. } = self;
-        let mut wakers = SmallVec::new();
-        for token in layer.take_ready() {
-            wakers.extend(waiters.remove(&token));
-        }
-        if let Some(receiver) = receiver.take_if(|_| layer.has_deliveries() || has_changed) {
-            wakers.push(receiver);
-        }
-        if let Some((task, _)) = task.take_if(|_| is_task_due) {
-            wakers.push(task);
-        }
-        wakers
+    fn has_outputs(&self) -> bool {
+        self.layer.has_outputs()
+            || self.is_task_due()
+            || self.receiver.is_some() && self.layer.has_deliveries()
     }
 }
 
@@ -140,7 +131,7 @@ impl Shared {
             layer,
             notices: Notices::default(),
             waiters: FxHashMap::default(),
-            unpaid_sends: 0,
+            prepaid_sends: 0,
             receiver: None,
             task: None,
         });
@@ -156,14 +147,12 @@ impl Shared {
     }
 
     /// Runs `change` under the lock. Then writes the frames that it has produced, and wakes whatever can continue.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
+    #[inline(always)]
     pub(super) fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);
-        if state.layer.has_outputs()
-            || state.is_task_due()
-            || state.receiver.is_some() && state.layer.has_deliveries()
-        {
+        if state.has_outputs() {
             self.unlock(state);
         }
         result
@@ -186,51 +175,64 @@ impl Shared {
             state.layer.flush_immediate(self.clock.now());
         }
         let has_changed = state.layer.take_changed();
-        let wakers = state.take_wakers(has_changed);
-        let links: SmallVec<[_; 4]> = state.layer.take_unwritten().collect();
-        let deferred = state.layer.take_deferred();
+        let is_task_due = state.is_task_due();
+        let State { layer, waiters, receiver, task, .. } = &mut *state;
+        let mut wakers = Few::new();
+        for token in layer.take_ready() {
+            wakers.push(waiters.remove(&token));
+        }
+        wakers.push(receiver.take_if(|_| layer.has_deliveries() || has_changed));
+        wakers.push(task.take_if(|_| is_task_due).map(|(task, _)| task));
+        let mut links = Few::new();
+        for link in layer.take_unwritten() {
+            links.push(Some(link));
+        }
+        let deferred = layer.has_deferred().then(|| layer.take_deferred());
         drop(state);
-        wakers.into_iter().for_each(Waker::wake);
+
+        wakers.for_each(Waker::wake);
         if has_changed {
             self.changed.notify_waiters();
         }
-        links.into_iter().for_each(|link| link.write());
-        deferred.run();
+        links.for_each(|link| link.write());
+        if let Some(deferred) = deferred {
+            deferred.run();
+        }
     }
 
     /// Makes one attempt to queue an item. If the sender must wait, it is woken when it should try again.
     ///
     /// A task without budget must yield before its item is accepted, or cancelling the future would still send it. It
     /// takes its place first, so that yielding changes no order.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
+    #[inline(always)]
     pub(super) fn poll_enqueue(
         &self,
         waiter: &mut Waiter,
         context: &mut Context<'_>,
         offer: impl FnOnce(&mut Layer, &mut Waiter) -> Poll<Result<(), PeerError>>,
     ) -> Poll<Result<(), PeerError>> {
-        let must_yield = waiter.token().is_none() && !coop::has_budget_remaining();
-        waiter.set_must_yield(must_yield);
         let mut must_pay = false;
         let offered = self.with(|state| {
-            if let Some(token) = waiter.token() {
-                state.stop_waiting(token);
+            match waiter.token() {
+                Some(token) => state.stop_waiting(token),
+                // Only a send that must pay needs budget.
+                None => must_pay = state.prepaid_sends == 0,
             }
+            waiter.set_must_yield(must_pay && !coop::has_budget_remaining());
             let offered = offer(&mut state.layer, waiter);
             match waiter.token() {
                 Some(token) if offered.is_pending() => state.wait_for(token, context),
                 Some(_) => state.cancel_send(waiter),
                 None => {
-                    state.unpaid_sends = (state.unpaid_sends + 1) % SENDS_PER_BUDGET_UNIT;
-                    must_pay = state.unpaid_sends == 0;
+                    state.prepaid_sends =
+                        state.prepaid_sends.checked_sub(1).unwrap_or(SENDS_PER_BUDGET_UNIT - 1)
                 }
             }
             offered
         });
         // Without budget, `poll_proceed` wakes this task again after the others.
-        if (must_pay || must_yield)
-            && let Poll::Ready(budget) = coop::poll_proceed(context)
-        {
+        if must_pay && let Poll::Ready(budget) = coop::poll_proceed(context) {
             budget.made_progress();
         }
         offered
@@ -292,17 +294,24 @@ pub(super) async fn yield_on_error<T>(result: Result<(), T>) -> Result<(), T> {
 }
 
 /// Takes a sender out of its wait queue when its future is dropped.
-struct WaitingSender<'a> {
-    shared: &'a Shared,
-    waiter: Waiter,
+pub(super) struct WaitingSender<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) waiter: Waiter,
 }
 
 impl Drop for WaitingSender<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.waiter.token().is_some() {
-            self.shared.with(|state| state.cancel_send(&mut self.waiter));
+            self.cancel();
         }
+    }
+}
+
+impl WaitingSender<'_> {
+    #[cold]
+    fn cancel(&mut self) {
+        self.shared.with(|state| state.cancel_send(&mut self.waiter));
     }
 }
 

@@ -8,12 +8,13 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_core::Stream;
+use replink_requests::{ErrorKind, PeerError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::call::Exchange;
+use super::exchange::Exchange;
 use super::parts::{PartReader, PartWriter};
 use super::shared::yield_on_error;
-use super::{Codec, ErrorKind, PeerError, Raw};
+use super::{Codec, Raw};
 
 /// The parts of a streamed reply, in order. See [`Call::stream`](super::Call::stream). It is also a [`Stream`].
 ///

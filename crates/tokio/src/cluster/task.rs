@@ -14,7 +14,7 @@ use replink_transport::node::Event;
 use super::options::EventHook;
 use super::shared::Shared;
 use crate::AsyncShard;
-use crate::timer::Timer;
+use crate::alarm::Alarm;
 
 /// The time between two polls during a pause or a hand-off. Input is left unread then, so the shard cannot tell when
 /// it has other work.
@@ -40,7 +40,7 @@ pub(super) struct Task<D: Driver> {
 /// Flushes the layer whenever it has changed or one of its timers is due.
 struct Flusher {
     shared: Arc<Shared>,
-    timer: Timer,
+    alarm: Alarm,
     /// The phase as of the last flush.
     phase: Phase,
     /// Set while the task reads what has arrived since its thread was blocked.
@@ -58,7 +58,7 @@ impl<D: Driver> Task<D> {
     pub(super) fn new(node: AsyncShard<D>, shared: Arc<Shared>, on_event: Option<EventHook>) -> Self {
         Self {
             shard: Some(node),
-            flusher: Flusher { shared, timer: Timer::default(), phase: Phase::Running, catch_up: None },
+            flusher: Flusher { shared, alarm: Alarm::default(), phase: Phase::Running, catch_up: None },
             on_event,
         }
     }
@@ -125,28 +125,40 @@ async fn step<D: Driver>(
 impl Flusher {
     /// Flushes the layer, and arranges for the task to be woken when that is needed again.
     fn flush(&mut self, context: &mut Context<'_>) {
-        let now = self.shared.clock.now();
+        let mut flushed_at = None;
         let timeout;
         (self.phase, timeout) = self.shared.with(|state| {
-            self.catch_up = match self.catch_up {
-                Some(catch_up) => (now < catch_up.ends_at).then_some(catch_up),
-                None => state.layer.timeout().and_then(|timeout| CatchUp::after(timeout, now)),
-            };
-            state.layer.handle_input_read(self.catch_up.map(|catch_up| catch_up.read_until));
-            state.layer.flush(now);
-            let timeout = state.layer.timeout();
+            let layer = &mut state.layer;
+            let is_due = layer.needs_flush()
+                || layer.needs_refresh()
+                || layer.phase() != Phase::Running
+                || self.catch_up.is_some()
+                || layer.timeout().is_some_and(|timeout| !self.alarm.covers(timeout, context));
+            if is_due {
+                let now = *flushed_at.insert(self.shared.clock.now());
+                self.catch_up = match self.catch_up {
+                    Some(catch_up) => (now < catch_up.ends_at).then_some(catch_up),
+                    None => layer.timeout().and_then(|timeout| CatchUp::after(timeout, now)),
+                };
+                layer.handle_input_read(self.catch_up.map(|catch_up| catch_up.read_until));
+                layer.flush(now);
+            }
+            let timeout = layer.timeout();
             match &mut state.task {
                 Some((task, armed)) if task.will_wake(context.waker()) => *armed = timeout,
                 task => *task = Some((context.waker().clone(), timeout)),
             }
             (state.layer.phase(), timeout)
         });
+        let (Some(now), Some(timeout)) = (flushed_at, timeout) else { return };
         // While the task catches up, the timers that it has missed stay due.
-        let timeout = match (timeout, self.catch_up) {
-            (Some(timeout), Some(catch_up)) if timeout <= now => Some(catch_up.ends_at),
+        let timeout = match self.catch_up {
+            Some(catch_up) if timeout <= now => catch_up.ends_at,
             _ => timeout,
         };
-        if timeout.is_some_and(|timeout| self.timer.poll(timeout.into(), context).is_ready()) {
+        if !self.alarm.covers(timeout, context)
+            && self.alarm.poll(timeout, timeout.into(), context).is_ready()
+        {
             context.waker().wake_by_ref();
         }
     }

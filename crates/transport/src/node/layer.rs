@@ -119,6 +119,10 @@ impl<S: Socket> Host for NodeHost<S> {
         self.node.permits(replica, command)
     }
 
+    fn restricts_commands(&self) -> bool {
+        self.node.shared.permissions.restricts_commands()
+    }
+
     fn link(&self, link: LinkId) -> Option<Arc<dyn LinkQueue>> {
         let link = self.node.shared.routes.find_by_id(link)?;
         Some(Arc::new(NodeLink { shared: Arc::clone(&self.node.shared), link }))

@@ -125,6 +125,9 @@ pub(super) struct Mailboxes<S>(Vec<Mailbox<S>>);
 
 struct Mailbox<S> {
     queue: Mutex<Queue<S>>,
+    /// The number of messages in `queue`, which the shard reads without the lock. If it misses a new message that way,
+    /// the sender wakes it.
+    len: AtomicUsize,
     /// The thread that last polled the shard.
     polling_thread: AtomicUsize,
     /// Interrupts the shard's wait in its driver.
@@ -152,6 +155,7 @@ impl<S> Mailboxes<S> {
                 may_block: false,
                 task: None,
             }),
+            len: AtomicUsize::new(0),
             polling_thread: AtomicUsize::new(0),
             waker,
         };
@@ -209,10 +213,12 @@ impl<S> Mailboxes<S> {
         if let Some(queued) = &mut queue.messages {
             mem::swap(queued, messages);
         }
+        self.0[shard].len.store(0, Ordering::Release);
     }
 
+    #[inline]
     pub(super) fn has_messages(&self, shard: usize) -> bool {
-        self.0[shard].lock().has_messages()
+        self.0[shard].len.load(Ordering::Acquire) > 0
     }
 
     /// Wakes `task` when `shard` next receives a message, or now if it has one.
@@ -245,7 +251,9 @@ impl<S> Mailboxes<S> {
 
     /// Closes the mailbox of a shard that is being dropped, and returns its unhandled messages.
     pub(super) fn close(&self, shard: usize) -> Vec<Message<S>> {
-        self.0[shard].lock().messages.take().unwrap_or_default()
+        let mut queue = self.0[shard].lock();
+        self.0[shard].len.store(0, Ordering::Release);
+        queue.messages.take().unwrap_or_default()
     }
 
     pub(super) fn is_closed(&self, shard: usize) -> bool {
@@ -264,6 +272,7 @@ impl<S> Mailbox<S> {
             && self.polling_thread.load(Ordering::Relaxed) == current_thread();
         let Some(messages) = queue.messages.as_mut() else { return Err(message) };
         messages.push(message);
+        self.len.store(messages.len(), Ordering::Release);
         while_locked();
         // A suspended task is always woken, because other tasks of its thread run in the meantime.
         let task = queue.task.take();

@@ -97,7 +97,9 @@ pub struct Shard<D: Driver = SystemDriver> {
     message_buffer: Vec<Message<D::Socket>>,
     /// Reused to take tokens from the driver without allocating.
     token_buffer: Vec<Token>,
-    /// When the last wait ended, in nanoseconds since the node's epoch.
+    /// When the last wait ended.
+    polled_at: Instant,
+    /// The same time, in nanoseconds since the node's epoch.
     now: u64,
     /// Whether the embedder runs before the driver's next wait. See [`Shard::flush`].
     embedder_runs_next: bool,
@@ -151,6 +153,7 @@ impl<D: Driver> Shard<D> {
             postponed: VecDeque::new(),
             message_buffer: Vec::new(),
             token_buffer: Vec::new(),
+            polled_at: shared.instant(0),
             now: 0,
             embedder_runs_next: false,
             needs_poll: false,
@@ -179,7 +182,9 @@ impl<D: Driver> Shard<D> {
         let now = self.wait(timeout)?;
         self.embedder_runs_next = true;
         self.handle_completions();
-        self.handle_messages();
+        if self.has_messages() {
+            self.handle_messages();
+        }
         if self.control.as_ref().is_some_and(|control| control.needs_tick(now)) {
             self.with_control(Control::tick);
             self.handle_messages(); // Control's commands for this shard.
@@ -193,7 +198,7 @@ impl<D: Driver> Shard<D> {
     /// An outer event loop can call this just before [`Shard::timeout`], which then does not ask for a poll
     /// only to write. If a poll is due anyway, the frames are left to it.
     pub fn write_queued(&mut self) {
-        if self.driver.is_busy() || !self.shared.mailboxes.has_messages(self.index) {
+        if !self.shared.mailboxes.has_messages(self.index) || self.driver.is_busy() {
             return;
         }
         self.start_writes();
@@ -247,8 +252,27 @@ impl<D: Driver> Shard<D> {
     /// shard's own thread also make the descriptor readable, so other tasks of that thread may send
     /// meanwhile.
     pub fn timeout(&self) -> Option<Duration> {
+        Some(self.prepare_wait().map_or(Duration::ZERO, |deadline| self.time_until(deadline)))
+    }
+
+    /// Like [`Shard::timeout`], but returns a time on the driver's clock, or `None` if there is work now. It does not
+    /// read that clock.
+    #[doc(hidden)]
+    #[inline]
+    pub fn prepare_wait(&self) -> Option<Instant> {
         self.shared.mailboxes.will_wait(self.index);
-        if self.driver.is_busy() { Some(Duration::ZERO) } else { self.time_until_work(self.driver.now()) }
+        if self.has_work() || self.driver.is_busy() {
+            return None;
+        }
+        let idle_poll = self.polled_at + self.idle_poll_interval();
+        let tick = self.control.as_ref().and_then(|control| control.next_timeout(self.polled_at));
+        Some(tick.map_or(idle_poll, |tick| tick.min(idle_poll)))
+    }
+
+    /// Returns the time until `deadline` on the driver's clock.
+    #[doc(hidden)]
+    pub fn time_until(&self, deadline: Instant) -> Duration {
+        deadline.saturating_duration_since(self.driver.now())
     }
 
     /// Queues a frame like [`Handle::queue`], on [this shard's lane](Shard::lane) unless `to` names one.
@@ -355,15 +379,24 @@ impl<D: Driver> Shard<D> {
         self.handle_completions();
     }
 
-    /// Returns how long the shard has nothing to do, unless I/O or a message arrives.
-    fn time_until_work(&self, now: Instant) -> Option<Duration> {
-        let has_work = self.needs_poll
+    #[inline]
+    fn has_messages(&self) -> bool {
+        !self.local.is_empty() || self.shared.mailboxes.has_messages(self.index)
+    }
+
+    /// Returns whether the shard has work besides its timers and that of the driver.
+    #[inline]
+    fn has_work(&self) -> bool {
+        self.needs_poll
             || !self.events.is_empty()
             || !self.after_events.is_empty()
             || !self.readable.is_empty()
-            || !self.local.is_empty()
-            || self.shared.mailboxes.has_messages(self.index);
-        if has_work {
+            || self.has_messages()
+    }
+
+    /// Returns how long the shard has nothing to do, unless I/O or a message arrives.
+    fn time_until_work(&self, now: Instant) -> Option<Duration> {
+        if self.has_work() {
             return Some(Duration::ZERO);
         }
         let due = self.control.as_ref()?.next_timeout(now)?;
@@ -381,16 +414,23 @@ impl<D: Driver> Shard<D> {
             None => self.time_until_work(now),
         };
         self.clear_spurious_readiness();
-        let wait = self.shared.clocks[self.index].begin_wait(self.now, self.shared.nanos(now));
+        let began = self.shared.nanos(now);
+        let wait = self.shared.clocks[self.index].begin_wait(self.now, began);
         let mut result = self.driver.wait(timeout, &mut self.token_buffer);
         for _ in 0..wait.catch_up_polls() {
             result = result.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut self.token_buffer));
         }
-        let ended = self.driver.now();
-        self.now = self.shared.nanos(ended);
+        if timeout == Some(Duration::ZERO) {
+            // Too early a time is safe: the rest counts as time in which the shard did not watch its sockets.
+            self.polled_at = now;
+            self.now = began;
+        } else {
+            self.polled_at = self.driver.now();
+            self.now = self.shared.nanos(self.polled_at);
+        }
         self.note_input(wait.earliest_arrival(self.now));
         self.shared.clocks[self.index].end_wait(wait, timeout, self.now);
-        result.map(|()| ended)
+        result.map(|()| self.polled_at)
     }
 
     /// Records that the links in `token_buffer` have had input since the given time.
@@ -441,13 +481,15 @@ impl<D: Driver> Shard<D> {
     /// Handles the mailbox and then the local messages. Returns whether any was more than a flush.
     fn handle_messages(&mut self) -> bool {
         let mut more_than_flushes = false;
-        let mut messages = mem::take(&mut self.message_buffer);
-        self.shared.mailboxes.take(self.index, &mut messages);
-        for message in messages.drain(..) {
-            more_than_flushes |= !message.is_flush();
-            self.handle_message(message);
+        self.shared.mailboxes.take(self.index, &mut self.message_buffer);
+        if !self.message_buffer.is_empty() {
+            let mut messages = mem::take(&mut self.message_buffer);
+            for message in messages.drain(..) {
+                more_than_flushes |= !message.is_flush();
+                self.handle_message(message);
+            }
+            self.message_buffer = messages;
         }
-        self.message_buffer = messages;
         // A command that must be retried queues itself again, and waits for the next call.
         for _ in 0..self.local.len() {
             let Some(message) = self.local.pop_front() else { break };

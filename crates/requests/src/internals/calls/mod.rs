@@ -79,12 +79,18 @@ impl Exchanges {
     /// Fails the calls whose time is up, and sets a timer for the others.
     #[inline]
     pub(crate) fn handle_timeout(&mut self, lanes: &mut Lanes, cx: &mut Context, now: Instant) {
-        self.calls.handle_timeout(&mut self.streams, lanes, cx, now);
+        if self.calls.has_deadlines() {
+            self.calls.handle_timeout(&mut self.streams, lanes, cx, now);
+        }
     }
 
     /// Advances the wait queues, and gives free slots to calls. Returns whether there may be new items to send.
     #[inline]
     pub(crate) fn admit_waiters(&mut self, lanes: &mut Lanes, cx: &mut Context, now: Instant) -> bool {
+        (lanes.has_waiters() || self.calls.has_waiters()) && self.advance_waiters(lanes, cx, now)
+    }
+
+    fn advance_waiters(&mut self, lanes: &mut Lanes, cx: &mut Context, now: Instant) -> bool {
         let mut admissions = Vec::new();
         let has_advanced = lanes.admit_waiters(&mut admissions, cx, now);
         for admission in admissions {

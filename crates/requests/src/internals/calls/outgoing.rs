@@ -415,6 +415,11 @@ impl Calls {
         }
     }
 
+    #[inline]
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.deadlines.next().is_some()
+    }
+
     /// Fails the calls whose time is up, and sets a timer for the others.
     #[inline]
     pub(crate) fn handle_timeout(

@@ -143,6 +143,14 @@ impl Lane {
         true
     }
 
+    /// Counts `count` ordered messages that have arrived and go to the inbox. Returns `false` if the lane has no session.
+    #[inline]
+    pub(crate) fn count_messages(&mut self, count: usize, cost: u64) -> bool {
+        let Some(session) = &mut self.session else { return false };
+        session.count_messages(count, cost, &mut self.credit);
+        true
+    }
+
     // Credit.
 
     /// Counts an item that goes to the inbox.
@@ -178,6 +186,13 @@ impl Lane {
     /// Returns whether nothing waits for the link, and no renewal is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         self.next_links.is_empty() && self.session().is_none_or(Session::is_idle)
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        self.credit.check_invariants();
+        if let Some(session) = self.session() {
+            session.check_invariants();
+        }
     }
 
     pub(crate) fn add_usage(&self, usage: &mut Usage) {

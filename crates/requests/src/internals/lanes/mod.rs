@@ -44,7 +44,13 @@ impl Waiter {
         self.must_yield = must_yield;
     }
 
-    /// Makes the sender wait for `token`, without a place in any queue.
+    /// Returns whether the sender has no place yet, and its item may be accepted at once.
+    #[inline]
+    pub(crate) fn may_proceed(&self) -> bool {
+        self.token.is_none() && !self.must_yield
+    }
+
+    /// Makes the sender wait for `token`, without a place in any queue. A stream's writer waits for credit in this way.
     pub(crate) fn wait_for(&mut self, token: Token) {
         self.token = Some(token);
         self.session = None;
@@ -178,7 +184,7 @@ impl Lanes {
         let has_lost_session =
             |waiter: &Waiter| waiter.session.is_some_and(|(lane, id)| lane == to.lane && id != session_id);
         if waiter.as_deref().is_some_and(has_lost_session) {
-            // Later items may have been lost with that session. This one would hide the gap.
+            // Items that were queued behind this sender were lost with that session. This one must not arrive in their place.
             return Poll::Ready(Err(ErrorKind::PeerDown));
         }
         let limits = session.peer_limits();
@@ -196,6 +202,7 @@ impl Lanes {
             return Poll::Ready(Ok(()));
         };
         let cost = cost_of(len);
+        // A large item is held back until the peer's first status has said how much it accepts.
         let has_capacity = queue.has_capacity() && !limits.holds(cost, None);
         match place {
             Some(token) if queue.is_notified(token) == Some(true) => queue.fill(token, make_item().into()),
@@ -239,6 +246,11 @@ impl Lanes {
         }
     }
 
+    #[inline]
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.sessions().any(|session| session.outbox().has_waiters())
+    }
+
     /// Advances every wait queue, and adds the requests that have left one to `admissions`. Returns whether there may
     /// be new items to send.
     #[inline]
@@ -250,7 +262,7 @@ impl Lanes {
     ) -> bool {
         let peer = self.peer;
         let mut has_advanced = false;
-        for session in self.sessions_mut() {
+        for session in self.sessions_mut().filter(|session| session.outbox().has_waiters()) {
             let limits = session.peer_limits();
             for queue in session.outbox_mut().queues().filter(|queue| queue.has_waiters()) {
                 has_advanced |= queue.advance(limits, admissions, peer, cx, now);

@@ -21,7 +21,7 @@ use super::calls::{CallOptions, Reason};
 use super::context::Context;
 use super::lanes::{Destination, Waiter};
 use super::peer::Peer;
-use super::recv::Entry;
+use super::recv::{Content, Entry};
 use super::send::QueueId;
 use super::session::Session;
 #[cfg(feature = "node")]
@@ -154,11 +154,14 @@ impl Layer {
     /// Handles a frame. If its lane has no session, this starts one.
     #[inline]
     pub fn handle_frame(&mut self, from: PeerLink, header: &GenericHeader, body: Bytes, now: Instant) {
-        self.peers.mark_dirty(from.peer);
         if self.peers.get_or_insert(from.peer).lanes().session(from.lane).is_none() {
             self.handle_up(from, now);
         }
-        self.peers.get_or_insert(from.peer).handle_frame(from.lane, header, body, &mut self.cx, now);
+        if self.peers.get_or_insert(from.peer).handle_frame(from.lane, header, body, &mut self.cx, now) {
+            self.peers.mark_dirty(from.peer);
+        } else {
+            self.peers.end_batch(from.peer);
+        }
     }
 
     /// Records that the shell has passed on the frames that had arrived by `time`.
@@ -179,6 +182,7 @@ impl Layer {
     }
 
     fn apply_settings(&mut self, now: Instant) {
+        // Learned members are those that a peer's newer roster lists, and this replica's does not yet.
         let learned = self.cx.settings().learned.iter().copied();
         let members: Vec<_> = self.members().map(|(id, _)| id).chain(learned).collect();
         for &id in &members {
@@ -221,13 +225,19 @@ impl Layer {
         self.peers.has_dirty() || self.needs_immediate_flush()
     }
 
-    /// Returns whether an item was accepted that is likely to stay alone, and so should not wait for the shard.
+    /// Returns whether the node has a roster or settings that [`Layer::flush`] would adopt.
+    #[inline]
+    pub fn needs_refresh(&self) -> bool {
+        self.cx.has_stale_settings()
+    }
+
+    /// Returns whether an accepted item should be written at once, because no other is likely to join its packet.
     #[inline]
     pub fn needs_immediate_flush(&self) -> bool {
         self.peers.has_immediate()
     }
 
-    /// Passes the items that should not wait for the shard to the links.
+    /// Passes the items that should be written at once to the links.
     #[inline]
     pub fn flush_immediate(&mut self, now: Instant) {
         self.peers.flush_immediate(&mut self.cx, now);
@@ -247,14 +257,20 @@ impl Layer {
 
     /// Takes the links that have new frames.
     #[inline]
-    pub fn take_unwritten(&mut self) -> impl ExactSizeIterator<Item = Arc<dyn LinkQueue>> + '_ {
-        self.cx.take_unwritten()
+    pub fn take_unwritten(&mut self) -> impl Iterator<Item = Arc<dyn LinkQueue>> + '_ {
+        std::iter::from_fn(|| self.cx.pop_unwritten())
     }
 
     /// Takes the tokens whose operations may now complete, in the order in which that happened.
     #[inline]
-    pub fn take_ready(&mut self) -> impl ExactSizeIterator<Item = Token> + '_ {
-        self.cx.take_ready()
+    pub fn take_ready(&mut self) -> impl Iterator<Item = Token> + '_ {
+        std::iter::from_fn(|| self.cx.pop_ready())
+    }
+
+    /// Returns whether [`Layer::take_deferred`] has work.
+    #[inline]
+    pub fn has_deferred(&self) -> bool {
+        self.cx.has_deferred()
     }
 
     /// Takes the payloads to drop and the records to log.
@@ -271,9 +287,31 @@ impl Layer {
 
     // Operations: sending.
 
-    /// Queues a message, and takes `payload` if that succeeds. Without a `waiter`, a full queue is an error.
+    /// Queues a message. If that succeeds, it has taken or copied `payload`. Without a `waiter`, a full queue is an error.
     #[inline]
     pub fn poll_send(
+        &mut self,
+        id: ReplicaId,
+        class: Class,
+        payload: &mut Bytes,
+        waiter: Option<&mut Waiter>,
+    ) -> Poll<Result<(), PeerError>> {
+        if waiter.as_deref().is_none_or(Waiter::may_proceed) && self.try_pack(id, class, payload) {
+            return Poll::Ready(Ok(()));
+        }
+        self.offer_message(id, class, payload, waiter)
+    }
+
+    /// Accepts a message by copying it, if it is small and ordered, and nothing holds it up. Most messages are.
+    #[inline]
+    fn try_pack(&mut self, id: ReplicaId, class: Class, payload: &[u8]) -> bool {
+        class == Class::Ordered
+            && self.cx.phase().accepts_items()
+            && self.cx.may_send(Kind::Message)
+            && self.peers.try_pack(id, payload, &self.cx)
+    }
+
+    fn offer_message(
         &mut self,
         id: ReplicaId,
         class: Class,
@@ -286,10 +324,12 @@ impl Layer {
         let lane = lanes.select(class == Class::Bulk, &self.cx);
         let to = Destination { lane, queue: QueueId::of(class) };
         let offered = lanes.offer(to, len, || Item::message(std::mem::take(payload)), waiter, &mut self.cx);
-        if lane != self.cx.main_lane()
-            && let Some(session) = lanes.session_mut(lane)
-        {
-            session.note_message(); // The main lane must report it if this lane ends before the message has arrived.
+        if let Some(session) = lanes.session_mut(lane) {
+            if lane == self.cx.main_lane() {
+                session.pack_leading(&mut self.cx);
+            } else {
+                session.note_message(); // The main lane must report it if this lane ends before the message has arrived.
+            }
         }
         self.after_offer(id, offered.map_ok(|()| class != Class::Bulk))
     }
@@ -297,14 +337,23 @@ impl Layer {
     /// Queues a message without waiting.
     #[inline]
     pub fn try_send(&mut self, id: ReplicaId, class: Class, mut payload: Bytes) -> Result<(), PeerError> {
-        let result = match self.poll_send(id, class, &mut payload, None) {
+        let result = self.try_send_from(id, class, &mut payload);
+        self.cx.discard(payload);
+        result
+    }
+
+    /// Like [`Layer::try_send`], but the caller drops a payload that was copied or refused.
+    #[inline]
+    pub fn try_send_from(
+        &mut self,
+        id: ReplicaId,
+        class: Class,
+        payload: &mut Bytes,
+    ) -> Result<(), PeerError> {
+        match self.poll_send(id, class, payload, None) {
             Poll::Ready(result) => result,
             Poll::Pending => Err(PeerError::undelivered(id, ErrorKind::QueueFull)),
-        };
-        if result.is_err() {
-            self.cx.discard(payload);
         }
-        result
     }
 
     /// Queues a message for every peer in the roster without waiting. Returns the errors.
@@ -313,8 +362,10 @@ impl Layer {
         let mut errors = Vec::new();
         for index in 0..self.cx.settings().members.len() {
             let (id, _) = self.cx.settings().members[index];
+            // The caller's `payload` outlives each clone, so dropping one here runs no destructor.
             if id != self.cx.replica()
-                && let Err(error) = self.try_send(id, class, payload.clone())
+                && !self.try_pack(id, class, payload)
+                && let Err(error) = self.try_send_from(id, class, &mut payload.clone())
             {
                 errors.push(error);
             }
@@ -322,7 +373,8 @@ impl Layer {
         errors
     }
 
-    /// Starts a request. The application must [close](Layer::close) it, unless it takes a single reply.
+    /// Starts a request. The application must [close](Layer::close) it, unless [`Layer::take_result`] has returned its
+    /// result.
     #[inline]
     pub fn request(
         &mut self,
@@ -342,12 +394,12 @@ impl Layer {
         Ok(token)
     }
 
-    /// Returns a token that no operation has, for [`CallOptions::notifies`].
+    /// Returns a new token for [`CallOptions::notifies`], so that one task can wait for several requests.
     pub fn group_token(&mut self) -> Token {
         self.cx.new_token(self.cx.replica())
     }
 
-    /// Waits until the queue has accepted a request with a stream.
+    /// Waits until the queue has accepted a request.
     pub fn poll_accepted(&mut self, call: Token) -> Poll<Result<(), PeerError>> {
         let (exchanges, _) = self.peers.get_or_insert(call.peer()).exchanges_mut();
         exchanges.poll_accepted(call)
@@ -394,7 +446,7 @@ impl Layer {
         !self.cx.inbox().is_empty()
     }
 
-    /// Takes the next entry of the inbox, and returns its credit.
+    /// Takes the next entry of the inbox. Its sender may then send as much again.
     #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
     #[inline(always)]
     pub fn take_delivery(&mut self) -> Option<Delivery> {
@@ -409,9 +461,9 @@ impl Layer {
         if is_status_due {
             self.peers.mark_dirty(id);
         }
-        Some(match arrival.request {
-            None => Delivery::Message(id, arrival.payload),
-            Some(token) => Delivery::Request(token, arrival.mode, arrival.payload),
+        Some(match arrival.content {
+            Content::Message | Content::Pack => Delivery::Message(id, arrival.payload),
+            Content::Request(token, mode) => Delivery::Request(token, mode, arrival.payload),
         })
     }
 
@@ -569,8 +621,8 @@ impl Layer {
         self.cx.phase()
     }
 
-    /// Returns whether accepted items wait only for a link or the rate limit, so that a hand-off would lose fewer
-    /// of them later.
+    /// Returns whether accepted items wait only for a link or the rate limit, so that delaying a hand-off would
+    /// lose fewer of them.
     pub fn is_writing(&self) -> bool {
         self.peers.iter().flat_map(|peer| peer.lanes().sessions()).any(Session::is_writing)
     }

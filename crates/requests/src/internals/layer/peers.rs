@@ -47,6 +47,30 @@ impl Peers {
         self.entries.iter_mut().flatten().map(|entry| &mut entry.peer)
     }
 
+    /// Accepts an ordered message by copying it, if it is small and can go straight into a pack.
+    #[inline]
+    pub(super) fn try_pack(&mut self, id: ReplicaId, payload: &[u8], cx: &Context) -> bool {
+        let Some(Some(entry)) = self.entries.get_mut(usize::from(id.0)) else { return false };
+        if !entry.peer.try_pack(payload, cx) {
+            return false;
+        }
+        if entry.is_dirty {
+            entry.batching.count();
+        } else {
+            self.schedule_item(id, true, cx);
+        }
+        true
+    }
+
+    /// Records that the shard has served a peer without needing a flush.
+    #[inline]
+    pub(super) fn end_batch(&mut self, id: ReplicaId) {
+        let entry = Self::entry(&mut self.entries, id);
+        if !entry.is_dirty {
+            entry.batching.end_batch();
+        }
+    }
+
     /// Makes the next flush serve a peer, which is added if it is new.
     #[inline]
     pub(super) fn mark_dirty(&mut self, id: ReplicaId) {
@@ -106,11 +130,19 @@ impl Peers {
     #[inline]
     fn entry(entries: &mut Vec<Option<Box<PeerEntry>>>, id: ReplicaId) -> &mut PeerEntry {
         let index = usize::from(id.0);
+        if !matches!(entries.get(index), Some(Some(_))) {
+            Self::insert(entries, id);
+        }
+        entries[index].as_mut().expect("the peer was just inserted")
+    }
+
+    #[cold]
+    fn insert(entries: &mut Vec<Option<Box<PeerEntry>>>, id: ReplicaId) {
+        let index = usize::from(id.0);
         if entries.len() <= index {
             entries.resize_with(index + 1, || None);
         }
-        entries[index].get_or_insert_with(|| {
-            Box::new(PeerEntry { peer: Peer::new(id), batching: Batching::new(), is_dirty: false })
-        })
+        entries[index] =
+            Some(Box::new(PeerEntry { peer: Peer::new(id), batching: Batching::new(), is_dirty: false }));
     }
 }

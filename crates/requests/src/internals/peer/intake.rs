@@ -8,8 +8,8 @@ use crate::internals::base::{Loss, Throttle, Warning};
 use crate::internals::calls::Exchanges;
 use crate::internals::context::Context;
 use crate::internals::lanes::Lanes;
-use crate::internals::recv::Arrival;
-use crate::internals::wire::{self, Class, Item, Kind, Malformed, Mode, Tag};
+use crate::internals::recv::{Arrival, Content};
+use crate::internals::wire::{self, Class, Item, Kind, Malformed, Tag};
 
 /// The parts of a peer that an arriving item changes.
 pub(super) struct Recipient<'a> {
@@ -33,8 +33,6 @@ pub(super) struct Intake<'a> {
     queued_items: usize,
     queued_cost: u64,
     has_discarded_message: bool,
-    /// The last kind of item that the command policy has permitted. It saves a check for most items of a pack.
-    permitted: Option<Kind>,
 }
 
 impl<'a> Intake<'a> {
@@ -51,7 +49,6 @@ impl<'a> Intake<'a> {
             queued_items: 0,
             queued_cost: 0,
             has_discarded_message: false,
-            permitted: None,
         }
     }
 
@@ -62,7 +59,29 @@ impl<'a> Intake<'a> {
         self.finish()
     }
 
-    /// Takes the items of a pack. Those before a malformed one are delivered.
+    /// Puts a pack into the inbox as it is, if all its items are ordered messages that will be delivered. Otherwise returns it.
+    #[inline]
+    pub(super) fn try_keep_pack(&mut self, body: Bytes, cx: &mut Context) -> Result<(), Bytes> {
+        let peer = self.to.lanes.peer();
+        let delivers_messages = self.to.is_member
+            && !self.is_overrun
+            && !cx.inbox().is_closed()
+            && cx.permits(peer, Kind::Message);
+        if self.class == Class::Ordered
+            && delivers_messages
+            && let Some(count) = wire::count_messages(&body)
+            && let Some(lane) = self.to.lanes.get_mut(self.lane)
+            && lane.count_messages(count, wire::cost_of_messages(body.len(), count))
+        {
+            let arrival =
+                Arrival { payload: body, content: Content::Pack, class: self.class, lane: self.lane };
+            cx.inbox_mut().push(peer, arrival);
+            return Ok(());
+        }
+        Err(body)
+    }
+
+    /// Takes the items of a pack one by one. Those before a malformed one are delivered.
     pub(super) fn take_pack(mut self, mut body: Bytes, cx: &mut Context) -> Result<(), Loss> {
         self.is_packed = true;
         let pack_len = body.len() as u64;
@@ -95,10 +114,9 @@ impl<'a> Intake<'a> {
             return;
         }
         // M-24: the node has checked only the commands of plain frames.
-        if self.permitted != Some(kind) && !cx.host().permits(peer, kind.command()) {
+        if !cx.permits(peer, kind) {
             return self.log_denial(kind, cx);
         }
-        self.permitted = Some(kind);
 
         // An item that costs no credit continues a request, and bypasses the inbox.
         if !item.tag.costs_credit() {
@@ -108,8 +126,7 @@ impl<'a> Intake<'a> {
             return self.to.exchanges.handle_item(self.lane, item, self.to.lanes, cx, self.now);
         }
 
-        let mut request = None;
-        let mut mode = Mode::Single;
+        let mut content = Content::Message;
         if kind == Kind::Request {
             if self.is_overrun
                 || !self.to.is_member
@@ -119,8 +136,8 @@ impl<'a> Intake<'a> {
                 return Exchanges::refuse_on_arrival(self.lane, &item, self.to.lanes, cx);
             }
             let token = cx.new_token(peer);
-            mode = self.to.exchanges.open_request(token, self.lane, self.class, &item, self.now);
-            request = Some(token);
+            let mode = self.to.exchanges.open_request(token, self.lane, self.class, &item, self.now);
+            content = Content::Request(token, mode);
         } else if cx.inbox().is_closed() {
             return;
         } else if !self.to.is_member {
@@ -136,7 +153,7 @@ impl<'a> Intake<'a> {
         lane.count_queued(self.class, item.cost());
         self.queued_items += 1;
         self.queued_cost += item.cost();
-        let arrival = Arrival { payload: item.payload, request, mode, class: self.class, lane: self.lane };
+        let arrival = Arrival { payload: item.payload, content, class: self.class, lane: self.lane };
         cx.inbox_mut().push(peer, arrival);
     }
 

@@ -2,7 +2,11 @@
 //!
 //! A session ends in one of three ways: its link goes down, the peer starts a new session, or this end finds that items
 //! cannot be delivered and calls [`Peer::restart_session`]. Each fails the requests in flight and reports `PeerDown`.
-//! Nothing else discards an accepted item, except the command policy and an application that has dropped its receiver.
+//! Nothing else discards an accepted item, except the command policy (which says what each role may send) and an
+//! application that has dropped its receiver.
+//!
+//! A *successor* is the process that takes over the links in a hot upgrade. IDs such as M-10 name the rules in section 8
+//! of `docs/internals/protocol.md`.
 
 mod drain;
 mod intake;
@@ -89,6 +93,7 @@ impl Peer {
             return Err(ErrorKind::UnknownPeer);
         }
         let session = self.lanes.session(cx.main_lane()).ok_or(ErrorKind::PeerDown)?;
+        // A peer refuses items after it has removed this replica from its roster.
         if session.is_refused() { Err(ErrorKind::Refused) } else { Ok(()) }
     }
 
@@ -101,7 +106,8 @@ impl Peer {
         if !is_member {
             return self.begin_drain();
         }
-        // The end of the link would have reported the messages that were refused, but the link now stays up.
+        // This end has discarded messages while the peer was not a member. Closing the link would have reported that loss.
+        // The link now stays up, so a restart must report it.
         for lane in self.lanes.indices_where(|lane| lane.session().is_some_and(Session::has_refused_message))
         {
             self.restart_session(lane, Loss::Readmitted, cx, now);
@@ -118,7 +124,7 @@ impl Peer {
         if let Some(suppressed) = self.loss_log.admit(now) {
             cx.warn(self.id(), Warning::Lost { loss, suppressed });
         }
-        // The requests end first, so that the restart also discards the refusals and stops that this queues.
+        // Ending a request may queue a notice for the peer. Do it first, so that the restart discards those notices too.
         self.exchanges.end_all(lane, ErrorKind::PeerDown, &mut self.lanes, cx);
         let discarded = self.lanes.session_mut(lane).map_or(0, |session| session.restart(cx));
         self.report_reconnect(discarded, cx);
@@ -172,7 +178,9 @@ impl Peer {
         } else if has_messages_at_risk && !is_stopping && self.is_member() {
             self.restart_session(cx.main_lane(), Loss::Lane(index), cx, now);
         } else if was_peers_main && !is_stopping && !has_peer_left {
-            self.report_reconnect(0, cx); // M-38: the peer has more shards, and one of them has reported this.
+            // M-38: each shard of the peer has a main lane of its own. The application on the shard that used this lane
+            // got `PeerDown`, and may have lost messages to this end, so this application must get one too.
+            self.report_reconnect(0, cx);
         }
         if let Some(link) = next_link {
             self.handle_up(index, link, cx, now);
@@ -182,6 +190,7 @@ impl Peer {
     /// Discards the items of a session whose link has ended, and counts those that a drain has thereby lost.
     fn discard_session(&mut self, mut session: Session, reason: Option<DownReason>, cx: &mut Context) {
         if let Some(DownReason::Left(_)) = reason {
+            // A peer of an older release confirms nothing. It left in good order, so assume that it read what was written.
             session.confirm_written();
         }
         let lost = match reason {
@@ -207,7 +216,7 @@ impl Peer {
 
     // Receiving.
 
-    /// Handles a frame of the link that has the session on `lane`.
+    /// Handles a frame of the link that has the session on `lane`. Returns whether a flush must follow.
     #[inline]
     pub(crate) fn handle_frame(
         &mut self,
@@ -216,11 +225,17 @@ impl Peer {
         body: Bytes,
         cx: &mut Context,
         now: Instant,
-    ) {
+    ) -> bool {
         let handled = match Frame::decode(header, body) {
             Ok(Frame::Status(status)) => self.handle_status(lane, status, cx, now),
             Ok(Frame::Item(class, item)) => self.intake(lane, class, now).take_single(item, cx),
-            Ok(Frame::Pack(class, body)) => self.intake(lane, class, now).take_pack(body, cx),
+            Ok(Frame::Pack(class, body)) => {
+                let mut intake = self.intake(lane, class, now);
+                match intake.try_keep_pack(body, cx) {
+                    Ok(()) => return false, // The peer gets new credit only when the application takes the messages.
+                    Err(body) => intake.take_pack(body, cx),
+                }
+            }
             Ok(Frame::Piece(class, piece)) => self.handle_piece(lane, class, piece, cx, now),
             Ok(Frame::Unknown) => Ok(()),
             Err(Malformed) => Err(Loss::Malformed),
@@ -228,6 +243,7 @@ impl Peer {
         if let Err(loss) = handled {
             self.restart_session(lane, loss, cx, now);
         }
+        true
     }
 
     fn handle_status(
@@ -241,7 +257,7 @@ impl Peer {
         match lane.handle_status(status, now)? {
             Continuity::Unchanged => {}
             Continuity::HandedOff => self.exchanges.handle_hand_off(index, &mut self.lanes, cx),
-            // The outbox stays. Discarding it would make a gap after the peer's own report.
+            // Unsent items are kept. The peer has already reported its loss, and would not report a second one.
             Continuity::Restarted { unconfirmed } => {
                 self.exchanges.end_all(index, ErrorKind::PeerDown, &mut self.lanes, cx);
                 self.report_reconnect(unconfirmed, cx);
@@ -277,6 +293,13 @@ impl Peer {
     }
 
     // Sending.
+
+    /// Accepts an ordered message by copying it, if it is small and can go straight into a pack.
+    #[inline]
+    pub(crate) fn try_pack(&mut self, payload: &[u8], cx: &Context) -> bool {
+        self.is_member()
+            && self.lanes.session_mut(cx.main_lane()).is_some_and(|session| session.try_pack(payload))
+    }
 
     /// Runs the timers, admits waiting senders, and passes frames to the links.
     pub(crate) fn flush(&mut self, cx: &mut Context, now: Instant) {
@@ -315,12 +338,13 @@ impl Peer {
     /// Flushes the lane at `position`. Fails if an accepted item can never be sent.
     #[inline]
     fn flush_lane(&mut self, position: usize, cx: &mut Context, now: Instant) -> Result<(), Loss> {
-        let refusing = !self.is_member();
+        let refusing = !self.is_member(); // The status tells a removed peer that this end refuses its items.
         let lane = &mut self.lanes.all_mut()[position];
         let flushed = lane.flush(&mut self.pacer, refusing, cx, now);
         if self.pacer.take_spent() {
             self.first_lane = position + 1;
         }
+        // A request for a stream that went to an older release has a window in parts. Its reader must know that.
         while let Some(call) =
             lane.session_mut().and_then(|session| session.outbox_mut().pop_windowed_by_parts())
         {
@@ -391,7 +415,7 @@ impl Peer {
     }
 
     pub(crate) fn check_invariants(&self, cx: &Context) {
-        self.lanes.sessions().for_each(Session::check_invariants);
+        self.lanes.all().iter().for_each(Lane::check_invariants);
         self.exchanges.check_invariants(cx);
     }
 }

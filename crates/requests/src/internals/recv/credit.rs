@@ -28,6 +28,8 @@ pub(crate) struct ReceiveCredit {
     /// Whether the session is measuring the round trip of a new link. A pong that waits behind a whole window of pieces
     /// would make the path look long, and double that window. The sender therefore gets one piece at a time (M-48).
     is_measuring: bool,
+    /// `false` if no limit can have grown enough for a status. It saves most flushes from computing the limits.
+    may_have_grown: bool,
 }
 
 impl ReceiveCredit {
@@ -41,11 +43,13 @@ impl ReceiveCredit {
             queued: Totals::default(),
             announced: Totals::default(),
             is_measuring: false,
+            may_have_grown: true,
         }
     }
 
     #[inline]
     pub(crate) fn set_measuring(&mut self, is_measuring: bool) {
+        self.may_have_grown |= self.is_measuring != is_measuring;
         self.is_measuring = is_measuring;
     }
 
@@ -60,11 +64,20 @@ impl ReceiveCredit {
     /// Adopts the totals of a sender whose earlier frames this end has not counted.
     pub(crate) fn synchronize(&mut self, sent: Totals) {
         (self.received, self.announced) = (sent, Totals::default());
+        self.may_have_grown = true;
     }
 
     #[inline]
     pub(crate) fn count_received(&mut self, account: Account, cost: u64) {
         self.received[account] = self.received[account].saturating_add(cost);
+        self.may_have_grown = true;
+    }
+
+    /// Counts items that have arrived and all go to the inbox. That moves no limit.
+    #[inline]
+    pub(crate) fn count_received_and_queued(&mut self, account: Account, cost: u64) {
+        self.received[account] = self.received[account].saturating_add(cost);
+        self.queued[account] += cost;
     }
 
     /// Counts a piece, which is consumed as it arrives.
@@ -83,10 +96,13 @@ impl ReceiveCredit {
     pub(crate) fn count_taken(&mut self, account: Account, cost: u64) -> bool {
         self.queued[account] -= cost;
         self.windows[account as usize].consume(cost, self.queued[account]);
-        self.has_grown(account)
+        let has_grown = self.has_grown(account);
+        self.may_have_grown |= has_grown;
+        has_grown
     }
 
     /// Returns whether more is queued than a sender that obeys its limits can cause (M-22).
+    #[inline]
     pub(crate) fn is_overrun(&self, account: Account, payload_max: usize) -> bool {
         let (_, window_max) = self.bounds[account as usize];
         self.queued[account] > window_max.saturating_add(INITIAL_CREDIT + payload_max as u64)
@@ -104,8 +120,19 @@ impl ReceiveCredit {
         if is_held_back { size.min(CHUNK_SIZE as u64) } else { size }
     }
 
-    pub(crate) fn is_update_due(&self) -> bool {
+    /// Returns whether a limit has grown enough for a status.
+    #[inline]
+    pub(crate) fn poll_update_due(&mut self) -> bool {
+        self.may_have_grown = self.may_have_grown && self.has_any_grown();
+        self.may_have_grown
+    }
+
+    fn has_any_grown(&self) -> bool {
         Account::ALL.into_iter().any(|account| self.has_grown(account))
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        assert!(self.may_have_grown || !self.has_any_grown(), "a flush would overlook new credit");
     }
 
     /// Tunes the windows, and returns the limits for a status (M-14, M-21).

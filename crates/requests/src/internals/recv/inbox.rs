@@ -9,18 +9,25 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 
 use crate::internals::base::{Token, shrink_deque};
-use crate::internals::wire::{Class, Mode};
+use crate::internals::wire::{self, Class, Mode};
 
 /// The number of items that may overtake a waiting item of a lower class in a row.
 const OVERTAKES_MAX: u32 = 16;
+
+/// What the payload of an [`Arrival`] is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Content {
+    Message,
+    Request(Token, Mode),
+    /// The rest of a pack of messages. The inbox returns them one at a time, as if they had arrived singly.
+    Pack,
+}
 
 /// A message or request that the application has not taken.
 #[derive(Debug)]
 pub(crate) struct Arrival {
     pub(crate) payload: Bytes,
-    /// `None` for a message.
-    pub(crate) request: Option<Token>,
-    pub(crate) mode: Mode,
+    pub(crate) content: Content,
     pub(crate) class: Class,
     /// The lane whose credit the item occupies.
     pub(crate) lane: u16,
@@ -50,6 +57,7 @@ pub(crate) struct Inbox {
     urgent_turns: VecDeque<ReplicaId>,
     /// The number of urgent items that were served in a row.
     urgent_streak: u32,
+    /// The number of entries, in which a pack counts as one.
     len: usize,
     /// Whether the application has dropped its receiver.
     is_closed: bool,
@@ -106,15 +114,39 @@ impl Inbox {
         }
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
+    #[inline(always)]
     pub(crate) fn pop(&mut self) -> Option<(ReplicaId, Entry)> {
+        if self.len == 0 {
+            return None;
+        }
         // The entry is moved only once it is chosen. Passing it through the choice is measurably slower.
         let (id, next) = match self.next_urgent_turn() {
             Some(id) => (id, Next::Item(Class::Urgent)),
             None => self.next_turn()?,
         };
-        self.len -= 1;
-        Some((id, self.peers[usize::from(id.0)].take(next)))
+        let peer = &mut self.peers[usize::from(id.0)];
+        let Next::Item(class) = next else {
+            self.len -= 1;
+            return Some((id, peer.take_event()));
+        };
+        let inbox = &mut peer.classes[class as usize];
+        let first = inbox.items.front_mut().expect("only an existing entry is chosen");
+        let is_pack = first.content == Content::Pack;
+        let arrival = Arrival {
+            payload: if is_pack {
+                wire::unpack_message(&mut first.payload)
+            } else {
+                std::mem::take(&mut first.payload)
+            },
+            content: if is_pack { Content::Message } else { first.content },
+            ..*first
+        };
+        if first.payload.is_empty() {
+            inbox.remove_first();
+            self.len -= 1;
+        }
+        Some((id, Entry::Item(arrival)))
     }
 
     #[inline]
@@ -137,13 +169,17 @@ impl Inbox {
     fn next_turn(&mut self) -> Option<(ReplicaId, Next)> {
         self.urgent_streak = 0;
         loop {
-            let id = self.turns.pop_front()?;
+            let id = *self.turns.front()?;
             let peer = &mut self.peers[usize::from(id.0)];
             let Some(next) = peer.choose() else {
                 peer.has_turn = false;
+                self.turns.pop_front();
                 continue;
             };
-            self.turns.push_back(id);
+            if self.turns.len() > 1 {
+                self.turns.pop_front();
+                self.turns.push_back(id);
+            }
             if next == Next::Event {
                 self.add_urgent_turn(id); // Urgent items may have waited for this event.
             }
@@ -239,16 +275,18 @@ impl PeerInbox {
         }
     }
 
+    fn take_event(&mut self) -> Entry {
+        let event = self.events.pop_front().expect("only an existing entry is chosen");
+        if event.is_up { Entry::Up } else { Entry::Down }
+    }
+}
+
+impl ClassInbox {
     #[inline]
-    fn take(&mut self, next: Next) -> Entry {
-        let Next::Item(class) = next else {
-            let event = self.events.pop_front().expect("only an existing entry is chosen");
-            return if event.is_up { Entry::Up } else { Entry::Down };
-        };
-        let class = &mut self.classes[class as usize];
-        class.taken += 1;
-        shrink_deque(&mut class.items);
-        Entry::Item(class.items.pop_front().expect("only an existing entry is chosen"))
+    fn remove_first(&mut self) {
+        self.items.pop_front();
+        self.taken += 1;
+        shrink_deque(&mut self.items);
     }
 }
 
@@ -257,15 +295,21 @@ mod tests {
     use super::*;
 
     /// Adds entries for `peer`: `+` and `-` are link events, and `o`, `b` and `u` are items of the three classes.
+    /// `p` is a pack of three ordered messages.
     fn fill(inbox: &mut Inbox, peer: u8, entries: &str) {
         for entry in entries.chars() {
             let arrival =
-                |class| Arrival { payload: Bytes::new(), request: None, mode: Mode::Single, class, lane: 0 };
+                |class| Arrival { payload: Bytes::new(), content: Content::Message, class, lane: 0 };
             match entry {
                 '+' => inbox.push_up(ReplicaId(peer)),
                 '-' => inbox.push_down(ReplicaId(peer)),
                 'o' => inbox.push(ReplicaId(peer), arrival(Class::Ordered)),
                 'b' => inbox.push(ReplicaId(peer), arrival(Class::Bulk)),
+                'p' => {
+                    let payload = wire::prefix(wire::Kind::Message, 0).repeat(3).into();
+                    let pack = Arrival { payload, content: Content::Pack, ..arrival(Class::Ordered) };
+                    inbox.push(ReplicaId(peer), pack);
+                }
                 _ => inbox.push(ReplicaId(peer), arrival(Class::Urgent)),
             }
         }
@@ -292,6 +336,11 @@ mod tests {
     #[test]
     fn peers_take_turns_and_urgent_items_go_first() {
         assert_eq!(order("bbooo", "oou"), "UoOoOobb");
+    }
+
+    #[test]
+    fn messages_of_a_pack_are_served_like_single_ones() {
+        assert_eq!(order("+pb-+pu", "pp"), order("+ooob-+ooou", "oooooo"));
     }
 
     #[test]

@@ -6,6 +6,6 @@ mod reassembly;
 mod window;
 
 pub(crate) use credit::ReceiveCredit;
-pub(crate) use inbox::{Arrival, Entry, Inbox};
+pub(crate) use inbox::{Arrival, Content, Entry, Inbox};
 pub(crate) use reassembly::{Assembled, Reassembly};
 pub(crate) use window::Window;

@@ -3,6 +3,7 @@
 mod credit;
 mod outbox;
 mod pacer;
+mod packs;
 mod queue;
 mod share;
 mod transmitter;

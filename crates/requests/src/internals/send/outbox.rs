@@ -3,6 +3,7 @@
 use std::ops::{Index, IndexMut};
 use std::time::Instant;
 
+use bytes::Bytes;
 use replink_frame::HEADER_SIZE;
 use replink_transport::internals::Waiting;
 
@@ -10,6 +11,7 @@ use super::credit::SendCredit;
 use super::pacer::Pacer;
 use super::queue::{Queue, Queued};
 use super::share::FairShare;
+use super::transmitter::Transmitter;
 use crate::internals::base::{Loss, Token};
 use crate::internals::context::Context;
 use crate::internals::wire::{
@@ -32,6 +34,11 @@ pub(crate) enum QueueId {
 impl QueueId {
     pub(crate) const ALL: [Self; 6] =
         [Self::Control, Self::Urgent, Self::Replies, Self::Ordered, Self::Parts, Self::Bulk];
+
+    #[inline]
+    fn bit(self) -> u8 {
+        1 << self as u8
+    }
 
     /// Returns the queue for a message or request.
     #[inline]
@@ -57,13 +64,14 @@ impl QueueId {
 
 const BULK_QUEUES: [QueueId; 2] = [QueueId::Parts, QueueId::Bulk];
 
-/// What an outbox must know in order to build a frame.
+/// What an outbox must know in order to build a frame, and where that frame goes.
 pub(crate) struct Framing<'a> {
     pub(crate) support: Support,
     /// The largest payload that both the link and the peer accept.
     pub(crate) payload_max: usize,
     /// Whether bulk items go in pieces, if the peer supports that.
     pub(crate) splits_bulk: bool,
+    pub(crate) transmitter: &'a mut Transmitter,
     pub(crate) pacer: &'a mut Pacer,
     pub(crate) now: Instant,
 }
@@ -72,6 +80,8 @@ pub(crate) struct Framing<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     queues: [Queue; 6],
+    /// A bit for each queue that may have items or waiters. A flush looks at no other.
+    in_use: u8,
     /// The queue whose first item is being sent in pieces, and the offset of the next piece.
     transfer: Option<(QueueId, usize)>,
     /// Shares the link between replies, ordered items and bulk, frame by frame.
@@ -100,6 +110,7 @@ impl Index<QueueId> for Outbox {
 impl IndexMut<QueueId> for Outbox {
     #[inline]
     fn index_mut(&mut self, id: QueueId) -> &mut Queue {
+        self.in_use |= id.bit();
         &mut self.queues[id as usize]
     }
 }
@@ -130,13 +141,52 @@ impl Outbox {
         self.windowed_by_parts.pop()
     }
 
+    /// Returns all queues. The caller may advance them or remove from them, but not add to them.
     pub(crate) fn queues(&mut self) -> impl Iterator<Item = &mut Queue> {
         self.queues.iter_mut()
     }
 
+    #[inline]
+    fn ids_in_use(&self) -> impl Iterator<Item = QueueId> + use<> {
+        let mut bits = self.in_use;
+        std::iter::from_fn(move || {
+            let id = *QueueId::ALL.get(bits.trailing_zeros() as usize)?;
+            bits &= bits - 1;
+            Some(id)
+        })
+    }
+
+    /// Stops looking at the queues that have become idle.
+    #[inline]
+    pub(crate) fn forget_idle_queues(&mut self) {
+        for id in self.ids_in_use() {
+            if self[id].is_empty() && !self[id].has_waiters() {
+                self.in_use &= !id.bit();
+            }
+        }
+    }
+
     /// Returns whether no item and no sender waits.
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.queues.iter().all(Queue::is_empty)
+        self.ids_in_use().all(|id| self[id].is_empty())
+    }
+
+    /// Returns the number of accepted items in a queue.
+    #[inline]
+    pub(crate) fn len(&self, id: QueueId) -> usize {
+        if self.is_in_use(id) { self[id].accepted().0 } else { 0 }
+    }
+
+    #[inline]
+    fn is_in_use(&self, id: QueueId) -> bool {
+        self.in_use & id.bit() != 0
+    }
+
+    /// Returns whether any wait queue may have work.
+    #[inline]
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.ids_in_use().any(|id| self[id].has_waiters())
     }
 
     /// Returns the number of accepted items that an application has supplied.
@@ -145,14 +195,14 @@ impl Outbox {
     }
 
     /// Returns the size of the queues, for statistics.
+    #[inline]
     pub(crate) fn waiting(&self, support: Support) -> Waiting {
         let mut waiting = Waiting::default();
-        for id in QueueId::ALL {
+        for id in self.ids_in_use() {
             let (items, bytes) = self[id].accepted();
             waiting.items += items;
             waiting.bytes += bytes;
-            waiting.lacks_credit |=
-                self[id].items().front().is_some_and(|first| !self.may_send(id, &first.item, support));
+            waiting.lacks_credit |= self.may_send_first(id, support) == Some(false);
         }
         waiting
     }
@@ -163,8 +213,7 @@ impl Outbox {
             let needs_pieces =
                 id.class(support) == Class::Bulk && (self.transfer.is_some() || support.has_credit());
             let has_credit = !needs_pieces || self.credit.is_open(Account::Pieces);
-            has_credit
-                && self[id].items().front().is_some_and(|first| self.may_send(id, &first.item, support))
+            has_credit && self.may_send_first(id, support) == Some(true)
         };
         QueueId::ALL.into_iter().any(is_sendable)
     }
@@ -195,6 +244,7 @@ impl Outbox {
         for id in [QueueId::Urgent, QueueId::Ordered, QueueId::Bulk] {
             let is_mid_transfer = self.transfer.is_some_and(|(queue, _)| queue == id);
             if !is_mid_transfer
+                && self[id].first_pack_len().is_none()
                 && let Some(first) = self[id].items().front()
                 && first.item.payload.len() > payload_max
                 && let Some(call) = Token::from_number(first.item.key.number)
@@ -207,68 +257,98 @@ impl Outbox {
         None
     }
 
-    /// Returns the next frame that does not wait for a congested link.
-    pub(crate) fn poll_priority(
-        &mut self,
-        framing: &Framing<'_>,
-        cx: &mut Context,
-    ) -> Result<Option<Outgoing>, Loss> {
-        match self.poll_small(QueueId::Control, framing, cx)? {
-            None => self.poll_small(QueueId::Urgent, framing, cx),
-            frame => Ok(frame),
-        }
-    }
-
-    /// Returns the next other frame. Replies, ordered items and bulk get equal shares of the bytes (M-15).
-    pub(crate) fn poll_ordinary(
-        &mut self,
-        framing: &mut Framing<'_>,
-        cx: &mut Context,
-    ) -> Result<Option<Outgoing>, Loss> {
-        for source in self.frames.order() {
-            let frame = match source {
-                0 => self.poll_small(QueueId::Replies, framing, cx),
-                1 => self.poll_small(QueueId::Ordered, framing, cx),
-                _ => self.poll_bulk(framing, cx),
-            }?;
-            if let Some(frame) = frame {
-                // A small item must not wait for more than a piece, even if a huge one has preceded it.
-                self.frames.charge(source, frame.size().min(CHUNK_SIZE as u64));
-                return Ok(Some(frame));
+    /// Passes the next frame to the link. Returns `false` if none may be sent now.
+    #[inline]
+    pub(crate) fn send_next(&mut self, framing: &mut Framing<'_>, cx: &mut Context) -> Result<bool, Loss> {
+        // These two queues do not wait for a congested link.
+        for id in [QueueId::Control, QueueId::Urgent] {
+            if self.is_in_use(id) && self.send_small(id, framing, cx)?.is_some() {
+                return Ok(true);
             }
         }
-        Ok(None)
+        if cx.phase().keeps_link_queues_short() && framing.transmitter.is_congested() {
+            return Ok(false);
+        }
+        // M-15: replies, ordered items and bulk get equal shares of the bytes.
+        let mut candidates = [
+            self.is_in_use(QueueId::Replies),
+            self.is_in_use(QueueId::Ordered),
+            self.is_in_use(QueueId::Parts) || self.is_in_use(QueueId::Bulk),
+        ];
+        while let Some(source) = self.frames.next(candidates) {
+            let size = match source {
+                0 => self.send_small(QueueId::Replies, framing, cx),
+                1 => self.send_small(QueueId::Ordered, framing, cx),
+                _ => self.send_bulk(framing, cx),
+            }?;
+            if let Some(size) = size {
+                // A small item must not wait for more than a piece, even if a huge one has preceded it.
+                self.frames.charge(source, size.min(CHUNK_SIZE as u64));
+                return Ok(true);
+            }
+            candidates[source] = false;
+        }
+        Ok(false)
     }
 
-    /// Returns a frame with the first item of a queue, or a pack with as many as fit.
+    /// Sends the first item of a queue, or a pack with as many as fit. Returns the size of that frame, if there is one.
     #[inline]
-    fn poll_small(
+    fn send_small(
         &mut self,
         id: QueueId,
-        framing: &Framing<'_>,
+        framing: &mut Framing<'_>,
         cx: &mut Context,
-    ) -> Result<Option<Outgoing>, Loss> {
+    ) -> Result<Option<u64>, Loss> {
+        if let Some(len) = self[id].first_pack_len() {
+            if framing.support == Support::Extended && len <= framing.payload_max {
+                return self.send_pack(framing, cx);
+            }
+            self[id].unpack();
+        }
+        self.send_items(id, framing, cx)
+    }
+
+    /// Sends the first pack of ordered messages, if there is credit.
+    fn send_pack(&mut self, framing: &mut Framing<'_>, cx: &mut Context) -> Result<Option<u64>, Loss> {
+        if !self.credit.is_open(Account::Ordered) {
+            return Ok(None);
+        }
+        let pack = self[QueueId::Ordered].pop_pack();
+        self.items_sent += pack.messages as u64;
+        self.credit.spend(Account::Ordered, pack.cost());
+        framing.transmitter.send(Outgoing::pack(cx.cluster(), Class::Ordered, pack.body), cx).map(Some)
+    }
+
+    /// Like [`Outbox::send_small`], for items that were not packed when they were accepted.
+    fn send_items(
+        &mut self,
+        id: QueueId,
+        framing: &mut Framing<'_>,
+        cx: &mut Context,
+    ) -> Result<Option<u64>, Loss> {
         if !self.is_first_sendable(id, framing)? {
             return Ok(None);
         }
         let class = id.class(framing.support);
         let (count, len) = self.measure_pack(id, framing);
-        if count < 2 {
-            return Ok(Some(Outgoing::whole(cx.cluster(), class, self.take_first(id, framing))));
-        }
-        let mut pack = Vec::with_capacity(len);
-        for _ in 0..count {
-            let item = self.take_first(id, framing);
-            wire::pack_into(&mut pack, &item);
-            cx.discard(item.payload);
-        }
-        Ok(Some(Outgoing::pack(cx.cluster(), class, pack)))
+        let frame = if count < 2 {
+            Outgoing::whole(cx.cluster(), class, self.take_first(id, framing))
+        } else {
+            let mut pack = Vec::with_capacity(len);
+            for _ in 0..count {
+                let item = self.take_first(id, framing);
+                wire::pack_into(&mut pack, &item);
+                cx.discard(item.payload);
+            }
+            Outgoing::pack(cx.cluster(), class, pack)
+        };
+        framing.transmitter.send(frame, cx).map(Some)
     }
 
     /// Returns how many items at the front of a queue fit in one pack, and that pack's length.
     fn measure_pack(&self, id: QueueId, framing: &Framing<'_>) -> (usize, usize) {
         let (mut count, mut len) = (0, 0);
-        if framing.support.has_credit() {
+        if framing.support.has_credit() && self[id].items().len() > 1 {
             for Queued { item, .. } in self[id].items() {
                 let longer = len + wire::packed_len(item);
                 let is_packable = item.payload.len() <= PACKED_PAYLOAD_MAX && item.tag != Tag::PushRequest;
@@ -281,17 +361,17 @@ impl Outbox {
         (count, len)
     }
 
-    /// Returns the next frame of the two bulk queues, which get equal shares of the bytes (M-15).
-    fn poll_bulk(&mut self, framing: &mut Framing<'_>, cx: &mut Context) -> Result<Option<Outgoing>, Loss> {
+    /// Sends the next frame of the two bulk queues, which get equal shares of the bytes (M-15).
+    fn send_bulk(&mut self, framing: &mut Framing<'_>, cx: &mut Context) -> Result<Option<u64>, Loss> {
         let (id, offset) = if let Some(transfer) = self.transfer {
             transfer
         } else {
-            let [first, second] = self.bulk_items.order().map(|source| BULK_QUEUES[source]);
-            match (self.is_first_sendable(first, framing)?, self.is_first_sendable(second, framing)?) {
-                (true, _) => (first, 0),
-                (_, true) => (second, 0),
-                _ => return Ok(None),
-            }
+            let is_sendable = [
+                self.is_first_sendable(BULK_QUEUES[0], framing)?,
+                self.is_first_sendable(BULK_QUEUES[1], framing)?,
+            ];
+            let Some(source) = self.bulk_items.next(is_sendable) else { return Ok(None) };
+            (BULK_QUEUES[source], 0)
         };
         let in_pieces = self.transfer.is_some() || framing.splits_bulk && framing.support.has_credit();
         if in_pieces && !self.credit.is_open(Account::Pieces) || !framing.pacer.is_open(cx, framing.now) {
@@ -306,7 +386,7 @@ impl Outbox {
             Outgoing::whole(cx.cluster(), Class::Bulk, self.take_first(id, framing))
         };
         framing.pacer.spend(frame.size());
-        Ok(Some(frame))
+        framing.transmitter.send(frame, cx).map(Some)
     }
 
     /// Counts the first item of a bulk queue against that queue's share.
@@ -354,6 +434,14 @@ impl Outbox {
             return Err(Loss::Downgraded);
         }
         Ok(is_sendable)
+    }
+
+    /// Like [`Outbox::may_send`], for the first item of a queue. Returns `None` if there is none.
+    fn may_send_first(&self, id: QueueId, support: Support) -> Option<bool> {
+        if self[id].first_pack_len().is_some() {
+            return Some(self.may_send(id, &Item::message(Bytes::new()), support));
+        }
+        Some(self.may_send(id, &self[id].items().front()?.item, support))
     }
 
     /// Returns whether the peer's credit and state allow `item` (M-2, M-18, M-20, M-28).
@@ -408,7 +496,11 @@ impl Outbox {
     }
 
     pub(crate) fn check_invariants(&self) {
-        self.queues.iter().for_each(Queue::check_invariants);
+        for id in QueueId::ALL {
+            self[id].check_invariants();
+            let is_idle = self[id].is_empty() && !self[id].has_waiters();
+            assert!(is_idle || self.is_in_use(id), "a flush would overlook {id:?}");
+        }
         if let Some((id, offset)) = self.transfer {
             assert!(offset < self[id].items()[0].item.payload.len(), "a transfer has pieces left");
         }

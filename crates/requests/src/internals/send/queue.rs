@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 
+use super::packs::{Pack, Packs};
 use crate::ErrorKind;
 use crate::internals::base::{Token, shrink_deque};
 use crate::internals::context::Context;
-use crate::internals::wire::{Item, PACKED_PAYLOAD_MAX, Tag, cost_of};
+use crate::internals::wire::{Item, PACKED_PAYLOAD_MAX, PREFIX_SIZE, Tag, cost_of};
 
 /// The cost ahead of a sender below which it need not wait.
 pub(crate) const WAIT_THRESHOLD: u64 = 256 * 1024;
@@ -115,8 +116,11 @@ pub(crate) struct Admission {
 
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
-    /// The accepted items that no waiting sender precedes.
+    /// The first accepted items, if they are small ordered messages.
+    packs: Packs,
+    /// The other accepted items that no waiting sender precedes.
     items: VecDeque<Queued>,
+    /// The cost of `packs` and `items`.
     items_cost: u64,
     /// Every sender and item from the first waiting sender on, in the order of arrival.
     places: BTreeMap<Token, Place>,
@@ -132,6 +136,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
+    /// Returns the items that follow the packs.
     #[inline]
     pub(crate) fn items(&self) -> &VecDeque<Queued> {
         &self.items
@@ -140,7 +145,10 @@ impl Queue {
     /// Returns the number and the cost of the accepted items.
     #[inline]
     pub(crate) fn accepted(&self) -> (usize, u64) {
-        (self.items.len() + self.accepted_places.0, self.items_cost + self.accepted_places.1)
+        (
+            self.packs.messages() + self.items.len() + self.accepted_places.0,
+            self.items_cost + self.accepted_places.1,
+        )
     }
 
     /// Returns the number of accepted items that an application has supplied.
@@ -149,12 +157,13 @@ impl Queue {
             Place::Accepted(queued) => Some(queued),
             _ => None,
         });
-        self.items.iter().chain(in_places).filter(|queued| queued.item.tag.is_counted()).count()
+        let unpacked = self.items.iter().chain(in_places).filter(|queued| queued.item.tag.is_counted());
+        self.packs.messages() + unpacked.count()
     }
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.items.is_empty() && self.places.is_empty()
+        self.items_cost == 0 && self.places_cost == 0 // Every item and every place has a cost.
     }
 
     /// Returns whether [`Queue::advance`] may have work.
@@ -188,6 +197,53 @@ impl Queue {
         }
     }
 
+    /// Accepts a message by copying it into a pack of at most `len_max` bytes. Returns `false` if it is too large, if
+    /// its sender would have to wait, or if it would pass another item.
+    #[inline]
+    pub(crate) fn try_pack(&mut self, payload: &[u8], len_max: usize) -> bool {
+        let is_next = self.items.is_empty() && self.places_cost == 0;
+        let is_accepted = is_next && self.has_capacity() && fits_in_pack(payload, len_max);
+        if is_accepted {
+            self.items_cost += self.packs.push(payload, len_max);
+        }
+        is_accepted
+    }
+
+    /// Moves the small messages that directly follow the packs into them, so that [`Queue::try_pack`] succeeds again.
+    pub(crate) fn pack_leading(&mut self, len_max: usize, cx: &mut Context) {
+        while let Some(Queued { item, .. }) = self.items.front()
+            && item.tag == Tag::Message
+            && fits_in_pack(&item.payload, len_max)
+            && let Some(Queued { item, .. }) = self.items.pop_front()
+        {
+            self.packs.push(&item.payload, len_max);
+            cx.discard(item.payload);
+        }
+    }
+
+    /// Returns the length of the first pack, if there is one.
+    #[inline]
+    pub(crate) fn first_pack_len(&self) -> Option<usize> {
+        self.packs.first_len()
+    }
+
+    /// Removes the first pack, which must exist.
+    #[inline]
+    pub(super) fn pop_pack(&mut self) -> Pack {
+        let pack = self.packs.pop();
+        self.items_cost -= pack.cost();
+        pack
+    }
+
+    /// Turns the packs into single items again, because the peer no longer accepts them.
+    #[cold]
+    pub(crate) fn unpack(&mut self) {
+        let unpacked = std::mem::take(&mut self.packs).into_items().map(Queued::from).collect();
+        let later = std::mem::replace(&mut self.items, unpacked);
+        self.items.extend(later);
+    }
+
+    /// Removes the first of [`Queue::items`].
     #[inline]
     pub(crate) fn pop(&mut self) -> Option<Queued> {
         let queued = self.items.pop_front()?;
@@ -352,7 +408,8 @@ impl Queue {
 
     /// Panics if the totals are wrong.
     pub(crate) fn check_invariants(&self) {
-        assert_eq!(self.items_cost, self.items.iter().map(|queued| queued.item.cost()).sum::<u64>());
+        let unpacked_cost: u64 = self.items.iter().map(|queued| queued.item.cost()).sum();
+        assert_eq!(self.items_cost, self.packs.cost() + unpacked_cost);
         assert_eq!(self.places_cost, self.places.values().map(Place::cost).sum::<u64>());
         let accepted = self.places.values().filter(|place| matches!(place, Place::Accepted(_)));
         assert_eq!(self.accepted_places, (accepted.clone().count(), accepted.map(Place::cost).sum()));
@@ -384,4 +441,9 @@ impl Queue {
             self.push_item(queued);
         }
     }
+}
+
+#[inline]
+fn fits_in_pack(payload: &[u8], len_max: usize) -> bool {
+    payload.len() <= PACKED_PAYLOAD_MAX && PREFIX_SIZE + payload.len() <= len_max
 }

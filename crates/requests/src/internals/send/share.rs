@@ -14,15 +14,13 @@ impl<const N: usize> Default for FairShare<N> {
 }
 
 impl<const N: usize> FairShare<N> {
-    /// Returns the sources in the order in which they should be asked. Of two that are equal, the lower index is first.
+    /// Returns the source that goes next among the `candidates`. Of two that are equal, that is the lower index.
     #[inline]
-    pub(super) fn order(&self) -> [usize; N] {
-        let mut order = std::array::from_fn(|source| source);
-        order.sort_unstable_by_key(|&source| (self.sent[source], source));
-        order
+    pub(super) fn next(&self, candidates: [bool; N]) -> Option<usize> {
+        (0..N).filter(|&source| candidates[source]).min_by_key(|&source| self.sent[source])
     }
 
-    /// Counts `bytes` for `source`, which is the first in [`FairShare::order`] that had something to send.
+    /// Counts `bytes` for `source`, which [`FairShare::next`] has chosen.
     #[inline]
     pub(super) fn charge(&mut self, source: usize, bytes: u64) {
         let before = self.sent[source];
@@ -43,7 +41,7 @@ mod tests {
         }
         let mut sent = [0_u64; 2];
         for _ in 0..1000 {
-            let [source, _] = share.order();
+            let source = share.next([true; 2]).unwrap();
             let bytes = [10, 1000][source];
             share.charge(source, bytes);
             sent[source] += bytes;

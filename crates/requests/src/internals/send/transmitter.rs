@@ -99,16 +99,21 @@ impl Transmitter {
     /// Offers the link the frame that it refused last time, if there is one.
     #[inline]
     pub(crate) fn retry(&mut self, cx: &mut Context) -> Result<(), Loss> {
-        self.unsent.take().map_or(Ok(()), |frame| self.send(frame, cx))
+        if self.unsent.is_none() {
+            return Ok(()); // `take` would copy a whole header.
+        }
+        self.unsent.take().map_or(Ok(()), |frame| self.send(frame, cx).map(drop))
     }
 
-    /// Passes a frame to the link, or keeps it until the link has drained or been renewed.
-    pub(crate) fn send(&mut self, mut frame: Outgoing, cx: &mut Context) -> Result<(), Loss> {
+    /// Passes a frame to the link, or keeps it until the link has drained or been renewed. Returns its size.
+    #[expect(clippy::inline_always, reason = "otherwise every header is copied through the stack")]
+    #[inline(always)]
+    pub(crate) fn send(&mut self, mut frame: Outgoing, cx: &mut Context) -> Result<u64, Loss> {
+        let size = frame.size();
         let Some(queue) = &self.queue else {
             self.unsent = Some(frame);
-            return Ok(());
+            return Ok(size);
         };
-        let size = frame.size();
         match queue.append(&frame.header, &mut frame.body) {
             Ok(()) => {
                 self.backlog += size;
@@ -123,10 +128,11 @@ impl Transmitter {
             }
             Err(_) => self.unsent = Some(frame),
         }
-        Ok(())
+        Ok(size)
     }
 
     /// Asks the layer's caller to write the new frames, and publishes the size of the outbox.
+    #[inline]
     pub(crate) fn finish(&mut self, waiting: Waiting, cx: &mut Context) {
         let Some(queue) = &self.queue else { return };
         if std::mem::take(&mut self.has_appended) {

@@ -286,6 +286,26 @@ impl Session {
 
     // Sending.
 
+    /// Returns the largest pack that may be filled before it is sent, if the peer takes such packs.
+    #[inline]
+    fn pack_len_max(&self) -> Option<usize> {
+        let takes_packs = self.remote.support() == Support::Extended && !self.is_refused();
+        takes_packs.then(|| self.payload_max().min(CHUNK_SIZE))
+    }
+
+    /// Accepts an ordered message by copying it, if it is small and can go straight into a pack.
+    #[inline]
+    pub(crate) fn try_pack(&mut self, payload: &[u8]) -> bool {
+        self.pack_len_max().is_some_and(|len_max| self.outbox[QueueId::Ordered].try_pack(payload, len_max))
+    }
+
+    /// Packs the ordered messages that were accepted after a wait.
+    pub(crate) fn pack_leading(&mut self, cx: &mut Context) {
+        if let Some(len_max) = self.pack_len_max() {
+            self.outbox[QueueId::Ordered].pack_leading(len_max, cx);
+        }
+    }
+
     /// Passes the status and as many items as possible to the link. `refusing` says that the peer is not in the roster.
     pub(crate) fn flush(
         &mut self,
@@ -298,8 +318,7 @@ impl Session {
         if let Some(timeout) = self.remote.poll_timeout(now) {
             cx.wake_at(timeout);
         }
-        if [QueueId::Control, QueueId::Parts].into_iter().any(|id| self.outbox[id].accepted().0 > SIGNALS_MAX)
-        {
+        if self.outbox.len(QueueId::Control).max(self.outbox.len(QueueId::Parts)) > SIGNALS_MAX {
             return Err(Loss::NotReading);
         }
         self.transmitter.retry(cx)?;
@@ -311,29 +330,28 @@ impl Session {
         }
         self.outbox
             .set_cannot_await_successor(cx.phase().is_handing_off() && self.remote.extension().is_some());
+        let support = self.remote.support();
         let mut framing = Framing {
-            support: self.remote.support(),
+            support,
             payload_max: self.payload_max(),
             // Pieces let small items pass on a shared lane, and keep a rate limit smooth.
             splits_bulk: self.is_main_lane || cx.settings().bulk_rate.is_some(),
+            transmitter: &mut self.transmitter,
             pacer,
             now,
         };
-        while self.transmitter.is_open() {
-            let frame = match self.outbox.poll_priority(&framing, cx)? {
-                None if cx.phase().keeps_link_queues_short() && self.transmitter.is_congested() => None,
-                None => self.outbox.poll_ordinary(&mut framing, cx)?,
-                frame => frame,
-            };
-            let Some(frame) = frame else { break };
-            self.transmitter.send(frame, cx)?;
-        }
-        self.flush_status(credit, refusing, cx, now)
+        while framing.transmitter.is_open()
+            && self.outbox.send_next(&mut framing, cx)?
+            && !self.outbox.is_empty()
+        {}
+        // Sending makes a status due only if it uses up a basic peer's credit, or completes an item before a hand-off.
+        if support == Support::Extended { Ok(()) } else { self.flush_status(credit, refusing, cx, now) }
     }
 
     /// Asks the shell to write the frames of the last flushes, and publishes the size of the outbox.
     #[inline]
     pub(crate) fn finish_flush(&mut self, cx: &mut Context) {
+        self.outbox.forget_idle_queues();
         self.transmitter.finish(self.outbox.waiting(self.remote.support()), cx);
     }
 
@@ -346,7 +364,8 @@ impl Session {
         self.outbox.remove_oversized_request(self.payload_max(), is_awaited, cx)
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "every flush calls this, and it usually does nothing")]
+    #[inline(always)]
     fn flush_status(
         &mut self,
         credit: &mut ReceiveCredit,
@@ -362,11 +381,12 @@ impl Session {
         };
         let is_due = self.announced != Some(flags)
             || self.probe.is_due()
-            || self.remote.status().is_some() && credit.is_update_due()
+            || self.remote.status().is_some() && credit.poll_update_due()
             || support == Support::Basic && self.outbox.credit().has_run_out();
         if is_due && self.transmitter.is_open() { self.send_status(flags, credit, cx, now) } else { Ok(()) }
     }
 
+    #[inline(never)]
     fn send_status(
         &mut self,
         flags: Flags,
@@ -396,7 +416,8 @@ impl Session {
         let ping = self.probe.ping(now);
         self.announced = Some(flags);
         self.outbox.credit_mut().mark_announced();
-        self.transmitter.send(self.status(flags, limits, ping).encode(cx.cluster()), cx)
+        self.transmitter.send(self.status(flags, limits, ping).encode(cx.cluster()), cx)?;
+        Ok(())
     }
 
     fn status(&self, flags: Flags, limits: Totals, ping: u32) -> Status {
@@ -520,6 +541,13 @@ impl Session {
         if !matches!(tag, Tag::Message | Tag::Unknown(_)) {
             self.remote.handle_marked_item();
         }
+    }
+
+    /// Like [`Session::count_received`], for `count` ordered messages with a total of `cost` that go to the inbox.
+    #[inline]
+    pub(crate) fn count_messages(&mut self, count: usize, cost: u64, credit: &mut ReceiveCredit) {
+        self.items_received = self.items_received.wrapping_add(count as u64);
+        credit.count_received_and_queued(Account::Ordered, cost);
     }
 
     /// Stops confirming items, because the one that was just counted is a refused message.

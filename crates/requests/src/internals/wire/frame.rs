@@ -5,7 +5,7 @@ use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE};
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::item::{COMMAND, Class, Item, Kind, Tag};
+use super::item::{COMMAND, Class, ITEM_COST, Item, Kind, Tag};
 use super::totals::Totals;
 use crate::MARK_OFFSET;
 use crate::mark;
@@ -17,7 +17,7 @@ pub(crate) const CHUNK_SIZE: usize = 64 * 1024;
 pub(crate) const PACKED_PAYLOAD_MAX: usize = 4096;
 
 /// The size of the length and kind that precede an item in a pack.
-const PREFIX_SIZE: usize = 4;
+pub(crate) const PREFIX_SIZE: usize = 4;
 
 /// Values of the frame type.
 const STATUS: u8 = 1;
@@ -185,6 +185,7 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
+    #[inline]
     fn new(cluster: ClusterId, command: Command, fields: &ItemFields, body: Bytes) -> Self {
         Self {
             header: GenericHeader::new(cluster, command, body.len()).with_fields(fields),
@@ -221,11 +222,13 @@ impl Outgoing {
     }
 
     /// Returns the frame for a body that [`pack_into`] has filled.
+    #[inline]
     pub(crate) fn pack(cluster: ClusterId, class: Class, body: Vec<u8>) -> Self {
         let fields = ItemFields { frame: PACK, class: class as u8, ..ItemFields::new_zeroed() };
         Self::new(cluster, COMMAND, &fields, body.into())
     }
 
+    #[inline]
     pub(crate) fn size(&self) -> u64 {
         (HEADER_SIZE + self.body.len()) as u64
     }
@@ -240,19 +243,59 @@ pub(crate) fn packed_len(item: &Item) -> usize {
 /// Appends `item` to the body of a pack (M-5). The payload must be shorter than 16 MiB.
 #[inline]
 pub(crate) fn pack_into(pack: &mut Vec<u8>, item: &Item) {
-    let [low, middle, high, ..] = item.payload.len().to_le_bytes();
-    pack.extend_from_slice(&[low, middle, high, item.tag.kind() as u8]);
+    pack.extend_from_slice(&prefix(item.tag.kind(), item.payload.len()));
     if item.tag != Tag::Message {
         pack.extend_from_slice(&item.mark());
     }
     pack.extend_from_slice(&item.payload);
 }
 
+/// Returns the bytes that precede an item in a pack.
+#[inline]
+pub(crate) fn prefix(kind: Kind, payload_len: usize) -> [u8; PREFIX_SIZE] {
+    let [low, middle, high, ..] = payload_len.to_le_bytes();
+    [low, middle, high, kind as u8]
+}
+
+#[inline]
+fn payload_len(prefix: [u8; PREFIX_SIZE]) -> usize {
+    (u32::from_le_bytes(prefix) & 0x00ff_ffff) as usize
+}
+
+/// Returns the number of items in the body of a pack, if that is well formed and has only messages, and at least one.
+#[inline]
+pub(crate) fn count_messages(mut pack: &[u8]) -> Option<usize> {
+    let mut count = 0;
+    while let Some((&prefix, rest)) = pack.split_first_chunk::<PREFIX_SIZE>() {
+        if prefix[3] != Kind::Message as u8 {
+            return None;
+        }
+        pack = rest.get(payload_len(prefix)..)?;
+        count += 1;
+    }
+    (pack.is_empty() && count > 0).then_some(count)
+}
+
+/// Returns the cost of all `count` messages in a pack of `len` bytes.
+#[inline]
+pub(crate) fn cost_of_messages(len: usize, count: usize) -> u64 {
+    (len - count * PREFIX_SIZE) as u64 + count as u64 * ITEM_COST
+}
+
+/// Removes the first message from the rest of a pack that [`count_messages`] accepts.
+#[inline]
+pub(crate) fn unpack_message(pack: &mut Bytes) -> Bytes {
+    let prefix = *pack.first_chunk().expect("the pack was checked when it arrived");
+    pack.advance(PREFIX_SIZE);
+    pack.split_to(payload_len(prefix))
+}
+
 /// Removes the first item from the body of a pack.
 #[inline]
 pub(crate) fn unpack_from(pack: &mut Bytes) -> Result<Item, Malformed> {
-    let (&[low, middle, high, kind], rest) = pack.split_first_chunk::<PREFIX_SIZE>().ok_or(Malformed)?;
-    let (kind, length) = (decode_kind(kind)?, u32::from_le_bytes([low, middle, high, 0]) as usize);
+    let (&prefix, rest) = pack.split_first_chunk::<PREFIX_SIZE>().ok_or(Malformed)?;
+    let kind = decode_kind(prefix[3])?;
+    let length = payload_len(prefix);
     let (&mark, rest) = match kind {
         Kind::Message => (&[0; mark::BYTES], rest),
         Kind::Request | Kind::Reply => rest.split_first_chunk().ok_or(Malformed)?,
@@ -270,6 +313,7 @@ fn decode_kind(byte: u8) -> Result<Kind, Malformed> {
 }
 
 /// Returns whether frames with `command` belong to the message layer.
+#[inline]
 pub fn is_layer_command(command: Command) -> bool {
     [COMMAND, Command::REQUEST, Command::REPLY].contains(&command)
 }
@@ -297,6 +341,7 @@ pub(crate) struct Piece {
 }
 
 impl Frame {
+    #[inline]
     pub(crate) fn decode(header: &GenericHeader, body: Bytes) -> Result<Self, Malformed> {
         let fields: &ItemFields = header.fields();
         let class = [Class::Bulk, Class::Urgent].into_iter().find(|&class| class as u8 == fields.class);
@@ -388,6 +433,18 @@ mod tests {
             assert_eq!(unpack_from(&mut pack.slice(..length)), Err(Malformed), "{length}");
         }
         assert_eq!(unpack_from(&mut Bytes::from_static(&[0, 0, 0, 4])), Err(Malformed));
+    }
+
+    #[test]
+    fn only_a_whole_pack_of_messages_is_counted() {
+        let mut pack = Vec::new();
+        pack_into(&mut pack, &Item::message("ab".into()));
+        pack_into(&mut pack, &Item::message(Bytes::new()));
+        let counts: Vec<_> =
+            (0..=pack.len()).filter_map(|len| Some((len, count_messages(&pack[..len])?))).collect();
+        assert_eq!(counts, [(6, 1), (10, 2)]);
+        pack_into(&mut pack, &request(""));
+        assert_eq!(count_messages(&pack), None);
     }
 
     #[test]

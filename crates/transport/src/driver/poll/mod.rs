@@ -118,11 +118,16 @@ impl<P: Poller> PollDriver<P> {
         Some(registered)
     }
 
+    #[inline]
     fn unregister_departed(&mut self) {
-        let departed = self.departures.take();
-        if departed.is_empty() {
-            return;
+        if self.departures.any() {
+            self.unregister_all_departed();
         }
+    }
+
+    #[cold]
+    fn unregister_all_departed(&mut self) {
+        let departed = self.departures.take();
         for &token in &departed {
             let memory = match self.remove(token) {
                 Some(Registered::Connected(connection)) => connection.release().received,
@@ -455,7 +460,11 @@ impl<P: Poller> Driver for PollDriver<P> {
 
     fn wait(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
         self.unregister_departed();
-        self.report_unread(arrived);
+        let is_under_runtime = self.poller.is_waited_for_elsewhere();
+        if !is_under_runtime {
+            self.report_unread(arrived);
+        }
+        let before = arrived.len();
         // After sending, a shard calls `wait` once to collect the completions and again to sleep. Polling
         // both times wastes a system call, but never polling while completions are queued would starve new
         // input. So skip at most every second poll. Never skip under an outer event loop, which is notified
@@ -472,6 +481,11 @@ impl<P: Poller> Driver for PollDriver<P> {
         } else {
             self.spin_then_wait(timeout, arrived)
         };
+        // A runtime that reports input has polled all sockets since the last wait. If that wait was long ago, the
+        // shard waits again at once.
+        if is_under_runtime && arrived.len() == before {
+            self.report_unread(arrived);
+        }
         self.waker.finish_wait();
         waited
     }

@@ -1,0 +1,112 @@
+//! [`Packs`]: small messages at the front of a queue, already in the form that they have on the wire (M-5).
+//!
+//! A message is copied here when it is accepted. All later work is then done once for each pack.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::internals::wire::{self, Item, Kind, cost_of};
+
+/// The body of one frame.
+#[derive(Debug, Default)]
+pub(super) struct Pack {
+    pub(super) body: Vec<u8>,
+    pub(super) messages: usize,
+}
+
+impl Pack {
+    #[inline]
+    pub(super) fn cost(&self) -> u64 {
+        wire::cost_of_messages(self.body.len(), self.messages)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Packs {
+    full: VecDeque<Pack>,
+    /// The pack that takes new messages. It is empty only if there is no other.
+    open: Pack,
+    messages: usize,
+    /// The length of the last pack. It predicts that of the next, so that an idle link needs no buffer.
+    last_len: usize,
+}
+
+impl Packs {
+    #[inline]
+    pub(super) fn messages(&self) -> usize {
+        self.messages
+    }
+
+    /// Returns the length of the first pack, if there is one.
+    #[inline]
+    pub(super) fn first_len(&self) -> Option<usize> {
+        (self.messages > 0).then(|| self.full.front().unwrap_or(&self.open).body.len())
+    }
+
+    /// Appends a message, which must fit in a pack of `len_max` bytes. Returns its cost.
+    #[inline]
+    pub(super) fn push(&mut self, payload: &[u8], len_max: usize) -> u64 {
+        let len = wire::PREFIX_SIZE + payload.len();
+        if self.open.body.len() + len > self.open.body.capacity().min(len_max) {
+            self.make_room(len, len_max);
+        }
+        self.open.body.extend_from_slice(&wire::prefix(Kind::Message, payload.len()));
+        self.open.body.extend_from_slice(payload);
+        self.open.messages += 1;
+        self.messages += 1;
+        cost_of(payload.len())
+    }
+
+    fn make_room(&mut self, len: usize, len_max: usize) {
+        if self.open.body.len() + len > len_max {
+            self.last_len = self.open.body.len();
+            self.full.push_back(std::mem::take(&mut self.open));
+        }
+        let body = &mut self.open.body;
+        if body.is_empty() {
+            *body = Vec::with_capacity(self.last_len.min(len_max).max(len));
+        } else {
+            body.reserve_exact(body.len().min(len_max - body.len()).max(len));
+        }
+    }
+
+    /// Removes the first pack, which must exist.
+    #[inline]
+    pub(super) fn pop(&mut self) -> Pack {
+        let pack = self.full.pop_front().unwrap_or_else(|| std::mem::take(&mut self.open));
+        self.messages -= pack.messages;
+        self.last_len = pack.body.len();
+        pack
+    }
+
+    /// Turns the packs into single messages again.
+    pub(super) fn into_items(self) -> impl Iterator<Item = Item> {
+        self.full.into_iter().chain([self.open]).flat_map(|pack| {
+            let mut body = Bytes::from(pack.body);
+            (0..pack.messages).map(move |_| Item::message(wire::unpack_message(&mut body)))
+        })
+    }
+
+    pub(super) fn cost(&self) -> u64 {
+        self.full.iter().chain([&self.open]).map(Pack::cost).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_keep_their_order_and_cost_across_packs() {
+        let payloads: Vec<_> = (0..40).map(|len| Bytes::from(vec![len; usize::from(len)])).collect();
+        let mut packs = Packs::default();
+        let cost: u64 = payloads.iter().map(|payload| packs.push(payload, 100)).sum();
+        assert_eq!(packs.cost(), cost);
+        assert!(packs.full.iter().all(|pack| pack.body.len() <= 100));
+
+        let first = packs.pop();
+        let rest: Vec<_> = packs.into_items().map(|item| item.payload).collect();
+        assert_eq!(rest, payloads[first.messages..]);
+    }
+}

@@ -6,16 +6,21 @@ use std::path::{Path, PathBuf};
 
 use replink_tests::packages::root;
 
-fn markdown_files(directory: &Path) -> Vec<PathBuf> {
+/// Returns the files under `directory` that have this extension, apart from build output.
+pub(crate) fn files_with_extension(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() && !path.ends_with("target") && !path.ends_with(".git") {
-            files.extend(markdown_files(&path));
-        } else if path.extension().is_some_and(|extension| extension == "md") {
+            files.extend(files_with_extension(&path, extension));
+        } else if path.extension().is_some_and(|found| found == extension) {
             files.push(path);
         }
     }
     files
+}
+
+pub(crate) fn markdown_files(directory: &Path) -> Vec<PathBuf> {
+    files_with_extension(directory, "md")
 }
 
 /// Returns a document's text without its code blocks.

@@ -3,4 +3,5 @@
 
 mod documents;
 mod harness;
+mod snippets;
 mod tidy;

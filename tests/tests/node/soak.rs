@@ -17,7 +17,7 @@ fn soak_of_links_and_failed_handshakes_leaks_nothing() {
         // One or two descriptors may be about to close at either measurement. A leak in any one kind of cycle
         // would leave about a hundred.
         assert!(after.files <= before.files + 2, "{before:?}, {after:?}");
-        // Each leaked link would hold a read-ahead buffer of 256 KiB.
+        // Each leaked link would hold a read-ahead buffer of 128 KiB.
         let grown = after.memory.saturating_sub(before.memory);
         assert!(grown < 8 << 20, "{before:?}, {after:?}");
     });

@@ -13,7 +13,8 @@ fn readme_quick_start_works() {
     let scripts: Vec<_> =
         readme.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let [install, cluster] = scripts[..] else { panic!("two blocks, not {}", scripts.len()) };
-    assert_eq!(install, "cargo install replink\nreplink demo\n", "the demo has tests of its own");
+    let expected = "cargo install --profile dist --path crates/cli\nreplink demo\n";
+    assert_eq!(install, expected, "the demo has tests of its own");
     let folder = tempfile::tempdir().unwrap();
     let command = Path::new(env!("CARGO_BIN_EXE_replink"));
     let path = format!("{}:{}", command.parent().unwrap().display(), std::env::var("PATH").unwrap());

@@ -1,4 +1,4 @@
-//! The first program of replink-tokio's README.
+//! The program with an `AsyncShard` in replink-tokio's README.
 #![allow(clippy::print_stdout, reason = "the program prints what it receives")]
 
 use replink_tokio::into_shards;

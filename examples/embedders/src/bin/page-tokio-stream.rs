@@ -1,4 +1,4 @@
-//! The second program of replink-tokio's README.
+//! The program with a `FramedLink` in replink-tokio's README.
 #![allow(clippy::print_stdout, reason = "the program prints what it receives")]
 
 use std::net::ToSocketAddrs;

@@ -5,9 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use replink_requests::{Class, ErrorKind, Messenger, Received};
 use replink_transport::config::{Address, NodeConfig};
+use replink_transport::driver::Driver;
 use replink_transport::mesh::{Loss, Role};
-use replink_transport::{Command, DownReason, Event, GenericHeader, NodeOptions, ReplicaId};
+use replink_transport::{Bytes, Command, DownReason, Event, GenericHeader, NodeOptions, ReplicaId, Shard};
 
 use replink_sim::{Application, Context, Simulation, TimedOut, address, test_config};
 
@@ -345,6 +347,116 @@ fn a_reloaded_host_name_is_never_resolved() {
     sim.call(A, |_, cx| cx.handle().reload(named)).unwrap();
     sim.run_for(5 * SECOND);
     assert!(sim.log().iter().any(|line| line.contains("replica 2 is unreachable")), "{:#?}", sim.log());
+}
+
+/// Runs a messenger on each shard, and answers no request.
+#[derive(Default)]
+struct Sharded {
+    messengers: Vec<Messenger>,
+    /// Each item, with the shard that received it and the time.
+    received: Vec<(usize, Duration, Received)>,
+    /// The shard of each poll.
+    polls: Vec<usize>,
+    ticked: BTreeSet<usize>,
+}
+
+impl Application for Sharded {
+    fn on_start(&mut self, shard: &mut Shard<impl Driver>, cx: &mut Context<'_>) {
+        assert_eq!([shard.index(), cx.shard()], [self.messengers.len(); 2]);
+        self.messengers.push(Messenger::new(shard));
+    }
+
+    fn on_event(&mut self, event: Event<'_>, cx: &mut Context<'_>) {
+        self.messengers[cx.shard()].handle_event(event);
+    }
+
+    fn after_poll(&mut self, cx: &mut Context<'_>) -> Option<Duration> {
+        self.polls.push(cx.shard());
+        let messenger = &mut self.messengers[cx.shard()];
+        while let Some(received) = messenger.recv() {
+            self.received.push((cx.shard(), cx.elapsed(), received));
+        }
+        messenger.flush()
+    }
+
+    fn on_tick(&mut self, cx: &mut Context<'_>) {
+        self.ticked.insert(cx.shard());
+    }
+}
+
+/// Connects two replicas with two shards and two lanes each.
+fn sharded(seed: u64) -> Simulation<Sharded> {
+    let mut config = test_config(2);
+    config.link.lanes = 2;
+    let mut sim = Simulation::new(seed, config);
+    sim.set_shards(2);
+    sim.set_tick_interval(10 * LIMIT); // so that no tick causes a flush
+    sim.start_all(|_| Sharded::default());
+    sim.run_until(LIMIT, |sim| sim.running().all(|(_, sharded)| sharded.received.len() == 2)).unwrap();
+    sim
+}
+
+#[test]
+fn a_message_arrives_on_the_shard_of_its_lane() {
+    for shard in 0..2 {
+        let mut sim = sharded(1);
+        sim.run_for(millis(300));
+        let send = |sharded: &mut Sharded, cx: &mut Context<'_>| {
+            sharded.messengers[cx.shard()].send(B, Class::Ordered, Bytes::from("hello"))
+        };
+        sim.call_on(A, shard, send).unwrap();
+        sim.run_for(millis(100));
+        let last = sim.application(B).received.last().unwrap();
+        assert!(matches!(last, (on, _, Received::Message(A, _)) if *on == shard), "{last:?}");
+    }
+}
+
+#[test]
+fn the_timers_of_a_messenger_follow_the_simulated_clock() {
+    let mut sim = sharded(1);
+    let deadline = sim.elapsed() + millis(123);
+    sim.call_on(A, 1, |sharded, _| {
+        sharded.messengers[1].request(B, Class::Ordered, Bytes::new(), millis(123))
+    })
+    .unwrap();
+    sim.run_for(SECOND);
+    let last = sim.application(A).received.last().unwrap();
+    let (1, at, Received::Reply(_, Err(error))) = last else { panic!("{last:?}") };
+    assert_eq!(error.kind(), ErrorKind::Timeout);
+    assert!((deadline..deadline + millis(10)).contains(at), "{at:?} is not {deadline:?}");
+}
+
+#[test]
+fn the_seed_chooses_the_order_of_the_shards() {
+    let first_shards: BTreeSet<_> = (0..SEEDS).map(|seed| sharded(seed).application(A).polls[0]).collect();
+    assert_eq!(first_shards, [0, 1].into());
+    assert_eq!(sharded(3).trace_hash(), sharded(3).trace_hash());
+}
+
+#[test]
+fn a_restart_keeps_the_number_of_shards_and_each_shard_ticks() {
+    let mut sim = sharded(1);
+    sim.set_shards(3);
+    sim.set_tick_interval(millis(10));
+    sim.restart(A, |_| Sharded::default());
+    sim.run_for(millis(10));
+    assert_eq!(sim.application(A).ticked, [0, 1].into());
+}
+
+#[test]
+fn a_node_runs_until_all_its_shards_have_stopped() {
+    let mut sim = sharded(1);
+    sim.call_on(A, 1, |sharded, _| sharded.messengers[1].shutdown(SECOND));
+    sim.run_until(LIMIT, |sim| !sim.is_running(A)).unwrap();
+    let received = &sim.application(A).received;
+    let downs = received.iter().filter(|(_, _, received)| matches!(received, Received::PeerDown(B)));
+    assert_eq!(downs.map(|&(shard, ..)| shard).collect::<BTreeSet<_>>(), [0, 1].into());
+}
+
+#[test]
+#[should_panic(expected = "has no shard 2")]
+fn calling_a_missing_shard_panics() {
+    sharded(1).call_on(A, 2, |_, _| ());
 }
 
 #[test]

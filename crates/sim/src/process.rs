@@ -1,127 +1,128 @@
 //! One run of a simulated node, from its start until it crashes or stops.
 
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use replink_transport::node::{Resolver, with_drivers};
-use replink_transport::{BindError, Config, Event, NodeOptions, Shard};
+use replink_transport::{BindError, Config, Event, NodeOptions};
 
-use crate::internals::driver::{SimDriver, SimListener};
-use crate::internals::network::{DriverId, HostId, Identity, Network, ProcessId};
+use crate::internals::network::{Identity, Network, ProcessId};
+use crate::internals::thread::{ShardThread, Site, no_names};
 use crate::{Application, Context, Handle, Random};
 
-/// More polls of one node than this at one instant count as a livelock.
-const POLLS_MAX: u32 = 20_000;
-
-/// A node with one shard, and its timers. Times are in nanoseconds since the start of the simulation.
+/// A node, and the timers of its shards. Times are in nanoseconds since the start of the simulation.
 ///
-/// The methods that reach into the node are generic or `#[inline]`. Otherwise the node's generic code would be
-/// compiled both in this crate and in the user's.
+/// The methods that reach into the node are generic or `#[inline]`, for the reason that [`ShardThread`] gives.
 #[derive(Debug)]
 pub(crate) struct Process {
     id: ProcessId,
     network: Network,
-    shard: Shard<SimDriver>,
-    driver: DriverId,
-    handle: Handle,
+    shards: Vec<ShardState>,
     /// The application's generator.
     random: Random,
-    /// When the shard's timeout expires.
-    poll_at: u64,
+}
+
+#[derive(Debug)]
+struct ShardState {
+    thread: ShardThread,
+    handle: Handle,
     tick_at: u64,
-    /// The time of the last poll, and the number of polls at that time.
-    polls: (u64, u32),
+}
+
+/// The work that a shard has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step {
+    Poll,
+    Tick,
 }
 
 impl Process {
-    /// Starts a node whose first tick is at `tick_at`.
+    /// Starts a node. The first tick of each shard comes at a random time, so that the shards do not tick in step.
     #[inline]
     pub(crate) fn start(
-        network: &Network,
-        id: ProcessId,
+        site: Site<'_>,
         config: Config,
         options: NodeOptions,
-        tick_at: u64,
+        tick_interval: u64,
     ) -> Result<Self, BindError> {
-        let host = HostId(options.replica.0);
-        let incarnation = Identity::new(options.replica, id).incarnation;
-        let listener = SimListener::new(network, host, id);
-        let driver = SimDriver::new(network, host, id);
-        let driver_id = driver.id();
-        // A host name can only come from a reload.
-        let resolver: Resolver = Arc::new(|_, answer| {
-            answer(Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                "use `replink_sim::address` in a simulation",
-            )));
-            Ok(())
-        });
-        let shard = with_drivers(config, options, incarnation, resolver, listener, vec![driver])?.remove(0);
-        Ok(Self {
-            id,
-            network: network.clone(),
-            handle: shard.handle(),
-            shard,
-            driver: driver_id,
-            random: Random::new(network.lock().random.number()),
-            poll_at: 0,
-            tick_at,
-            polls: (0, 0),
-        })
+        let identity = Identity::new(options.replica, site.process);
+        let threads = site.start(identity, config, options, no_names())?;
+        let shard = |thread: ShardThread| {
+            let handle = thread.shard.handle();
+            let mut state = site.network.lock();
+            ShardState { thread, handle, tick_at: state.now() + 1 + state.random.number() % tick_interval }
+        };
+        let shards = threads.into_iter().map(shard).collect();
+        let random = Random::new(site.network.lock().random.number());
+        Ok(Self { id: site.process, network: site.network.clone(), shards, random })
     }
 
-    pub(crate) fn context(&mut self) -> Context<'_> {
-        Context { handle: &self.handle, network: &self.network, random: &mut self.random }
+    pub(crate) fn shard_count(&self) -> usize {
+        self.shards.len()
     }
 
-    /// Returns when the shard must be polled next.
-    #[inline]
-    pub(crate) fn poll_at(&self) -> u64 {
-        // A frame that the application queued since the last poll may show only in the timeout.
-        let has_work = self.shard.timeout() == Some(Duration::ZERO);
-        if has_work || self.network.lock().is_due(self.driver) { 0 } else { self.poll_at }
+    /// Passes each step of each running shard to `add`, with the shard's index and the step's time.
+    pub(crate) fn list_steps(&self, mut add: impl FnMut(usize, Step, u64)) {
+        for (index, ShardState { thread, tick_at, .. }) in self.shards.iter().enumerate() {
+            if thread.shard.is_stopped() {
+                continue;
+            }
+            // A frame that was queued since the last poll may show only in the timeout.
+            let has_work = thread.shard.timeout() == Some(Duration::ZERO);
+            add(index, Step::Poll, if has_work { 0 } else { thread.poll_at() });
+            add(index, Step::Tick, *tick_at);
+        }
     }
 
-    pub(crate) fn tick_at(&self) -> u64 {
-        self.tick_at
+    /// Shows each shard to `application`, before its first poll.
+    pub(crate) fn introduce(&mut self, application: &mut impl Application) {
+        for index in 0..self.shards.len() {
+            let (thread, mut cx) = self.split(index);
+            application.on_start(&mut thread.shard, &mut cx);
+        }
     }
 
-    /// Polls the shard and passes its events to `application`.
-    pub(crate) fn poll(&mut self, now: u64, application: &mut impl Application) {
-        self.polls = (now, if self.polls.0 == now { self.polls.1 + 1 } else { 1 });
-        assert!(
-            self.polls.1 <= POLLS_MAX,
-            "replica {} was polled {POLLS_MAX} times while no time passed; does each event cause another?",
-            self.handle.replica()
-        );
-        let mut cx = Context { handle: &self.handle, network: &self.network, random: &mut self.random };
+    /// Polls a shard and passes its events to `application`.
+    pub(crate) fn poll(&mut self, index: usize, application: &mut impl Application) {
+        let (thread, mut cx) = self.split(index);
         let mut events =
-            self.shard.poll(Some(Duration::ZERO)).expect("the simulated driver's wait cannot fail");
+            thread.shard.poll(Some(Duration::ZERO)).expect("the simulated driver's wait cannot fail");
         while let Some(event) = events.next() {
             record(&event, &cx);
             application.on_event(event, &mut cx);
         }
-        self.poll_at = self.shard.timeout().map_or(u64::MAX, |timeout| now.saturating_add(nanos(timeout)));
+        thread.wait(application.after_poll(&mut cx));
     }
 
-    /// Delivers a tick, and schedules the next one at `next`.
-    pub(crate) fn tick(&mut self, next: u64, application: &mut impl Application) {
-        self.tick_at = next;
-        application.on_tick(&mut self.context());
+    /// Delivers a tick on a shard, and schedules its next one at `next`.
+    pub(crate) fn tick(&mut self, index: usize, next: u64, application: &mut impl Application) {
+        self.shards[index].tick_at = next;
+        self.call(index, |cx| application.on_tick(cx));
     }
 
-    /// Whether the node has shut down and emitted its last event.
+    /// Runs `action` on a shard. A poll follows, so that [`Application::after_poll`] can flush what `action` queued.
+    pub(crate) fn call<T>(&mut self, index: usize, action: impl FnOnce(&mut Context<'_>) -> T) -> T {
+        let (thread, mut cx) = self.split(index);
+        thread.waits_until = 0;
+        action(&mut cx)
+    }
+
+    /// Whether the node has shut down, and each shard has emitted its last event.
+    #[inline]
     pub(crate) fn is_stopped(&self) -> bool {
-        self.shard.is_stopped()
+        self.shards.iter().all(|state| state.thread.shard.is_stopped())
     }
 
     /// Ends the process at once. Its connections are closed or, if `silently`, stop responding.
     #[inline]
     pub(crate) fn kill(self, silently: bool) {
         self.network.lock().kill(self.id, silently);
-        // The shard is not polled again, so this sends nothing. It only keeps the drop from logging an error.
-        self.handle.shutdown();
+        // The shards are not polled again, so this sends nothing. It only keeps the drop from logging an error.
+        self.shards[0].handle.shutdown();
+    }
+
+    fn split(&mut self, shard: usize) -> (&mut ShardThread, Context<'_>) {
+        let is_only_shard = self.shards.len() == 1;
+        let ShardState { thread, handle, .. } = &mut self.shards[shard];
+        (thread, Context { handle, network: &self.network, random: &mut self.random, shard, is_only_shard })
     }
 }
 
@@ -145,6 +146,8 @@ fn record(event: &Event<'_>, cx: &Context<'_>) {
         }
         Event::Renewed { peer, .. } => cx.log(format_args!("link to replica {peer} was renewed")),
         Event::Drained { peer, .. } => cx.log(format_args!("send queue to replica {peer} is empty")),
+        Event::Released { link, to, .. } => cx.log(format_args!("{link} moves to shard {to}")),
+        Event::Adopted { link, .. } => cx.log(format_args!("{link} has moved here")),
         Event::Rejected(refusal) => cx.log(format_args!("handshake rejected: {}", refusal.explanation)),
         Event::Unreachable(unreachable) => {
             cx.log(format_args!(
@@ -158,9 +161,4 @@ fn record(event: &Event<'_>, cx: &Context<'_>) {
         Event::Stopped => cx.log("stopped"),
         _ => {}
     }
-}
-
-/// Converts `duration` to nanoseconds, saturating after 584 years.
-pub(crate) fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

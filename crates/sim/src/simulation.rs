@@ -1,4 +1,4 @@
-//! The scheduler, and the controls with which a test injects faults.
+//! [`Simulation`]: the nodes of a test, and the controls with which it injects faults.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,8 +11,10 @@ use thiserror::Error;
 
 use crate::config::relocate;
 use crate::internals::network::{HostId, MILLISECOND, Network, ProcessId};
+use crate::internals::scheduler::Scheduler;
+use crate::internals::thread::{Site, nanos};
 use crate::internals::trace::Trace;
-use crate::process::{Process, nanos};
+use crate::process::{Process, Step};
 use crate::{Application, Context, Random};
 
 /// The bytes that one direction of a connection holds, in flight or unread.
@@ -28,9 +30,12 @@ pub struct Simulation<A> {
     seed: u64,
     config: Config,
     network: Network,
+    scheduler: Scheduler<Task>,
     replicas: BTreeMap<ReplicaId, Replica<A>>,
     /// The number of processes started so far.
     processes: u32,
+    /// The number of shards of the nodes that start next.
+    shards: usize,
     /// In nanoseconds.
     tick_interval: u64,
     /// The test's generator. The network has its own.
@@ -42,14 +47,16 @@ struct Replica<A> {
     application: A,
     config: Config,
     options: NodeOptions,
+    shards: usize,
     process: Option<Process>,
 }
 
-/// The work that a process has.
-#[derive(Clone, Copy)]
-enum Step {
-    Poll,
-    Tick,
+/// A step of one shard.
+#[derive(Clone, Copy, Debug)]
+struct Task {
+    replica: ReplicaId,
+    shard: usize,
+    step: Step,
 }
 
 /// The error returned when the condition of [`Simulation::run_until`] does not hold in time.
@@ -77,12 +84,28 @@ impl<A: Application> Simulation<A> {
         Self {
             seed,
             config: relocate(config),
+            scheduler: Scheduler::new(&network),
             network,
             replicas: BTreeMap::new(),
             processes: 0,
+            shards: 1,
             tick_interval: 10 * MILLISECOND,
             random,
         }
+    }
+
+    /// Sets the number of shards of each node that is started from now on. The default is 1.
+    ///
+    /// The seed chooses which shard runs next. `lanes` in the configuration and the placement in [`NodeOptions`]
+    /// assign the links to the shards, as in production.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `shards` is 0.
+    #[track_caller]
+    pub fn set_shards(&mut self, shards: usize) {
+        assert!(shards > 0, "the number of shards is 0; a node needs at least one");
+        self.shards = shards;
     }
 
     /// Starts every replica in the roster, with the application that `new` returns for it.
@@ -128,17 +151,10 @@ impl<A: Application> Simulation<A> {
         options: NodeOptions,
         application: A,
     ) -> Result<(), BindError> {
-        let (replica, config) = (options.replica, relocate(config));
+        let replica = options.replica;
         assert!(!self.is_running(replica), "replica {replica} is already running; crash it first");
-        self.processes += 1;
-        // The first tick comes at a random time, so that the nodes do not tick in step.
-        let phase = self.network.lock().random.number() % self.tick_interval;
-        let (id, tick_at) = (ProcessId(self.processes), self.now() + 1 + phase);
-        let process = Process::start(&self.network, id, config.clone(), options.clone(), tick_at)?;
-        self.network.lock().down_hosts.retain(|host| host.0 != replica.0);
-        self.note(format_args!("replica {replica} starts"));
-        self.replicas.insert(replica, Replica { application, config, options, process: Some(process) });
-        Ok(())
+        let config = relocate(config);
+        self.launch(Replica { application, config, options, shards: self.shards, process: None })
     }
 
     /// Kills the process of `replica`, if it is running. Its queued frames are lost.
@@ -177,7 +193,7 @@ impl<A: Application> Simulation<A> {
     /// Starts `replica` again as a new incarnation, after crashing it if it is running.
     ///
     /// `recover` builds the new application from the old one, and should keep only the state that would be on disk.
-    /// The node has the configuration and options that it was last started with.
+    /// The node has the configuration, options and number of shards that it was last started with.
     ///
     /// # Panics
     ///
@@ -186,7 +202,7 @@ impl<A: Application> Simulation<A> {
     pub fn restart(&mut self, replica: ReplicaId, recover: impl FnOnce(A) -> A) {
         self.crash(replica);
         let old = self.replicas.remove(&replica).expect("`crash` found the replica");
-        self.start_with(old.config, old.options, recover(old.application))
+        self.launch(Replica { application: recover(old.application), ..old })
             .expect("the replica has started with these settings before");
     }
 
@@ -251,7 +267,7 @@ impl<A: Application> Simulation<A> {
         }
     }
 
-    /// Sets the time between two calls of [`Application::on_tick`], from each node's next tick on. The default is
+    /// Sets the time between two calls of [`Application::on_tick`], from each shard's next tick on. The default is
     /// 10 ms.
     ///
     /// # Panics
@@ -301,17 +317,34 @@ impl<A: Application> Simulation<A> {
         Ok(())
     }
 
-    /// Calls `action` on the application of `replica`, for example to submit a client's request.
+    /// Calls `action` on the application of `replica`, for example to submit a client's request. It runs on shard 0.
     ///
     /// # Panics
     ///
     /// Panics if the replica is not running.
     #[track_caller]
     pub fn call<T>(&mut self, replica: ReplicaId, action: impl FnOnce(&mut A, &mut Context<'_>) -> T) -> T {
+        self.call_on(replica, 0, action)
+    }
+
+    /// Calls `action` like [`Simulation::call`], on the shard with the index `shard`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the replica is not running, or has no such shard.
+    #[track_caller]
+    pub fn call_on<T>(
+        &mut self,
+        replica: ReplicaId,
+        shard: usize,
+        action: impl FnOnce(&mut A, &mut Context<'_>) -> T,
+    ) -> T {
         let Replica { application, process: Some(process), .. } = self.replica_mut(replica) else {
             panic!("replica {replica} is not running");
         };
-        action(application, &mut process.context())
+        let count = process.shard_count();
+        assert!(shard < count, "replica {replica} has no shard {shard}; its shard count is {count}");
+        process.call(shard, |cx| action(application, cx))
     }
 
     /// Returns the application of `replica`. After a crash or a shutdown, it stays as it was at that moment.
@@ -365,41 +398,48 @@ impl<A: Application> Simulation<A> {
         self.network.lock().trace.tail()
     }
 
-    /// Performs the next poll or tick, advancing the clock to it. Returns false if there is none until `deadline`.
-    fn step(&mut self, deadline: u64) -> bool {
-        loop {
-            let (now, mut due, mut next) = (self.now(), Vec::new(), deadline);
-            for (&id, replica) in &self.replicas {
-                let Some(process) = &replica.process else { continue };
-                for (at, step) in [(process.poll_at(), Step::Poll), (process.tick_at(), Step::Tick)] {
-                    if at <= now {
-                        due.push((id, step));
-                    }
-                    next = next.min(at);
-                }
-            }
-            let mut state = self.network.lock();
-            if !due.is_empty() {
-                let (id, step) = state.random.pick(&due);
-                drop(state);
-                self.perform(id, step, now);
-                return true;
-            }
-            if now >= deadline {
-                return false;
-            }
-            let next = state.next().map_or(next, |event| event.clamp(now, next));
-            state.advance(next);
+    /// Starts a process for a replica that has none.
+    fn launch(&mut self, mut replica: Replica<A>) -> Result<(), BindError> {
+        let id = replica.options.replica;
+        self.processes += 1;
+        let site = Site {
+            network: &self.network,
+            host: HostId(id.0),
+            process: ProcessId(self.processes),
+            shards: replica.shards,
+        };
+        let process =
+            Process::start(site, replica.config.clone(), replica.options.clone(), self.tick_interval)?;
+        self.note(format_args!("replica {id} starts"));
+        // The simulation must own the process before the application can panic. See `drop`.
+        replica.process = Some(process);
+        self.replicas.insert(id, replica);
+        if let Replica { application, process: Some(process), .. } = self.replica_mut(id) {
+            process.introduce(application);
         }
+        Ok(())
     }
 
-    fn perform(&mut self, id: ReplicaId, step: Step, now: u64) {
-        let next_tick = now + self.tick_interval;
-        let Replica { application, process, .. } = self.replica_mut(id);
+    /// Performs the next poll or tick, advancing the clock to it. Returns false if there is none until `deadline`.
+    fn step(&mut self, deadline: u64) -> bool {
+        let task = self.scheduler.next(deadline, |agenda| {
+            for (&replica, Replica { process, .. }) in &self.replicas {
+                let Some(process) = process else { continue };
+                process.list_steps(|shard, step, at| agenda.add(Task { replica, shard, step }, at));
+            }
+        });
+        let Some(task) = task else { return false };
+        self.perform(task);
+        true
+    }
+
+    fn perform(&mut self, Task { replica, shard, step }: Task) {
+        let next_tick = self.now() + self.tick_interval;
+        let Replica { application, process, .. } = self.replica_mut(replica);
         let running = process.as_mut().expect("only running replicas have work");
         match step {
-            Step::Poll => running.poll(now, application),
-            Step::Tick => running.tick(next_tick, application),
+            Step::Poll => running.poll(shard, application),
+            Step::Tick => running.tick(shard, next_tick, application),
         }
         if let Some(stopped) = process.take_if(|process| process.is_stopped()) {
             stopped.kill(false);

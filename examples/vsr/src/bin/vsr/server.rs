@@ -1,0 +1,118 @@
+//! One replica process. Each of its threads has a compio runtime, a shard, and the groups of that shard.
+
+use std::cell::RefCell;
+use std::net::TcpListener;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use compio::runtime::Runtime;
+use compio::runtime::fd::PollFd;
+use compio::time::{sleep, timeout};
+use futures_lite::future::{or, yield_now};
+use replink_transport::driver::{Driver, SystemDriver};
+use replink_transport::node::Placement;
+use replink_transport::{Config, Handle, Node, NodeOptions, ReplicaId, Shard, incarnation};
+use vsr::{Groups, LANES, REPLICAS, Start};
+
+use crate::Failure;
+use crate::report::{self, Reporter};
+
+const SHARDS: usize = 2;
+
+/// The time between two ticks of the protocol.
+const TICK: Duration = Duration::from_millis(50);
+
+/// Runs the replica until a shard fails.
+pub(crate) fn run(
+    config: Config,
+    id: ReplicaId,
+    start: Start,
+    listener: Option<TcpListener>,
+) -> Result<(), Failure> {
+    check_config(&config)?;
+    // This is the default placement. It is a function only to show where the handshake ran.
+    let placement = Placement::Function(Arc::new(|peer| {
+        // If stdout has closed, the shard's next report fails too, and stops the replica.
+        let _ = report::authenticated(peer);
+        usize::from(peer.lane)
+    }));
+    let options = NodeOptions::new(id).placement(placement);
+    let node = match listener {
+        Some(listener) => Node::with_listener(config, options, listener)?,
+        None => Node::bind(config, options)?,
+    };
+
+    let mut threads = Vec::new();
+    for shard in node.into_shards(SHARDS)? {
+        let groups = Groups::new(id, shard.index(), SHARDS, start);
+        let builder = thread::Builder::new().name(format!("shard {}", shard.index()));
+        threads.push(builder.spawn(move || run_shard(shard, groups))?);
+    }
+    // A shard that fails is dropped, which stops the others.
+    for thread in threads {
+        thread.join().map_err(|_| "a shard panicked")??;
+    }
+    Ok(())
+}
+
+fn check_config(config: &Config) -> Result<(), Failure> {
+    if config.link.lanes != LANES {
+        return Err(format!("cluster.link.lanes is {}; set it to {LANES}", config.link.lanes).into());
+    }
+    let is_expected = config.nodes.iter().all(|node| REPLICAS.contains(&node.id));
+    if !is_expected || config.nodes.len() != REPLICAS.len() {
+        return Err("cluster.nodes must list exactly the replicas 0, 1 and 2".into());
+    }
+    Ok(())
+}
+
+/// Gives the current thread a runtime, and runs the shard and the timers of its groups on it.
+fn run_shard(shard: Shard, groups: Groups) -> Result<(), Failure> {
+    let node = shard.handle();
+    let groups = RefCell::new(groups);
+    Runtime::new()?.block_on(or(drive(shard, &groups), tick(&node, &groups)))
+}
+
+/// Polls the shard whenever it has work, until the node stops.
+async fn drive(mut shard: Shard, groups: &RefCell<Groups>) -> Result<(), Failure> {
+    let node = shard.handle();
+    let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
+    while !shard.is_stopped() {
+        shard.write_queued();
+        match shard.timeout() {
+            // A busy shard must still let the thread's other tasks run.
+            Some(Duration::ZERO) => yield_now().await,
+            Some(wait_max) => timeout(wait_max, descriptor.read_ready()).await.unwrap_or(Ok(()))?,
+            None => descriptor.read_ready().await?,
+        }
+        // The runtime has done the waiting, so this poll must not block the thread.
+        let mut events = shard.poll(Some(Duration::ZERO))?;
+        while let Some(event) = events.next() {
+            report::event(&event)?;
+            groups.borrow_mut().handle_event(&event, &node)?;
+        }
+    }
+    Ok(())
+}
+
+/// Ticks the groups, and submits operations to them. The frames that this queues wake [`drive`].
+async fn tick(
+    node: &Handle<<SystemDriver as Driver>::Socket>,
+    groups: &RefCell<Groups>,
+) -> Result<(), Failure> {
+    let mut reporter = Reporter::default();
+    // With a random start, the operations of different shards and processes differ.
+    let mut operation = incarnation()?;
+    loop {
+        sleep(TICK).await;
+        let mut groups = groups.borrow_mut();
+        groups.tick(node)?;
+        groups.submit(node, || {
+            operation = operation.wrapping_add(1);
+            operation
+        })?;
+        reporter.report_progress(&groups)?;
+    }
+}

@@ -1,0 +1,5 @@
+//! Runs the example on sockets and under simulation.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod simulation;
+mod sockets;

@@ -7,12 +7,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_transport::driver::Driver;
-use replink_transport::node::{Event, Shard};
+use replink_transport::node::{Event, Events, Shard};
 
 use crate::internals::{
     COMMAND, CallOptions, Class, Delivery, Layer, Mode, Options, Reason, Token, deadline_after,
 };
 use crate::{PeerError, RequestId};
+
+/// The bytes after which [`Messenger::handle_events`] lets the application run. The application then takes the payloads
+/// while they are in the cache, and the allocator reuses their memory.
+const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
+
+/// The most full batches in a row that delay a request's timeout, because its reply may be in the input behind them.
+const CATCH_UP_BATCHES: u32 = 64;
 
 /// Messages, requests and broadcasts with flow control, for a thread-per-core server. It speaks the same wire as
 /// `replink_tokio::Cluster`, and gives the same promise: an accepted message arrives once and in its order, or both
@@ -31,10 +38,8 @@ use crate::{PeerError, RequestId};
 /// fn echo(mut shard: Shard) -> std::io::Result<()> {
 ///     let mut messenger = Messenger::new(&mut shard);
 ///     while !shard.is_stopped() {
-///         let mut events = shard.poll(messenger.flush())?;
-///         while let Some(event) = events.next() {
-///             messenger.handle_event(event);
-///         }
+///         let events = shard.poll(messenger.flush())?;
+///         messenger.handle_events(events, |_other_event| {});
 ///         while let Some(received) = messenger.recv() {
 ///             if let Received::Request(payload, request) = received {
 ///                 let _ = messenger.reply(request, payload); // If it fails, so does the caller's request.
@@ -49,7 +54,12 @@ pub struct Messenger {
     layer: Layer,
     /// The requests that have ended, and the peers that have capacity again.
     ready: VecDeque<Token>,
+    /// The time of the last flush that found no input left over from the poll before it.
     last_flush: Option<Instant>,
+    /// Whether a batch was full since the last flush, so that input may be left over.
+    is_batch_full: bool,
+    /// The number of flushes since `last_flush`.
+    full_batches: u32,
 }
 
 /// An item from [`Messenger::recv`].
@@ -92,10 +102,36 @@ impl Messenger {
             layer: Layer::new(host, options, shard.lane(), shard.random(), now),
             ready: VecDeque::new(),
             last_flush: None,
+            is_batch_full: false,
+            full_batches: 0,
         }
     }
 
-    /// Handles an event of the shard. Pass it every event, in order.
+    /// Handles the events of one poll, and passes to `on_event` those that [`Messenger::handle_event`] returns.
+    ///
+    /// It stops after 64 KiB of frames, so that [`Messenger::recv`] yields the payloads while they are in the cache.
+    /// The next poll returns the other events without waiting.
+    #[inline]
+    pub fn handle_events<D: Driver>(
+        &mut self,
+        mut events: Events<'_, D>,
+        mut on_event: impl FnMut(Event<'_>),
+    ) {
+        let mut received = 0;
+        while received < RECEIVE_BATCH_BYTES {
+            let Some(event) = events.next() else { return };
+            if let Event::Frame { frame, .. } = &event {
+                received += frame.header().size.get() as usize;
+            }
+            if let Some(event) = self.handle_event(event) {
+                on_event(event);
+            }
+        }
+        self.is_batch_full = true;
+    }
+
+    /// Handles one event of the shard. The messenger must get every event, in order. [`Messenger::handle_events`] is
+    /// faster under load.
     ///
     /// Returns the event, unless it is a frame with the command `REQUEST`, `REPLY` or 247. Other commands remain
     /// free for your own frames.
@@ -136,8 +172,7 @@ impl Messenger {
     /// Returns the longest time for which that poll may wait. It is zero if there are new results to receive.
     pub fn flush(&mut self) -> Option<Duration> {
         let (now, had_deliveries) = (self.layer.node_time(), self.layer.has_deliveries());
-        // The shard has been polled since the last flush, so that poll has read what had arrived by then.
-        self.layer.handle_input_read(self.last_flush.replace(now));
+        self.record_input_read(now);
         self.layer.flush(now);
         self.layer.take_unwritten().for_each(|link| link.request_write());
         self.layer.take_deferred().run();
@@ -147,6 +182,16 @@ impl Messenger {
             return Some(Duration::ZERO);
         }
         self.layer.timeout().map(|timeout| timeout.saturating_duration_since(now))
+    }
+
+    /// Tells the layer that the polls since `last_flush` have read what had arrived by then, unless input is left over.
+    fn record_input_read(&mut self, now: Instant) {
+        if std::mem::take(&mut self.is_batch_full) && self.full_batches < CATCH_UP_BATCHES {
+            self.full_batches += 1;
+            return;
+        }
+        self.full_batches = 0;
+        self.layer.handle_input_read(self.last_flush.replace(now));
     }
 
     /// Queues a message.

@@ -35,6 +35,8 @@ struct Local {
     is_stalled: bool,
     /// The commands of the frames that the messenger has returned.
     own_frames: Vec<Command>,
+    /// The most messages that one poll has made available.
+    largest_batch: usize,
     is_abandoned: bool,
 }
 
@@ -53,21 +55,30 @@ impl Worker {
     fn start(mut shard: Shard) -> Self {
         let ((jobs, next_jobs), (deliver, received)) = (channel::<Job>(), channel());
         let (handle, wake, messenger) = (shard.handle(), shard.waker(), Messenger::new(&mut shard));
-        let mut local = Local { messenger, is_stalled: false, own_frames: Vec::new(), is_abandoned: false };
+        let mut local = Local {
+            messenger,
+            is_stalled: false,
+            own_frames: Vec::new(),
+            largest_batch: 0,
+            is_abandoned: false,
+        };
         let thread = thread::spawn(move || {
             while !shard.is_stopped() && !local.is_abandoned {
-                let mut events = shard.poll(local.messenger.flush()).unwrap();
-                while let Some(event) = events.next() {
-                    if let Some(Event::Frame { frame, .. }) = local.messenger.handle_event(event) {
+                let events = shard.poll(local.messenger.flush()).unwrap();
+                local.messenger.handle_events(events, |event| {
+                    if let Event::Frame { frame, .. } = event {
                         local.own_frames.push(frame.header().command);
                     }
-                }
+                });
                 for job in next_jobs.try_iter() {
                     job(&mut local);
                 }
+                let mut batch = 0;
                 while let Some(item) = (!local.is_stalled).then(|| local.messenger.recv()).flatten() {
+                    batch += usize::from(matches!(item, Received::Message(..)));
                     let _ = deliver.send(item);
                 }
+                local.largest_batch = local.largest_batch.max(batch);
             }
         });
         Self { handle, jobs, wake, received, thread }
@@ -316,6 +327,20 @@ fn frames_with_other_commands_are_returned() {
     a.handle.queue(B, &GenericHeader::new(a.handle.cluster(), Command::PREPARE, 0), Bytes::new()).unwrap();
     a.exchange_with(&b);
     assert_eq!(b.run(|local| local.own_frames.clone()), [Command::PREPARE]);
+}
+
+#[test]
+fn one_poll_handles_a_limited_batch() {
+    let ([a], b) = pair(&ClusterFixture::new(2, ""));
+    // B's thread is blocked while the messages arrive.
+    let (release, released) = channel::<()>();
+    b.jobs.send(Box::new(move |_| _ = released.recv())).unwrap();
+    (b.wake)();
+    a.send_urgent(B, 32);
+    a.wait_for_credit_to_run_out();
+    drop(release);
+    b.expect_numbered(32);
+    assert!(b.run(|local| local.largest_batch) <= 64 * 1024 / URGENT_MAX);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::CodecError;
-use crate::cluster::shared::lock;
+use crate::cluster::node::lock;
 use crate::internals::{Decoded, check_round_trip_cached};
 
 /// The codec for serde types in the compact [postcard](https://docs.rs/postcard) format. Prefer `Cbor`, unless size

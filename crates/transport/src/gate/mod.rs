@@ -20,14 +20,14 @@
 //! authenticated) that has a slot is rejected with `busy`.
 
 mod quota;
+mod terms;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use ipnet::IpNet;
 use replink_frame::Status;
 use replink_handshake::{Authenticated, Authentication, Availability};
 use thiserror::Error;
@@ -35,6 +35,7 @@ use thiserror::Error;
 pub(crate) use self::quota::Source;
 pub use self::quota::{KEPT_BACK_PER_ADDRESS, NETWORKS, PROVEN_FOR, PROVEN_MAX};
 use self::quota::{Networks, RecentPeers, Shares};
+pub use self::terms::{Terms, allows};
 use crate::DURATION_MAX;
 
 /// The maximum number of roster addresses that get reserved slots. It allows for 256 replicas with several
@@ -313,42 +314,6 @@ impl Slot {
     }
 }
 
-/// The limits that a gate enforces.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Terms {
-    /// The networks that may connect. An empty list allows all.
-    pub allow: Vec<IpNet>,
-    /// The maximum number of unauthenticated connections in total.
-    pub max_pending: u32,
-    /// The maximum number of unauthenticated connections from one address.
-    pub max_pending_per_address: u32,
-    /// The time limit of a whole handshake, capped at [`DURATION_MAX`].
-    pub handshake_timeout: Duration,
-}
-
-impl Terms {
-    /// Returns the defaults of an empty `[cluster.auth]`.
-    pub fn new() -> Self {
-        Self {
-            allow: Vec::new(),
-            max_pending: 256,
-            max_pending_per_address: 16,
-            handshake_timeout: Duration::from_secs(5),
-        }
-    }
-
-    fn allows(&self, address: IpAddr) -> bool {
-        allows(&self.allow, address)
-    }
-}
-
-impl Default for Terms {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 /// Why a connection is closed unread.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -386,12 +351,6 @@ impl Refused {
             Self::Full { .. } | Self::Address { .. } => Status::BUSY,
         }
     }
-}
-
-/// Returns whether `address` is in one of `networks`. An empty list allows every address.
-pub fn allows(networks: &[IpNet], address: IpAddr) -> bool {
-    let address = address.to_canonical();
-    networks.is_empty() || networks.iter().any(|network| network.contains(&address))
 }
 
 /// The former name of [`ROSTER_ADDRESSES_MAX`].

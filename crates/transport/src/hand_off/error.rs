@@ -32,7 +32,7 @@ pub enum HandOffError {
         found: u32,
     },
     /// The other process uses a different version of the hand-off format. Nothing was handed off.
-    #[error("the other process uses hand-off version {found}, but this release uses version {known}", known = super::message::VERSION)]
+    #[error("the other process uses hand-off version {found}, but this release uses version {known}", known = super::VERSION)]
     Version {
         /// The other process's version.
         found: u8,

@@ -2,11 +2,7 @@
 
 use replink_frame::{ClusterId, ReplicaId};
 
-use super::{HandOffError, NodeState, RefusalCode};
-
-/// The version of the hand-off format. Tickets are versioned separately. Older versions are refused: version
-/// 1 has a different link state, and version 2 does not identify the replica.
-pub(super) const VERSION: u8 = 3;
+use super::{HandOffError, NodeState, RefusalCode, VERSION};
 
 const MAGIC: &[u8; 8] = b"replhand";
 

@@ -7,8 +7,11 @@ use replink_handshake::{
     RECORD_CIPHERTEXT_MAX, RECORD_HEAD_LEN, RECORD_OVERHEAD, RECORD_TAG_LEN, RecordError, RecordOpener,
 };
 
-use super::DIRECT_BODY_MIN;
 use crate::memory::{BLOCK_SIZE, Block, BodyMemory, Window};
+
+/// The size from which an incomplete body gets its own buffer, so that the rest is received without a copy.
+/// Smaller bodies wait in the read-ahead buffer.
+pub(super) const DIRECT_BODY_MIN: usize = 16 * 1024;
 
 /// The free space below which unread bytes are moved to the front of the buffer. An incomplete frame that
 /// waits here always fits, because a larger one would be a direct body.

@@ -19,15 +19,11 @@ use replink_handshake::{
 use thiserror::Error;
 
 use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, ReceiveMemory, Window};
-use buffer::{Next, ReadAhead, RecordReader, Spare};
+use buffer::{DIRECT_BODY_MIN, Next, ReadAhead, RecordReader, Spare};
 
 pub use frame::{Admitted, OwnedFrame};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) use hand_off::InboundState;
-
-/// The size from which an incomplete body gets its own buffer, so that the rest is received without a copy.
-/// Smaller bodies wait in the read-ahead buffer.
-const DIRECT_BODY_MIN: usize = 16 * 1024;
 
 /// After a body of at least this size, the next is expected to be large too, and read-ahead is limited to
 /// `BETWEEN_LARGE_BODIES`.

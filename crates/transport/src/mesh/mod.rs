@@ -35,6 +35,7 @@
 mod action;
 mod close;
 mod down;
+mod limits;
 mod link;
 mod liveness;
 mod pings;
@@ -57,6 +58,9 @@ pub(crate) use close::has_goodbye;
 #[cfg(feature = "blocking")]
 pub(crate) use down::owed_for;
 pub use down::{DownReason, Loss};
+pub use limits::{
+    ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX, RETIRE_SPREAD, RETRY_AFTER_MAX, WARN_AGAIN,
+};
 pub use pings::RoundTrip;
 pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 pub(crate) use warnings::Warned;
@@ -72,34 +76,12 @@ use warnings::{CloneDetector, LaneMonitor};
 /// The number of closing links per peer and lane at which further links are refused.
 const CLOSING_LINKS_MAX: usize = 8;
 
-/// The longest wait that a peer can request with `retry_after_ms`.
-pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-
-/// The time limit of a graceful close ([C-3](crate::protocol#c-3)) when `heartbeat_timeout` is zero.
-pub const LEAVE_MAX: Duration = Duration::from_secs(5);
-
-/// The period over which links with a retired key are renewed, so that they do not all reconnect at once.
-pub const RETIRE_SPREAD: Duration = Duration::from_secs(2);
-
-/// The longest wait for all lanes of a peer, as long as they keep coming up one after another.
-const LANES_WAIT_MAX: Duration = Duration::from_secs(60);
-
 /// The `retry_after_ms` sent to a peer that connects during shutdown.
 pub const DRAINING_RETRY_MS: u32 = 1000;
-
-/// The ping interval while a frame is arriving and heartbeats are off ([C-2](crate::protocol#c-2)). The
-/// peer's own pings are queued behind that frame, so it needs these to know that this end is alive.
-pub const ARRIVING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The lane that probes dial. No replica uses it, so a probe under a running replica's id does not replace
 /// that replica's link. Version 1 has no lanes.
 pub const PROBE_LANE: u16 = u16::MAX;
-
-/// The interval at which a warning about a persistent condition is repeated for the same peer.
-pub const WARN_AGAIN: Duration = Duration::from_secs(60);
-
-/// The number of unanswered pings remembered per link. Older ones are forgotten.
-pub const PINGS_IN_FLIGHT_MAX: usize = 16;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `PINGS_IN_FLIGHT_MAX`")]

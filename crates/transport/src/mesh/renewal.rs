@@ -24,8 +24,9 @@ use replink_frame::{Flags, GoodbyeReason, Version};
 use replink_handshake::{Peer, Side};
 
 use super::close::has_goodbye;
+use super::limits::LANES_WAIT_MAX;
 use super::redial::Jitter;
-use super::{LANES_WAIT_MAX, MeshSettings, RETIRE_SPREAD};
+use super::{MeshSettings, RETIRE_SPREAD};
 
 /// The renewal state and timers of one link.
 pub(super) struct Renewal {

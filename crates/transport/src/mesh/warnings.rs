@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
 
-use super::{LANES_WAIT_MAX, MeshSettings, WARN_AGAIN};
+use super::limits::LANES_WAIT_MAX;
+use super::{MeshSettings, WARN_AGAIN};
 
 /// Limits warnings to one per key and [`WARN_AGAIN`]. Holds the time of each key's last warning.
 #[derive(Debug)]

@@ -4,6 +4,7 @@
 //! for it. The caller moves a [`Work`] in, and gets it back in a [`Completion`] only when the kernel no
 //! longer needs it. Code outside this module therefore cannot free, move or read such memory.
 
+mod address;
 mod buffer_ring;
 mod operation;
 mod setup;
@@ -11,7 +12,7 @@ mod setup;
 use std::collections::VecDeque;
 use std::io;
 use std::mem::{self, ManuallyDrop};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::NonNull;
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
@@ -19,9 +20,11 @@ use std::time::{Duration, Instant};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
 use crate::memory::SpareBlocks;
+use address::WOKEN;
 use buffer_ring::ProvidedBlocks;
 use operation::InFlight;
 
+pub(crate) use address::RingAddress;
 pub(crate) use operation::{Fault, Faults, Work};
 pub(crate) use setup::Features;
 
@@ -29,9 +32,7 @@ pub(crate) use setup::Features;
 /// leave the others for the next call.
 pub(crate) const TASK_WORK_BATCH_MIN: usize = 16;
 
-/// The `user_data` values of completions that belong to no operation: a wake-up, and the result of a
-/// cancellation.
-const WOKEN: u64 = u64::MAX;
+/// The `user_data` value of a cancellation's result. Like [`WOKEN`], it belongs to no operation.
 const CANCELLED: u64 = u64::MAX - 1;
 
 /// How long `stop` waits before it repeats the cancellation.
@@ -547,37 +548,6 @@ impl Drop for Ring {
             // remaining operation can pick a block.
             unsafe { ManuallyDrop::drop(&mut self.provided) };
         }
-    }
-}
-
-/// `IORING_REGISTER_SEND_MSG_RING` (Linux 6.13), which sends a message to a ring from a thread without one.
-const SEND_MESSAGE: libc::c_uint = 31;
-
-/// A handle with which any thread can wake a ring.
-pub(crate) struct RingAddress {
-    /// A duplicate of the ring's descriptor, so it stays valid after the `Ring` is dropped.
-    ring: OwnedFd,
-}
-
-impl RingAddress {
-    fn of(ring: &IoUring) -> io::Result<Self> {
-        // SAFETY: `ring` owns the descriptor and is borrowed for longer than this `BorrowedFd` is used.
-        let ring = unsafe { BorrowedFd::borrow_raw(ring.as_raw_fd()) };
-        Ok(Self { ring: ring.as_fd().try_clone_to_owned()? })
-    }
-
-    /// Posts a wake-up completion to the ring.
-    ///
-    /// # Errors
-    ///
-    /// Returns `EINVAL` if the kernel does not support this, or `EBADFD` if the ring is not enabled yet.
-    pub(crate) fn wake(&self) -> io::Result<()> {
-        let message = opcode::MsgRingData::new(types::Fd(self.ring.as_raw_fd()), 0, WOKEN, None).build();
-        // SAFETY: the kernel reads one 64-byte submission queue entry, which is the layout of `message`, and
-        // does not keep the pointer after the call.
-        let sent =
-            unsafe { libc::syscall(libc::SYS_io_uring_register, -1, SEND_MESSAGE, &raw const message, 1) };
-        if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
     }
 }
 

@@ -183,7 +183,9 @@ fn check_errors(errors: &ConfigErrors, path: &Path, text: &str) {
     }
     let (shown, count) = (errors.to_string(), errors.iter().count());
     let more = count.checked_sub(ERRORS_SHOWN).filter(|&more| more > 0);
-    assert_eq!(shown.split('\n').count(), count.min(ERRORS_SHOWN + 1), "one error per line");
+    let advice =
+        usize::from(shown.split('\n').next().is_some_and(|first| first.contains("ConfigLoader::own_keys")));
+    assert_eq!(shown.split('\n').count() - advice, count.min(ERRORS_SHOWN + 1), "one error per line");
     let ends_with =
         |more| ["and", "and over"].iter().any(|and| shown.ends_with(&format!("\n{and} {more} more")));
     assert!(more.is_none_or(ends_with), "{shown}");

@@ -178,10 +178,11 @@ pub(super) fn read(
     }
 }
 
-/// Validates the settings of `[cluster.auth]`, apart from the keys.
+/// Validates the settings of `[cluster.auth]`, apart from the keys, and the policies of `link` that depend on them.
 pub(super) fn check(config: &AuthConfig, link: &LinkConfig, reporter: &Reporter<'_>) {
     let auth = reporter.for_section("cluster.auth");
     check_migrating(config, link, &auth);
+    check_required(config, link, reporter);
     for (index, &network) in config.allow.iter().enumerate() {
         if canonical_network(network) != network.trunc() {
             auth.invalid_string(&format!("allow[{index}]"), &network.to_string(), NETWORK_HINT);
@@ -217,6 +218,27 @@ fn check_migrating(config: &AuthConfig, link: &LinkConfig, auth: &Reporter<'_>) 
     }
 }
 
+/// Reports a `"required"` policy that some links cannot meet. Version 1 links (H-13) and unauthenticated
+/// links (H-12) have neither sealing nor forward secrecy.
+fn check_required(auth: &AuthConfig, link: &LinkConfig, reporter: &Reporter<'_>) {
+    let (problem, hint) = if !auth.enabled {
+        ("cluster.auth.enabled = false", "enable authentication")
+    } else if auth.min_version == Version::V1 {
+        ("version 1, and cluster.auth.min_version is 1", "set min_version and version to 2")
+    } else if auth.version == Version::V1 {
+        ("version 1, and cluster.auth.version is 1", "set version to 2")
+    } else {
+        return;
+    };
+    let within = if auth.enabled { "in" } else { "with" };
+    let problem = format!("is \"required\", which is impossible {within} {problem}");
+    for (key, policy) in [("sealed", link.sealed), ("forward_secrecy", link.forward_secrecy)] {
+        if policy == Policy::Required {
+            reporter.for_section("cluster.link").error(key, problem.as_str(), hint);
+        }
+    }
+}
+
 /// Validates the loaded keys against a configuration that may have been changed in code since.
 pub(super) fn check_keys(config: &AuthConfig, members: &Members<'_>, reporter: &Reporter<'_>) {
     let auth = reporter.for_section("cluster.auth");
@@ -233,7 +255,11 @@ pub(super) fn check_keys(config: &AuthConfig, members: &Members<'_>, reporter: &
         (None, _) if config.enabled => secrets::report_no_secret(&auth),
         (Some(ring), Some(Pairwise { replica, may_lack_secrets, .. })) => {
             let has_secret = |peer| *may_lack_secrets || ring.ids_of_pair(*replica, peer).next().is_some();
-            pairwise::check(*replica, has_secret, members, config.secret_source.as_ref(), &auth);
+            let path = match &config.secret_source {
+                Some(SecretSource::Pairwise(path)) => Some(path.as_path()),
+                _ => None,
+            };
+            pairwise::check(*replica, has_secret, members, path, &auth);
         }
         _ => {}
     }

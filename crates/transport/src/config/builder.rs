@@ -254,7 +254,7 @@ impl ConfigDraft {
             nodes::check(&drafts, replica_id, reporter);
         }
         auth::check(&auth, &link, reporter);
-        link::check(&link, &auth, reporter);
+        link::check(&link, reporter);
 
         let name = name?;
         let cluster = cluster_id(&name);

@@ -55,9 +55,12 @@ impl std::error::Error for ConfigError {}
 ///
 /// At most 1,000 errors are kept.
 ///
-/// `Display` prints one per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`.
+/// `Display` prints one per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`. If unknown
+/// keys may be the embedder's, a line before the errors says how to [declare](super::ConfigLoader::own_keys) them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConfigErrors {
+    /// The line that is displayed before the errors.
+    advice: Option<Box<ConfigError>>,
     errors: Vec<ConfigError>,
     /// Whether errors beyond [`ERRORS_MAX`] were dropped.
     truncated: bool,
@@ -75,7 +78,21 @@ impl ConfigErrors {
         errors.truncate(ERRORS_MAX);
         // The sort is stable, so the errors of one line stay in the order in which they were found.
         errors.sort_by_key(|error| (error.file.as_deref() != file, error.line.unwrap_or(u32::MAX)));
-        (!errors.is_empty()).then_some(Self { errors, truncated })
+        (!errors.is_empty()).then_some(Self { advice: None, errors, truncated })
+    }
+
+    /// Adds the advice for unknown keys in `file` that may be the embedder's.
+    pub(super) fn with_own_keys_advice(self, file: Option<&Path>) -> Self {
+        let advice = ConfigError {
+            file: file.map(Path::to_owned),
+            line: None,
+            key: "cluster".to_owned(),
+            problem: "has keys that replink does not know".to_owned(),
+            cure: "declare those that are the server's with --own-key, or with ConfigLoader::own_keys in its code, \
+                   by full names such as cluster.nodes.http_port"
+                .to_owned(),
+        };
+        Self { advice: Some(Box::new(advice)), ..self }
     }
 
     /// Iterates over the errors. There is at least one.
@@ -86,7 +103,7 @@ impl ConfigErrors {
 
 impl From<ConfigError> for ConfigErrors {
     fn from(error: ConfigError) -> Self {
-        Self { errors: vec![error], truncated: false }
+        Self { advice: None, errors: vec![error], truncated: false }
     }
 }
 
@@ -104,6 +121,9 @@ const SHOWN_MAX: usize = 50;
 
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(advice) = &self.advice {
+            writeln!(f, "{advice}")?;
+        }
         for (index, error) in self.iter().take(SHOWN_MAX).enumerate() {
             let separator = if index == 0 { "" } else { "\n" };
             write!(f, "{separator}{error}")?;

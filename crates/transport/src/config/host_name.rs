@@ -87,14 +87,3 @@ fn spelled_address(host_name: &str) -> Option<IpAddr> {
 fn first_label(host_name: &str) -> &str {
     host_name.split_once('.').map_or(host_name, |(label, _)| label)
 }
-
-/// Returns the kernel's host name. Unlike `$HOSTNAME`, it does not depend on a shell or a container runtime.
-#[cfg(unix)]
-pub(super) fn system() -> Option<String> {
-    rustix::system::uname().nodename().to_str().ok().map(ToOwned::to_owned)
-}
-
-#[cfg(not(unix))]
-pub(super) fn system() -> Option<String> {
-    None
-}

@@ -118,28 +118,36 @@ pub(super) fn known(text: &str) -> Option<&'static str> {
     ALL.into_iter().flat_map(|section| section.keys).copied().find(|&key| key == text)
 }
 
+/// The advice about an unknown key.
+pub(super) struct Hint {
+    pub(super) text: String,
+    /// Whether the key may well be the embedder's, rather than a misspelled or misplaced setting.
+    pub(super) may_be_own: bool,
+}
+
 /// Returns the hint for the unknown `key` in `section`. `value` is the key's value if it is a scalar.
 ///
 /// A hint never tells the operator to move or rename a key if its value would then weaken security. The key
 /// may come from another product, where it means something else.
-pub(super) fn hint(section: &Section, key: &str, value: Option<&str>) -> String {
+pub(super) fn hint(section: &Section, key: &str, value: Option<&str>) -> Hint {
+    let foreign = |text| Hint { text, may_be_own: true };
     if key.len() > TYPO_LEN_MAX {
-        return section.key_list();
+        return foreign(section.key_list());
     }
     let key = key.to_ascii_lowercase();
     if let Some(hint) = foreign_key_hint(section, &key) {
-        return hint.to_owned();
+        return foreign(hint.to_owned());
     }
     let home = ALL.into_iter().find(|other| other.header != section.header && other.keys.contains(&&*key));
-    let (meant, hint) = match (home, closest(section, &key)) {
+    let (meant, text) = match (home, closest(section, &key)) {
         (Some(home), _) => (&*key, format!("belongs in {}", home.header)),
         (None, Some(close)) => (close, format!("did you mean {close}?")),
-        (None, None) => return section.key_list(),
+        (None, None) => return foreign(section.key_list()),
     };
     if value.is_some_and(|value| weakens(meant, value)) {
-        return format!("remove it; as replink's {meant} setting, this value would weaken security");
+        return foreign(format!("remove it; as replink's {meant} setting, this value would weaken security"));
     }
-    hint
+    Hint { text, may_be_own: false }
 }
 
 /// Returns whether `key = value` is less secure than the default.
@@ -159,6 +167,11 @@ fn foreign_key_hint(section: &Section, key: &str) -> Option<&'static str> {
     Some(match key {
         "enabled" if !is(&AUTH) => {
             "remove it; there is no such switch here, and a single replica is a cluster of one node"
+        }
+        // Consensus protocols have timers with these names. Moving one would silently take it from the server.
+        "heartbeat_timeout" | "heartbeat_interval" if is(&CLUSTER) => {
+            "if it is the server's timer, as for elections or view changes, declare it as an own key; the setting of \
+             this name in [cluster.link] only detects dead links"
         }
         "previous_shared_secret" | "previous_secret" | "old_secret" => {
             "to accept an old key during a rotation, list it in cluster.auth.accept_secrets or \
@@ -227,13 +240,16 @@ mod tests {
 
     #[test]
     fn hints_name_the_closest_key_or_the_right_table() {
-        assert_eq!(hint(&LINK, "heartbeat_intervall", None), "did you mean heartbeat_interval?");
-        assert_eq!(hint(&LINK, "heartbeat-interval", None), "did you mean heartbeat_interval?");
-        assert_eq!(hint(&LINK, "heartbeatinterval", None), "did you mean heartbeat_interval?");
-        assert_eq!(hint(&AUTH, "seald", None), "[cluster.auth] takes ".to_owned() + &AUTH.keys.join(", "));
-        assert_eq!(hint(&AUTH, "sealed", None), "belongs in [cluster.link]");
-        assert_eq!(hint(&LINK, "auth", None), "belongs in [cluster]");
-        assert_eq!(hint(&NODE, "x", None), "[[cluster.nodes]] takes id, address, role");
-        assert_eq!(hint(&NODE, &"id".repeat(40), None), "[[cluster.nodes]] takes id, address, role");
+        assert_eq!(hint(&LINK, "heartbeat_intervall", None).text, "did you mean heartbeat_interval?");
+        assert_eq!(hint(&LINK, "heartbeat-interval", None).text, "did you mean heartbeat_interval?");
+        assert_eq!(hint(&LINK, "heartbeatinterval", None).text, "did you mean heartbeat_interval?");
+        assert_eq!(
+            hint(&AUTH, "seald", None).text,
+            "[cluster.auth] takes ".to_owned() + &AUTH.keys.join(", ")
+        );
+        assert_eq!(hint(&AUTH, "sealed", None).text, "belongs in [cluster.link]");
+        assert_eq!(hint(&LINK, "auth", None).text, "belongs in [cluster]");
+        assert_eq!(hint(&NODE, "x", None).text, "[[cluster.nodes]] takes id, address, role");
+        assert_eq!(hint(&NODE, &"id".repeat(40), None).text, "[[cluster.nodes]] takes id, address, role");
     }
 }

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use replink_frame::{Flags, HEADER_SIZE, Version};
+use replink_frame::{Flags, HEADER_SIZE};
 use replink_handshake::FlagPolicy;
 
-use super::auth::AuthConfig;
 use super::reader::{Reporter, Table, check_count, check_duration, check_positive_duration, integer_hint};
 use super::remarks::Deprecation;
-use super::units::{self, UnitError};
+use super::units::{self, Dimension};
 use crate::mesh::MeshSettings;
 use crate::{DURATION_MAX, OutboundLimits, SocketOptions};
 
@@ -293,8 +292,8 @@ const SOCKET_SIZE_HINT: &str =
     "must be a size from \"1KiB\" to \"1GiB\"; leave the key out to let the system choose";
 
 const BULK_RATE_MIN: u64 = 1024;
-const BULK_RATE_HINT: &str =
-    "must be at least 1 KiB per second, such as \"50MiB/s\"; remove the key for no limit";
+const BULK_RATE_HINT: &str = "must be a rate in bytes or bits per second, such as \"50MiB/s\" or \"400Mbit/s\", \
+    of at least \"1KiB/s\"; remove the key for no limit";
 
 /// Reads `[cluster.link]`. An invalid value is reported and treated as absent.
 pub(super) fn read(link: &Table<'_>) -> LinkDraft {
@@ -306,10 +305,8 @@ pub(super) fn read(link: &Table<'_>) -> LinkDraft {
     };
     let duration = |key| link.entry(key)?.quantity(units::DURATION_HINT, units::duration);
     let positive_duration = |key| link.entry(key)?.quantity(units::POSITIVE_DURATION_HINT, units::duration);
-    let size = |key| link.entry(key)?.quantity(units::SIZE_HINT, units::size);
-    let small_size = |text: &str| u32::try_from(units::size(text)?).map_err(|_| UnitError::Invalid);
-    let socket_size = |key| link.entry(key)?.quantity(SOCKET_SIZE_HINT, small_size);
-    let bulk_rate = |text: &str| units::size(text.strip_suffix("/s").unwrap_or(text));
+    let size = |key| link.entry(key)?.bytes(units::SIZE_HINT, Dimension::Size);
+    let socket_size = |key| link.entry(key)?.bytes(SOCKET_SIZE_HINT, Dimension::Size);
     let driver = "must be \"auto\", \"io_uring\" or \"poll\"";
     let mut draft = LinkDraft {
         sealed: policy("sealed"),
@@ -319,12 +316,12 @@ pub(super) fn read(link: &Table<'_>) -> LinkDraft {
         driver: link.entry("driver").and_then(|entry| entry.parse_string(driver, DriverChoice::from_keyword)),
         max_frame_size: link
             .entry("max_frame_size")
-            .and_then(|entry| entry.quantity(FRAME_SIZE_HINT, small_size)),
+            .and_then(|entry| entry.bytes(FRAME_SIZE_HINT, Dimension::Size)),
         send_queue_frames: link
             .entry("send_queue_frames")
             .and_then(|entry| entry.integer(&integer_hint(1, u32::MAX))),
         send_queue_bytes: size("send_queue_bytes"),
-        bulk_rate: link.entry("bulk_rate").and_then(|entry| entry.quantity(BULK_RATE_HINT, bulk_rate)),
+        bulk_rate: link.entry("bulk_rate").and_then(|entry| entry.bytes(BULK_RATE_HINT, Dimension::Rate)),
         tcp_notsent_lowat: socket_size("tcp_notsent_lowat"),
         send_buffer_size: socket_size("send_buffer_size"),
         receive_buffer_size: socket_size("receive_buffer_size"),
@@ -348,7 +345,7 @@ pub(super) fn read(link: &Table<'_>) -> LinkDraft {
 }
 
 /// Validates the settings of `[cluster.link]`.
-pub(super) fn check(config: &LinkConfig, auth: &AuthConfig, reporter: &Reporter<'_>) {
+pub(super) fn check(config: &LinkConfig, reporter: &Reporter<'_>) {
     let link = reporter.for_section("cluster.link");
     if config.lanes == 0 {
         link.invalid_number("lanes", config.lanes, integer_hint(1, u16::MAX));
@@ -376,7 +373,6 @@ pub(super) fn check(config: &LinkConfig, auth: &AuthConfig, reporter: &Reporter<
     check_positive_duration(&link, "reconnect_max", config.reconnect_max);
     check_duration(&link, "link_max_age", config.link_max_age);
     check_conflicts(config, &link);
-    check_required(config, auth, &link);
     check_deprecated(config, &link);
 }
 
@@ -391,27 +387,6 @@ fn check_deprecated(config: &LinkConfig, link: &Reporter<'_>) {
         let hint = "this key is deprecated: remove it, because sealed links renew their keys every 1024 \
                     records, or set link_max_age to replace links periodically";
         link.invalid_string("renew_after", &units::size_text(config.renew_after), hint);
-    }
-}
-
-/// Reports a `"required"` policy that some links cannot meet. Version 1 links (H-13) and unauthenticated
-/// links (H-12) have neither sealing nor forward secrecy.
-fn check_required(config: &LinkConfig, auth: &AuthConfig, link: &Reporter<'_>) {
-    let (problem, hint) = if !auth.enabled {
-        ("cluster.auth.enabled = false", "enable authentication")
-    } else if auth.min_version == Version::V1 {
-        ("version 1, and cluster.auth.min_version is 1", "set min_version and version to 2")
-    } else if auth.version == Version::V1 {
-        ("version 1, and cluster.auth.version is 1", "set version to 2")
-    } else {
-        return;
-    };
-    let within = if auth.enabled { "in" } else { "with" };
-    let problem = format!("is \"required\", which is impossible {within} {problem}");
-    for (key, policy) in [("sealed", config.sealed), ("forward_secrecy", config.forward_secrecy)] {
-        if policy == Policy::Required {
-            link.error(key, problem.as_str(), hint);
-        }
     }
 }
 

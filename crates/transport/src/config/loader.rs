@@ -195,7 +195,13 @@ impl<'a> ConfigLoader<'a> {
         read: impl FnOnce(&Table<'_>) -> Option<T>,
     ) -> Option<T> {
         top_level::check(root, collector);
-        collector.overrides().check(collector);
+        for variable in collector.overrides().not_text() {
+            let hint = "correct it or unset it".to_owned();
+            collector.report(None, variable, "is not UTF-8 text".to_owned(), hint);
+        }
+        for warning in collector.overrides().warnings() {
+            collector.warn(warning);
+        }
         read(&Table::root(collector, root))
     }
 

@@ -59,12 +59,12 @@ pub use self::nodes::NodeConfig;
 pub use self::origin::{LoadWarning, Origin};
 pub use self::pairwise::{PAIR_SECRETS_MAX, Pairwise, pair_file};
 pub use self::remarks::{Deprecation, OddPlace, Placeholder, SecretRemark, TextFlaw};
-pub use self::secrets::{ACCEPTED_SECRETS_MAX, SECRET_VARIABLE, SecretSource};
+pub use self::secrets::{ACCEPTED_SECRETS_MAX, SecretSource};
 #[cfg(feature = "serde")]
 pub use self::settings::ClusterSettings;
 pub use self::sources::{
-    CONFIG_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX, SecretFileError, Sources, SystemSources, TakenVariable,
-    open_file,
+    CONFIG_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX, SECRET_VARIABLE, SecretFileError, Sources, SystemSources,
+    TakenVariable, open_file,
 };
 pub use self::units::{duration_text, parse_size, releases_text, size_text};
 #[doc(hidden)] // The former path of `mesh::Role`.
@@ -125,7 +125,7 @@ pub struct Config {
     /// The deprecated settings that the file uses. [`SecurityStatus`](crate::security::SecurityStatus)
     /// reports each as a warning.
     pub deprecations: Vec<Deprecation>,
-    /// The keys and variables that were ignored although they seem to be meant for replink.
+    /// The keys and variables that seem to be meant for replink, but were ignored or are ambiguous.
     /// [`SecurityStatus`](crate::security::SecurityStatus) reports each as a warning.
     pub load_warnings: Vec<LoadWarning>,
     /// Where each value was set when it was loaded, by its full key, such as `cluster.link.lanes`. A key that
@@ -259,7 +259,7 @@ impl Config {
             Members { nodes: &self.nodes, complete: !self.nodes.is_empty(), replica: self.replica_id };
         auth::check(&self.auth, &self.link, &reporter);
         auth::check_keys(&self.auth, &members, &reporter);
-        link::check(&self.link, &self.auth, &reporter);
+        link::check(&self.link, &reporter);
         collector.finish(Some(()))
     }
 

@@ -9,7 +9,6 @@ use toml::Spanned;
 use toml::de::{DeArray, DeValue};
 
 use super::keys::{self, distance};
-use super::reader::Collector;
 use super::text::escaped;
 use super::{LoadWarning, SECRET_VARIABLE, Sources};
 
@@ -80,15 +79,16 @@ impl Overrides {
         self.variables.iter().find(|variable| variable.key == key)
     }
 
-    /// Reports the variables that cannot be used.
-    pub(super) fn check(&self, collector: &Collector<'_>) {
-        for name in &self.not_text {
-            let hint = "correct it or unset it".to_owned();
-            collector.report(None, label(name), "is not UTF-8 text".to_owned(), hint);
-        }
-        for name in &self.unknown {
-            collector.warn(LoadWarning::UnknownVariable { name: escaped(name), closest: closest(name) });
-        }
+    /// Returns the labels of the known variables whose values are not UTF-8.
+    pub(super) fn not_text(&self) -> impl Iterator<Item = String> {
+        self.not_text.iter().map(|name| label(name))
+    }
+
+    /// Returns a warning for each variable that overrides no key.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = LoadWarning> {
+        self.unknown
+            .iter()
+            .map(|name| LoadWarning::UnknownVariable { name: escaped(name), closest: closest(name) })
     }
 }
 

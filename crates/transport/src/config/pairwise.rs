@@ -9,7 +9,6 @@
 //! ```
 
 use std::path::Path;
-use std::sync::Arc;
 
 use replink_frame::ReplicaId;
 use replink_handshake::{App, Key, KeyRing, Secret};
@@ -18,7 +17,6 @@ use zeroize::Zeroizing;
 use super::error::ERRORS_MAX;
 use super::nodes::{Members, NodeConfig};
 use super::reader::Reporter;
-use super::secrets::{KeyLoader, LoadedKeys, SecretSource};
 use super::text::{self, path_text, quoted};
 
 /// Details of the pair file that a configuration's keys came from.
@@ -34,24 +32,26 @@ pub struct Pairwise {
     pub(super) may_lack_secrets: bool,
 }
 
-pub(super) const HINT: &str = "must be a string with the path of this replica's file of pair secrets";
-
-/// Loads the pair file at `path` into a key ring, and appends the `accepted` shared keys.
-pub(super) fn ring(path: &Path, accepted: Vec<Key>, loader: &KeyLoader<'_>) -> Option<LoadedKeys> {
-    let &KeyLoader { members, reporter, .. } = loader;
-    let (bytes, path) = loader.read_file("pairwise", path, HINT)?;
-    let file = match PairFile::parse(&bytes, loader.app) {
+/// Builds a key ring from the `bytes` of the pair file at `path`, and appends the `accepted` shared keys.
+pub(super) fn ring(
+    bytes: &[u8],
+    path: &Path,
+    accepted: Vec<Key>,
+    app: &App,
+    members: &Members<'_>,
+    reporter: &Reporter<'_>,
+) -> Option<(KeyRing, Pairwise)> {
+    let file = match PairFile::parse(bytes, app) {
         Ok(file) => file,
         Err(errors) => {
             for error in errors {
-                reporter.pair_file_error(&path, error.line, error.problem, error.hint);
+                reporter.pair_file_error(path, error.line, error.problem, error.hint);
             }
             return None;
         }
     };
-    let source = SecretSource::Pairwise(path);
     let has_secret = |id| file.keys.iter().any(|key| key.peer == id);
-    check(file.replica, has_secret, members, Some(&source), reporter);
+    check(file.replica, has_secret, members, Some(path), reporter);
     let (keys, unused): (Vec<_>, Vec<_>) = file.keys.into_iter().partition(|key| !members.excludes(key.peer));
     let pairwise = Pairwise { replica: file.replica, unused: peers(&unused), may_lack_secrets: false };
     // Keep the keys of replicas outside the roster: an embedder may add them later without reloading the
@@ -64,8 +64,7 @@ pub(super) fn ring(path: &Path, accepted: Vec<Key>, loader: &KeyLoader<'_>) -> O
         }
         return None;
     };
-    let ring = Arc::new(KeyRing::new(offered, keys));
-    Some(LoadedKeys { ring, source, pairwise: Some(pairwise) })
+    Some((KeyRing::new(offered, keys), pairwise))
 }
 
 /// Checks that the pair file of replica `owner` is this node's and covers every peer. `has` returns whether
@@ -74,17 +73,17 @@ pub(super) fn check(
     owner: ReplicaId,
     has_secret: impl Fn(ReplicaId) -> bool,
     members: &Members<'_>,
-    source: Option<&SecretSource>,
+    path: Option<&Path>,
     reporter: &Reporter<'_>,
 ) {
     // The owner need not be in the roster, because it may not have joined yet. `Config::endpoint` checks
     // that.
     if let Some(replica) = members.replica.filter(|&replica| replica != owner) {
-        let hint = match source {
-            Some(SecretSource::Pairwise(path)) => {
+        let hint = match path {
+            Some(path) => {
                 format!("replace {} with this replica's own file", path_text(path))
             }
-            _ => "must name this replica's own file".to_owned(),
+            None => "must name this replica's own file".to_owned(),
         };
         let problem = format!("names the file of replica {owner}, and cluster.replica_id is {replica}");
         reporter.error("pairwise", problem, hint);

@@ -4,7 +4,7 @@
 //! files and builders alike. All three add their errors to one [`Collector`] and carry on, so that a single
 //! run reports every error.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::error::{ConfigError, ConfigErrors, ERRORS_MAX};
 use super::keys::{self, Section};
 use super::overrides::{Overrides, Variable};
 use super::text::{first_non_ascii, quoted};
-use super::units::{self, UnitError};
+use super::units::{self, Dimension, UnitError};
 use crate::DURATION_MAX;
 
 /// Collects the errors and warnings of one configuration, and maps byte offsets to line numbers.
@@ -31,6 +31,8 @@ pub(super) struct Collector<'a> {
     own_keys: &'a [String],
     overrides: &'a Overrides,
     errors: RefCell<Vec<ConfigError>>,
+    /// Whether an unknown key was reported that may be the embedder's.
+    has_foreign_keys: Cell<bool>,
     warnings: RefCell<Vec<LoadWarning>>,
 }
 
@@ -49,6 +51,7 @@ impl<'a> Collector<'a> {
             own_keys: &[],
             overrides: Overrides::NONE,
             errors: RefCell::default(),
+            has_foreign_keys: Cell::new(false),
             warnings: RefCell::default(),
         }
     }
@@ -122,6 +125,7 @@ impl<'a> Collector<'a> {
     pub(super) fn finish<T>(self, read: Option<T>) -> Result<T, ConfigErrors> {
         match (ConfigErrors::new(self.errors.into_inner(), self.file), read) {
             (None, Some(read)) => Ok(read),
+            (Some(errors), _) if self.has_foreign_keys.get() => Err(errors.with_own_keys_advice(self.file)),
             (Some(errors), _) => Err(errors),
             // Code that returns `None` must report an error first. If it forgets, loading still fails.
             (None, None) => Err(ConfigErrors::from(ConfigError {
@@ -284,7 +288,10 @@ impl<'a> Table<'a> {
             let key = self.key_of(&key_text(name.get_ref()));
             let line = self.collector.line_in_file(name.span().start);
             let hint = keys::hint(self.section, name.get_ref(), scalar_text(value.get_ref()));
-            self.collector.report(line, key, "is not a known key".to_owned(), hint);
+            if hint.may_be_own {
+                self.collector.has_foreign_keys.set(true);
+            }
+            self.collector.report(line, key, "is not a known key".to_owned(), hint.text);
         }
     }
 }
@@ -373,6 +380,21 @@ impl<'a> Entry<'a> {
             _ => Err(UnitError::Invalid),
         };
         parsed.map_or_else(|error| self.invalid(error.cause(), hint), Some)
+    }
+
+    /// Reads a size or a rate that fits in `T`, and warns if its unit may mean bits.
+    pub(super) fn bytes<T: TryFrom<u64>>(&self, hint: &str, dimension: Dimension) -> Option<T> {
+        let amount = self.quantity(hint, |text| units::amount(text, dimension))?;
+        if let Some(unit) = amount.assumed_unit {
+            let is_rate = dimension == Dimension::Rate;
+            self.collector.warn(LoadWarning::AmbiguousUnit {
+                key: self.key.clone(),
+                unit,
+                bytes: amount.bytes,
+                is_rate,
+            });
+        }
+        T::try_from(amount.bytes).ok().or_else(|| self.invalid("", hint))
     }
 
     /// Reads a string exactly as written.

@@ -12,15 +12,8 @@ use super::nodes::Members;
 use super::pairwise::{self, Pairwise};
 use super::reader::{Entry, Reporter, Table};
 use super::remarks::{self, Placeholder, SecretRemark};
-use super::sources::{Access, SECRET_FILE_BYTES_MAX, SecretFileError, Sources};
+use super::sources::{Access, SECRET_FILE_BYTES_MAX, SECRET_VARIABLE, SecretFileError, Sources};
 use super::text::{is_invisible, path_text};
-
-/// The environment variable that may hold the secret.
-pub const SECRET_VARIABLE: &str = "REPLINK_CLUSTER_AUTH_SHARED_SECRET";
-
-/// [`SECRET_VARIABLE`] as a C string.
-#[cfg(target_os = "linux")]
-pub(super) const SECRET_VARIABLE_C: &std::ffi::CStr = c"REPLINK_CLUSTER_AUTH_SHARED_SECRET";
 
 /// The environment variable in which systemd passes the directory of a service's credentials.
 const CREDENTIALS_VARIABLE: &str = "CREDENTIALS_DIRECTORY";
@@ -102,6 +95,7 @@ pub(super) struct LoadedKeys {
 
 const SECRET_HINT: &str = "must be a string with the secret, of at least 32 bytes";
 const FILE_HINT: &str = "must be a string with the path of a file that holds the secret";
+const PAIR_FILE_HINT: &str = "must be a string with the path of this replica's file of pair secrets";
 const SECOND_SOURCE_HINT: &str = "remove one of the two";
 const PATH_HINT: &str = "must be a path without control characters";
 
@@ -135,7 +129,7 @@ pub(super) fn read(
         shared_secret: auth.entry("shared_secret").and_then(|entry| read_secret(&entry, &remarks)),
         shared_secret_file: path("shared_secret_file", FILE_HINT),
         variable: sources.environment(SECRET_VARIABLE).and_then(|bytes| read_variable(auth, bytes, &remarks)),
-        pairwise: path("pairwise", pairwise::HINT),
+        pairwise: path("pairwise", PAIR_FILE_HINT),
         accept_secrets,
         accept_secret_files: files.iter().map(|entry| entry.string(FILE_HINT).map(PathBuf::from)).collect(),
         remarks,
@@ -256,7 +250,7 @@ impl SecretsDraft {
         let accepted = secrets.map(|(_, secret)| secret).chain(files.map(|(secret, _)| secret));
         let accepted: Vec<Key> = accepted.map(|secret| key(&secret)).collect();
         if let Some(path) = &self.pairwise {
-            return pairwise::ring(path, accepted, loader); // K-3
+            return loader.pair_file(path, accepted); // K-3
         }
         let (offered, source) = inline.or(file).or(variable)?;
         Some(LoadedKeys { ring: Arc::new(KeyRing::new(offered, accepted)), source, pairwise: None })
@@ -335,13 +329,20 @@ impl KeyLoader<'_> {
         }
     }
 
+    /// Loads the pair file at `path` into a key ring, and appends the `accepted` shared keys.
+    fn pair_file(&self, path: &Path, accepted: Vec<Key>) -> Option<LoadedKeys> {
+        let (bytes, path) = self.read_file("pairwise", path, PAIR_FILE_HINT)?;
+        let (ring, pairwise) =
+            pairwise::ring(&bytes, &path, accepted, self.app, self.members, self.reporter)?;
+        Some(LoadedKeys {
+            ring: Arc::new(ring),
+            source: SecretSource::Pairwise(path),
+            pairwise: Some(pairwise),
+        })
+    }
+
     /// Reads the file at `path`, which is the value of `key`. Returns its bytes and the resolved path.
-    pub(super) fn read_file(
-        &self,
-        key: &str,
-        path: &Path,
-        hint: &str,
-    ) -> Option<(Zeroizing<Vec<u8>>, PathBuf)> {
+    fn read_file(&self, key: &str, path: &Path, hint: &str) -> Option<(Zeroizing<Vec<u8>>, PathBuf)> {
         let text = path.to_string_lossy();
         // The path appears in errors and logs, where control characters could forge lines or drive the
         // terminal.

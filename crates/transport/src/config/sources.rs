@@ -9,9 +9,15 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use super::SECRET_VARIABLE;
 use super::error::{ConfigError, ConfigErrors};
 use super::remarks::SecretRemark;
+
+/// The environment variable that may hold the secret.
+pub const SECRET_VARIABLE: &str = "REPLINK_CLUSTER_AUTH_SHARED_SECRET";
+
+/// [`SECRET_VARIABLE`] as a C string.
+#[cfg(target_os = "linux")]
+const SECRET_VARIABLE_C: &std::ffi::CStr = c"REPLINK_CLUSTER_AUTH_SHARED_SECRET";
 
 /// The maximum size of a `cluster.toml`, in bytes.
 pub const CONFIG_FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -60,8 +66,19 @@ pub trait Sources {
 
     /// Returns the host name for `replica_id = "hostname"`. The default asks the operating system.
     fn host_name(&self) -> Option<String> {
-        super::host_name::system()
+        system_host_name()
     }
+}
+
+/// Returns the kernel's host name. Unlike `$HOSTNAME`, it does not depend on a shell or a container runtime.
+#[cfg(unix)]
+fn system_host_name() -> Option<String> {
+    rustix::system::uname().nodename().to_str().ok().map(ToOwned::to_owned)
+}
+
+#[cfg(not(unix))]
+fn system_host_name() -> Option<String> {
+    None
 }
 
 /// The reason why a secret file was refused.
@@ -392,7 +409,7 @@ impl TakenVariable {
 
 #[cfg(target_os = "linux")]
 fn take() -> io::Result<Option<Zeroizing<Vec<u8>>>> {
-    crate::sys::take_variable(super::secrets::SECRET_VARIABLE_C)
+    crate::sys::take_variable(SECRET_VARIABLE_C)
 }
 
 #[cfg(not(target_os = "linux"))]

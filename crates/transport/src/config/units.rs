@@ -1,4 +1,4 @@
-//! Parses and formats durations, sizes and release ranges.
+//! Parses and formats durations, sizes, rates and release ranges.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -43,6 +43,7 @@ pub(super) enum UnitError {
     SpaceInNumber,
     MinutesOrMonths,
     DecimalOrBinary,
+    BitsOrBytes,
     FractionOfMicrosecond,
     FractionOfByte,
 }
@@ -57,6 +58,7 @@ impl UnitError {
             Self::SpaceInNumber => ", which has a space between digits",
             Self::MinutesOrMonths => ", where M could mean minutes (m) or months",
             Self::DecimalOrBinary => ", whose unit could be decimal (such as MB) or binary (such as MiB)",
+            Self::BitsOrBytes => ", whose unit could mean bits (such as Mbit/s) or bytes (such as MB/s)",
             Self::FractionOfMicrosecond => ", which is not a whole number of microseconds",
             Self::FractionOfByte => ", which is not a whole number of bytes",
         }
@@ -109,41 +111,103 @@ fn multiply(number: &str, unit: Duration) -> Result<u128, UnitError> {
 
 /// Parses a size such as `64MiB`, `1.5 GB` or `65536` into bytes.
 ///
-/// `MB` is decimal and `MiB` or `Mi` is binary, in any letter case. A fraction is rounded to the nearest
-/// byte. Returns `None` for an invalid size, or an ambiguous one such as `64M`.
+/// `MB` is decimal and `MiB` or `Mi` is binary, in any letter case, so `Mb` also means megabytes. Bits are
+/// spelled out, as in `Mbit`. A fraction is rounded to the nearest byte. Returns `None` for an invalid size, or
+/// an ambiguous one such as `64M`.
 pub fn parse_size(text: &str) -> Option<u64> {
-    size(text).ok()
+    amount(text, Dimension::Size).ok().map(|amount| amount.bytes)
 }
 
-/// Like [`parse_size`], but returns the reason for a failure.
-pub(super) fn size(text: &str) -> Result<u64, UnitError> {
+/// What a number of bytes measures.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Dimension {
+    Size,
+    /// Bytes per second. The text need not say "per second".
+    Rate,
+}
+
+/// A parsed size or rate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Amount {
+    pub(super) bytes: u64,
+    /// Set if a unit was read as bytes although it may mean bits. It is the symbol that was assumed, such as `MB`.
+    pub(super) assumed_unit: Option<&'static str>,
+}
+
+/// Parses a size as [`parse_size`] does, or a rate such as `50MiB/s`, `400Mbit/s` or `1Gbps`.
+pub(super) fn amount(text: &str, dimension: Dimension) -> Result<Amount, UnitError> {
+    let text = match dimension {
+        Dimension::Size => text,
+        Dimension::Rate => strip_per_second(text),
+    };
     let terms = terms(text)?;
-    terms.iter().try_fold(0_u64, |total, (number, unit)| {
-        let lowercase = unit.to_lowercase();
-        let unit = match lowercase.as_str() {
-            "" if terms.len() > 1 => return Err(UnitError::MissingUnit),
-            "k" | "m" | "g" | "t" => return Err(UnitError::DecimalOrBinary),
-            unit => size_symbol(unit).ok_or(UnitError::Invalid)?,
-        };
-        let has_fraction =
-            number.split_once('.').is_some_and(|(_, digits)| digits.bytes().any(|digit| digit != b'0'));
-        if unit == "B" && has_fraction {
-            return Err(UnitError::FractionOfByte);
+    let mut amount = Amount { bytes: 0, assumed_unit: None };
+    for (number, unit) in &terms {
+        if unit.is_empty() && terms.len() > 1 {
+            return Err(UnitError::MissingUnit);
         }
-        let term = parse_size::parse_size(format!("{number}{unit}")).ok();
-        term.and_then(|term| total.checked_add(term)).ok_or(UnitError::Invalid)
-    })
+        let unit = SizeUnit::parse(unit, dimension)?;
+        amount.bytes = amount.bytes.checked_add(unit.bytes(number)?).ok_or(UnitError::Invalid)?;
+        if unit.base == Base::AssumedBytes {
+            amount.assumed_unit = Some(unit.symbol);
+        }
+    }
+    Ok(amount)
 }
 
-/// Maps the lowercase name of a size unit to its symbol.
-fn size_symbol(unit: &str) -> Option<&'static str> {
-    Some(
-        match unit
-            .strip_suffix("bytes")
-            .or_else(|| unit.strip_suffix("byte"))
-            .or_else(|| unit.strip_suffix('b'))
-            .unwrap_or(unit)
-        {
+/// Removes a trailing `/s`, `/sec` or `/second`.
+fn strip_per_second(text: &str) -> &str {
+    let is_second =
+        |time: &str| ["s", "sec", "second"].iter().any(|name| time.trim().eq_ignore_ascii_case(name));
+    match text.rsplit_once('/') {
+        Some((size, time)) if is_second(time) => size,
+        _ => text,
+    }
+}
+
+/// The unit of one term of a size or a rate.
+struct SizeUnit {
+    /// The unit of bytes that has the same prefix, such as `MB` for `Mbit`.
+    symbol: &'static str,
+    base: Base,
+}
+
+/// What a unit counts, apart from its prefix.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Base {
+    Bits,
+    Bytes,
+    /// A lowercase `b`, which usually means bits. Existing files rely on it meaning bytes.
+    AssumedBytes,
+}
+
+impl SizeUnit {
+    fn parse(unit: &str, dimension: Dimension) -> Result<Self, UnitError> {
+        let lowercase = unit.to_lowercase();
+        let is_rate = dimension == Dimension::Rate;
+        let strip = |singular: &str| lowercase.strip_suffix('s').unwrap_or(&lowercase).strip_suffix(singular);
+        let (prefix, base) = if let Some(prefix) = strip("bit") {
+            (prefix, Base::Bits)
+        } else if let Some(prefix) = strip("byte") {
+            (prefix, Base::Bytes)
+        } else if is_rate && let Some(prefix) = lowercase.strip_suffix("bps") {
+            if unit.ends_with("bps") {
+                (prefix, Base::Bits)
+            } else if unit.ends_with("Bps") {
+                (prefix, Base::Bytes)
+            } else {
+                return Err(UnitError::BitsOrBytes);
+            }
+        } else if let Some(prefix) = lowercase.strip_suffix('b') {
+            // A size such as `64mb` merely has no capitals. Rates are commonly in bits, however they are written.
+            let may_be_bits = unit.ends_with('b') && (is_rate || unit != lowercase);
+            (prefix, if may_be_bits { Base::AssumedBytes } else { Base::Bytes })
+        } else if matches!(lowercase.as_str(), "k" | "m" | "g" | "t") {
+            return Err(UnitError::DecimalOrBinary);
+        } else {
+            (lowercase.as_str(), Base::Bytes)
+        };
+        let symbol = match prefix {
             "" => "B",
             "k" | "kilo" => "kB",
             "m" | "mega" => "MB",
@@ -153,9 +217,27 @@ fn size_symbol(unit: &str) -> Option<&'static str> {
             "mi" | "mebi" => "MiB",
             "gi" | "gibi" => "GiB",
             "ti" | "tebi" => "TiB",
-            _ => return None,
-        },
-    )
+            _ => return Err(UnitError::Invalid),
+        };
+        Ok(Self { symbol, base })
+    }
+
+    /// Converts a decimal `number` of this unit to bytes. Only a unit with a prefix is rounded.
+    fn bytes(&self, number: &str) -> Result<u64, UnitError> {
+        let must_be_exact = self.symbol == "B";
+        let has_fraction =
+            number.split_once('.').is_some_and(|(_, digits)| digits.bytes().any(|digit| digit != b'0'));
+        if must_be_exact && has_fraction {
+            return Err(UnitError::FractionOfByte);
+        }
+        let count =
+            parse_size::parse_size(format!("{number}{}", self.symbol)).map_err(|_| UnitError::Invalid)?;
+        match self.base {
+            Base::Bytes | Base::AssumedBytes => Ok(count),
+            Base::Bits if must_be_exact && !count.is_multiple_of(8) => Err(UnitError::FractionOfByte),
+            Base::Bits => Ok(count / 8 + u64::from(count % 8 >= 4)),
+        }
+    }
 }
 
 /// Splits a value into pairs of a decimal number and a unit, which may be empty.
@@ -263,6 +345,7 @@ mod tests {
             ("0B", 0),
             ("256B", 256),
             ("64KiB", 65_536),
+            ("64Mbit", 8_000_000),
             ("64MiB", 67_108_864),
             ("3GiB", 3_221_225_472),
             ("1TiB", 1_099_511_627_776),
@@ -270,7 +353,8 @@ mod tests {
         ] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
-        for text in ["", "MiB", "64M", "64Mbit", "-1B", "1.5B", "1.2.3MB", "16777216TiB", "64MiBs", "1MiB 5"]
+        for text in
+            ["", "MiB", "64M", "64Mbps", "12bit", "-1B", "1.5B", "1.2.3MB", "16777216TiB", "64MiBs", "1MiB 5"]
         {
             assert_eq!(parse_size(text), None, "{text}");
         }

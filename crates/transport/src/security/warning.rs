@@ -99,7 +99,7 @@ pub enum SecurityWarning {
         /// The probable difference.
         flaw: TextFlaw,
     },
-    /// A key or an environment variable was ignored, although it seems to be meant for replink.
+    /// A key or an environment variable seems to be meant for replink, but was ignored or is ambiguous.
     Ignored(LoadWarning),
     /// `replica_id = "hostname"` selects a roster entry that seems to be another machine's.
     HostNameMismatch {

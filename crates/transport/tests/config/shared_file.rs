@@ -84,6 +84,38 @@ fn only_declared_keys_are_accepted_under_the_cluster_table() {
 }
 
 #[test]
+fn the_first_line_says_how_to_declare_the_servers_keys() {
+    let file = text("enabled = true\ncommit_interval = '500ms'", "", "", "ports = { http = 80 }");
+    let errors = parse(&file, &[]).unwrap_err();
+    assert_eq!(errors.iter().count(), 3);
+    let shown = errors.to_string();
+    let (first, rest) = shown.split_once('\n').unwrap();
+    assert!(first.starts_with(FILE) && first.contains("--own-key") && first.contains("own_keys"), "{first}");
+    assert_eq!(rest.lines().count(), 3, "{rest}");
+    assert!(!rest.contains("--own-key"), "{rest}");
+}
+
+/// Declaring such a key would silently drop the setting.
+#[test]
+fn a_misspelled_or_misplaced_setting_is_not_taken_for_the_servers_key() {
+    for file in [text("sealed = 'required'", "", "", ""), text("", "alow = ['::1']", "", "")] {
+        let shown = parse(&file, &[]).unwrap_err().to_string();
+        assert_eq!(shown.lines().count(), 1, "{shown}");
+    }
+}
+
+#[test]
+fn a_consensus_timer_is_not_redirected_to_the_links() {
+    for key in ["heartbeat_timeout", "heartbeat_interval"] {
+        let file = text(&format!("{key} = '300ms'"), "", "", "");
+        let shown = parse(&file, &[]).unwrap_err().to_string();
+        assert!(shown.contains("--own-key") && !shown.contains("belongs in"), "{shown}");
+        let config = parse(&file, &[&format!("cluster.{key}")]).unwrap();
+        assert_eq!(config.link, parse(&after(""), &[]).unwrap().link);
+    }
+}
+
+#[test]
 fn lines_count_from_the_top_of_the_file() {
     let before = "[http]\nbanner = '''\none\ntwo'''\n";
     let errors = parse(&format!("{before}{}", text("", "", "lanes = 0", "")), &[]).unwrap_err();

@@ -3,7 +3,10 @@
 
 use replink_transport::config::{Config, ConfigErrors};
 
-use crate::support::{Fake, SECRET, text};
+use crate::support::{Fake, SECRET, text, warnings};
+
+const SIZES: [&str; 5] =
+    ["max_frame_size", "send_queue_bytes", "tcp_notsent_lowat", "send_buffer_size", "receive_buffer_size"];
 
 fn parse(text: &str) -> Result<Config, ConfigErrors> {
     Fake::default().variable(SECRET.as_bytes()).parse(text)
@@ -47,6 +50,39 @@ fn sizes_take_decimal_and_binary_units_in_any_case() {
 }
 
 #[test]
+fn rates_and_sizes_may_be_in_bits() {
+    let same = |documented, spellings| assert_same("bulk_rate", documented, spellings);
+    same(
+        "'125MB/s'",
+        &["'1Gbit'", "'1Gbit/s'", "'1 GBit / sec'", "'1Gbps'", "'1000mbps'", "'1 gigabits/second'"],
+    );
+    same("'125MB/s'", &["'125MBps'", "' 125 MB/S '", "'1_000_000_000 bps'", "'0.5Gbit 62.5MB'"]);
+    same("'128KiB/s'", &["'1Mibit/s'", "'1 mebibit'"]);
+    for key in SIZES {
+        assert_same(key, "'100MB'", &["'800Mbit'", "'0.8 gigabits'"]);
+    }
+}
+
+#[test]
+fn a_unit_that_may_mean_bits_is_read_as_bytes_with_a_warning() {
+    let warnings_of = |key, value| warnings(&parse_link(key, value).unwrap());
+    for value in ["'100Mb/s'", "'100Mb'", "'100 mb/s'"] {
+        assert_same("bulk_rate", "'100MB/s'", &[value]);
+        let expected = "cluster.link.bulk_rate is read as 100000000 bytes per second, but the b in its unit could \
+                        mean bits; write MB for bytes or Mbit for bits";
+        assert_eq!(warnings_of("bulk_rate", value), [expected]);
+    }
+    for value in ["'100MB/s'", "'100Mbps'", "'100Mbit'", "'100 megabytes'", "'100Mi'", "100000"] {
+        assert_eq!(warnings_of("bulk_rate", value), [""; 0], "{value}");
+    }
+    for key in SIZES {
+        let expected = format!("cluster.link.{key} is read as 67108864 bytes, but");
+        let warns = |value| warnings_of(key, value).iter().any(|warning| warning.starts_with(&expected));
+        assert_eq!(["'64Mib'", "'64MiB'", "'64mib'"].map(warns), [true, false, false], "{key}");
+    }
+}
+
+#[test]
 fn keywords_ignore_case_and_numbers_may_be_floats_or_strings() {
     assert_same("sealed", "'required'", &["'Required'", "'REQUIRED'", "' required '"]);
     assert_same("driver", "'io_uring'", &["'IO_URING'", "'io-uring'"]);
@@ -83,6 +119,10 @@ fn an_ambiguous_value_is_refused_with_its_cause() {
         ("max_frame_size", "'64M'", "decimal (such as MB) or binary"),
         ("max_frame_size", "'1,5MB'", "comma"),
         ("max_frame_size", "'6 4MB'", "space between digits"),
+        ("max_frame_size", "'8004bit'", "whole number of bytes"),
+        ("max_frame_size", "'64Mbps'", "must be a size"),
+        ("bulk_rate", "'100MBPS'", "could mean bits"),
+        ("bulk_rate", "'50MiB/min'", "must be a rate in bytes or bits per second"),
         ("lanes", "2.5", "is 2.5; must be a whole number"),
         ("lanes", "inf", "is inf; must be a whole number"),
         ("lanes", "nan", "is nan; must be a whole number"),

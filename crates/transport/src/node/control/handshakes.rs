@@ -251,7 +251,7 @@ impl<S: Socket> Handshakes<S> {
     }
 
     /// Returns the dialer of each authenticated incoming introduction.
-    pub(super) fn incoming_introductions(&self) -> impl Iterator<Item = ReplicaId> + Clone {
+    pub(super) fn incoming_introductions(&self) -> impl Iterator<Item = ReplicaId> {
         self.in_flight.values().filter_map(|(_, handshake)| match &handshake.stage {
             Stage::Answering(exchange) => Some(exchange.peer().replica),
             _ => None,

@@ -1,16 +1,15 @@
 //! Control: the part of shard 0 that accepts connections, dials peers, and brings links up and down.
 //!
 //! The [`Mesh`] decides which links should exist. [`Control`] feeds it, carries out its actions, and connects
-//! it to six parts that each own their state and know nothing of each other:
+//! it to seven parts that each own their state and know nothing of each other:
 //!
 //! - [`Listener`] accepts connections.
 //! - [`Handshakes`] turns connections and dials into authenticated sockets.
 //! - [`LinkTable`] tracks each link until it has finished.
 //! - [`Departures`] keeps the links of removed members up for the message layer.
+//! - [`Introductions`] handles joins and announcements of the roster.
 //! - [`AddressBook`] resolves the names of peers.
 //! - [`Diagnostics`] counts, logs and emits events.
-//!
-//! The membership [`Tracker`] is fed in the same way, in `introductions.rs`.
 //!
 //! Control never reads from a link. It talks to the owning shard through the mailboxes, even when that is
 //! shard 0, so that its commands stay in order with links that other shards send there.
@@ -24,6 +23,7 @@ mod listener;
 mod parked;
 pub(super) mod resolver;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::mem;
 use std::net::SocketAddr;
@@ -46,19 +46,22 @@ use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
 use super::own_address::OwnAddressWatch;
 use super::settings::Settings;
 use super::shared::Shared;
-use crate::driver::{Completion, Driver, Socket};
+use crate::driver::{Completion, Driver, Socket, Token};
 use crate::exchange::{AcceptFailure, DialFailure};
 use crate::gate::Terms;
-use crate::membership::Tracker;
-use crate::mesh::{Action, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye};
+use crate::membership::internals::{CallError, Contact, Reply};
+use crate::mesh::{
+    Action, DRAINING_RETRY_MS, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye,
+};
 use departures::Departures;
 use diagnostics::{Diagnostics, Origin};
-use handshakes::{Connection, Handshakes, Outcome, PendingReject};
+use handshakes::{Candidate, Connection, Handshakes, Introduction, Outcome, PendingReject};
+use introductions::{IntroductionCommand, Introductions};
 use links::{LinkCommand, LinkEntry, LinkTable};
 use listener::Listener;
 use resolver::{AddressBook, Resolver};
 
-/// The `retry_after_ms` sent to a replica that has too many links or probes.
+/// The `retry_after_ms` sent to a replica that has too many links, probes or introductions.
 const BUSY_RETRY_MS: u32 = 250;
 
 /// The longest time that a hand-off waits for handshakes that the peer may already consider complete.
@@ -83,7 +86,7 @@ pub(super) struct Control<D: Driver> {
     handshakes: Handshakes<D::Socket>,
     links: LinkTable<D::Socket>,
     departures: Departures,
-    tracker: Tracker,
+    introductions: Introductions<D::Socket>,
     addresses: AddressBook,
     /// `None` on custom drivers, whose listener has no known address.
     own_address: Option<OwnAddressWatch>,
@@ -168,7 +171,7 @@ impl<D: Driver> Control<D> {
             diagnostics.warn(warning);
         }
         diagnostics.check_secrets(&settings);
-        let mut control = Self {
+        Ok(Self {
             placement,
             state: RunState::Running,
             inherited: Some(inherited),
@@ -178,7 +181,7 @@ impl<D: Driver> Control<D> {
             handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
             links: LinkTable::new(),
             departures: Departures::default(),
-            tracker: Tracker::default(),
+            introductions: Introductions::new(Arc::clone(&shared), &settings),
             addresses,
             acks: AckMonitor::default(),
             own_address,
@@ -186,9 +189,7 @@ impl<D: Driver> Control<D> {
             next_tick: CachedTimeout::Stale,
             settings,
             shared,
-        };
-        control.reconfigure_tracker(); // The options may have a roster.
-        Ok(control)
+        })
     }
 
     /// Handles a driver completion that belongs to the listener or to a handshake.
@@ -220,7 +221,9 @@ impl<D: Driver> Control<D> {
             ControlCommand::RefreshAddresses => self.addresses.look_up_all(driver.now()),
             ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, driver),
             ControlCommand::Announce(found) => self.announce(found.0, found.1, driver),
-            ControlCommand::Decide(token, decision) => self.handle_decision(token, decision),
+            ControlCommand::Decide(token, decision) => {
+                self.introductions.handle_decision(token, decision, &self.settings)
+            }
             ControlCommand::Shutdown => self.shut_down(driver),
             ControlCommand::HandOff(collector) => self.begin_hand_off(collector, driver),
         }
@@ -266,7 +269,7 @@ impl<D: Driver> Control<D> {
         let unauthenticated = || self.links.up().filter(|link| !link.is_authenticated()).count();
         self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
         self.run_mesh_actions(None, driver);
-        self.run_tracker(driver);
+        self.run_introductions(driver);
         self.diagnostics.report_suppressed(now);
         self.publish_pending();
         if self.is_ready_to_stop() {
@@ -304,7 +307,7 @@ impl<D: Driver> Control<D> {
             self.handshakes.next_timeout(),
             self.links.next_timeout(),
             self.departures.next_timeout(),
-            self.tracker.next_timeout().filter(|_| self.state.is_running()),
+            self.introductions.next_timeout().filter(|_| self.state.is_running()),
             self.own_address.as_ref().and_then(OwnAddressWatch::next_timeout),
             self.acks.next_timeout(),
             self.diagnostics.next_timeout(),
@@ -830,6 +833,110 @@ impl<D: Driver> Control<D> {
                     }
                 }
             }
+        }
+    }
+
+    // Introductions.
+
+    /// Starts to read the request of an authenticated introduction, or refuses it.
+    fn admit_introduction(&mut self, candidate: Candidate<D::Socket>, driver: &mut D) {
+        let now = driver.now();
+        let refusal = if self.state.is_stopping_or_stopped() {
+            Some(Status::DRAINING)
+        } else {
+            introductions::refusal(candidate.peer(), self.handshakes.incoming_introductions(), &self.settings)
+        };
+        if let Some(status) = refusal {
+            let retry_after_ms = match status {
+                Status::DRAINING => DRAINING_RETRY_MS,
+                Status::BUSY => BUSY_RETRY_MS,
+                _ => 0,
+            };
+            let origin = Origin::Replica(candidate.peer().replica);
+            return self.reject(candidate.reject(status, retry_after_ms, now), origin, driver);
+        }
+        let deadline = now + self.settings.config.auth.handshake_timeout;
+        if let Some(outcome) =
+            self.handshakes.admit_introduction(candidate, deadline, &self.settings.endpoint, driver)
+        {
+            self.handle_outcome(outcome, driver);
+        }
+    }
+
+    fn handle_introduction(&mut self, introduction: Introduction, driver: &mut D) {
+        let now = driver.now();
+        match introduction {
+            Introduction::Request { token, from, request } => {
+                if let Some(reply) =
+                    self.introductions.handle_request(token, &from, request, &self.settings, now)
+                {
+                    self.reply(token, &reply, driver);
+                }
+            }
+            Introduction::Unanswered { token, from, error } => {
+                self.introductions.handle_unanswered(token, from, &error)
+            }
+            Introduction::Announced { contact, result } => {
+                self.introductions.handle_announced(&contact, result, &self.settings, now, |error| {
+                    self.diagnostics.announced(&contact, error);
+                });
+            }
+        }
+    }
+
+    /// Ticks the introductions and carries out their commands, until they have none.
+    fn run_introductions(&mut self, driver: &mut D) {
+        if !self.state.is_running() || self.settings.membership().is_none() {
+            return;
+        }
+        let up: BTreeSet<_> = self.mesh.links().map(|(_, peer)| peer.replica).collect();
+        // A command can end at once, as a refused connect does. Another tick then schedules the next attempt.
+        let mut has_acted = true;
+        while mem::take(&mut has_acted) {
+            self.introductions.tick(&self.settings, |peer| up.contains(&peer), driver.now(), driver.random());
+            while let Some(command) = self.introductions.poll_command(self.addresses.resolver()) {
+                match command {
+                    IntroductionCommand::Announce(contact, addresses) => {
+                        self.announce(contact, addresses, driver)
+                    }
+                    IntroductionCommand::Reply(token, reply) => self.reply(token, &reply, driver),
+                    IntroductionCommand::Ask(request) => self.diagnostics.join_requested(request),
+                    IntroductionCommand::Report(event) => {
+                        self.diagnostics.membership_changed(event, driver.now())
+                    }
+                }
+                has_acted = true;
+            }
+        }
+    }
+
+    fn reconfigure_tracker(&mut self) {
+        self.introductions.reconfigure(&self.settings);
+    }
+
+    fn reply(&mut self, token: Token, reply: &Reply, driver: &mut D) {
+        if let Some(outcome) = self.handshakes.reply(token, reply, &self.settings.endpoint, driver) {
+            self.handle_outcome(outcome, driver);
+        }
+    }
+
+    /// Sends a roster to the `addresses` that `contact` has resolved to.
+    fn announce(&mut self, contact: Contact, addresses: io::Result<Vec<SocketAddr>>, driver: &mut D) {
+        if !self.state.is_running() {
+            return;
+        }
+        let addresses = match addresses {
+            Ok(addresses) => addresses,
+            Err(error) => {
+                let result = Err(CallError::Lookup(error));
+                return self.handle_introduction(Introduction::Announced { contact, result }, driver);
+            }
+        };
+        if let Some(caller) =
+            self.introductions.announcement(&contact, addresses, &self.settings, driver.now())
+            && let Some(outcome) = self.handshakes.announce(contact, caller, &self.settings.endpoint, driver)
+        {
+            self.handle_outcome(outcome, driver);
         }
     }
 

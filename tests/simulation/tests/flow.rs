@@ -42,9 +42,9 @@ fn take_request(testbed: &mut Testbed) -> (Token, Bytes) {
 }
 
 /// Sends `payload` from replica 0 until the sender has to wait.
-fn fill_queue(testbed: &mut Testbed, to: u8, class: Class, payload: &Bytes, turn: &mut Waiter) {
+fn fill_queue(testbed: &mut Testbed, to: u8, class: Class, payload: &Bytes, waiter: &mut Waiter) {
     while let Poll::Ready(sent) =
-        testbed.layer(0).poll_send(ReplicaId(to), class, &mut payload.clone(), Some(turn))
+        testbed.layer(0).poll_send(ReplicaId(to), class, &mut payload.clone(), Some(waiter))
     {
         sent.unwrap();
     }
@@ -64,7 +64,7 @@ struct Push {
     call: Token,
     request: Token,
     part: Bytes,
-    turn: Waiter,
+    waiter: Waiter,
     /// The bytes that are not written yet.
     left: usize,
     read: usize,
@@ -78,14 +78,14 @@ impl Push {
         let (request, _) = take_request(testbed);
         testbed.layer(1).read_body(request).unwrap();
         let part = vec![7; 64 * KIB].into();
-        Self { call, request, part, turn: Waiter::default(), left: len, read: 0, is_complete: false }
+        Self { call, request, part, waiter: Waiter::default(), left: len, read: 0, is_complete: false }
     }
 
     fn write(&mut self, testbed: &mut Testbed) {
         let now = testbed.now();
         loop {
             let part = (self.left > 0).then_some(&self.part);
-            let Poll::Ready(written) = testbed.layer(0).poll_write(self.call, part, &mut self.turn, now)
+            let Poll::Ready(written) = testbed.layer(0).poll_write(self.call, part, &mut self.waiter, now)
             else {
                 break;
             };
@@ -196,11 +196,11 @@ fn writer_that_waits_for_the_queue_is_woken_when_its_request_times_out() {
         false
     });
     push.write(&mut testbed);
-    let turn =
-        push.turn.token().filter(|&turn| turn != push.call).expect("the writer is in the queue's line");
-    assert!(testbed.run(TIMEOUT, |testbed| testbed.layer(0).take_ready().any(|ready| ready == turn)));
+    let token =
+        push.waiter.token().filter(|&token| token != push.call).expect("the writer is in the wait queue");
+    assert!(testbed.run(TIMEOUT, |testbed| testbed.layer(0).take_ready().any(|ready| ready == token)));
     let now = testbed.now();
-    let written = testbed.layer(0).poll_write(push.call, None, &mut push.turn, now);
+    let written = testbed.layer(0).poll_write(push.call, None, &mut push.waiter, now);
     assert!(matches!(written, Poll::Ready(Err(error)) if error.kind() == ErrorKind::Timeout));
 }
 
@@ -209,9 +209,9 @@ fn urgent_request_is_answered_next_while_the_ordinary_window_is_full() {
     const WINDOW: u64 = 64 * KIB as u64;
     let mut testbed =
         Testbed::new(2, NEAR, MIB, Options { receive_window: Some(WINDOW), ..Options::default() });
-    let (entry, mut turn) = (Bytes::from(vec![7; KIB]), Waiter::default());
+    let (entry, mut waiter) = (Bytes::from(vec![7; KIB]), Waiter::default());
     testbed.run(SECOND, |testbed| {
-        fill_queue(testbed, 1, Class::Ordered, &entry, &mut turn);
+        fill_queue(testbed, 1, Class::Ordered, &entry, &mut waiter);
         false
     });
     let (leader, follower) = (testbed.layer(0).usage(ReplicaId(1)), testbed.layer(1).usage(ReplicaId(0)));
@@ -231,11 +231,11 @@ fn urgent_request_is_answered_next_while_the_ordinary_window_is_full() {
 /// Sends bulk over a round trip of 50 ms for half a second. Returns the bytes that arrive in the last round trip.
 fn bulk_per_round_trip(options: Options) -> usize {
     let mut testbed = Testbed::new(2, FAR, 16 * MIB, options);
-    let (payload, mut turn) = (Bytes::from(vec![7; 64 * KIB]), Waiter::default());
+    let (payload, mut waiter) = (Bytes::from(vec![7; 64 * KIB]), Waiter::default());
     let round_trip = |_| {
         let mut received = 0;
         testbed.run(2 * FAR, |testbed| {
-            fill_queue(testbed, 1, Class::Bulk, &payload, &mut turn);
+            fill_queue(testbed, 1, Class::Bulk, &payload, &mut waiter);
             received += take_messages(testbed, 1);
             false
         });
@@ -277,8 +277,8 @@ fn abandoned_write_does_not_time_out_once_it_could_continue() {
     // The writer first waits for credit, and then for the queue. Each time, it gives up and stays away for long.
     for waits_for_credit in [true, false] {
         push.write(&mut testbed);
-        assert_eq!(push.turn.token().unwrap() == push.call, waits_for_credit);
-        testbed.layer(0).leave(&mut push.turn);
+        assert_eq!(push.waiter.token().unwrap() == push.call, waits_for_credit);
+        testbed.layer(0).cancel_send(&mut push.waiter);
         testbed.run(2 * TIMEOUT, |_| false);
         if waits_for_credit {
             let mut other = Push::start(&mut testbed, MIB);

@@ -150,7 +150,7 @@ impl Rotation {
         let replicas = urls.iter().map(Replica::scrape).collect::<Result<Vec<_>, _>>()?;
         self.roster = Roster::new(&self.files, &replicas)?;
         for replica in &replicas {
-            was_done &= replica.config_blocker(Stage::New, self.new).is_none();
+            was_done &= replica.has_loaded(Stage::New, self.new);
             self.add_member(replica)?;
         }
         // An operator who omits a listed replica may be taking step 1 one machine at a time, which is harmless. One who
@@ -263,7 +263,7 @@ impl Rotation {
         let mut behind = Vec::new();
         for (index, member) in self.members.iter().enumerate().filter(|(_, member)| member.file.is_none()) {
             let replica = Replica::scrape(&member.url)?;
-            if replica.config_blocker(stage, self.new).is_some() {
+            if !replica.has_loaded(stage, self.new) {
                 behind.push((index, replica.failed_reloads()));
             }
         }
@@ -287,7 +287,7 @@ impl Rotation {
         let replica = Replica::scrape(&self.members[member].url)?;
         let id = replica.id;
         self.edit(file, stage)?;
-        if replica.config_blocker(stage, self.new).is_none() {
+        if replica.has_loaded(stage, self.new) {
             self.print(format!("  replica {id}: already up to date"));
             return Ok(());
         }
@@ -358,19 +358,48 @@ impl Rotation {
         if until == Until::Linked && !self.roster.is_in_files() {
             self.roster.check_all_are_watched()?;
         }
-        let Some(blocker) = replica.config_blocker(stage, self.new) else {
+        if replica.has_loaded(stage, self.new) {
             self.members[member].pending = None;
             return Ok(replica.link_blocker(stage, self.new).filter(|_| until == Until::Linked));
-        };
+        }
         let member = &self.members[member];
         if member.pending.is_none_or(|pending| replica.failed_reloads() <= pending.failed_before) {
-            return Ok(Some(blocker));
+            return Ok(Some(Blocker::new(replica.describe_missing(stage), self.load_hint(member))));
         }
         let refused = member
             .file
             .map_or_else(|| "a reload".to_owned(), |file| self.files[file].path.display().to_string());
         let problem = format!("replica {} refused {refused} and keeps its previous configuration", member.id);
-        Err(Blocker::new(problem, "The replica's log has the reason. Fix that."))
+        let hint = if self.needs_restart(member) {
+            "A reload cannot load a new systemd credential, so restart the replica when this command asks for it. \
+             The replica's log has the reason for the refusal."
+        } else {
+            "The replica's log has the reason. Fix that."
+        };
+        Err(Blocker::new(problem, hint))
+    }
+
+    /// Returns whether the keys of `member` are systemd credentials, which a reload does not renew. A replica whose
+    /// file is unknown is assumed to be set up like the files that this run has.
+    fn needs_restart(&self, member: &Member) -> bool {
+        match member.file {
+            Some(file) => self.files[file].is_credential,
+            None => self.files.iter().any(|file| file.is_credential),
+        }
+    }
+
+    /// Tells the operator how to make `member` load the current step.
+    fn load_hint(&self, member: &Member) -> &'static str {
+        match (member.file, self.needs_restart(member)) {
+            (Some(_), true) => "Restart it, because systemd passes credentials only at startup.",
+            (None, true) => {
+                "Run this command on its machine too, or edit its configuration and restart it, because systemd \
+                 passes credentials only at startup."
+            }
+            (_, false) => {
+                "Run this command on its machine too, or edit its configuration and reload it (SIGHUP or a restart)."
+            }
+        }
     }
 
     /// Undoes the last step in the possible files of each replica that failed to load it, so that the replica
@@ -382,7 +411,7 @@ impl Rotation {
         let has_failed = |member: &&Member| {
             let Some(pending) = member.pending else { return false };
             let Ok(replica) = Replica::scrape(&member.url) else { return true };
-            replica.config_blocker(pending.stage, self.new).is_some()
+            !replica.has_loaded(pending.stage, self.new)
                 && (pending.is_signalled || replica.failed_reloads() > pending.failed_before)
         };
         let refused: BTreeSet<_> =

@@ -84,18 +84,18 @@ impl Replica {
         }
     }
 
-    /// Returns a blocker if the replica's active configuration has not reached `stage`.
-    pub(super) fn config_blocker(&self, stage: Stage, new: KeyId) -> Option<Blocker> {
+    /// Returns whether the replica's active configuration has reached `stage`.
+    pub(super) fn has_loaded(&self, stage: Stage, new: KeyId) -> bool {
+        self.stage(new) >= stage
+    }
+
+    /// Describes a replica that has not loaded `stage`.
+    pub(super) fn describe_missing(&self, stage: Stage) -> String {
         let problem = match stage {
             Stage::New => "still accepts a key other than the new one",
             Stage::Old | Stage::Both => "does not offer the new key yet",
         };
-        (self.stage(new) < stage).then(|| {
-            Blocker::new(
-                format!("replica {} at {} {problem}", self.id, self.url),
-                "Run this command on its machine too, or edit its configuration and reload it (SIGHUP or a restart).",
-            )
-        })
+        format!("replica {} at {} {problem}", self.id, self.url)
     }
 
     /// Returns a blocker if a link is down or, for [`Stage::New`], still uses an old key.

@@ -235,6 +235,34 @@ fn systemd_credentials_are_rotated_by_restarts() {
     assert!(!text.contains("accept_secret_files"), "{text}");
 }
 
+/// The first run has the file of replica 0. To the second run, replica 0 looks like one on another machine.
+#[cfg(target_os = "linux")]
+#[test]
+fn waits_for_systemd_credentials_ask_for_a_restart_and_never_for_a_reload() {
+    let cluster = Cluster::of(free_addresses(2));
+    cluster.write_secret("cluster.key", SECRET);
+    cluster.write_secret("new.key", OTHER_SECRET);
+    let auth = "shared_secret_file = \"$CREDENTIALS_DIRECTORY/cluster.key\"";
+    let configs = [0, 1].map(|replica| cluster.write_config_of(replica, auth, LINK));
+    let metrics = free_addresses(2);
+    let start = |replica: u8| {
+        let mut serve = serve_command(&configs[usize::from(replica)], replica);
+        serve.args(["--metrics", &metrics[usize::from(replica)].to_string()]);
+        Running::listening(serve.env("CREDENTIALS_DIRECTORY", cluster.path("")))
+    };
+    let _running = [0, 1].map(start);
+    // Replica 0 is the first to be waited for, whichever file the command has.
+    for (config, hint) in [(&configs[0], "Restart it"), (&configs[1], "its configuration and restart it")] {
+        let mut command = replink();
+        command.arg("rotate").arg("--config").arg(config).arg("--new-key").arg(cluster.path("new.key"));
+        command.args(["--wait", "1", "--metrics"]).args(metrics.iter().map(ToString::to_string));
+        let stopped = finish(&mut command);
+        assert_code(&stopped, 4, hint);
+        let output = stopped.stdout + &stopped.stderr;
+        assert!(!output.contains("SIGHUP") && !output.contains("reload it"), "{output}");
+    }
+}
+
 #[test]
 fn nothing_is_changed_while_a_replica_is_unreachable() {
     with_growing_times(|scale| {

@@ -5,11 +5,14 @@ use std::io;
 use std::path::Path;
 
 use redb::backends::InMemoryBackend;
-use redb::{Database, DatabaseError, ReadableTable, Table, TableDefinition};
+use redb::{
+    DatabaseError, ReadTransaction, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
 
+use super::database_file::{Cause, DatabaseFile};
 use super::{decoded, encoded};
 
 /// A table of named single values, such as the vote. Both databases have one.
@@ -31,24 +34,71 @@ pub enum Medium {
     Memory,
 }
 
-/// Opens a database, creating it if it does not exist.
-pub(super) fn open(directory: &Path, name: &str, medium: Medium) -> io::Result<Database> {
-    let path = directory.join(name);
-    let mut builder = Database::builder();
-    builder.set_cache_size(CACHE_BYTES);
-    let opened = match medium {
-        Medium::Disk if path.try_exists()? => builder.open(&path),
-        Medium::Disk => create(directory, &path).and_then(|()| builder.open(&path)),
-        Medium::Memory => builder.create_with_backend(InMemoryBackend::new()),
-    };
-    opened.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
+/// A redb database whose transactions fail with the I/O error that made it unusable.
+pub(super) struct Database {
+    redb: redb::Database,
+    cause: Cause,
+}
+
+impl Database {
+    /// Opens a database, creating it if it does not exist.
+    pub(super) fn open(directory: &Path, name: &'static str, medium: Medium) -> io::Result<Self> {
+        let path = directory.join(name);
+        let cause = Cause::default();
+        let mut builder = redb::Database::builder();
+        builder.set_cache_size(CACHE_BYTES);
+        let open_file = || builder.create_with_backend(DatabaseFile::open(directory, name, cause.clone())?);
+        let opened = match medium {
+            Medium::Disk if path.try_exists()? => open_file(),
+            Medium::Disk => create(directory, &path).and_then(|()| open_file()),
+            Medium::Memory => builder.create_with_backend(InMemoryBackend::new()),
+        };
+        match opened {
+            Ok(redb) => Ok(Self { redb, cause }),
+            Err(error) => {
+                Err(io::Error::other(format!("{}: {}", path.display(), cause.explain(db_error(error)))))
+            }
+        }
+    }
+
+    /// Begins a read transaction, which does not keep the database open.
+    pub(super) fn begin_read(&self) -> io::Result<Reading> {
+        let transaction = self.redb.begin_read().map_err(|error| self.cause.explain(db_error(error)))?;
+        Ok(Reading { transaction, cause: self.cause.clone() })
+    }
+
+    /// Runs `work` in a write transaction, and commits if it succeeds. The commit is durable by default.
+    pub(super) fn write<T>(
+        &self,
+        work: impl FnOnce(&mut WriteTransaction) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let written = self.redb.begin_write().map_err(db_error).and_then(|mut transaction| {
+            let output = work(&mut transaction)?;
+            transaction.commit().map_err(db_error)?;
+            Ok(output)
+        });
+        written.map_err(|error| self.cause.explain(error))
+    }
+}
+
+/// A read transaction of a [`Database`].
+pub(super) struct Reading {
+    transaction: ReadTransaction,
+    cause: Cause,
+}
+
+impl Reading {
+    /// Runs `work` in the transaction.
+    pub(super) fn run<T>(self, work: impl FnOnce(&ReadTransaction) -> io::Result<T>) -> io::Result<T> {
+        work(&self.transaction).map_err(|error| self.cause.explain(error))
+    }
 }
 
 /// Creates an empty database under a temporary name and renames it. A partly written database cannot be
 /// opened, so creating it in place would let a crash or a full disk prevent every later start.
 fn create(directory: &Path, path: &Path) -> Result<(), DatabaseError> {
     let temp_file = temp_file(directory)?;
-    Database::create(temp_file.path())?.close()?;
+    redb::Database::create(temp_file.path())?.close()?;
     temp_file.persist_noclobber(path).map_err(|error| error.error)?;
     Ok(File::open(directory)?.sync_all()?)
 }

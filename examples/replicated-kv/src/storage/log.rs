@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogIdOptionExt, LogState, OptionalSend, RaftLogReader};
-use redb::{Database, ReadableDatabase, ReadableTable};
+use redb::ReadableTable;
 use tokio::sync::oneshot;
 
 use super::deferred_jobs::DeferredJobs;
-use super::disk::{METADATA, Medium, db_error, get_meta};
+use super::disk::{Database, METADATA, Medium, db_error, get_meta};
 use super::log_writer::{COMMITTED, ENTRIES, Job, LogWriter, PURGED, VOTE};
 use super::state::DurableState;
-use super::{LOG, decoded, disk, encoded};
+use super::{LOG, decoded, encoded};
 use crate::compat::decode_vote;
 use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote, Write};
 
@@ -90,16 +90,15 @@ impl LogStore {
     /// Opens the log in `directory`, creating it if necessary. The log is never purged beyond the point up to
     /// which `state` is durable.
     pub(super) fn open(directory: &Path, medium: Medium, state: DurableState) -> io::Result<Self> {
-        let database = disk::open(directory, LOG, medium)?;
-        let transaction = database.begin_write().map_err(db_error)?;
-        let cache = {
+        let database = Database::open(directory, LOG, medium)?;
+        let cache = database.write(|transaction| {
             let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
             let metadata = transaction.open_table(METADATA).map_err(db_error)?;
             let last = entries.last().map_err(db_error)?;
             let last = last.map(|(_, bytes)| decoded::<Entry>(bytes.value())).transpose()?;
             let purged = get_meta(&metadata, PURGED)?.flatten();
             let last = last.map(|entry| entry.log_id).or(purged);
-            LogCache {
+            Ok(LogCache {
                 vote: metadata
                     .get(VOTE)
                     .map_err(db_error)?
@@ -110,9 +109,8 @@ impl LogStore {
                 last,
                 written: last.map_or(0, |last| last.index + 1),
                 ..LogCache::default()
-            }
-        };
-        transaction.commit().map_err(db_error)?;
+            })
+        })?;
         let deferred = DeferredJobs::new(state, cache.written);
         let shared = Arc::new(Shared { database, medium, cache: Mutex::new(cache) });
         let writer = LogWriter::start(Arc::clone(&shared), deferred)?;
@@ -125,17 +123,18 @@ impl LogStore {
     ///
     /// Fails if the log cannot be read.
     pub fn last_membership(&self, applied: Option<LogId>) -> io::Result<Option<StoredMembership>> {
-        let transaction = self.shared.database.begin_read().map_err(db_error)?;
-        let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
-        let first = applied.map_or(0, |applied| applied.index + 1);
-        for stored in entries.range(first..).map_err(db_error)?.rev() {
-            let (_, stored) = stored.map_err(db_error)?;
-            let entry: Entry = decoded(stored.value())?;
-            if let EntryPayload::Membership(membership) = entry.payload {
-                return Ok(Some(StoredMembership::new(Some(entry.log_id), membership)));
+        self.shared.database.begin_read()?.run(|transaction| {
+            let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
+            let first = applied.map_or(0, |applied| applied.index + 1);
+            for stored in entries.range(first..).map_err(db_error)?.rev() {
+                let (_, stored) = stored.map_err(db_error)?;
+                let entry: Entry = decoded(stored.value())?;
+                if let EntryPayload::Membership(membership) = entry.payload {
+                    return Ok(Some(StoredMembership::new(Some(entry.log_id), membership)));
+                }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 
     /// Returns a reader for the latest vote.
@@ -226,13 +225,18 @@ impl Shared {
         };
         let on_disk = range.start..recent.first().map_or(range.end, |entry| entry.log_id.index);
         if !on_disk.is_empty() {
-            let transaction = self.database.begin_read().map_err(db_error)?;
-            let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
-            for stored in entries.range(on_disk).map_err(db_error)? {
-                let (_, stored) = stored.map_err(db_error)?;
-                if !take(decoded(stored.value())?) {
-                    return Ok(found);
+            let is_full = self.database.begin_read()?.run(|transaction| {
+                let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
+                for stored in entries.range(on_disk).map_err(db_error)? {
+                    let (_, stored) = stored.map_err(db_error)?;
+                    if !take(decoded(stored.value())?) {
+                        return Ok(true);
+                    }
                 }
+                Ok(false)
+            })?;
+            if is_full {
+                return Ok(found);
             }
         }
         for entry in recent {

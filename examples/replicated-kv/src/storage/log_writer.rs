@@ -144,9 +144,8 @@ fn complete(job: Job, written: &io::Result<()>) {
 }
 
 fn write(shared: &Shared, jobs: &[Job], durability: Durability) -> io::Result<()> {
-    let mut transaction = shared.database().begin_write().map_err(db_error)?;
-    transaction.set_durability(durability).map_err(db_error)?;
-    {
+    shared.database().write(|transaction| {
+        transaction.set_durability(durability).map_err(db_error)?;
         let mut entries = transaction.open_table(ENTRIES).map_err(db_error)?;
         let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
         for job in jobs {
@@ -175,6 +174,6 @@ fn write(shared: &Shared, jobs: &[Job], durability: Durability) -> io::Result<()
         {
             set_meta(&mut metadata, COMMITTED, &Some(committed))?;
         }
-    }
-    transaction.commit().map_err(db_error)
+        Ok(())
+    })
 }

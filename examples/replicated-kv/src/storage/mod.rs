@@ -5,6 +5,7 @@
 //! never purged beyond the point up to which the state machine is durable.
 
 mod backup;
+mod database_file;
 mod deferred_jobs;
 mod descriptors;
 mod disk;

@@ -13,16 +13,16 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 use replink_tokio::HistoryId;
 use tempfile::NamedTempFile;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::task::spawn_blocking;
 
-use super::disk::{METADATA, Medium, db_error, get_meta, remove, remove_temp_files, set_meta};
+use super::disk::{Database, METADATA, Medium, db_error, get_meta, remove, remove_temp_files, set_meta};
 use super::disk_full::retry_while_disk_full;
 use super::snapshot::{SnapshotReader, SnapshotWriter};
-use super::{STATE, descriptors, disk};
+use super::{STATE, descriptors};
 use crate::compat::written_history;
 use crate::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Write, Written};
 
@@ -97,11 +97,11 @@ struct StateFiles {
 
 impl StateMachine {
     pub(super) fn open(directory: &Path, medium: Medium) -> io::Result<Self> {
-        let database = disk::open(directory, STATE, medium)?;
-        let transaction = database.begin_write().map_err(db_error)?;
-        transaction.open_table(PAIRS).map_err(db_error)?;
-        let history = history(&transaction.open_table(METADATA).map_err(db_error)?)?;
-        transaction.commit().map_err(db_error)?;
+        let database = Database::open(directory, STATE, medium)?;
+        let history = database.write(|transaction| {
+            transaction.open_table(PAIRS).map_err(db_error)?;
+            history(&transaction.open_table(METADATA).map_err(db_error)?)
+        })?;
         remove_temp_files(directory)?;
         let files = StateFiles {
             database: Arc::new(database),
@@ -139,7 +139,7 @@ impl StateMachine {
     ///
     /// Fails if the database cannot be read.
     pub fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        applied(&self.files.database.begin_read().map_err(db_error)?)
+        self.files.database.begin_read()?.run(applied)
     }
 
     /// Applies `entries` while Raft is not running.
@@ -149,16 +149,14 @@ impl StateMachine {
 
     /// Makes the present keys and values the start of `history`, with `membership` as its last applied entry.
     pub(super) fn begin_history(self, history: HistoryId, membership: &StoredMembership) -> io::Result<()> {
-        let transaction = self.files.database.begin_write().map_err(db_error)?;
-        {
+        self.files.database.write(|transaction| {
             let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
             let used = used_ids(&metadata)?;
             set_meta(&mut metadata, USED_IDS, &used)?;
             set_meta(&mut metadata, HISTORY, &history.get())?;
             set_meta(&mut metadata, APPLIED, membership.log_id())?;
-            set_meta(&mut metadata, MEMBERSHIP, membership)?;
-        }
-        transaction.commit().map_err(db_error)
+            set_meta(&mut metadata, MEMBERSHIP, membership)
+        })
     }
 
     /// Counts `applied` entries and starts a background sync if one is due.
@@ -189,7 +187,7 @@ impl DurableState {
             return false;
         };
         let reached = || {
-            let (applied, _) = applied(&database.begin_read().map_err(db_error)?)?;
+            let (applied, _) = database.begin_read()?.run(applied)?;
             let reaches = applied.is_some_and(|applied| applied.index >= upto.index);
             if reaches {
                 make_durable(&database)?;
@@ -207,8 +205,10 @@ impl DurableState {
 }
 
 impl StateReader {
-    fn database(&self) -> io::Result<Arc<Database>> {
-        self.database.upgrade().ok_or_else(shutdown_error)
+    fn read<T>(&self, work: impl FnOnce(&ReadTransaction) -> io::Result<T>) -> io::Result<T> {
+        // This statement drops the database again, so that a long read does not keep it open.
+        let reading = self.database.upgrade().ok_or_else(shutdown_error)?.begin_read()?;
+        reading.run(work)
     }
 
     /// Returns the identity of the log, once this replica has applied it.
@@ -226,15 +226,16 @@ impl StateReader {
     ///
     /// Fails if the database is closed or cannot be read.
     pub fn get(&self, key: &str) -> io::Result<Option<Bytes>> {
-        let transaction = self.database()?.begin_read().map_err(db_error)?;
-        let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
-        let value = pairs.get(key).map_err(db_error)?;
-        Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
+        self.read(|transaction| {
+            let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
+            let value = pairs.get(key).map_err(db_error)?;
+            Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
+        })
     }
 
     /// Returns the ID of every replica that has been a member.
     pub(crate) fn used_ids(&self) -> io::Result<BTreeSet<u64>> {
-        used_ids(&self.database()?.begin_read().map_err(db_error)?.open_table(METADATA).map_err(db_error)?)
+        self.read(|transaction| used_ids(&transaction.open_table(METADATA).map_err(db_error)?))
     }
 
     /// Returns all keys in sorted order.
@@ -243,10 +244,11 @@ impl StateReader {
     ///
     /// Fails if the database is closed or cannot be read.
     pub fn keys(&self) -> io::Result<Vec<String>> {
-        let transaction = self.database()?.begin_read().map_err(db_error)?;
-        let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
-        let pairs = pairs.iter().map_err(db_error)?;
-        pairs.map(|pair| Ok(pair.map_err(db_error)?.0.value().to_owned())).collect()
+        self.read(|transaction| {
+            let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
+            let pairs = pairs.iter().map_err(db_error)?;
+            pairs.map(|pair| Ok(pair.map_err(db_error)?.0.value().to_owned())).collect()
+        })
     }
 }
 
@@ -270,11 +272,44 @@ fn history(metadata: &impl ReadableTable<&'static str, &'static [u8]>) -> io::Re
     Ok(get_meta(metadata, HISTORY)?.and_then(HistoryId::new))
 }
 
+/// Writes the effects of `entries`. Returns the history if one of them is the first to name it.
+fn apply_entries(transaction: &WriteTransaction, entries: &[Entry]) -> io::Result<Option<HistoryId>> {
+    let mut new_history = None;
+    let mut pairs = transaction.open_table(PAIRS).map_err(db_error)?;
+    let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
+    for entry in entries {
+        match &entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Normal(Write::Put { key, value }) => {
+                pairs.insert(key.as_str(), &**value).map_err(db_error)?;
+            }
+            EntryPayload::Normal(Write::Delete { key }) => {
+                pairs.remove(key.as_str()).map_err(db_error)?;
+                // The first history in the log stands.
+                if let Some(written) = written_history(key)
+                    && history(&metadata)?.is_none()
+                {
+                    set_meta(&mut metadata, HISTORY, &written.get())?;
+                    new_history = Some(written);
+                }
+            }
+            EntryPayload::Membership(membership) => {
+                let used = used_ids(&metadata)?;
+                set_meta(&mut metadata, USED_IDS, &used)?;
+                let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
+                set_meta(&mut metadata, MEMBERSHIP, &stored)?;
+            }
+        }
+    }
+    if let Some(last) = entries.last() {
+        set_meta(&mut metadata, APPLIED, &Some(last.log_id))?;
+    }
+    Ok(new_history)
+}
+
 /// Syncs everything applied so far to disk.
 fn make_durable(database: &Database) -> io::Result<()> {
-    let mut transaction = database.begin_write().map_err(db_error)?;
-    transaction.set_durability(redb::Durability::Immediate).map_err(db_error)?;
-    transaction.commit().map_err(db_error)
+    database.write(|transaction| transaction.set_durability(redb::Durability::Immediate).map_err(db_error))
 }
 
 impl StateFiles {
@@ -283,44 +318,14 @@ impl StateFiles {
     }
 
     fn apply(&self, entries: &[Entry]) -> io::Result<()> {
-        let mut transaction = self.database.begin_write().map_err(db_error)?;
-        let mut new_history = None;
-        {
-            let mut pairs = transaction.open_table(PAIRS).map_err(db_error)?;
-            let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
-            for entry in entries {
-                match &entry.payload {
-                    EntryPayload::Blank => {}
-                    EntryPayload::Normal(Write::Put { key, value }) => {
-                        pairs.insert(key.as_str(), &**value).map_err(db_error)?;
-                    }
-                    EntryPayload::Normal(Write::Delete { key }) => {
-                        pairs.remove(key.as_str()).map_err(db_error)?;
-                        // The first history in the log stands.
-                        if let Some(written) = written_history(key)
-                            && history(&metadata)?.is_none()
-                        {
-                            set_meta(&mut metadata, HISTORY, &written.get())?;
-                            new_history = Some(written);
-                        }
-                    }
-                    EntryPayload::Membership(membership) => {
-                        let used = used_ids(&metadata)?;
-                        set_meta(&mut metadata, USED_IDS, &used)?;
-                        let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-                        set_meta(&mut metadata, MEMBERSHIP, &stored)?;
-                    }
-                }
-            }
-            if let Some(last) = entries.last() {
-                set_meta(&mut metadata, APPLIED, &Some(last.log_id))?;
-            }
-        }
-        // A replica that lost its history in a crash would accept any peer at its next start.
-        let durability =
-            if new_history.is_some() { redb::Durability::Immediate } else { redb::Durability::None };
-        transaction.set_durability(durability).map_err(db_error)?;
-        transaction.commit().map_err(db_error)?;
+        let new_history = self.database.write(|transaction| {
+            let new_history = apply_entries(transaction, entries)?;
+            // A replica that lost its history in a crash would accept any peer at its next start.
+            let durability =
+                if new_history.is_some() { redb::Durability::Immediate } else { redb::Durability::None };
+            transaction.set_durability(durability).map_err(db_error)?;
+            Ok(new_history)
+        })?;
         self.publish(new_history);
         Ok(())
     }
@@ -375,11 +380,10 @@ impl StateFiles {
         let mut temp_file = descriptors::temp_file(&self.directory, &self.ending)?;
         io::copy(&mut file, temp_file.as_file_mut())?;
         temp_file.as_file().sync_all()?;
-        let mut transaction = self.database.begin_write().map_err(db_error)?;
-        transaction.set_durability(redb::Durability::Immediate).map_err(db_error)?;
-        transaction.delete_table(PAIRS).map_err(db_error)?;
         let (_, mut reader) = SnapshotReader::new(file)?;
-        {
+        self.database.write(|transaction| {
+            transaction.set_durability(redb::Durability::Immediate).map_err(db_error)?;
+            transaction.delete_table(PAIRS).map_err(db_error)?;
             let mut pairs = transaction.open_table(PAIRS).map_err(db_error)?;
             while let Some((key, value)) = reader.pair()? {
                 self.ending.check()?;
@@ -393,13 +397,12 @@ impl StateFiles {
             }
             set_meta(&mut metadata, APPLIED, &meta.last_log_id)?;
             set_meta(&mut metadata, MEMBERSHIP, &meta.last_membership)?;
-        }
-        // Remove the old snapshot before the commit. After a crash from here on, openraft finds no snapshot
-        // and builds one from the state. The old one would be useless, because the log that follows it gets
-        // purged.
-        remove(&self.directory.join(SNAPSHOT))?;
-        descriptors::sync_directory(&self.directory, &self.ending)?;
-        transaction.commit().map_err(db_error)?;
+            // Remove the old snapshot before the commit. After a crash from here on, openraft finds no snapshot
+            // and builds one from the state. The old one would be useless, because the log that follows it gets
+            // purged.
+            remove(&self.directory.join(SNAPSHOT))?;
+            descriptors::sync_directory(&self.directory, &self.ending)
+        })?;
         self.publish(reader.history());
         self.keep(&meta, temp_file).map(drop)
     }
@@ -459,7 +462,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let write = || {
             let files = self.0.clone();
-            blocking(move || files.build(&files.database.begin_read().map_err(db_error)?))
+            blocking(move || files.database.begin_read()?.run(|transaction| files.build(transaction)))
         };
         let (meta, temp_file) = retry_while_disk_full(&self.0.ending, write).await?;
         let (files, write_lock) = (self.0.clone(), self.0.write_lock().await);

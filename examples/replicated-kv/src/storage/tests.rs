@@ -106,6 +106,65 @@ async fn data_survives_reopening() {
     assert_eq!(log.last_membership(Some(log_id(1, 0, 2))).unwrap(), None);
 }
 
+#[test]
+fn empty_database_file_is_refused() {
+    for name in [LOG, STATE] {
+        let directory = TempDir::new().unwrap();
+        drop(open(directory.path(), Medium::Disk).unwrap());
+        fs::write(directory.path().join(name), "").unwrap();
+        let error = open(directory.path(), Medium::Disk).unwrap_err().to_string();
+        assert!(error.contains(name) && error.contains("empty"), "{error}");
+    }
+}
+
+#[test]
+fn open_databases_are_locked() {
+    let directory = TempDir::new().unwrap();
+    let _first = open(directory.path(), Medium::Disk).unwrap();
+    let error = open(directory.path(), Medium::Disk).unwrap_err().to_string();
+    assert!(error.contains("already open"), "{error}");
+}
+
+/// Moves the database `name` into a memory file, and returns a function that makes every later write fail.
+#[cfg(target_os = "linux")]
+fn make_breakable(directory: &TempDir, name: &str) -> impl Fn() {
+    use std::os::fd::AsRawFd;
+
+    use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+
+    let path = directory.path().join(name);
+    let memory = memfd_create(name, MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC).unwrap();
+    let target = format!("/proc/self/fd/{}", memory.as_raw_fd());
+    fs::write(&target, fs::read(&path).unwrap()).unwrap();
+    fs::remove_file(&path).unwrap();
+    std::os::unix::fs::symlink(target, path).unwrap();
+    move || fcntl_add_seals(&memory, SealFlags::WRITE).unwrap()
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn every_error_after_a_failed_write_gives_its_cause() {
+    let directory = TempDir::new().unwrap();
+    drop(open(directory.path(), Medium::Disk).unwrap());
+    let break_log = make_breakable(&directory, LOG);
+    let break_state = make_breakable(&directory, STATE);
+    let (mut log, mut state) = open(directory.path(), Medium::Disk).unwrap();
+    apply(&mut state, [put(0, "k", "v")]).await;
+
+    break_log();
+    let cause = "cannot write log.redb: Operation not permitted (os error 1)";
+    assert_eq!(log.save_vote(&Vote::new(1, 0)).await.unwrap_err().to_string(), cause);
+    assert_eq!(log.save_vote(&Vote::new(2, 0)).await.unwrap_err().to_string(), cause);
+    assert_eq!(log.truncate_after(None).await.unwrap_err().to_string(), cause);
+
+    break_state();
+    // The check before a purge syncs the state, and has no caller to which it could return the error.
+    assert!(!state.durable().reaches(log_id(1, 0, 0)));
+    let cause = "cannot write state.redb: Operation not permitted (os error 1)";
+    assert_eq!(state.replay(&[put(1, "k", "w")]).unwrap_err().to_string(), cause);
+    assert_eq!(state.get_snapshot_builder().await.build_snapshot().await.unwrap_err().to_string(), cause);
+}
+
 #[tokio::test]
 async fn log_reads_span_disk_and_cache() {
     let directory = TempDir::new().unwrap();

@@ -1,4 +1,5 @@
-//! Tests that idle clients, oversized requests and a shortage of descriptors do not stop a replica.
+//! Tests that idle clients, oversized requests and a shortage of descriptors do not stop a replica, and that a
+//! replica that runs out of space says so.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -112,6 +113,27 @@ fn replica_survives_running_out_of_descriptors() {
     prlimit(pid, Resource::Nofile, limit).unwrap();
     replica.wait_for_snapshot();
     replica.wait_until_new_clients_are_served();
+}
+
+/// A limit on the size of files stands in for a full disk, which would need root.
+#[test]
+fn replica_that_cannot_grow_its_files_exits_with_the_cause() {
+    let _exclusive = exclusive();
+    let mut replica = Replica::start("trap '' XFSZ && ulimit -f 16384");
+    let value = vec![b'v'; 1 << 20];
+    let status = wait_for("the replica to exit", TIMEOUT, || {
+        // With several clients, more writes are queued behind the one that fails.
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| drop(request(replica.http, "PUT", "/kv/key", &value, TIMEOUT)));
+            }
+        });
+        replica.process.try_wait().unwrap()
+    });
+    let log = fs::read_to_string(replica.directory.path().join("log")).unwrap();
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(log.lines().last().unwrap().contains(".redb: File too large"), "{log}");
+    assert!(!log.contains("Previous I/O error"), "{log}");
 }
 
 #[test]

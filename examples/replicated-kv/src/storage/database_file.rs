@@ -1,0 +1,112 @@
+//! The file of a redb database, which remembers why it failed.
+//!
+//! redb returns an I/O error once, to whichever thread caused it, and from then on answers every caller with
+//! "Previous I/O error occurred". The error that stops Raft is usually one of the later ones.
+
+use std::fs::File;
+use std::io;
+use std::ops::Bound;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use redb::backends::FileBackend;
+use redb::{BackendError, DatabaseError, StorageBackend};
+
+/// The I/O error that made redb give up on a file. Clones share it.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Cause(Arc<Mutex<Option<String>>>);
+
+impl Cause {
+    /// Replaces redb's "Previous I/O error occurred" with that error. Returns any other `error` unchanged.
+    pub(super) fn explain(&self, error: io::Error) -> io::Error {
+        let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+        if !matches!(inner, Some(redb::Error::PreviousIo)) {
+            return error;
+        }
+        // The kind stays `Other`, so that no caller retries: free space does not make the database usable again.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone().map_or(error, io::Error::other)
+    }
+
+    /// Overwrites any earlier error. redb stops using the file once it gives up, so it has tolerated that one.
+    fn record(&self, problem: String) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(problem);
+    }
+}
+
+/// redb's own file backend, with errors that name the file and are recorded in a [`Cause`].
+#[derive(Debug)]
+pub(super) struct DatabaseFile {
+    backend: FileBackend,
+    name: &'static str,
+    cause: Cause,
+}
+
+impl DatabaseFile {
+    /// Opens the existing database `name` in `directory`.
+    pub(super) fn open(directory: &Path, name: &'static str, cause: Cause) -> Result<Self, DatabaseError> {
+        let file = File::options().read(true).write(true).open(directory.join(name))?;
+        // redb would start a new database in an empty file, and a replica that lost its vote could vote twice.
+        if file.metadata()?.len() == 0 {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty").into());
+        }
+        Ok(Self { backend: FileBackend::new(file)?, name, cause })
+    }
+
+    fn failed(&self, action: &str, error: &io::Error) -> io::Error {
+        let problem = format!("cannot {action} {}: {error}", self.name);
+        self.cause.record(problem.clone());
+        io::Error::new(error.kind(), problem)
+    }
+}
+
+impl StorageBackend for DatabaseFile {
+    fn len(&self) -> io::Result<u64> {
+        self.backend.len().map_err(|error| self.failed("get the size of", &error))
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.backend.read(offset, out).map_err(|error| self.failed("read", &error))
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.backend.set_len(len).map_err(|error| self.failed("resize", &error))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.backend.sync_data().map_err(|error| self.failed("sync", &error))
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.backend.write(offset, data).map_err(|error| self.failed("write", &error))
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.backend.close()
+    }
+
+    // The trait's default lock methods take no locks, which would let two processes open the database.
+
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.try_lock_range(start, end)
+    }
+
+    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.try_lock_shared_range(start, end)
+    }
+
+    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.backend.lock_range(start, end)
+    }
+
+    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.backend.lock_shared_range(start, end)
+    }
+
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.backend.unlock_range(start, end)
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.query_lock_range(start, end)
+    }
+}

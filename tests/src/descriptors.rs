@@ -4,8 +4,10 @@
 //! raises it as far as the hard limit allows. If that is still too few, tests wait for each other.
 
 use std::cell::Cell;
+use std::os::fd::AsFd;
 use std::sync::{Condvar, LazyLock, Mutex};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::skip::skipped;
@@ -40,6 +42,12 @@ pub fn with_descriptors(count: usize, test: impl FnOnce()) {
     }
     let _reservation = Reservation::wait_for(count);
     test();
+}
+
+/// Returns whether an outer event loop would find `descriptor` readable now. An interrupted check finds nothing.
+pub fn is_readable(descriptor: &impl AsFd) -> bool {
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    poll(&mut [PollFd::new(descriptor, PollFlags::IN)], Some(&no_wait)) == Ok(1)
 }
 
 /// Descriptors that one test may use. Dropping it releases them.

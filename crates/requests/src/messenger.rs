@@ -1,16 +1,17 @@
 //! [`Messenger`]: the message layer for the links of one shard.
 
 use std::collections::VecDeque;
-use std::task::Poll;
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_transport::driver::Driver;
+use replink_transport::internals::{HandOffStep, ShardHost};
 use replink_transport::node::{Event, Events, Shard};
 
 use crate::internals::{
-    COMMAND, CallOptions, Class, Delivery, Layer, Mode, Options, Reason, Token, deadline_after,
+    COMMAND, CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Reason, Token, deadline_after,
 };
 use crate::{PeerError, RequestId};
 
@@ -26,7 +27,6 @@ const CATCH_UP_BATCHES: u32 = 64;
 /// ends get [`Received::PeerDown`].
 ///
 /// Create one for each shard that has links. It serves the links that its shard owns, and takes no lock of its own.
-/// It sends on the shard's [default lane](Shard::lane). A link that moves between shards counts as a reconnect.
 ///
 /// It has no streams. A caller that asks for a streamed reply gets one part, and a request with a streamed body fails
 /// with `BadRequest`.
@@ -49,9 +49,54 @@ const CATCH_UP_BATCHES: u32 = 64;
 ///     Ok(())
 /// }
 /// ```
-#[derive(Debug)]
+///
+/// # Lanes and shards
+///
+/// Set `cluster.link.lanes` to the largest number of shards that any replica has. Every shard then reaches every peer.
+///
+/// A messenger owns the lanes whose links are on its shard. With several lanes, lane *i* is on shard *i* modulo the
+/// number of shards, at each end. The messenger receives on all its lanes, and a reply uses the lane of its request. It
+/// sends all other items, of every class, on one *main lane*: the shard's [default lane](Shard::lane).
+///
+/// | Setup | Result |
+/// |---|---|
+/// | As many lanes as shards, or more | Shard *i* sends on lane *i*, to shard *i* modulo the peer's number of shards. A shard that thereby receives from several shards of a peer gets each one's items in order. |
+/// | Several lanes, but more shards | A shard whose index is `lanes` or higher owns no link, and reaches no peer. |
+/// | One lane and several shards | [`Placement`](replink_transport::node::Placement) gives each peer to one shard, and only that shard reaches it. |
+/// | A move or a placement function has put the default lane on another shard | The main lane is the lowest lane that this shard owns, for as long as that link stays. Items arrive at the peer's shard that owns that lane. |
+///
+/// A peer is up while it has a main lane. If another shard owns the link instead, sending fails with `PeerDown`, and the
+/// error names that shard and `lanes`. A link that moves between shards counts as a reconnect at both ends.
+///
+/// # Another event loop
+///
+/// Call [`flush`](Self::flush) and then [`Shard::timeout`], and wait for the shard's descriptor for at most the shorter
+/// of the two times. Other tasks may use the messenger meanwhile. A call that leaves work for `flush` makes the
+/// descriptor readable.
+///
+/// # Backpressure
+///
+/// [`send`](Self::send) and [`request`](Self::request) fail with `QueueFull` while a queue is full.
+/// [`reply`](Self::reply) never does. Instead, [`recv`](Self::recv) holds back a peer's requests while that peer is slow
+/// to read the replies.
+///
+/// # Hot upgrade
+///
+/// Call `Handle::hand_over` on another thread, and keep running each loop until its shard has stopped. Once the
+/// successor has connected, each messenger finishes the requests in flight and waits until its peers have received
+/// everything, for at most half of the time until the deadline. Its shard then yields no more frames, and new messages
+/// and requests fail with `Stopped`. What arrives afterwards goes to the successor, and the peers notice nothing.
+///
+/// Items that [`recv`](Self::recv) still yields belong to this process, so take them before you pass on your state. A
+/// peer that is too slow for the drain sees a reconnect, and `HandedOver::undelivered` counts its items. If the
+/// hand-off fails and the node keeps running, the messengers continue.
 pub struct Messenger {
     layer: Layer,
+    shard: Box<dyn ShardHost>,
+    /// Whether the shard knows that a flush is due.
+    has_requested_flush: bool,
+    /// Whether the last flush found a hand-off in progress.
+    is_handing_off: bool,
     /// The requests that have ended, and the peers that have capacity again.
     ready: VecDeque<Token>,
     /// The time of the last flush that found no input left over from the poll before it.
@@ -95,11 +140,14 @@ impl OpenRequest {
 impl Messenger {
     /// Creates the messenger of `shard`. Call this before the shard is first polled.
     pub fn new<D: Driver>(shard: &mut Shard<D>) -> Self {
-        let options = Options::default();
-        let host = shard.handle().attach_layer(COMMAND, options.removal_grace);
+        let (host, shard_host) = shard.attach_layer(COMMAND, Options::default().removal_grace);
+        let options = Options { is_successor: shard_host.is_successor(), ..Options::default() };
         let now = host.now();
         Self {
-            layer: Layer::new(host, options, shard.lane(), shard.random(), now),
+            layer: Layer::new(host, options, shard.lane(), shard.random(), now).without_bulk_lane(),
+            shard: shard_host,
+            has_requested_flush: false,
+            is_handing_off: false,
             ready: VecDeque::new(),
             last_flush: None,
             is_batch_full: false,
@@ -137,10 +185,15 @@ impl Messenger {
     /// free for your own frames.
     #[inline]
     pub fn handle_event<'a>(&mut self, event: Event<'a>) -> Option<Event<'a>> {
-        self.layer.handle_event(event, self.layer.node_time())
+        let event = self.layer.handle_event(event, self.layer.node_time());
+        self.request_flush();
+        event
     }
 
     /// Takes the next item. A peer can send about one window more than has been taken, and then waits.
+    ///
+    /// Once 8 MiB of replies wait for a peer, its next request of the class that caused them is held back, with the
+    /// later items of that class, until half of those replies have been sent.
     #[inline]
     pub fn recv(&mut self) -> Option<Received> {
         self.ready.extend(self.layer.take_ready());
@@ -153,11 +206,19 @@ impl Messenger {
             }
         }
         loop {
-            return Some(match self.layer.take_delivery()? {
+            let Some(delivery) = self.layer.take_delivery() else {
+                if self.layer.release_requests() {
+                    continue;
+                }
+                return None;
+            };
+            self.request_flush(); // The peer may be due more credit.
+            return Some(match delivery {
                 Delivery::Message(peer, payload) => Received::Message(peer, payload),
                 // A reply would tell the caller that its body has been read.
                 Delivery::Request(token, Mode::Push, _) => {
                     self.layer.refuse(token, Reason::BadRequest);
+                    self.request_flush();
                     continue;
                 }
                 Delivery::Request(token, _, payload) => Received::Request(payload, OpenRequest(token)),
@@ -171,17 +232,67 @@ impl Messenger {
     ///
     /// Returns the longest time for which that poll may wait. It is zero if there are new results to receive.
     pub fn flush(&mut self) -> Option<Duration> {
-        let (now, had_deliveries) = (self.layer.node_time(), self.layer.has_deliveries());
+        let now = self.layer.node_time();
+        let deliveries = self.layer.delivery_count();
         self.record_input_read(now);
-        self.layer.flush(now);
+        self.has_requested_flush = false;
+        let hand_off = self.shard.begin_flush();
+        let has_resumed = self.is_handing_off && hand_off.is_none();
+        self.is_handing_off = hand_off.is_some();
+        if has_resumed {
+            self.resume(now);
+        }
+        match hand_off {
+            Some(step) => self.flush_for_hand_off(step, now),
+            None => self.layer.flush(now),
+        }
         self.layer.take_unwritten().for_each(|link| link.request_write());
         self.layer.take_deferred().run();
         let count = self.ready.len();
         self.ready.extend(self.layer.take_ready());
-        if self.ready.len() > count || self.layer.has_deliveries() && !had_deliveries {
+        let has_released = self.layer.release_requests();
+        if self.ready.len() > count || self.layer.delivery_count() > deliveries || has_released || has_resumed
+        {
             return Some(Duration::ZERO);
         }
         self.layer.timeout().map(|timeout| timeout.saturating_duration_since(now))
+    }
+
+    /// Flushes the layer, and takes it as far through `step` as is possible now.
+    #[cold]
+    fn flush_for_hand_off(&mut self, step: HandOffStep, now: Instant) {
+        let deadline = match step {
+            HandOffStep::Drain(deadline) => deadline,
+            HandOffStep::Export => now, // A shard that was stuck may have missed the drain.
+        };
+        self.layer.pause(deadline, now);
+        self.layer.flush(now);
+        // A paused layer reads no more credit, so it could not promise to deliver further items.
+        self.layer.begin_hand_off(now);
+        let phase = self.layer.phase();
+        let has_exported = matches!(phase, Phase::Exporting | Phase::Closing | Phase::Stopped);
+        self.shard.set_paused(phase.is_paused() || has_exported);
+        if has_exported || phase.is_paused() && step != HandOffStep::Export && !self.layer.is_writing() {
+            self.shard.finish_step(step);
+        }
+    }
+
+    /// Handles the end of a hand-off. Unless the node is stopping, the layer continues.
+    #[cold]
+    fn resume(&mut self, now: Instant) {
+        self.shard.set_paused(false);
+        self.layer.resume(now);
+        self.layer.end_hand_off(now);
+    }
+
+    /// Makes sure that the shard does not wait while the layer has work for a flush. The caller may be another task
+    /// than the one that polls the shard.
+    #[inline]
+    fn request_flush(&mut self) {
+        if !self.has_requested_flush && self.layer.needs_flush() {
+            self.has_requested_flush = true;
+            self.shard.request_flush();
+        }
     }
 
     /// Tells the layer that the polls since `last_flush` have read what had arrived by then, unless input is left over.
@@ -203,14 +314,18 @@ impl Messenger {
     /// [`Received::PeerDown`] follows.
     #[inline]
     pub fn send(&mut self, peer: ReplicaId, class: Class, message: Bytes) -> Result<(), PeerError> {
-        self.layer.try_send(peer, class, message)
+        let result = self.layer.try_send(peer, class, message);
+        self.request_flush();
+        result
     }
 
     /// Queues a message for every peer in the roster. Returns the error of each peer that will not get it.
     ///
-    /// A peer whose link belongs to another shard counts as down.
+    /// A peer to which this shard [has no lane](Self#lanes-and-shards) counts as down.
     pub fn broadcast(&mut self, class: Class, message: &Bytes) -> Vec<PeerError> {
-        self.layer.broadcast(class, message)
+        let errors = self.layer.broadcast(class, message);
+        self.request_flush();
+        errors
     }
 
     /// Queues a request. Its result arrives as [`Received::Reply`] with the returned ID, within `timeout`.
@@ -228,26 +343,29 @@ impl Messenger {
     ) -> Result<RequestId, PeerError> {
         let options = CallOptions { class, mode: Mode::Single, timeout, waits: false, notifies: None };
         let token = self.layer.request(peer, request, &options, self.layer.node_time())?;
+        self.request_flush();
         Ok(RequestId(token.number()))
     }
 
-    /// Queues the reply to a request.
+    /// Queues the reply to a request, however many replies already wait.
     ///
     /// # Errors
     ///
-    /// Fails if the link has gone down since the request arrived, if 8 MiB of replies already wait, or if the reply
-    /// cannot be sent at all. The caller then gets an error.
+    /// Fails if the link has gone down since the request arrived, or if the reply cannot be sent at all. The caller
+    /// then gets an error.
     #[inline]
     #[expect(clippy::needless_pass_by_value, reason = "a request is answered only once")]
-    pub fn reply(&mut self, request: OpenRequest, mut reply: Bytes) -> Result<(), PeerError> {
-        without_waiter(self.layer.poll_send_reply(request.0, &mut reply, None))
-            .inspect_err(|_| self.layer.refuse(request.0, Reason::Dropped))
+    pub fn reply(&mut self, request: OpenRequest, reply: Bytes) -> Result<(), PeerError> {
+        let result = self.layer.send_reply(request.0, reply);
+        self.request_flush();
+        result
     }
 
     /// Tells the caller that a request gets no reply.
     #[expect(clippy::needless_pass_by_value, reason = "a request is answered only once")]
     pub fn refuse(&mut self, request: OpenRequest) {
         self.layer.refuse(request.0, Reason::Dropped);
+        self.request_flush();
     }
 
     /// Delivers what the messengers of all shards have accepted, for at most `grace`, and then shuts the node down.
@@ -259,8 +377,8 @@ impl Messenger {
     }
 }
 
-#[inline]
-fn without_waiter(polled: Poll<Result<(), PeerError>>) -> Result<(), PeerError> {
-    let Poll::Ready(result) = polled else { unreachable!("only a sender with a waiter waits") };
-    result
+impl fmt::Debug for Messenger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Messenger").field("layer", &self.layer).finish_non_exhaustive()
+    }
 }

@@ -15,6 +15,8 @@ pub struct PeerError {
     may_have_arrived: bool,
     /// Whether `peer` is the replica that got the error.
     is_self: bool,
+    /// The shard that owns the link, if the peer is down only for the shard that got the error.
+    owner: Option<u16>,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
@@ -25,7 +27,8 @@ pub enum ErrorKind {
     /// The destination is not in the roster, or is this replica.
     #[error("it is not a peer in the roster")]
     UnknownPeer,
-    /// There is no link to the peer, or the link failed before the reply arrived.
+    /// There is no link to the peer, or the link failed before the reply arrived. For a `Messenger`, only the links of
+    /// its own shard count.
     #[error("the link is down")]
     PeerDown,
     /// The peer is not keeping up. Only the methods that do not wait return this.
@@ -69,7 +72,7 @@ pub enum ErrorKind {
 impl PeerError {
     /// Creates an error for a payload that did not reach the peer's application.
     pub(crate) fn undelivered(peer: ReplicaId, kind: ErrorKind) -> Self {
-        Self { peer, kind, may_have_arrived: false, is_self: false, source: None }
+        Self { peer, kind, may_have_arrived: false, is_self: false, owner: None, source: None }
     }
 
     /// Creates an error for a request that had already been queued.
@@ -80,6 +83,10 @@ impl PeerError {
 
     pub(crate) fn to_self(&self) -> Self {
         Self { is_self: true, ..self.clone() }
+    }
+
+    pub(crate) fn with_owner(self, shard: Option<usize>) -> Self {
+        Self { owner: shard.and_then(|shard| u16::try_from(shard).ok()), ..self }
     }
 
     /// Creates the error of a codec. `kind` is [`ErrorKind::Encode`] or [`ErrorKind::Decode`].
@@ -115,6 +122,14 @@ impl fmt::Display for PeerError {
             return write!(
                 f,
                 "replica {} is this replica, which has no link to itself; handle it locally",
+                self.peer
+            );
+        }
+        if let Some(owner) = self.owner {
+            return write!(
+                f,
+                "replica {}: shard {owner} owns the link, and this shard has none; send from that shard, or give each \
+                 shard a lane of its own with cluster.link.lanes",
                 self.peer
             );
         }

@@ -29,13 +29,14 @@ pub trait Host: Send + Sync {
     /// Returns the send queue of `link`, unless the link has ended or been replaced.
     fn link(&self, link: LinkId) -> Option<Arc<dyn LinkQueue>>;
 
-    /// Returns whether any link accepts frames.
+    /// Returns whether any link may still accept frames.
     fn has_links(&self) -> bool;
 
     /// Returns the settings of the last accepted reload.
     fn settings(&self) -> HostSettings;
 
-    /// Returns a number that changes whenever [`Host::settings`] may have.
+    /// Returns a number that changes whenever [`Host::settings`] may have, and when another shard adopts a link on the
+    /// default lane of this layer's shard.
     fn settings_version(&self) -> u64;
 
     /// Reserves a period of `length` in the node's schedule for bulk traffic. Returns its start, which is
@@ -48,8 +49,15 @@ pub trait Host: Send + Sync {
     /// Lets the node close a lane to a removed member before the grace period is over.
     fn release(&self, peer: ReplicaId, lane: u16);
 
-    /// Makes a hand-off pass on only `links`, and close all others.
-    fn restrict_hand_off(&self, links: Vec<LinkId>);
+    /// Returns the shard that owns the link to `peer` on `lane`, if that is not this layer's shard. The default suits a
+    /// host with one shard.
+    fn other_owner(&self, _peer: ReplicaId, _lane: u16) -> Option<usize> {
+        None
+    }
+
+    /// Makes a hand-off pass on only `links`, and close the other links of this layer's shard. `undelivered` is the
+    /// number of accepted items that the hand-off may lose.
+    fn restrict_hand_off(&self, links: Vec<LinkId>, undelivered: u64);
 
     /// Asks the layers of all shards to shut down by `deadline`, through [`HostSettings::shutdown_by`].
     fn announce_shutdown(&self, deadline: Instant);
@@ -59,6 +67,34 @@ pub trait Host: Send + Sync {
 
     /// Returns whether a shutdown has begun, or a hand-off has found its successor.
     fn is_stopping(&self) -> bool;
+}
+
+/// The shard beneath a layer whose loop the application runs. Such a layer cannot decide when the shard is polled.
+pub trait ShardHost: Send + Sync {
+    /// Returns whether the node has taken its links over from another process.
+    fn is_successor(&self) -> bool;
+
+    /// Ends the shard's wait, and keeps it from waiting again until [`ShardHost::begin_flush`].
+    fn request_flush(&self);
+
+    /// Records that the layer is being flushed. Returns what a hand-off asks of it, if one is in progress.
+    fn begin_flush(&self) -> Option<HandOffStep>;
+
+    /// Reports that the layer has finished `step`.
+    fn finish_step(&self, step: HandOffStep);
+
+    /// Sets whether the shard leaves its links' input undecoded, for a successor.
+    fn set_paused(&self, is_paused: bool);
+}
+
+/// What a hand-off asks of the layers. It starts a step when all have finished the one before, or time has run out.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(clippy::exhaustive_enums, reason = "a layer must handle every step")]
+pub enum HandOffStep {
+    /// Drain until this time at most, and then pause. The hand-off may still be cancelled.
+    Drain(Instant),
+    /// End all requests, report any loss to the peers, and call [`Host::restrict_hand_off`].
+    Export,
 }
 
 /// The part of a node's configuration that concerns the message layer.

@@ -20,6 +20,7 @@ pub(crate) struct Context {
     settings_version: u64,
     options: Options,
     main_lane: u16,
+    may_use_bulk_lane: bool,
     phase: Phase,
     /// See [`Context::input_time`].
     read_until: Option<Instant>,
@@ -50,6 +51,7 @@ impl Context {
             host,
             options,
             main_lane,
+            may_use_bulk_lane: true,
             phase: Phase::Running,
             read_until: None,
             last_token: 0,
@@ -102,10 +104,19 @@ impl Context {
         &self.options
     }
 
-    /// Returns the lane of ordered and urgent items.
+    /// Returns the default for a peer's main lane, which carries the ordered and urgent items.
     #[inline]
     pub(crate) fn main_lane(&self) -> u16 {
         self.main_lane
+    }
+
+    #[inline]
+    pub(crate) fn may_use_bulk_lane(&self) -> bool {
+        self.may_use_bulk_lane
+    }
+
+    pub(crate) fn disable_bulk_lane(&mut self) {
+        self.may_use_bulk_lane = false;
     }
 
     #[inline]

@@ -1,6 +1,8 @@
 //! Messengers on loopback. Each shard has a thread that waits as long as `flush` allows, so a lost wake-up hangs the
 //! test.
 
+use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -9,6 +11,7 @@ use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_requests::internals::{COMMAND, CallOptions, Layer, Mode, Options};
 use replink_requests::{Class, ErrorKind, Messenger, OpenRequest, PeerError, Received, RequestId};
+use replink_tests::descriptors::is_readable;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT};
@@ -17,6 +20,9 @@ use replink_tests::watchdog::TEST_TIME_MAX;
 use replink_transport::config::Config;
 use replink_transport::driver::Waker;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, Placement, Shard};
+
+#[cfg(target_os = "linux")]
+mod hand_off;
 
 const A: ReplicaId = ReplicaId(0);
 const B: ReplicaId = ReplicaId(1);
@@ -27,6 +33,8 @@ const LONG: Duration = Duration::from_secs(3600);
 
 /// The largest urgent payload. Sixteen of these fill the urgent window.
 const URGENT_MAX: usize = 16 * 1024;
+
+const TWO_LANES: &str = "lanes = 2\n";
 
 /// The state of a shard's thread.
 struct Local {
@@ -219,8 +227,20 @@ fn config(fixture: &ClusterFixture, link: &str) -> Config {
 
 /// Starts a replica with `N` shards. With one lane, a link goes to the shard with the peer's ID, modulo `N`.
 fn start<const N: usize>(fixture: &ClusterFixture, id: ReplicaId, link: &str) -> [Worker; N] {
-    let options = NodeOptions::new(id).placement(Placement::ByPeer);
-    let node = Node::with_listener(config(fixture, link), options, fixture.listener(id.0)).unwrap();
+    start_placed(fixture, id, link, Placement::ByPeer)
+}
+
+fn start_placed<const N: usize>(
+    fixture: &ClusterFixture,
+    id: ReplicaId,
+    link: &str,
+    placement: Placement,
+) -> [Worker; N] {
+    let options = NodeOptions::new(id).placement(placement);
+    start_workers(Node::with_listener(config(fixture, link), options, fixture.listener(id.0)).unwrap())
+}
+
+fn start_workers<const N: usize>(node: Node) -> [Worker; N] {
     <[Shard; N]>::try_from(drivers::shards(node, N)).unwrap().map(Worker::start)
 }
 
@@ -231,6 +251,17 @@ fn pair<const N: usize>(fixture: &ClusterFixture) -> ([Worker; N], Worker) {
     b.expect_up(A);
     a[N - 1].exchange_with(&b);
     (a, b)
+}
+
+/// Starts replicas A and B with two shards and two lanes each, and waits until they are connected.
+fn pair_with_two_lanes(fixture: &ClusterFixture) -> [[Worker; 2]; 2] {
+    let [a, b] = [A, B].map(|id| start::<2>(fixture, id, TWO_LANES));
+    for (a, b) in a.iter().zip(&b) {
+        a.expect_up(B);
+        b.expect_up(A);
+        a.exchange_with(b);
+    }
+    [a, b]
 }
 
 #[test]
@@ -439,18 +470,166 @@ fn moved_link_leaves_no_queue_in_the_statistics() {
 
 #[test]
 fn two_shards_use_a_lane_each() {
-    let fixture = ClusterFixture::new(2, "");
-    let [a, b] = [A, B].map(|id| start::<2>(&fixture, id, "lanes = 2\n"));
+    let [a, b] = pair_with_two_lanes(&ClusterFixture::new(2, ""));
     for (a, b) in a.iter().zip(&b) {
-        a.expect_up(B);
-        b.expect_up(A);
-    }
-    for (a, b) in a.iter().zip(&b) {
-        a.exchange_with(b);
         let id = a.request(B, Class::Bulk, vec![1; 200_000], LONG);
         let (payload, request) = b.next_request();
         b.reply(request, payload).unwrap();
         assert_eq!(a.next_reply(id).unwrap().len(), 200_000);
+    }
+}
+
+#[test]
+fn shard_without_a_lane_names_the_owner_and_the_setting() {
+    let fixture = ClusterFixture::new(2, "");
+    let [a0, a1, a2] = start(&fixture, A, TWO_LANES);
+    let error = a2.send(B, Class::Ordered, "").unwrap_err();
+    assert_eq!(error.to_string(), "replica 1: the link is down");
+
+    let [_b] = start(&fixture, B, TWO_LANES);
+    a0.expect_up(B);
+    a1.expect_up(B);
+    let error = a2.send(B, Class::Ordered, "").unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::PeerDown);
+    assert!(["shard 0", "cluster.link.lanes"].iter().all(|part| error.to_string().contains(part)), "{error}");
+}
+
+#[test]
+fn every_class_reaches_the_same_shard_of_a_peer_with_more_shards() {
+    let fixture = ClusterFixture::new(2, "");
+    let [a] = start(&fixture, A, TWO_LANES);
+    let [b0, b1] = start(&fixture, B, TWO_LANES);
+    a.expect_up(B);
+    for b in [&b0, &b1] {
+        b.expect_up(A);
+        b.send(A, Class::Ordered, "hello").unwrap();
+        assert_eq!(a.next_message(), (B, "hello".into()));
+    }
+    for class in [Class::Ordered, Class::Urgent, Class::Bulk] {
+        a.send(B, class, "for shard 0").unwrap();
+        assert_eq!(b0.next_message(), (A, "for shard 0".into()));
+    }
+}
+
+#[test]
+fn shards_use_the_lanes_that_they_have_swapped() {
+    let [[a0, a1], [b0, b1]] = pair_with_two_lanes(&ClusterFixture::new(2, ""));
+    for (lane, to) in [(0, 1), (1, 0)] {
+        a0.handle.move_link(a0.handle.link(B, lane).unwrap(), to);
+    }
+    for (worker, peer) in [(&a0, B), (&a1, B), (&b0, A), (&b1, A)] {
+        worker.expect_down(peer);
+        worker.expect_up(peer);
+    }
+    a0.exchange_with(&b1);
+    a1.exchange_with(&b0);
+}
+
+#[test]
+fn shards_use_the_lanes_that_a_placement_function_gives_them() {
+    let fixture = ClusterFixture::new(2, "");
+    let reversed = Placement::Function(Arc::new(|peer| usize::from(peer.lane) + 1));
+    let a = start_placed::<2>(&fixture, A, TWO_LANES, reversed);
+    let b = start::<2>(&fixture, B, TWO_LANES);
+    for (a, b) in a.iter().zip(b.iter().rev()) {
+        a.expect_up(B);
+        b.expect_up(A);
+        a.exchange_with(b);
+    }
+}
+
+#[test]
+fn replies_beyond_the_queue_limit_arrive_and_hold_back_further_requests() {
+    let ([a], b) = pair(&ClusterFixture::new(2, ""));
+    a.set_stalled(true);
+    let ids: Vec<_> = (0..64).map(|_| b.request(A, Class::Ordered, "chunk", LONG)).collect();
+    b.send(A, Class::Ordered, "behind the requests").unwrap();
+    b.handle.queue(A, &GenericHeader::new(b.handle.cluster(), Command::PREPARE, 0), Bytes::new()).unwrap();
+    wait_until("the requests arrive", || a.run(|local| !local.own_frames.is_empty()));
+
+    // No flush runs during this job, so the replies only accumulate.
+    let chunk = Bytes::from(vec![7; 256 * 1024]);
+    let reply = chunk.clone();
+    let answered = a.run(move |local| {
+        let mut answered = 0;
+        while let Some(received) = local.messenger.recv() {
+            let Received::Request(_, request) = received else { panic!("{received:?} has passed a request") };
+            local.messenger.reply(request, reply.clone()).unwrap();
+            answered += 1;
+        }
+        answered
+    });
+    assert_eq!(answered * chunk.len(), 8 << 20);
+
+    a.set_stalled(false);
+    for _ in answered..ids.len() {
+        a.reply(a.next_request().1, chunk.clone()).unwrap();
+    }
+    assert_eq!(a.next_message(), (B, "behind the requests".into()));
+    for id in ids {
+        assert!(b.next_reply(id).unwrap() == chunk);
+    }
+}
+
+#[test]
+fn requests_that_were_taken_can_all_be_answered_at_once() {
+    let ([a], b) = pair(&ClusterFixture::new(2, ""));
+    let ids: Vec<_> = (0..40).map(|_| b.request(A, Class::Bulk, "chunk", LONG)).collect();
+    let requests: Vec<_> = ids.iter().map(|_| a.next_request().1).collect();
+    let chunk = Bytes::from(vec![7; 256 * 1024]);
+    a.run(move |local| {
+        requests.into_iter().try_for_each(|request| local.messenger.reply(request, chunk.clone()))
+    })
+    .unwrap();
+    for id in ids {
+        assert_eq!(b.next_reply(id).unwrap().len(), 256 * 1024);
+    }
+}
+
+/// Another task sends after the shard's own task has flushed. The shard must not wait for that flush's timeout.
+#[test]
+fn call_after_the_flush_ends_the_wait() {
+    let fixture = ClusterFixture::new(2, "");
+    let node = Node::with_listener(config(&fixture, ""), NodeOptions::new(A), fixture.listener(0)).unwrap();
+    let mut shard = drivers::shards(node, 1).remove(0);
+    let mut messenger = Messenger::new(&mut shard);
+    let [b] = start(&fixture, B, "");
+    let descriptor = shard.as_fd().try_clone_to_owned().unwrap();
+    let mut requests = Vec::new();
+    let mut step = |shard: &mut Shard, messenger: &mut Messenger| {
+        messenger.handle_events(shard.poll(Some(Duration::ZERO)).unwrap(), |_| {});
+        while let Some(received) = messenger.recv() {
+            if let Received::Request(_, request) = received {
+                requests.push(request);
+            }
+        }
+        messenger.flush();
+        requests.len()
+    };
+    wait_until("the link is up", || {
+        step(&mut shard, &mut messenger);
+        b.send(A, Class::Ordered, "").is_ok()
+    });
+    b.request(A, Class::Ordered, "", LONG);
+    b.request(A, Class::Ordered, "", LONG);
+    wait_until("the requests arrive", || step(&mut shard, &mut messenger) == 2);
+
+    let calls: [fn(&mut Messenger, &mut Vec<OpenRequest>); 5] = [
+        |messenger, _| messenger.send(B, Class::Urgent, Bytes::new()).unwrap(),
+        |messenger, _| assert!(messenger.broadcast(Class::Bulk, &Bytes::new()).is_empty()),
+        |messenger, _| _ = messenger.request(B, Class::Ordered, Bytes::new(), LONG).unwrap(),
+        |messenger, requests| messenger.reply(requests.remove(0), Bytes::new()).unwrap(),
+        |messenger, requests| messenger.refuse(requests.remove(0)),
+    ];
+    for call in calls {
+        wait_until("the shard is idle", || {
+            messenger.handle_events(shard.poll(Some(Duration::ZERO)).unwrap(), |_| {});
+            messenger.flush();
+            shard.timeout() != Some(Duration::ZERO) && !is_readable(&descriptor)
+        });
+        call(&mut messenger, &mut requests);
+        wait_until("the descriptor is readable", || is_readable(&descriptor));
+        assert_eq!(shard.timeout(), Some(Duration::ZERO));
     }
 }
 
@@ -501,6 +680,27 @@ fn shutdown_gives_up_on_a_stalled_peer_after_its_grace() {
     a.wait_until_stopped();
     b.set_stalled(false);
     while !matches!(b.next(), Received::PeerDown(A)) {}
+}
+
+#[test]
+fn former_owner_of_a_link_does_not_end_the_grace_of_a_removed_member() {
+    let ([a0, a1], b) = pair(&ClusterFixture::new(2, ""));
+    a0.handle.move_link(a0.handle.link(B, 0).unwrap(), 0);
+    a1.expect_down(B);
+    a0.expect_up(B);
+    b.expect_down(A);
+    b.expect_up(A);
+    b.set_stalled(true);
+    a0.send_urgent(B, 32);
+    a0.wait_for_credit_to_run_out();
+    a0.handle.set_nodes(a0.handle.config().node(A).cloned()).unwrap();
+    // The former owner flushes twice, and shard 0 then handles whatever that has reported.
+    for worker in [&a1, &a1, &a0, &a0] {
+        worker.run(|_| ());
+    }
+    b.set_stalled(false);
+    b.expect_numbered(32);
+    b.expect_down(A);
 }
 
 #[test]

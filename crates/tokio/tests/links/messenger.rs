@@ -15,6 +15,25 @@ use crate::support::run;
 /// A time limit that a passing test never reaches.
 const LONG: Duration = Duration::from_secs(3600);
 
+/// Sends the shard's index when a peer comes up, and for each message. Stops the node when the peer goes down.
+fn name_shard(mut shard: Shard) {
+    let mut messenger = Messenger::new(&mut shard);
+    let index = Bytes::from(shard.index().to_string());
+    while !shard.is_stopped() {
+        let events = shard.poll(messenger.flush()).unwrap();
+        messenger.handle_events(events, |_| {});
+        while let Some(item) = messenger.recv() {
+            match item {
+                Item::PeerUp(peer) | Item::Message(peer, _) => {
+                    messenger.send(peer, Class::Ordered, index.clone()).unwrap();
+                }
+                Item::PeerDown(_) => messenger.shutdown(LONG),
+                _ => {}
+            }
+        }
+    }
+}
+
 /// Echoes requests, and refuses empty ones. Sends each message back as a request, and broadcasts its reply. An empty
 /// message stops the node.
 fn mirror(mut shard: Shard) {
@@ -39,6 +58,38 @@ fn mirror(mut shard: Shard) {
             }
         }
     }
+}
+
+#[test]
+fn bulk_of_a_cluster_reaches_the_same_shard_as_its_other_items() {
+    run(|| async {
+        let (own, peer) = (ReplicaId(0), ReplicaId(1));
+        let fixture = ClusterFixture::new(2, "");
+        let config =
+            || fixture.config(AUTH, &format!("{FAST_RECONNECT}heartbeat_timeout = \"60s\"\nlanes = 2\n"));
+        let node = Node::with_listener(config(), NodeOptions::new(peer), fixture.listener(peer.0)).unwrap();
+        let threads: Vec<_> =
+            drivers::shards(node, 2).into_iter().map(|shard| thread::spawn(|| name_shard(shard))).collect();
+        let options = ClusterOptions::new(own).listener(fixture.listener(own.0));
+        let (cluster, mut incoming) = Cluster::<Raw>::start(config(), options).await.unwrap();
+        // Each shard's greeting follows its status, which says that its lane is a main lane.
+        let mut greetings = 0;
+        while greetings < 2 {
+            greetings += usize::from(matches!(incoming.recv().await, Some(Received::Message(..))));
+        }
+
+        cluster.send_bulk(peer, &"which shard?".into()).await.unwrap();
+        let answer = loop {
+            if let Received::Message(_, answer) = incoming.recv().await.unwrap() {
+                break answer;
+            }
+        };
+        assert_eq!(answer, "0");
+        cluster.shutdown(LONG).await;
+        for thread in threads {
+            thread.join().unwrap();
+        }
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::link::SharedLink;
-use super::mailbox::{Mailboxes, ShardCommand};
+use super::mailbox::Mailboxes;
 use crate::driver::Socket;
 use crate::outbound::FollowUp;
 
@@ -55,6 +55,6 @@ impl<S: Socket> Flusher<S> {
     }
 
     fn send_flush(&self, link: &SharedLink<S>) {
-        self.mailboxes.send(link.shard(), ShardCommand::Flush(Arc::clone(&link.owner)));
+        self.mailboxes.send_flush(&link.owner);
     }
 }

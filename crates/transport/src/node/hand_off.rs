@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use super::collector::{Collector, ExportedLink, InheritedLinks};
 use super::handle::Handle;
+use super::layer_hand_off::LayerHandOff;
 use super::link::{OpenLink, SharedLink};
 use super::mailbox::ControlCommand;
 use super::settings::Settings;
@@ -27,6 +28,10 @@ use crate::mesh::MeshSettings;
 /// File descriptors kept free for the shards while inherited links are received.
 const RESERVED_DESCRIPTORS: usize = 64;
 
+/// The longest wait for the message layers to write what they have accepted after their drain, and again for them to
+/// prepare their links.
+const LAYER_STEP_MAX: Duration = Duration::from_secs(2);
+
 /// The result of [`Handle::hand_over`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -35,6 +40,9 @@ pub struct HandedOver {
     pub links: usize,
     /// One error for each link that was closed instead. The peers reconnect those.
     pub lost: Vec<HandOffError>,
+    /// The number of messages, requests and replies that a `Messenger` or `Cluster` had accepted, and that may not
+    /// arrive. Their peers see a reconnect.
+    pub undelivered: u64,
 }
 
 /// The error returned by [`Handle::hand_over`].
@@ -122,6 +130,9 @@ impl Handle {
     /// that case exit the process once the other shards have stopped, because a stuck shard 0 keeps accepting
     /// connections.
     ///
+    /// If shards have a `Messenger`, this first lets those drain for at most half of the time. The successor waits
+    /// meanwhile, so its deadline must allow for that.
+    ///
     /// Afterwards, drop every [`LinkSender`](super::LinkSender) or exit soon. A sender keeps its connection
     /// open, so the peer would not notice if the successor died.
     ///
@@ -135,17 +146,28 @@ impl Handle {
         let (initial, settings) = (self.shared.settings.current(), OnceCell::new());
         let mut predecessor =
             Predecessor::begin(stream, &initial.endpoint, deadline).map_err(HandOverError::NotBegun)?;
+        let now = Instant::now();
+        let time_left = deadline.saturating_duration_since(now);
+        let drain_until = now + time_left / 2;
+        let step_max = LAYER_STEP_MAX.min(time_left / 8);
+        // The layers drain before the listener is sent, so the node keeps running if the successor fails meanwhile.
+        let layers = LayerHandOff::begin(&self.shared, drain_until).ok_or(HandOverError::Stopping)?;
+        wait_for_step(&layers, drain_until + step_max);
         // Duplicate it only now. A copy held while waiting would keep the port open through a shutdown.
         let listener = self.shared.listener.try_clone().map_err(HandOverError::Listener)?;
         if let Some(listener) = &listener {
             predecessor.listener(listener).map_err(HandOverError::NotBegun)?;
         }
+        if !layers.begin_export() {
+            return Err(HandOverError::Stopping);
+        }
+        wait_for_step(&layers, Instant::now() + step_max);
         let up = self.shared.routes.all();
         // Read the settings again, because a reload may have happened while waiting for the successor.
         let until = export_deadline(&self.shared.settings.current().mesh, deadline);
         let collector = self.export_links(Some(until)).ok_or(HandOverError::Stopping)?;
-        let mut done = HandedOver::default();
         let (links, requested) = collector.wait(until);
+        let mut done = HandedOver { undelivered: self.shared.layer.undelivered(), ..HandedOver::default() };
         // A reload may also have changed the links' keys.
         predecessor.set_endpoint(&settings.get_or_init(|| self.shared.settings.current()).endpoint);
         let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
@@ -240,6 +262,13 @@ impl Node {
     /// Returns how many links were inherited from the predecessor.
     pub fn taken_over(&self) -> usize {
         self.inherited.0.len()
+    }
+}
+
+/// Blocks until the layers have finished their current step, or `deadline` has passed.
+fn wait_for_step<S: Socket>(layers: &LayerHandOff<S>, deadline: Instant) {
+    while !layers.is_step_over() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 

@@ -19,7 +19,7 @@ use super::link::SharedLink;
 use super::mailbox::{ControlCommand, ShardCommand};
 use super::routes::RouteTable;
 use super::settings::{ReloadError, Settings};
-use super::shared::{Shared, lock};
+use super::shared::Shared;
 use super::stats::{LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats};
 use super::wait::{self, WaitError, WaiterId};
 use crate::config::{Config, NodeConfig};
@@ -28,6 +28,7 @@ use crate::membership::{CommittedRoster, Findings, Standing};
 use crate::mesh::LinkId;
 use crate::outbound::FollowUp;
 use crate::security::{KeyStats, SecurityStatus};
+use crate::sync::lock;
 use crate::{Link, QueuedFrame, SendCause, SendError, Sent};
 
 /// A handle to a running node, for use on any thread.
@@ -251,7 +252,7 @@ impl<S: Socket> Handle<S> {
 
     /// Asks the owner of `link` to move it to shard `to`. No frame is lost, duplicated or reordered.
     ///
-    /// Does nothing if there is no such link or shard.
+    /// Does nothing if there is no such link or shard, or while a hand-off drains the shards' `Messenger`s.
     pub fn move_link(&self, link: LinkId, to: usize) {
         if let Some(link) = self.shared.routes.find_by_id(link) {
             self.shared.mailboxes.send(link.shard(), ShardCommand::Move { link, to });

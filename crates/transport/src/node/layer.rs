@@ -1,7 +1,7 @@
-//! The node's side of [`internals`](crate::internals): what it keeps and does for a message layer.
+//! The node's side of [`internals`](crate::internals): what it does for a message layer.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,85 +11,94 @@ use super::handle::Handle;
 use super::lane::PeerLane;
 use super::link::SharedLink;
 use super::mailbox::ControlCommand;
-use super::shared::{Shared, lock};
-use crate::driver::Socket;
-use crate::internals::{Host, HostSettings, LinkQueue, Waiting};
+use super::shard::Shard;
+use super::shared::Shared;
+use crate::driver::{Driver, Socket};
+use crate::internals::{HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Waiting};
 use crate::mesh::LinkId;
+use crate::sync::lock;
 use crate::{DURATION_MAX, SendCause};
 
-/// The state that the message layers on a node's shards share with the node and with each other.
-#[derive(Default)]
-pub(super) struct LayerState {
-    /// `None` on a node without a message layer.
-    attachment: OnceLock<Attachment>,
-    settings_version: AtomicU64,
-    /// The end of the last slot that was reserved for bulk traffic.
-    bulk_reserved_until: Mutex<Option<Instant>>,
-    /// The only links that a hand-off may pass on, or `None` for all.
-    exportable: Mutex<Option<Vec<LinkId>>>,
-    drain: Mutex<Drain>,
-}
-
-/// The progress of a shutdown across the layers.
-#[derive(Default)]
-struct Drain {
-    deadline: Option<Instant>,
-    /// The number of layers that have neither drained nor been dropped.
-    running: usize,
-}
-
-struct Attachment {
-    command: Command,
-    removal_grace: Duration,
-}
-
-impl LayerState {
-    /// Returns whether the layer, and not the node, applies the command policy to `command`.
-    pub(super) fn checks(&self, command: Command) -> bool {
-        self.attachment.get().is_some_and(|attachment| attachment.command == command)
-    }
-
-    /// Returns how long the links of a removed member may stay up, or `None` if the node has no layer.
-    pub(super) fn removal_grace(&self) -> Option<Duration> {
-        self.attachment.get().map(|attachment| attachment.removal_grace)
-    }
-
-    pub(super) fn may_export(&self, link: LinkId) -> bool {
-        lock(&self.exportable).as_ref().is_none_or(|links| links.contains(&link))
-    }
-
-    pub(super) fn settings_changed(&self) {
-        self.settings_version.fetch_add(1, Ordering::Release);
-    }
-}
-
 impl<S: Socket> Handle<S> {
-    /// Prepares the node for a message layer. The arguments of the first call apply to all shards.
+    /// Prepares the node for a message layer on shard 0. The arguments of the first call apply to all shards.
     ///
     /// Frames with `command` pass the node's command policy, because they carry items of several kinds. The layer
     /// applies the policy to those. The links of a removed member stay up until the layer
     /// [releases](Host::release) them, or for at most `removal_grace`.
     #[doc(hidden)]
     pub fn attach_layer(&self, command: Command, removal_grace: Duration) -> Box<dyn Host> {
-        let removal_grace = removal_grace.min(DURATION_MAX);
-        self.shared.layer.attachment.get_or_init(|| Attachment { command, removal_grace });
-        lock(&self.shared.layer.drain).running += 1;
-        Box::new(NodeHost { node: self.clone(), is_running: AtomicBool::new(true) })
+        self.attach_layer_on(0, command, removal_grace)
+    }
+
+    fn attach_layer_on(&self, shard: usize, command: Command, removal_grace: Duration) -> Box<dyn Host> {
+        self.shared.layer.attach(command, removal_grace.min(DURATION_MAX));
+        Box::new(NodeHost { node: self.clone(), shard, is_running: AtomicBool::new(true) })
+    }
+}
+
+impl<D: Driver> Shard<D> {
+    /// Like [`Handle::attach_layer`], for a layer on this shard whose loop the application runs. A hand-off waits for
+    /// that layer to finish each [`HandOffStep`].
+    #[doc(hidden)]
+    pub fn attach_layer(
+        &self,
+        command: Command,
+        removal_grace: Duration,
+    ) -> (Box<dyn Host>, Box<dyn ShardHost>) {
+        let node = self.handle();
+        let host = node.attach_layer_on(self.index(), command, removal_grace);
+        node.shared.layer.add_host(self.index());
+        (host, Box::new(NodeShard { shared: Arc::clone(&node.shared), index: self.index() }))
+    }
+}
+
+struct NodeShard<S> {
+    shared: Arc<Shared<S>>,
+    index: usize,
+}
+
+impl<S> Drop for NodeShard<S> {
+    fn drop(&mut self) {
+        self.shared.layer.remove_host(self.index);
+    }
+}
+
+impl<S: Socket> ShardHost for NodeShard<S> {
+    fn is_successor(&self) -> bool {
+        self.shared.layer.is_successor()
+    }
+
+    fn request_flush(&self) {
+        // The flag is set first, so a shard that is about to wait either sees it or is woken.
+        self.shared.layer.set_flush_due(self.index, true);
+        self.shared.mailboxes.wake_if_waiting(self.index);
+    }
+
+    fn begin_flush(&self) -> Option<HandOffStep> {
+        self.shared.layer.set_flush_due(self.index, false);
+        self.shared.layer.hand_off_step()
+    }
+
+    fn finish_step(&self, step: HandOffStep) {
+        self.shared.layer.finish_step(self.index, step);
+    }
+
+    fn set_paused(&self, is_paused: bool) {
+        self.shared.layer.set_paused(self.index, is_paused);
     }
 }
 
 struct NodeHost<S: Socket> {
     node: Handle<S>,
-    /// Whether this layer counts in [`Drain::running`].
+    shard: usize,
+    /// Whether this layer has neither drained nor been dropped.
     is_running: AtomicBool,
 }
 
 impl<S: Socket> NodeHost<S> {
     /// Stops counting this layer. Returns whether it was the last one, and whether a shutdown was announced.
     fn leave(&self) -> (bool, bool) {
-        let mut drain = lock(&self.node.shared.layer.drain);
-        drain.running -= usize::from(self.is_running.swap(false, Ordering::Relaxed));
-        (drain.running == 0, drain.deadline.is_some())
+        self.node.shared.layer.leave(self.is_running.swap(false, Ordering::Relaxed))
     }
 }
 
@@ -125,7 +134,8 @@ impl<S: Socket> Host for NodeHost<S> {
     }
 
     fn has_links(&self) -> bool {
-        !self.node.shared.routes.all().is_empty()
+        // Control removes a route before another shard has exported its link, which accepts frames until then.
+        self.node.shared.layer.is_handing_off() || !self.node.shared.routes.all().is_empty()
     }
 
     fn settings(&self) -> HostSettings {
@@ -136,19 +146,16 @@ impl<S: Socket> Host for NodeHost<S> {
             committed_voters: settings.committed_voters(),
             payload_max: payload_max(settings.config.link.max_frame_size),
             bulk_rate: settings.config.link.bulk_rate,
-            shutdown_by: lock(&self.node.shared.layer.drain).deadline,
+            shutdown_by: self.node.shared.layer.shutdown_deadline(),
         }
     }
 
     fn settings_version(&self) -> u64 {
-        self.node.shared.layer.settings_version.load(Ordering::Acquire)
+        self.node.shared.layer.settings_version()
     }
 
     fn reserve_bulk_slot(&self, earliest: Instant, length: Duration) -> Instant {
-        let mut reserved_until = lock(&self.node.shared.layer.bulk_reserved_until);
-        let start = reserved_until.map_or(earliest, |until| until.max(earliest));
-        *reserved_until = Some(start + length);
-        start
+        self.node.shared.layer.reserve_bulk_slot(earliest, length)
     }
 
     fn count_backpressure(&self) {
@@ -159,17 +166,18 @@ impl<S: Socket> Host for NodeHost<S> {
         self.node.shared.mailboxes.send_to_control(ControlCommand::Release(PeerLane { peer, lane }));
     }
 
-    fn restrict_hand_off(&self, links: Vec<LinkId>) {
-        *lock(&self.node.shared.layer.exportable) = Some(links);
+    fn other_owner(&self, peer: ReplicaId, lane: u16) -> Option<usize> {
+        let owner = self.node.shared.routes.read().get(PeerLane { peer, lane })?.shard();
+        (owner != self.shard).then_some(owner)
+    }
+
+    fn restrict_hand_off(&self, links: Vec<LinkId>, undelivered: u64) {
+        self.node.shared.layer.restrict_hand_off(self.shard, links, undelivered);
     }
 
     fn announce_shutdown(&self, deadline: Instant) {
         let Shared { layer, mailboxes, .. } = &*self.node.shared;
-        {
-            let earliest = &mut lock(&layer.drain).deadline;
-            *earliest = Some(earliest.map_or(deadline, |earlier| earlier.min(deadline)));
-        }
-        layer.settings_changed();
+        layer.announce_shutdown(deadline);
         (0..mailboxes.shard_count()).for_each(|shard| mailboxes.wake(shard));
     }
 
@@ -180,7 +188,9 @@ impl<S: Socket> Host for NodeHost<S> {
     }
 
     fn is_stopping(&self) -> bool {
-        self.node.shared.lifecycle.is_stopping()
+        let Shared { layer, lifecycle, .. } = &*self.node.shared;
+        // The step is read first, because a hand-off clears it only after it has marked the node as stopping.
+        layer.hand_off_step() == Some(HandOffStep::Export) || lifecycle.is_stopping()
     }
 }
 

@@ -37,7 +37,6 @@ use replink_handshake::{Authenticated, Authentication, Peer, RECORD_OVERHEAD};
 
 use super::event::{Event, LinkDown};
 use super::liveness::{self, Activity};
-use super::mailbox::{Mailboxes, ShardCommand};
 use super::stats::ReceiveCounters;
 use super::wait::Waiters;
 use crate::codec::OwnerRequest;
@@ -329,13 +328,13 @@ pub(super) struct OwnedLink<S> {
 }
 
 impl<S: Socket> OwnedLink<S> {
-    /// Creates both parts of a link. Its send queue asks the owner for flushes through `mailboxes`.
+    /// Creates both parts of a link. Its send queue calls `send_flush` to ask the owner for a flush.
     pub(super) fn new(
         link: OpenLink<S>,
         address: SocketAddr,
         owner: LinkOwner,
         activity: Activity,
-        mailboxes: Arc<Mailboxes<S>>,
+        send_flush: impl Fn(&Arc<LinkOwner>) + Send + Sync + 'static,
         now: Instant,
     ) -> Self {
         let OpenLink { socket, inbound, outbound } = link;
@@ -345,7 +344,7 @@ impl<S: Socket> OwnedLink<S> {
             let owner = Arc::clone(&owner);
             move |_: OwnerRequest| {
                 if owner.request_flush() {
-                    mailboxes.send(owner.shard(), ShardCommand::Flush(Arc::clone(&owner)));
+                    send_flush(&owner);
                 }
             }
         };

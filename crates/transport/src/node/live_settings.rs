@@ -11,8 +11,11 @@ use replink_frame::ReplicaId;
 
 use super::liveness;
 use super::settings::{ReloadError, Settings};
-use super::shared::lock;
 use crate::mesh::MeshSettings;
+use crate::sync::lock;
+
+/// Keeps an idle shard from spinning if `heartbeat_timeout` is very short.
+const IDLE_POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// The settings as all threads see them.
 pub(super) struct LiveSettings {
@@ -86,5 +89,5 @@ impl LiveSettings {
 
 /// The stall limit of the health checks equals the time limit of a graceful close.
 fn idle_poll_nanos(settings: &MeshSettings) -> u64 {
-    liveness::as_nanos(settings.leave_max() / 4)
+    liveness::as_nanos((settings.leave_max() / 4).max(IDLE_POLL_INTERVAL_MIN))
 }

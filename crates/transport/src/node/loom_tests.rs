@@ -66,7 +66,9 @@ fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
     };
     let owner = LinkOwner::new(LinkId(1), 0);
     let address = open.socket.peer_address();
-    Box::new(OwnedLink::new(open, address, owner, Activity::new(0), Arc::clone(mailboxes), Instant::now()))
+    let mailboxes = Arc::clone(mailboxes);
+    let send_flush = move |owner: &Arc<LinkOwner>| mailboxes.send_flush(owner);
+    Box::new(OwnedLink::new(open, address, owner, Activity::new(0), send_flush, Instant::now()))
 }
 
 /// Queues `frames` frames and returns how many were accepted.

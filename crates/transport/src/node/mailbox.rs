@@ -167,6 +167,11 @@ impl<S> Mailboxes<S> {
         let _unsent = self.0[shard].push(Message::Shard(command), || {});
     }
 
+    /// Asks the owner of a link to write its queued frames.
+    pub(super) fn send_flush(&self, owner: &Arc<LinkOwner>) {
+        self.send(owner.shard(), ShardCommand::Flush(Arc::clone(owner)));
+    }
+
     /// Sends a command to control. The command is dropped if shard 0 has been dropped.
     pub(super) fn send_to_control(&self, command: ControlCommand<S>) {
         let _unsent = self.0[0].push(Message::Control(command), || {});
@@ -241,6 +246,15 @@ impl<S> Mailboxes<S> {
     /// Interrupts the wait of `shard` without sending a message.
     pub(super) fn wake(&self, shard: usize) {
         (self.0[shard].waker)();
+    }
+
+    /// Like [`Mailboxes::wake`], unless this thread polls `shard` and will check for work before it waits.
+    pub(super) fn wake_if_waiting(&self, shard: usize) {
+        let mailbox = &self.0[shard];
+        let may_block = mailbox.lock().may_block;
+        if may_block || mailbox.polling_thread.load(Ordering::Relaxed) != current_thread() {
+            (mailbox.waker)();
+        }
     }
 
     /// Closes the mailbox of a shard that is being dropped, and returns its unhandled messages.

@@ -50,6 +50,13 @@ mod hand_off;
 mod handle;
 mod lane;
 mod layer;
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+mod layer_hand_off;
+#[cfg_attr(
+    not(all(feature = "hand-off", target_os = "linux")),
+    allow(dead_code, reason = "some methods are only called by a hand-off")
+)]
+mod layer_state;
 mod lifecycle;
 mod limits;
 mod link;
@@ -62,6 +69,7 @@ mod loom_tests;
     allow(dead_code, reason = "some commands are only sent by a hand-off")
 )]
 mod mailbox;
+mod options;
 mod own_address;
 mod permissions;
 mod routes;
@@ -84,20 +92,15 @@ use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use replink_frame::ReplicaId;
-use replink_handshake::Peer;
 use thiserror::Error;
 
-use crate::config::NodeConfig;
 use crate::config::{Address, Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
 use crate::driver::poll::{PollDriver, Poller};
 use crate::driver::{Driver, SystemDriver};
-use crate::membership::CommittedRoster;
-use crate::memory::FrameMemory;
-use crate::mesh::CommandPolicy;
 use crate::security::SecurityStatus;
 use crate::{CipherSpeed, EndpointError, EntropyError, Link, incarnation};
 use collector::InheritedLinks;
@@ -114,6 +117,7 @@ pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreacha
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub use hand_off::{HandOverError, HandedOver, TakeOverError};
 pub use handle::{Handle, LinkSender, To, WhenDrained, WhenUp};
+pub use options::{BUSY_MAX, NodeOptions, Placement};
 pub use own_address::{AddressMismatch, check_own_address};
 pub use settings::ReloadError;
 pub use shard::{Events, Shard};
@@ -138,121 +142,6 @@ pub type Surrender<S> = SimulatedExport<S>;
 #[doc(hidden)]
 #[deprecated(note = "renamed to `SimulatedImport`")]
 pub type Relay<S> = SimulatedImport<S>;
-
-/// The settings of a node that come from the embedder's code rather than from the configuration.
-///
-/// ```
-/// use std::time::Duration;
-/// use replink_transport::frame::{Command, ReplicaId};
-/// use replink_transport::mesh::{CommandPolicy, Role};
-/// use replink_transport::node::{NodeOptions, Placement};
-///
-/// let options = NodeOptions::new(ReplicaId(0))
-///     .release(7)
-///     .placement(Placement::ByPeer)
-///     .commands(CommandPolicy::default().deny(Role::Standby, Command::PREPARE))
-///     .busy_max(Duration::from_secs(5));
-/// ```
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct NodeOptions {
-    /// This node's replica ID.
-    pub replica: ReplicaId,
-    /// The software release to announce in handshakes, or `None` to use [`Config::release`].
-    pub release: Option<u32>,
-    /// How new links are assigned to shards.
-    pub placement: Placement,
-    /// The commands that each role may send.
-    pub commands: CommandPolicy,
-    /// How long the embedder may spend on one event of shard 0 while a background thread keeps the links
-    /// alive.
-    ///
-    /// After that the pings stop, and peers declare this replica dead once `heartbeat_timeout` has passed.
-    /// Zero disables the thread. Time spent on other shards never ends a link, because shard 0 pings for all.
-    pub busy_max: Duration,
-    /// The allocator for received frames. See [`FrameMemory`].
-    pub memory: Option<Arc<dyn FrameMemory>>,
-    /// The version of a committed roster that has this replica, unless it is a founder.
-    pub joined_at: Option<u64>,
-    /// See [`NodeOptions::joined_in`].
-    joined_in: Option<CommittedRoster>,
-    /// See [`NodeOptions::roster`].
-    roster: Option<(Vec<NodeConfig>, CommittedRoster)>,
-}
-
-/// The default of [`NodeOptions::busy_max`].
-pub const BUSY_MAX: Duration = Duration::from_secs(30);
-
-impl NodeOptions {
-    /// Creates the default options for `replica`: the configuration's release, [`Placement::Balanced`], no
-    /// restrictions on commands, and [`BUSY_MAX`].
-    pub fn new(replica: ReplicaId) -> Self {
-        Self {
-            replica,
-            release: None,
-            placement: Placement::default(),
-            commands: CommandPolicy::default(),
-            busy_max: BUSY_MAX,
-            memory: None,
-            joined_at: None,
-            joined_in: None,
-            roster: None,
-        }
-    }
-
-    /// Sets the software release, overriding the configuration.
-    pub fn release(self, release: u32) -> Self {
-        Self { release: Some(release), ..self }
-    }
-
-    /// Tells a replica that has [joined](crate::membership::Join) the version of a committed roster that has it. Prefer
-    /// [`joined_in`](Self::joined_in), which takes that roster. A founder passes 0.
-    ///
-    /// While the replica replays older rosters, [`Handle::set_roster`] only adds links. A member with its id
-    /// in one of those rosters is not taken for this replica.
-    pub fn joined_at(self, version: u64) -> Self {
-        Self { joined_at: Some(version), ..self }
-    }
-
-    /// Gives a replica that has [joined](crate::membership::Join) its [`Joined::roster`](crate::membership::Joined::roster).
-    /// Pass it at every start.
-    ///
-    /// This implies [`joined_at`](Self::joined_at()). The node starts with `roster`, and keeps it as the committed one until
-    /// the log has reached its version. So [`Standing::Absent`](crate::membership::Standing::Absent) always means that the
-    /// replica was removed.
-    pub fn joined_in(self, roster: CommittedRoster) -> Self {
-        Self { joined_at: Some(roster.version()), joined_in: Some(roster), ..self }
-    }
-
-    /// Makes the first call of [`Handle::set_roster`] before the node accepts, dials or takes over any link.
-    pub fn roster(
-        self,
-        linked: impl IntoIterator<Item: Into<NodeConfig>>,
-        committed: CommittedRoster,
-    ) -> Self {
-        Self { roster: Some((linked.into_iter().map(Into::into).collect(), committed)), ..self }
-    }
-
-    /// Sets how new links are assigned to shards.
-    pub fn placement(self, placement: Placement) -> Self {
-        Self { placement, ..self }
-    }
-
-    /// Sets the commands that each role may send.
-    pub fn commands(self, commands: CommandPolicy) -> Self {
-        Self { commands, ..self }
-    }
-
-    /// Sets the allocator for received frames.
-    pub fn memory(self, memory: Arc<dyn FrameMemory>) -> Self {
-        Self { memory: Some(memory), ..self }
-    }
-
-    /// Sets [how long the embedder may spend](field@NodeOptions::busy_max) on one event of shard 0.
-    pub fn busy_max(self, busy_max: Duration) -> Self {
-        Self { busy_max, ..self }
-    }
-}
 
 /// A replica that has opened its port but is not running yet.
 ///
@@ -515,57 +404,8 @@ fn assemble<D: Driver>(
     let Some(epoch) = drivers.first().map(Driver::now) else { return Ok(Vec::new()) };
     let mailboxes = Arc::new(Mailboxes::new(drivers.iter().map(Driver::waker)));
     let shared = Arc::new(Shared::new(settings, options.memory, mailboxes, epoch, drivers[0].clock()));
+    shared.layer.set_successor(!startup.inherited.is_empty());
     let mut control = Some(Control::new(Arc::clone(&shared), options.placement, startup, &mut drivers[0])?);
     let shards = drivers.into_iter().enumerate();
     Ok(shards.map(|(index, driver)| Shard::new(index, driver, Arc::clone(&shared), control.take())).collect())
-}
-
-/// How a new link is assigned to a shard. [`Handle::move_link`] can move it later.
-///
-/// With more than one lane, lane *i* goes to shard *i* modulo the number of shards, so that each shard has
-/// its own link to each peer. Only [`Placement::Function`] overrides that.
-#[derive(Clone, Default)]
-#[non_exhaustive]
-pub enum Placement {
-    /// Uses the shard with the fewest links. A link that replaces another stays on that link's shard.
-    #[default]
-    Balanced,
-    /// Uses the peer's ID modulo the number of shards.
-    ByPeer,
-    /// Uses the function's result modulo the number of shards.
-    Function(Arc<dyn Fn(&Peer) -> usize + Send + Sync>),
-}
-
-impl Placement {
-    /// The former default, which is now the same as [`Placement::Balanced`].
-    #[deprecated(note = "use `Placement::Balanced`")]
-    #[expect(non_upper_case_globals, reason = "it stands in for an enum variant")]
-    pub const RoundRobin: Self = Self::Balanced;
-
-    /// Returns the shard for a link with `peer`. `balanced` computes the choice for [`Placement::Balanced`].
-    pub(super) fn shard(
-        &self,
-        peer: &Peer,
-        lanes: u16,
-        shards: usize,
-        balanced: impl FnOnce() -> usize,
-    ) -> usize {
-        let index = match self {
-            Self::Function(function) => function(peer),
-            _ if lanes > 1 => usize::from(peer.lane),
-            Self::ByPeer => usize::from(peer.replica.0),
-            Self::Balanced => balanced(),
-        };
-        index % shards
-    }
-}
-
-impl fmt::Debug for Placement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Balanced => "Balanced",
-            Self::ByPeer => "ByPeer",
-            Self::Function(_) => "Function",
-        })
-    }
 }

@@ -58,6 +58,9 @@ const COMPLETIONS_PER_POLL: u32 = 256;
 /// before it. The wait may fail with `EINTR`, like any other. [`Shard::write_queued`] saves the extra poll
 /// that would only write the responses to the last one.
 ///
+/// Call [`Shard::timeout`] before every wait, once the events of the last poll have been handled. Borrowing the
+/// descriptor, sending and [`Shard::write_queued`] may come before or after that call.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -243,12 +246,20 @@ impl<D: Driver> Shard<D> {
 
     /// Returns how long an outer event loop may wait on the file descriptor before it must poll the shard.
     ///
-    /// Zero means that there is work now, and `None` means no limit. After this call, frames queued by the
-    /// shard's own thread also make the descriptor readable, so other tasks of that thread may send
-    /// meanwhile.
+    /// Zero means that there is work now. After this call, frames queued by the shard's own thread also make
+    /// the descriptor readable, so other tasks of that thread may send meanwhile.
+    ///
+    /// The result is never `None`. An idle shard asks for a poll four times per `heartbeat_timeout`, because
+    /// the health checks could not otherwise tell it from a stalled one.
     pub fn timeout(&self) -> Option<Duration> {
         self.shared.mailboxes.will_wait(self.index);
-        if self.driver.is_busy() { Some(Duration::ZERO) } else { self.time_until_work(self.driver.now()) }
+        if self.driver.is_busy() {
+            return Some(Duration::ZERO);
+        }
+        let now = self.driver.now();
+        let idle_for = Duration::from_nanos(self.shared.nanos(now).saturating_sub(self.now));
+        let idle_poll = self.idle_poll_interval().saturating_sub(idle_for);
+        Some(self.time_until_work(now).map_or(idle_poll, |work| work.min(idle_poll)))
     }
 
     /// Queues a frame like [`Handle::queue`], on [this shard's lane](Shard::lane) unless `to` names one.
@@ -360,7 +371,8 @@ impl<D: Driver> Shard<D> {
         let has_work = self.needs_poll
             || !self.events.is_empty()
             || !self.after_events.is_empty()
-            || !self.readable.is_empty()
+            || !self.readable.is_empty() && !self.shared.layer.is_paused(self.index)
+            || self.shared.layer.is_flush_due(self.index)
             || !self.local.is_empty()
             || self.shared.mailboxes.has_messages(self.index);
         if has_work {
@@ -536,7 +548,10 @@ impl<D: Driver> Shard<D> {
     #[inline]
     fn next_frame(&mut self) -> Option<LinkIndex> {
         loop {
-            while let Some(&index) = self.readable.front() {
+            // A link with undecoded input starts no receive, so a paused shard soon has no completions.
+            while let Some(&index) = self.readable.front()
+                && !self.shared.layer.is_paused(self.index)
+            {
                 match self.decode(index) {
                     Decoded::Frame => return Some(index),
                     Decoded::Continue => {}
@@ -771,6 +786,7 @@ impl<D: Driver> Shard<D> {
     fn adopt(&mut self, link: OwnedLink<D::Socket>, from: Option<usize>) {
         if link.state.may_deliver() {
             let (id, peer, address) = (link.shared.id(), *link.shared.peer(), link.shared.address);
+            self.shared.notify_adoption(peer.lane, self.index);
             self.events.push_back(match from {
                 Some(from) => Event::Adopted { link: id, peer: peer.replica, from },
                 None => Event::Up(LinkUp { link: id, peer, address }),
@@ -842,6 +858,9 @@ impl<D: Driver> Shard<D> {
     }
 
     fn move_link(&mut self, shared: &SharedLink<D::Socket>, to: usize) {
+        if self.shared.layer.is_handing_off() {
+            return; // The peer would take the other shard's session for a successor, and report no loss.
+        }
         let (id, peer) = (shared.id(), shared.peer().replica);
         let Some(link) = self.links.get_mut(id) else { return }; // Its connection ended first.
         if !link.state.is_delivering() {
@@ -863,8 +882,9 @@ impl<D: Driver> Shard<D> {
         let id = shared.id();
         // A link cannot be exported if it has ended, has discarded input, or has lost a buffer. The message layer
         // also withholds a link whose peer could not learn of a loss in any other way.
-        let mut link =
-            self.remove(id).filter(|link| !link.state.is_faulted() && self.shared.layer.may_export(id));
+        let mut link = self
+            .remove(id)
+            .filter(|link| !link.state.is_faulted() && self.shared.layer.may_export(self.index, id));
         let exportable = link.as_mut().is_some_and(|link| self.deregister(link));
         let outbound = match link {
             Some(mut link) if exportable => {

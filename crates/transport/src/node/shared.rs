@@ -1,7 +1,7 @@
 //! The state that all shards and handles of a node share.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use replink_frame::{ClusterId, Command, ReplicaId};
 
 use super::flusher::Flusher;
 use super::lane::PeerLane;
-use super::layer::LayerState;
+use super::layer_state::LayerState;
 use super::lifecycle::Lifecycle;
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::live_settings::LiveSettings;
@@ -70,7 +70,7 @@ impl<S: Socket> Shared<S> {
             routes: Routes::new(),
             clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
             counters: Arc::default(),
-            layer: LayerState::default(),
+            layer: LayerState::new(mailboxes.shard_count()),
             mailboxes,
         }
     }
@@ -105,9 +105,29 @@ impl<S: Socket> Shared<S> {
         })
     }
 
+    /// Handles a link on `lane` that shard `owner` has adopted. If that is the default lane of another shard, the message
+    /// layer there may now choose another main lane.
+    pub(super) fn notify_adoption(&self, lane: u16, owner: usize) {
+        let lanes = usize::from(self.settings.current().mesh.lanes);
+        if lanes == 1 || self.layer.removal_grace().is_none() {
+            return;
+        }
+        for shard in (usize::from(lane)..self.mailboxes.shard_count()).step_by(lanes) {
+            if shard != owner {
+                self.layer.settings_changed();
+                self.mailboxes.wake(shard);
+            }
+        }
+    }
+
     /// Publishes reloaded settings to all threads.
     pub(super) fn set_settings(&self, settings: &Arc<Settings>) {
+        let idle_poll_interval = self.settings.idle_poll_interval();
         self.settings.apply(settings);
+        if self.settings.idle_poll_interval() < idle_poll_interval {
+            // An outer event loop that waited for the old interval would now count as stalled.
+            (1..self.mailboxes.shard_count()).for_each(|shard| self.mailboxes.wake(shard));
+        }
         self.permissions.update_roles(&settings.mesh);
         self.routes.link_waiters.wake(); // Some may wait for a removed replica.
     }
@@ -166,7 +186,9 @@ impl<S: Socket> Shared<S> {
         if let Some(memory) = &self.memory {
             open.inbound = open.inbound.with_memory(Arc::clone(memory));
         }
-        OwnedLink::new(open, address, owner, Activity::new(self.nanos(now)), Arc::clone(&self.mailboxes), now)
+        let mailboxes = Arc::clone(&self.mailboxes);
+        let activity = Activity::new(self.nanos(now));
+        OwnedLink::new(open, address, owner, activity, move |owner| mailboxes.send_flush(owner), now)
     }
 
     /// Sends a ping on `link`, from any thread.
@@ -210,9 +232,4 @@ impl<S: Socket> Heartbeats for Shared<S> {
             self.ping(&link, now);
         }
     }
-}
-
-/// Locks `mutex` even if it is poisoned. No update under these locks can be left half done.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,8 @@
 //! tickets as [`Handle::hand_over`] and [`Node::take_over`](super::Node::take_over).
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use replink_handshake::{Nonce, TicketIssuer, TicketRedeemer};
 use zeroize::Zeroizing;
@@ -11,6 +12,7 @@ use super::collector::{Collector, ExportedLink};
 use super::control::Startup;
 use super::control::resolver::Resolver;
 use super::handle::Handle;
+use super::layer_hand_off::LayerHandOff;
 use super::link::OpenLink;
 use super::settings::Settings;
 use super::shard::Shard;
@@ -19,18 +21,27 @@ use crate::config::Config;
 use crate::driver::{Driver, Socket};
 use crate::hand_off::HandOffError;
 use crate::hand_off::link_state::{self, Body, Failure};
+use crate::sync::lock;
+
+/// How long a simulated hand-off lets each `Messenger` drain.
+const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 impl<S: Socket> Handle<S> {
-    /// Starts a simulated hand-off. The shards, which must still be polled, export all links.
+    /// Starts a simulated hand-off. The shards, which must still be polled, export all links. If they have a
+    /// `Messenger`, [`SimulatedExport::is_complete`] must be called after each poll.
     ///
     /// Returns `None` if the node is already stopping.
     #[doc(hidden)]
     pub fn simulate_hand_off(&self) -> Option<SimulatedExport<S>> {
-        if self.is_stopped() {
+        if self.is_stopped() || self.shared.lifecycle.is_stopping() {
             return None;
         }
         let settings = self.shared.settings.current();
-        Some(SimulatedExport { collector: self.export_links(None)?, settings })
+        let layers = LayerHandOff::begin(&self.shared, self.shared.now() + DRAIN_MAX)?;
+        let export =
+            SimulatedExport { node: self.clone(), layers, stage: Mutex::new(Stage::Draining), settings };
+        export.advance();
+        Some(export)
     }
 
     #[doc(hidden)]
@@ -44,14 +55,53 @@ impl<S: Socket> Handle<S> {
 /// dropped.
 #[doc(hidden)]
 pub struct SimulatedExport<S: Socket> {
-    collector: Arc<Collector<S>>,
+    node: Handle<S>,
+    layers: LayerHandOff<S>,
+    stage: Mutex<Stage<S>>,
     settings: Arc<Settings>,
 }
 
+enum Stage<S> {
+    /// The message layers drain.
+    Draining,
+    /// The message layers prepare their links.
+    Preparing,
+    Exporting(Arc<Collector<S>>),
+    /// A shutdown came first, so no link is exported.
+    Cancelled,
+}
+
 impl<S: Socket> SimulatedExport<S> {
-    /// Returns whether every link has been exported.
+    /// Starts the next step if the message layers are ready for it. Returns whether every link has been exported.
     pub fn is_complete(&self) -> bool {
-        self.collector.is_complete()
+        self.advance();
+        match &*lock(&self.stage) {
+            Stage::Draining | Stage::Preparing => false,
+            Stage::Exporting(collector) => collector.is_complete(),
+            Stage::Cancelled => true,
+        }
+    }
+
+    fn advance(&self) {
+        let mut stage = lock(&self.stage);
+        while self.layers.is_step_over() {
+            *stage = match *stage {
+                Stage::Draining if self.layers.begin_export() => Stage::Preparing,
+                Stage::Draining => Stage::Cancelled,
+                Stage::Preparing => self.node.export_links(None).map_or(Stage::Cancelled, Stage::Exporting),
+                Stage::Exporting(_) | Stage::Cancelled => return,
+            };
+        }
+    }
+
+    /// Takes the links that have been exported. If the message layers are late, the node stops without exporting any.
+    fn take_links(&self) -> Vec<ExportedLink<S>> {
+        match &*lock(&self.stage) {
+            Stage::Exporting(collector) => return collector.take(),
+            Stage::Draining | Stage::Preparing => self.node.shutdown(),
+            Stage::Cancelled => {}
+        }
+        Vec::new()
     }
 
     /// Serializes each exported link for the process that chose `nonce`, and passes it to `give`.
@@ -65,7 +115,7 @@ impl<S: Socket> SimulatedExport<S> {
         mut give: impl FnMut(&S, &[u8]) -> Result<(), HandOffError>,
     ) -> (usize, Vec<HandOffError>) {
         let (mut issuer, mut given, mut lost) = (TicketIssuer::new(*nonce), 0, Vec::new());
-        for ExportedLink { shared, inbound, outbound } in self.collector.take() {
+        for ExportedLink { shared, inbound, outbound } in self.take_links() {
             let (socket, codecs) = (shared.socket(), (inbound, outbound));
             let endpoint = &self.settings.endpoint;
             let taken = link_state::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {
@@ -151,7 +201,7 @@ impl<S: Socket> SimulatedImport<S> {
 
 impl<S: Socket> Drop for SimulatedExport<S> {
     fn drop(&mut self) {
-        self.collector.take().iter().for_each(|link| link.shared.socket().shutdown());
+        self.take_links().iter().for_each(|link| link.shared.socket().shutdown());
     }
 }
 

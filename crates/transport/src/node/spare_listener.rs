@@ -4,7 +4,7 @@ use std::io;
 use std::net::TcpListener;
 use std::sync::Mutex;
 
-use super::shared::lock;
+use crate::sync::lock;
 
 /// A duplicate of the listening socket. The original belongs to shard 0's driver, which other threads cannot
 /// reach.

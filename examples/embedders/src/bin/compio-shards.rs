@@ -21,9 +21,6 @@ use replink_requests::{Class, Messenger, Received, RequestId};
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Node, NodeOptions, Placement, Shard};
 
-/// The longest wait of an idle loop. A shard that is not polled for `heartbeat_timeout` counts as stalled.
-const IDLE_MAX: Duration = Duration::from_secs(1);
-
 /// The time limit of each request, and of the shutdown.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -60,16 +57,13 @@ async fn drive(
     let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
     while !shard.is_stopped() {
         // Flush first: it gives the shard work, which can shorten the shard's timeout.
-        let messenger_timeout = messenger.flush().unwrap_or(IDLE_MAX);
-        let shard_timeout = shard.timeout().unwrap_or(IDLE_MAX);
-        let wait_max = IDLE_MAX.min(messenger_timeout).min(shard_timeout);
+        let messenger_timeout = messenger.flush();
+        let wait_max = messenger_timeout.into_iter().chain(shard.timeout()).min().unwrap_or(TIMEOUT);
         wait_until_readable(&descriptor, wait_max).await?;
 
         // The runtime has done the waiting, so this poll must not block the thread.
-        let mut events = shard.poll(Some(Duration::ZERO))?;
-        while let Some(event) = events.next() {
-            messenger.handle_event(event);
-        }
+        let events = shard.poll(Some(Duration::ZERO))?;
+        messenger.handle_events(events, |_other_event| {});
         while let Some(received) = messenger.recv() {
             handle(&mut messenger, received)?;
         }

@@ -159,7 +159,7 @@ impl Host for Node {
         state.released += 1;
     }
 
-    fn restrict_hand_off(&self, links: Vec<LinkId>) {
+    fn restrict_hand_off(&self, links: Vec<LinkId>, _: u64) {
         self.state().exported += links.len();
     }
 

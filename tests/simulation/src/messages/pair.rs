@@ -294,7 +294,7 @@ impl Host for Node {
         unreachable!("the roster does not change");
     }
 
-    fn restrict_hand_off(&self, links: Vec<LinkId>) {
+    fn restrict_hand_off(&self, links: Vec<LinkId>, _: u64) {
         self.with_end(|end| end.exported = links);
     }
 

@@ -92,6 +92,10 @@ impl OpenRequests {
         is_known.then(|| Duration::from_millis(request.value.into()).saturating_sub(waited))
     }
 
+    pub(crate) fn class(&self, token: Token) -> Option<Class> {
+        Some(self.0.get(&token)?.class)
+    }
+
     /// Queues the reply. Returns whether it goes ahead of bulk.
     #[inline]
     pub(crate) fn poll_send_reply(

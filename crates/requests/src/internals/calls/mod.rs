@@ -130,6 +130,11 @@ impl Exchanges {
         Reason::Unavailable.send(WireId { lane, key: request.key }, lanes, cx);
     }
 
+    /// Returns the class of a request, unless it has ended.
+    pub(crate) fn request_class(&self, request: Token) -> Option<Class> {
+        self.requests.class(request)
+    }
+
     /// Queues a reply. Returns whether it goes ahead of bulk.
     #[inline]
     pub(crate) fn poll_send_reply(

@@ -28,9 +28,16 @@ pub struct Waiter {
     /// The lane and the ID of the session in which the sender has taken its place.
     session: Option<(u16, u64)>,
     must_yield: bool,
+    ignores_capacity: bool,
 }
 
 impl Waiter {
+    /// Creates the state of a sender whose item is accepted at once, even by a full queue.
+    #[inline]
+    pub(crate) fn ignoring_capacity() -> Self {
+        Self { ignores_capacity: true, ..Self::default() }
+    }
+
     /// Returns the token that becomes ready when the sender should try again, if it is waiting.
     #[inline]
     pub fn token(&self) -> Option<Token> {
@@ -68,11 +75,13 @@ pub(crate) struct Destination {
 pub(crate) struct Lanes {
     peer: ReplicaId,
     lanes: Vec<Lane>,
+    /// The main lane, while the peer is up.
+    main: Option<u16>,
 }
 
 impl Lanes {
     pub(crate) fn new(peer: ReplicaId) -> Self {
-        Self { peer, lanes: Vec::new() }
+        Self { peer, lanes: Vec::new(), main: None }
     }
 
     #[inline]
@@ -133,11 +142,57 @@ impl Lanes {
         self.lanes.iter_mut().filter_map(Lane::session_mut)
     }
 
+    /// Returns the main lane, or its default while the peer is down.
+    #[inline]
+    pub(crate) fn main(&self, cx: &Context) -> u16 {
+        self.main.unwrap_or(cx.main_lane())
+    }
+
+    /// Chooses the main lane of a peer that is down. Returns whether the peer has thereby come up.
+    ///
+    /// That is the default lane or, if another shard owns that, the lowest lane on this shard. The choice holds until
+    /// the link leaves, because items on two lanes have no order.
+    pub(crate) fn choose_main(&mut self, cx: &Context) -> bool {
+        if self.main.is_some() {
+            return false;
+        }
+        let default = cx.main_lane();
+        let up = self.lanes.iter().filter(|lane| lane.session().is_some()).map(Lane::index);
+        let Some(lane) = up.min_by_key(|&lane| (lane != default, lane)) else { return false };
+        if lane != default && cx.host().other_owner(self.peer, default).is_none() {
+            return false; // The default lane may still come up here.
+        }
+        self.main = Some(lane);
+        if let Some(session) = self.session_mut(lane) {
+            session.set_main_lane();
+        }
+        true
+    }
+
+    /// Records that the link of `lane` has left. Returns whether that was the main lane.
+    pub(crate) fn clear_main(&mut self, lane: u16) -> bool {
+        self.main.take_if(|main| *main == lane).is_some()
+    }
+
+    /// Returns the cost of the replies that wait for a link.
+    #[inline]
+    pub(crate) fn reply_backlog(&self) -> u64 {
+        let queues = [QueueId::Control, QueueId::Replies, QueueId::Parts];
+        let backlog =
+            |session: &Session| queues.iter().map(|&id| session.outbox()[id].accepted().1).sum::<u64>();
+        self.sessions().map(backlog).sum()
+    }
+
     /// Returns the lane for a new message or request.
     #[inline]
     pub(crate) fn select(&self, prefers_bulk_lane: bool, cx: &Context) -> u16 {
-        let uses_bulk_lane = prefers_bulk_lane && cx.main_lane() == 0 && self.session(BULK_LANE).is_some();
-        if uses_bulk_lane { BULK_LANE } else { cx.main_lane() }
+        let main = self.main(cx);
+        // If that lane is a main lane at the peer, it leads to another shard, whose small items bulk would delay.
+        let uses_bulk_lane = prefers_bulk_lane
+            && main == 0
+            && cx.may_use_bulk_lane()
+            && self.session(BULK_LANE).is_some_and(|session| !session.is_peers_main_lane());
+        if uses_bulk_lane { BULK_LANE } else { main }
     }
 
     // Send queues.
@@ -200,7 +255,9 @@ impl Lanes {
         match place {
             Some(token) if queue.is_notified(token) == Some(true) => queue.fill(token, make_item().into()),
             Some(_) => return Poll::Pending,
-            None if has_capacity && !waiter.must_yield => queue.push(make_item().into(), peer, cx),
+            None if has_capacity && !waiter.must_yield || waiter.ignores_capacity => {
+                queue.push(make_item().into(), peer, cx)
+            }
             None => {
                 let token = cx.new_token(peer);
                 if has_capacity {

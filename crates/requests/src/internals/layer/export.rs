@@ -58,7 +58,7 @@ impl<'a> Export<'a> {
     /// the main lane, so that lane reports the loss.
     fn report_withheld_links(&mut self) {
         if !self.peer.lanes().all().iter().all(Lane::is_exportable) {
-            self.peer.restart_session(self.cx.main_lane(), Loss::HandOff, self.cx, self.now);
+            self.peer.restart_session(self.peer.lanes().main(self.cx), Loss::HandOff, self.cx, self.now);
             self.peer.flush(self.cx, self.now);
         }
     }
@@ -67,7 +67,7 @@ impl<'a> Export<'a> {
         let lanes =
             self.peer.lanes().all().iter().filter(|lane| lane.session().is_some() && lane.is_exportable());
         // Without the main lane the peer is down for the successor, which therefore could not report a loss.
-        let has_main_lane = lanes.clone().any(|lane| lane.index() == self.cx.main_lane());
+        let has_main_lane = lanes.clone().any(|lane| lane.index() == self.peer.lanes().main(self.cx));
         if !has_main_lane || !self.peer.is_member() {
             return Vec::new();
         }

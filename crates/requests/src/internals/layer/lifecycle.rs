@@ -8,6 +8,7 @@ use super::peers::Peers;
 use crate::internals::base::Phase;
 use crate::internals::context::Context;
 use crate::internals::peer::Peer;
+use crate::internals::session::Session;
 
 /// Returns the phase that follows the current one by itself, if it is time for that.
 #[inline]
@@ -47,10 +48,14 @@ pub(super) fn enter(phase: Phase, peers: &mut Peers, cx: &mut Context, now: Inst
         }
         Phase::Exporting => {
             let mut links = Vec::new();
+            let mut undelivered = 0;
             for peer in peers.iter_mut() {
                 links.extend(Export::new(peer, cx, now).prepare());
+                // An item that an exported link has taken is not lost, even if the peer has not confirmed it.
+                let exported = peer.lanes().sessions().filter(|session| links.contains(&session.link()));
+                undelivered += peer.undelivered(cx) - exported.map(Session::unconfirmed).sum::<u64>();
             }
-            cx.host().restrict_hand_off(links);
+            cx.host().restrict_hand_off(links, undelivered);
         }
         Phase::Closing if previous != Phase::Exporting => {
             // The links still deliver the frames in their queues, and the peer may still confirm them.

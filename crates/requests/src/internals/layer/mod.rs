@@ -22,7 +22,7 @@ use super::context::Context;
 use super::lanes::{Destination, Waiter};
 use super::peer::Peer;
 use super::recv::Entry;
-use super::send::QueueId;
+use super::send::{QUEUE_MAX, QueueId};
 use super::session::Session;
 #[cfg(feature = "node")]
 use super::wire::is_layer_command;
@@ -81,6 +81,13 @@ impl Layer {
         let mut layer = Self { cx: Context::new(host, options, main_lane, random), peers: Peers::default() };
         layer.apply_settings(now);
         layer
+    }
+
+    /// Makes bulk items use the main lane too.
+    #[must_use]
+    pub fn without_bulk_lane(mut self) -> Self {
+        self.cx.disable_bulk_lane();
+        self
     }
 
     // Events.
@@ -187,6 +194,7 @@ impl Layer {
         self.peers.mark_all_dirty();
         for peer in self.peers.iter_mut() {
             peer.set_member(members.contains(&peer.id()), &mut self.cx, now);
+            peer.choose_main_lane(&mut self.cx); // Another shard may have adopted the default lane.
         }
         self.cx.notify_change();
         if let Some(deadline) = self.cx.settings().shutdown_by {
@@ -286,7 +294,7 @@ impl Layer {
         let lane = lanes.select(class == Class::Bulk, &self.cx);
         let to = Destination { lane, queue: QueueId::of(class) };
         let offered = lanes.offer(to, len, || Item::message(std::mem::take(payload)), waiter, &mut self.cx);
-        if lane != self.cx.main_lane()
+        if lane != lanes.main(&self.cx)
             && let Some(session) = lanes.session_mut(lane)
         {
             session.note_message(); // The main lane must report it if this lane ends before the message has arrived.
@@ -394,6 +402,12 @@ impl Layer {
         !self.cx.inbox().is_empty()
     }
 
+    /// Returns the number of entries in the inbox, including those that [`Layer::send_reply`] holds back.
+    #[inline]
+    pub fn delivery_count(&self) -> usize {
+        self.cx.inbox().len()
+    }
+
     /// Takes the next entry of the inbox, and returns its credit.
     #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
     #[inline(always)]
@@ -437,6 +451,37 @@ impl Layer {
         let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
         let offered = exchanges.poll_send_reply(request, payload, waiter, lanes, &mut self.cx);
         self.after_offer(request.peer(), offered)
+    }
+
+    /// Queues the reply to a request, even if the queue is full. If this fails, the request is refused.
+    ///
+    /// To bound the queue, a reply that fills it holds back the peer's further requests of the same class, until
+    /// [`Layer::release_requests`].
+    #[inline]
+    pub fn send_reply(&mut self, request: Token, mut payload: Bytes) -> Result<(), PeerError> {
+        let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
+        if lanes.reply_backlog() + cost_of(payload.len()) >= QUEUE_MAX
+            && let Some(class) = exchanges.request_class(request)
+        {
+            self.cx.inbox_mut().hold_requests(request.peer(), class);
+        }
+        let sent = self.poll_send_reply(request, &mut payload, Some(&mut Waiter::ignoring_capacity()));
+        let Poll::Ready(result) = sent else {
+            unreachable!("a sender that ignores the capacity does not wait")
+        };
+        if result.is_err() {
+            self.cx.discard(payload);
+            self.refuse(request, Reason::Dropped);
+        }
+        result
+    }
+
+    /// Stops holding back the requests of peers whose replies fill less than half a queue. Returns whether there was one.
+    #[inline]
+    pub fn release_requests(&mut self) -> bool {
+        let has_capacity =
+            |id| self.peers.get(id).is_none_or(|peer| peer.lanes().reply_backlog() < QUEUE_MAX / 2);
+        self.cx.inbox_mut().release_requests(has_capacity)
     }
 
     /// Refuses a request, so that its caller gets an error. Does nothing if it has had a reply.
@@ -691,6 +736,10 @@ impl Layer {
     #[cold]
     fn undelivered_error(&self, id: ReplicaId, kind: ErrorKind) -> PeerError {
         let error = PeerError::undelivered(id, kind);
-        if id == self.cx.replica() && kind == ErrorKind::UnknownPeer { error.to_self() } else { error }
+        match kind {
+            ErrorKind::UnknownPeer if id == self.cx.replica() => error.to_self(),
+            ErrorKind::PeerDown => error.with_owner(self.cx.host().other_owner(id, self.cx.main_lane())),
+            _ => error,
+        }
     }
 }

@@ -56,7 +56,8 @@ impl Drain {
     pub(super) fn handle_drained(&mut self, lanes: &Lanes, cx: &Context) {
         if self.membership == Membership::Removed {
             self.membership = Membership::Released;
-            for lane in lanes.all() {
+            // A lane without a session may now belong to another shard, which has its own items to deliver.
+            for lane in lanes.all().iter().filter(|lane| lane.session().is_some()) {
                 cx.host().release(lanes.peer(), lane.index());
             }
         }

@@ -79,7 +79,7 @@ impl Peer {
 
     #[inline]
     pub(crate) fn is_up(&self, cx: &Context) -> bool {
-        self.lanes.session(cx.main_lane()).is_some()
+        self.lanes.session(self.lanes.main(cx)).is_some()
     }
 
     /// Checks that the peer takes new messages and requests.
@@ -88,7 +88,7 @@ impl Peer {
         if !self.is_member() {
             return Err(ErrorKind::UnknownPeer);
         }
-        let session = self.lanes.session(cx.main_lane()).ok_or(ErrorKind::PeerDown)?;
+        let session = self.lanes.session(self.lanes.main(cx)).ok_or(ErrorKind::PeerDown)?;
         if session.is_refused() { Err(ErrorKind::Refused) } else { Ok(()) }
     }
 
@@ -137,8 +137,14 @@ impl Peer {
 
     pub(crate) fn handle_up(&mut self, lane: u16, link: LinkId, cx: &mut Context, now: Instant) {
         self.drain.handle_up();
-        let has_new_session = self.lanes.get_or_insert(lane, cx).handle_up(link, cx, now);
-        if has_new_session && lane == cx.main_lane() {
+        if self.lanes.get_or_insert(lane, cx).handle_up(link, cx, now) {
+            self.choose_main_lane(cx);
+        }
+    }
+
+    /// Reports a peer that is down as up, if one of its lanes can now be the main lane.
+    pub(crate) fn choose_main_lane(&mut self, cx: &mut Context) {
+        if self.lanes.choose_main(cx) {
             cx.inbox_mut().push_up(self.id());
             cx.notify_change();
         }
@@ -166,17 +172,18 @@ impl Peer {
 
         // The application sees only the main lane go down. The end of another shows as a reconnect, if it lost anything.
         let has_peer_left = matches!(reason, Some(DownReason::Left(_)));
-        if index == cx.main_lane() {
+        if self.lanes.clear_main(index) {
             cx.inbox_mut().push_down(self.id());
             cx.notify_change();
         } else if has_messages_at_risk && !is_stopping && self.is_member() {
-            self.restart_session(cx.main_lane(), Loss::Lane(index), cx, now);
+            self.restart_session(self.lanes.main(cx), Loss::Lane(index), cx, now);
         } else if was_peers_main && !is_stopping && !has_peer_left {
             self.report_reconnect(0, cx); // M-10: the peer has more shards, and one of them has reported this.
         }
         if let Some(link) = next_link {
             self.handle_up(index, link, cx, now);
         }
+        self.choose_main_lane(cx);
     }
 
     /// Discards the items of a session whose link has ended, and counts those that a drain has thereby lost.

@@ -51,6 +51,8 @@ pub(crate) struct Inbox {
     /// The number of urgent items that were served in a row.
     urgent_streak: u32,
     len: usize,
+    /// The peers with a class that holds its requests back.
+    holding: Vec<ReplicaId>,
     /// Whether the application has dropped its receiver.
     is_closed: bool,
 }
@@ -59,6 +61,39 @@ impl Inbox {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// Returns the number of entries, including those that are held back.
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Holds back the peer's next request of `class`, and the entries that must not pass it. They keep their credit.
+    pub(crate) fn hold_requests(&mut self, id: ReplicaId, class: Class) {
+        let Some(peer) = self.peers.get_mut(usize::from(id.0)) else { return };
+        peer.classes[class as usize].holds_requests = true;
+        if !self.holding.contains(&id) {
+            self.holding.push(id);
+        }
+    }
+
+    /// Ends the hold of each peer for which `may_release` returns `true`. Returns whether there was one.
+    #[inline]
+    pub(crate) fn release_requests(&mut self, may_release: impl Fn(ReplicaId) -> bool) -> bool {
+        let count = self.holding.len();
+        while let Some(position) = self.holding.iter().position(|&id| may_release(id)) {
+            let id = self.holding.swap_remove(position);
+            let peer = &mut self.peers[usize::from(id.0)];
+            for class in &mut peer.classes {
+                class.holds_requests = false;
+            }
+            if !std::mem::replace(&mut peer.has_turn, true) {
+                self.turns.push_back(id);
+            }
+            self.add_urgent_turn(id);
+        }
+        self.holding.len() < count
     }
 
     #[inline]
@@ -188,6 +223,8 @@ struct PeerInbox {
 struct ClassInbox {
     items: VecDeque<Arrival>,
     taken: u64,
+    /// Whether the class stops at its first request.
+    holds_requests: bool,
 }
 
 #[derive(Debug)]
@@ -215,11 +252,12 @@ impl PeerInbox {
         is_redundant && self.events.pop_back().is_some()
     }
 
-    /// Returns whether an item of `class` precedes the next event.
+    /// Returns whether an item of `class` precedes the next event, and is not held back.
     #[inline]
     fn has(&self, class: Class) -> bool {
-        let ClassInbox { items, taken } = &self.classes[class as usize];
-        !items.is_empty() && self.events.front().is_none_or(|event| *taken < event.position[class as usize])
+        let ClassInbox { items, taken, holds_requests } = &self.classes[class as usize];
+        items.front().is_some_and(|first| !*holds_requests || first.request.is_none())
+            && self.events.front().is_none_or(|event| *taken < event.position[class as usize])
     }
 
     /// Chooses the entry for this peer's ordinary turn.
@@ -235,7 +273,8 @@ impl PeerInbox {
         } else if self.has(Class::Urgent) {
             Some(Next::Item(Class::Urgent))
         } else {
-            (!self.events.is_empty()).then_some(Next::Event)
+            let taken = self.classes.each_ref().map(|class| class.taken);
+            self.events.front().is_some_and(|event| event.position == taken).then_some(Next::Event)
         }
     }
 
@@ -304,6 +343,27 @@ mod tests {
     #[test]
     fn link_events_keep_their_place() {
         assert_eq!(order("+bo-+ou", ""), "+ob-+uo");
+    }
+
+    #[test]
+    fn held_request_stops_only_its_class_and_later_link_events() {
+        let peer = ReplicaId(0);
+        let mut inbox = Inbox::default();
+        let request = Some(Token::new(1, peer));
+        fill(&mut inbox, 0, "b");
+        inbox.push(
+            peer,
+            Arrival { payload: Bytes::new(), request, mode: Mode::Single, class: Class::Bulk, lane: 0 },
+        );
+        fill(&mut inbox, 0, "bou-");
+        fill(&mut inbox, 1, "b");
+        inbox.hold_requests(peer, Class::Bulk);
+        assert_eq!(std::iter::from_fn(|| inbox.pop()).count(), 4);
+        assert!(!inbox.release_requests(|_| false) && inbox.pop().is_none());
+
+        assert!(inbox.release_requests(|_| true));
+        assert!(matches!(inbox.pop(), Some((_, Entry::Item(arrival))) if arrival.request == request));
+        assert!(matches!([inbox.pop(), inbox.pop()], [Some((_, Entry::Item(_))), Some((_, Entry::Down))]));
     }
 
     #[test]

@@ -9,5 +9,5 @@ mod transmitter;
 
 pub(crate) use outbox::{Framing, Outbox, QueueId};
 pub(crate) use pacer::Pacer;
-pub(crate) use queue::{Admission, PeerLimits, Queue, Queued};
+pub(crate) use queue::{Admission, PeerLimits, QUEUE_MAX, Queue, Queued};
 pub(crate) use transmitter::Transmitter;

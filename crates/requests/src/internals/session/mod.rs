@@ -189,6 +189,20 @@ impl Session {
         self.receipts.has_carried_message = true;
     }
 
+    /// Makes this the session of the main lane. The next status says so.
+    pub(crate) fn set_main_lane(&mut self) {
+        if !self.is_main_lane {
+            self.is_main_lane = true;
+            self.announced = None;
+        }
+    }
+
+    /// Returns whether a shard of the peer has this lane as its main lane.
+    #[inline]
+    pub(crate) fn is_peers_main_lane(&self) -> bool {
+        self.remote.extension().is_some_and(|extension| extension.is_main_lane)
+    }
+
     /// Continues on the link that has replaced the current one. The next status shows the peer any gap.
     pub(crate) fn renew(&mut self, next: Transmitter, cx: &mut Context) {
         self.transmitter.renew(next, cx);

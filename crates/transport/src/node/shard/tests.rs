@@ -144,7 +144,8 @@ fn shard() -> (Shard<InstantDriver>, Arc<SharedLink<FullSocket>>, Arc<[Barrier; 
         outbound: Outbound::new(sending, LIMITS),
     };
     let (address, place) = (open.socket.peer_address(), LinkOwner::new(LinkId(1), 0));
-    let link = OwnedLink::new(open, address, place, Activity::new(0), mailboxes, now);
+    let link =
+        OwnedLink::new(open, address, place, Activity::new(0), move |owner| mailboxes.send_flush(owner), now);
     let shared_link = Arc::clone(&link.shared);
     shard.insert(link);
     (shard, shared_link, barriers)
@@ -240,6 +241,10 @@ fn the_driver_holds_no_batch_while_the_embedder_runs() {
     }
 }
 
+fn is_idle(shard: &Shard<InstantDriver>) -> bool {
+    !shard.driver.is_busy() && shard.time_until_work(shard.driver.now()).is_none()
+}
+
 #[test]
 fn write_queued_leaves_no_work_for_a_poll() {
     let (mut shard, link, _) = shard();
@@ -247,7 +252,8 @@ fn write_queued_leaves_no_work_for_a_poll() {
     link.outbound.queue(&prepare(), "").unwrap();
     assert_eq!(shard.timeout(), Some(Duration::ZERO));
     shard.write_queued();
-    assert_eq!((link.outbound.stats().written_frames, shard.timeout()), (1, None));
+    assert_eq!(link.outbound.stats().written_frames, 1);
+    assert!(is_idle(&shard));
 }
 
 /// Control acts on some commands only in its next tick.
@@ -259,7 +265,7 @@ fn write_queued_asks_for_a_poll_after_any_other_command() {
     shard.write_queued();
     assert_eq!(shard.timeout(), Some(Duration::ZERO));
     assert!(shard.poll(Some(Duration::ZERO)).unwrap().next().is_none());
-    assert_eq!(shard.timeout(), None);
+    assert!(is_idle(&shard));
 }
 
 /// C-1: the embedder runs after `write_queued` too.

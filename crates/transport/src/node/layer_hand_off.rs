@@ -1,0 +1,58 @@
+//! [`LayerHandOff`]: takes the message layers of all shards through the steps that precede the export of their links.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::shared::Shared;
+use crate::driver::Socket;
+
+/// Dropping this ends the layers' pause, so keep it until the links have been exported.
+///
+/// On a node without a `ShardHost`, every step is over at once.
+pub(super) struct LayerHandOff<S: Socket> {
+    shared: Arc<Shared<S>>,
+}
+
+impl<S: Socket> LayerHandOff<S> {
+    /// Asks the layers to drain until `deadline` at most. Returns `None` if another hand-off is in progress.
+    pub(super) fn begin(shared: &Arc<Shared<S>>, deadline: Instant) -> Option<Self> {
+        if !shared.layer.begin_hand_off(deadline) {
+            return None;
+        }
+        let hand_off = Self { shared: Arc::clone(shared) };
+        if shared.layer.is_handing_off() {
+            hand_off.wake_shards();
+        }
+        Some(hand_off)
+    }
+
+    /// Returns whether every layer has finished the current step, or a shutdown has begun.
+    pub(super) fn is_step_over(&self) -> bool {
+        self.shared.layer.is_step_over() || self.shared.lifecycle.is_stopping()
+    }
+
+    /// Asks the layers to prepare their links, which cannot be undone. Returns `false` if a shutdown came first.
+    pub(super) fn begin_export(&self) -> bool {
+        if self.shared.lifecycle.is_stopping() || !self.shared.layer.begin_export() {
+            return false;
+        }
+        if self.shared.layer.is_handing_off() {
+            self.wake_shards();
+        }
+        true
+    }
+
+    fn wake_shards(&self) {
+        for shard in 0..self.shared.mailboxes.shard_count() {
+            self.shared.mailboxes.wake(shard);
+        }
+    }
+}
+
+impl<S: Socket> Drop for LayerHandOff<S> {
+    fn drop(&mut self) {
+        if self.shared.layer.end_hand_off() {
+            self.wake_shards();
+        }
+    }
+}

@@ -604,9 +604,9 @@ void replink_node_free(struct ReplinkNode *node);
 int32_t replink_shard_fd(const struct ReplinkShard *shard);
 
 /**
- * Returns the time until the shard's next timer in milliseconds, as a timeout for `epoll_wait`, or -1 if
- * there is none. Call it from the polling thread. Returns 0 if the shard has failed, so that the next poll
- * reports the error.
+ * Returns how many milliseconds the caller may wait on the shard's descriptor, as a timeout for `epoll_wait`.
+ * Call it from the polling thread, before every wait. It is never negative, because even an idle shard must be
+ * polled now and then. Returns 0 if the shard has failed, so that the next poll reports the error.
  */
 int32_t replink_shard_timeout(const struct ReplinkShard *shard);
 

@@ -18,6 +18,9 @@ use replink_tests::skip::skipped;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::node::{Node, NodeOptions, Shard};
 
+/// Link settings under which no heartbeat or idle poll hides a lost wake-up.
+const NO_TIMERS: &str = "heartbeat_interval = \"0s\"\nheartbeat_timeout = \"24h\"\n";
+
 /// An embedder's event loop over the shards of several nodes. It waits on their descriptors and timeouts, and
 /// polls them without blocking.
 struct OuterLoop {
@@ -63,8 +66,7 @@ impl OuterLoop {
 fn shards_run_in_an_external_event_loop() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(3, "");
-        // Without heartbeats, no timer wakes an idle shard and hides a lost wake-up.
-        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\n");
+        let link = format!("{FAST_RECONNECT}{NO_TIMERS}");
         let mut replicas = start_all(&fixture, AUTH, &link, 2);
         let mut outer = OuterLoop::new(&replicas);
         while !replicas.iter().all(|replica| replica.ups().count() == 2) {
@@ -109,7 +111,7 @@ fn shards_run_in_an_external_event_loop() {
 fn shard_descriptor_is_readable_only_when_there_is_work() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
-        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\n");
+        let link = format!("{FAST_RECONNECT}{NO_TIMERS}");
         let mut replicas = start_all(&fixture, AUTH, &link, 1);
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
         // Wait until both are idle, apart from the occasional check that the peer's host is alive.
@@ -127,13 +129,115 @@ fn shard_descriptor_is_readable_only_when_there_is_work() {
                 _ => replicas[0].handle().reload(fixture.config(AUTH, &link)).unwrap(),
             }
             // Loopback delivery is not always immediate.
-            let mut poll = outer_poll(&replicas[0]);
+            let mut poll = outer_poll(&replicas[0].shards[0]);
             wait_for(&mut poll.0, &mut poll.1, Some(Duration::from_secs(120)));
             assert!(readable(&replicas[0]), "after {what}");
             poll_until(&mut replicas[..1], "the shard is idle again", |one| !readable(&one[0]));
         }
         assert_eq!(replicas[0].frames().count(), 1);
         assert_eq!(replicas[0].count(|seen| matches!(seen, Seen::Reloaded)), 1);
+    });
+}
+
+/// A call that an outer event loop makes between a poll and its wait.
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    BorrowDescriptor,
+    ReadTimeout,
+    WriteQueued,
+    QueueFrame,
+}
+
+/// Returns every order of `calls`.
+fn orders(calls: &[Call]) -> Vec<Vec<Call>> {
+    let Some((&first, rest)) = calls.split_first() else { return vec![Vec::new()] };
+    let mut all = Vec::new();
+    for order in orders(rest) {
+        all.extend((0..=order.len()).map(|at| [&order[..at], &[first], &order[at..]].concat()));
+    }
+    all
+}
+
+/// Shard 1 owns the link, and has no timer of its own.
+#[test]
+fn frames_leave_and_arrive_in_any_order_of_calls() {
+    with_watchdog(|| {
+        for order in orders(&[Call::BorrowDescriptor, Call::ReadTimeout, Call::WriteQueued, Call::QueueFrame])
+        {
+            let fixture = ClusterFixture::new(2, "");
+            let mut replicas =
+                start_all(&fixture, AUTH, &format!("{FAST_RECONNECT}{NO_TIMERS}lanes = 2\n"), 2);
+            poll_until(&mut replicas, "the nodes are linked", |all| {
+                all.iter().all(|one| one.ups().count() == 2)
+            });
+            let (own, peer) = replicas.split_at_mut(1);
+            let own = &mut own[0];
+            // The descriptor is new in the first round, and in use in the second.
+            let mut outer = None;
+            for round in 1..=2 {
+                while own.shards[1].timeout() == Some(Duration::ZERO) {
+                    own.poll_shard(1, Duration::ZERO);
+                }
+                own.poll_shard(1, Duration::ZERO);
+                let mut timeout = None;
+                for call in &order {
+                    let shard = &mut own.shards[1];
+                    match call {
+                        Call::BorrowDescriptor => outer = outer.or_else(|| Some(outer_poll(shard))),
+                        Call::ReadTimeout => timeout = shard.timeout(),
+                        Call::WriteQueued => shard.write_queued(),
+                        Call::QueueFrame => shard.queue(ReplicaId(1), &prepare(0, 0), Bytes::new()).unwrap(),
+                    }
+                }
+                let (poll, events) = outer.as_mut().unwrap();
+                let mut run_once = |own: &mut Replica| {
+                    wait_for(poll, events, timeout);
+                    own.poll_shard(1, Duration::ZERO);
+                    timeout = own.shards[1].timeout();
+                };
+                while own.handle().stats().links.iter().any(|link| link.sent.queued_frames > 0) {
+                    run_once(own);
+                }
+                poll_until(peer, "the frame has left", |peer| peer[0].frames().count() == round);
+                peer[0].shards[1].send(ReplicaId(0), &prepare(1, 0), Bytes::new()).unwrap();
+                while own.frames().count() < round {
+                    run_once(own);
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn an_idle_shard_is_polled_before_it_counts_as_stalled() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(1, "");
+        let stall_limit = Duration::from_millis(200);
+        let mut replicas = start_all(&fixture, AUTH, "heartbeat_timeout = \"200ms\"\n", 2);
+        for shard in &mut replicas[0].shards {
+            while shard.poll(Some(Duration::ZERO)).unwrap().next().is_some() {}
+            assert!(shard.timeout().is_some_and(|timeout| timeout <= stall_limit / 4));
+            // A loop that wakes for other work reads the timeout again, which must not postpone the poll.
+            thread::sleep(stall_limit / 4);
+            assert_eq!(shard.timeout(), Some(Duration::ZERO));
+        }
+    });
+}
+
+#[test]
+fn a_shorter_stall_limit_wakes_an_idle_shard() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(1, "");
+        let mut replica = start_all(&fixture, AUTH, NO_TIMERS, 2).remove(0);
+        let (mut poll, mut events) = outer_poll(&replica.shards[1]);
+        while is_readable(&replica.shards[1]) || replica.shards[1].timeout() == Some(Duration::ZERO) {
+            replica.poll_shard(1, Duration::ZERO);
+        }
+        let timeout = replica.shards[1].timeout();
+        replica.handle().reload(fixture.config(AUTH, "")).unwrap();
+        replica.poll_shard(0, Duration::ZERO);
+        wait_for(&mut poll, &mut events, timeout);
+        assert!(!events.is_empty());
     });
 }
 
@@ -144,15 +248,19 @@ fn wait_for(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) {
     }
 }
 
-fn outer_poll(replica: &Replica) -> (Poll, Events) {
+fn outer_poll(shard: &Shard) -> (Poll, Events) {
     let poll = Poll::new().unwrap();
-    let fd = replica.shards[0].as_raw_fd();
+    let fd = shard.as_raw_fd();
     poll.registry().register(&mut SourceFd(&fd), Token(0), Interest::READABLE).unwrap();
     (poll, Events::with_capacity(1))
 }
 
 fn readable(replica: &Replica) -> bool {
-    let (mut poll, mut events) = outer_poll(replica);
+    is_readable(&replica.shards[0])
+}
+
+fn is_readable(shard: &Shard) -> bool {
+    let (mut poll, mut events) = outer_poll(shard);
     poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
     !events.is_empty()
 }

@@ -108,6 +108,30 @@ fn null_pointers_return_errors() {
     }
 }
 
+/// A replica without peers has no timer, but the health checks need its polls.
+#[test]
+fn an_idle_shard_has_a_timeout_on_every_driver() {
+    unsafe extern "C" fn ignore(_: *mut c_void, _: *const ReplinkEvent) -> i32 {
+        0
+    }
+    let (alone, _peer) = TEXT.rsplit_once("[[cluster.nodes]]").unwrap();
+    for driver in ["auto", "poll"] {
+        let (shard, handle) =
+            start(&format!("{alone}[cluster.link]\ndriver = '{driver}'\nheartbeat_timeout = '40s'\n"));
+        // SAFETY: all pointers are valid, and each object is freed once.
+        unsafe {
+            assert!(replink_shard_fd(shard) >= 0);
+            while replink_shard_timeout(shard) == 0 {
+                assert_eq!(replink_shard_poll(shard, 0, Some(ignore), null_mut()), ReplinkStatus::Ok);
+            }
+            let timeout = replink_shard_timeout(shard);
+            assert!((0..=10_000).contains(&timeout), "{driver}: {timeout}");
+            replink_handle_free(handle);
+            assert_eq!(replink_shard_free(shard), ReplinkStatus::Ok);
+        }
+    }
+}
+
 #[test]
 fn errors_have_descriptive_messages() {
     let (status, message) = parse(&TEXT.replace("32 bytes or more", "short")).unwrap_err();

@@ -14,6 +14,7 @@ mod hand_off;
 mod key_migration;
 mod link_moves;
 mod liveness;
+mod membership;
 mod mesh;
 mod placement;
 mod pollers;

@@ -1,4 +1,4 @@
-//! Tests of `Cluster` itself that need virtual time. They are here because this test binary already builds turmoil.
+//! Tests of `Cluster` itself that need virtual time.
 
 mod ledger;
 mod receiver;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use replink_tokio::{Bytes, ClusterOptions, CommittedRoster, Member, ReplicaId, Role};
 
-use crate::simulation::{AN_INQUIRY, PORT, Simulation, file, keys_only, voter};
-use crate::site::{Site, as_standby, founder, options, pair_secrets, roster_of};
+use super::simulation::{AN_INQUIRY, PORT, Simulation, file, keys_only, voter};
+use super::site::{Site, as_standby, founder, options, pair_secrets, roster_of};
 
 const VOTERS: [&str; 3] = ["a", "b", "c"];
 

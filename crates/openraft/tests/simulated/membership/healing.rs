@@ -6,8 +6,8 @@ use replink_tokio::turmoil::start_cluster;
 use replink_tokio::{Bytes, CommittedRoster, Raw, Received, ReplicaId, Standing};
 use tokio::time::{sleep, timeout};
 
-use crate::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter};
-use crate::world::World;
+use super::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter};
+use super::world::World;
 
 /// A message of the toy log that changes nothing.
 const NO_ENTRIES: &str = r#"[null, {"Stored": 0}]"#;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use replink_tokio::{ReplicaId, Role};
 
-use crate::log::Disk;
-use crate::simulation::{AN_INQUIRY, Simulation, address, keys_only, voter};
-use crate::world::{World, promote};
+use super::log::Disk;
+use super::simulation::{AN_INQUIRY, Simulation, address, keys_only, voter};
+use super::world::{World, promote};
 
 const FOUNDERS: [(u8, &str); 3] = [(1, "a"), (2, "b"), (3, "c")];
 const HOSTS: [&str; 3] = ["a", "b", "c"];

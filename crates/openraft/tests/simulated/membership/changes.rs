@@ -12,8 +12,8 @@ use replink_tokio::{
 };
 use tokio::time::sleep;
 
-use crate::simulation::{A_FEW_RECONNECTS, AN_INQUIRY, Simulation, address, keys_only, shared_key, voter};
-use crate::site::{Site, add_pair_secrets, as_standby, founder, options, pair_secrets, roster_of};
+use super::simulation::{A_FEW_RECONNECTS, AN_INQUIRY, Simulation, address, keys_only, shared_key, voter};
+use super::site::{Site, add_pair_secrets, as_standby, founder, options, pair_secrets, roster_of};
 
 #[test]
 fn joiners_link_although_no_join_is_known_to_be_committed() {

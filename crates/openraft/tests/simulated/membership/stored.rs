@@ -2,7 +2,7 @@
 
 use replink_tokio::{CommittedRoster, HistoryId, Joined, Member, ReplicaId, Role};
 
-use crate::simulation::voter;
+use super::simulation::voter;
 
 /// Replicas have this text on their disks. Never change it.
 const STORED: &str = r#"{

@@ -17,7 +17,7 @@ use replink_tokio::{
 use tokio::runtime::Handle;
 use turmoil::Sim;
 
-use crate::simulation::{AN_INQUIRY, SimulatedCluster, Simulation, keys_only, voter, with_seeds};
+use super::simulation::{AN_INQUIRY, SimulatedCluster, Simulation, keys_only, voter, with_seeds};
 
 /// The host of each id, unless a test says otherwise.
 pub(crate) const HOSTS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];

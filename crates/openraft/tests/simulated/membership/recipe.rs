@@ -11,8 +11,8 @@ use replink_tokio::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::log::Log;
-use crate::simulation::{SimulatedCluster as Cluster, SimulatedListener as TcpListener};
+use super::log::Log;
+use super::simulation::{SimulatedCluster as Cluster, SimulatedListener as TcpListener};
 
 /// How a replica became a member. It is stored with the log, so that neither is lost without the other.
 #[derive(Serialize, Deserialize)]
@@ -119,6 +119,6 @@ fn the_manual_shows_this_code() {
     let start = source.find("/// How a replica became").unwrap();
     let end = source.find("\n#[test]").unwrap();
     let recipe = source[start..end].replace("pub(crate) ", "");
-    let manual = include_str!("../../../../docs/membership.md");
+    let manual = include_str!("../../../../../docs/membership.md");
     assert!(manual.contains(&format!("\n{recipe}```\n")), "docs/membership.md shows other code");
 }

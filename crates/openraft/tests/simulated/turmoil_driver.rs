@@ -1,5 +1,4 @@
-//! Nodes on `replink-tokio`'s turmoil driver. The tests are here so that a plain `cargo test` does not build
-//! turmoil.
+//! Nodes on `replink-tokio`'s turmoil driver.
 
 use std::cell::RefCell;
 use std::fmt::Write;

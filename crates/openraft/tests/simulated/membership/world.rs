@@ -10,9 +10,9 @@ use replink_tokio::transport::node::MembershipStats;
 use replink_tokio::{CommittedRoster, Config, HistoryId, Member, ReplicaId, Role};
 use turmoil::Sim;
 
-use crate::log::{Disk, Log};
-use crate::recipe::{Identity, found, run};
-use crate::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter, with_seeds};
+use super::log::{Disk, Log};
+use super::recipe::{Identity, found, run};
+use super::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter, with_seeds};
 
 pub(crate) struct World {
     pub(crate) sim: Sim<'static>,

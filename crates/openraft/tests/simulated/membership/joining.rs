@@ -6,12 +6,12 @@ use replink_tokio::transport::handshake::Secret;
 use replink_tokio::turmoil::{join, start_cluster};
 use replink_tokio::{CommittedRoster, Config, Join, JoinError, Raw, Received, ReplicaId};
 
-use crate::log::{Disk, Log};
-use crate::recipe::run;
-use crate::simulation::{
+use super::log::{Disk, Log};
+use super::recipe::run;
+use super::simulation::{
     A_FEW_RECONNECTS, AN_INQUIRY, SimulatedListener, Simulation, address, file, keys_only, voter,
 };
-use crate::world::World;
+use super::world::World;
 
 #[test]
 fn replicas_that_join_at_once_through_any_member_get_different_ids() {

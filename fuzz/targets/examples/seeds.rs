@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::Path;
 
+use replink_tests::vectors::unhex;
 use serde_json::Value;
 
 #[path = "seeds/config.rs"]
@@ -68,7 +69,7 @@ fn acceptor(vectors: &[Value]) -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for vector in vectors {
         let node = Node { replica: number(vector, "acceptor") as u8, ..Node::of(vector) };
-        let [hello, finish] = ["hello", "finish"].map(|name| raw(&unhex(&vector[name])));
+        let [hello, finish] = ["hello", "finish"].map(|name| raw(&bytes_of(&vector[name])));
         for switches in [1, 2] {
             let knobs = Node { switches: node.switches | switches, ..node }.knobs();
             let mut seed = [&knobs[..], &[0, 0], &hello].concat();
@@ -291,19 +292,19 @@ fn pooled(index: u8, changes: &[&[u8]]) -> Vec<u8> {
 /// Returns every header in a test vector.
 fn frames(vector: &Value) -> Vec<Vec<u8>> {
     let named = ["hello", "challenge", "finish", "reject_busy", "goodbye"];
-    let mut frames: Vec<_> = named.iter().filter_map(|name| vector.get(name)).map(unhex).collect();
+    let mut frames: Vec<_> = named.iter().filter_map(|name| vector.get(name)).map(bytes_of).collect();
     // Some plaintexts start with a header. The sealed records serve as arbitrary bytes.
     for record in vector.get("records").and_then(Value::as_array).into_iter().flatten() {
-        for part in ["plaintext", "record"].map(|part| unhex(&record[part])) {
+        for part in ["plaintext", "record"].map(|part| bytes_of(&record[part])) {
             frames.extend(part.first_chunk::<256>().map(|frame| frame.to_vec()));
         }
     }
     frames
 }
 
-fn unhex(text: &Value) -> Vec<u8> {
-    let text = text.as_str().expect("hexadecimal text");
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("a byte")).collect()
+/// Returns the bytes of a field of a test vector.
+fn bytes_of(field: &Value) -> Vec<u8> {
+    unhex(field.as_str().expect("hexadecimal text"))
 }
 
 /// Writes each seed to a file named by its hash, as libFuzzer does.

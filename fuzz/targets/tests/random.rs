@@ -8,6 +8,8 @@
 use std::env;
 use std::time::{Duration, Instant};
 
+use replink_tests::random::Random;
+
 #[path = "replay/support.rs"]
 mod support;
 
@@ -55,9 +57,10 @@ fn every_target_passes_on_random_mutations() {
         }
         let pool = inputs(target).concat();
         let deadline = Instant::now() + Duration::from_secs(seconds);
+        let mut random = Random::new(seed);
         let mut count = 0;
         while count < INPUTS_MAX && Instant::now() < deadline {
-            let input = mutate(&pool, &mut Random::new(seed, count));
+            let input = mutate(&pool, &mut random);
             let _report = FailureReport { target, seed, input: &input };
             run(&input);
             count += 1;
@@ -94,7 +97,7 @@ fn mutate(pool: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
         let from = random.below(input.len() + 1);
         let to = (from + 1 + random.below(16)).min(input.len());
         match random.below(7) {
-            0 if from < to => input[from] = random.byte(),
+            0 if from < to => input[from] = random.number() as u8,
             1 if from < to => input[from] ^= 1 << random.below(8),
             2 if from < to => input[from] = [0, 1, 6, 42, 127, 128, 254, 255][random.below(8)],
             3 => drop(input.drain(from..to)),
@@ -115,36 +118,4 @@ fn mutate(pool: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     }
     input.truncate(LEN_MAX);
     input
-}
-
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn new(seed: u64, number: u64) -> Self {
-        let mut random = Self(seed.wrapping_mul(0xd6e8_feb8_6659_fd93) ^ number);
-        random.number();
-        random
-    }
-
-    fn number(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// Returns a number in `0..limit`. `limit` must not be 0.
-    fn below(&mut self, limit: usize) -> usize {
-        (self.number() % limit as u64) as usize
-    }
-
-    fn byte(&mut self) -> u8 {
-        self.number() as u8
-    }
-
-    fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len).map(|_| self.byte()).collect()
-    }
 }

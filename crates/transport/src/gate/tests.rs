@@ -338,20 +338,10 @@ mod model {
 
     use std::collections::BTreeSet;
 
+    use rand::rngs::Xoshiro256PlusPlus;
+    use rand::{RngExt, SeedableRng};
+
     use super::*;
-
-    struct Random(u64);
-
-    impl Random {
-        /// `SplitMix64`.
-        fn below(&mut self, bound: u32) -> u32 {
-            self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut mixed = self.0;
-            mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            u32::try_from((mixed ^ (mixed >> 31)) % u64::from(bound)).expect("below a u32")
-        }
-    }
 
     /// The limits and the pending connections, with no derived counters.
     struct Model {
@@ -430,7 +420,7 @@ mod model {
     }
 
     fn run(seed: u64) {
-        let mut random = Random(seed);
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut now = Instant::now();
         let pool: Vec<IpAddr> = (0..24)
             .map(|number| match number % 3 {
@@ -445,10 +435,10 @@ mod model {
         let mut settled = true;
         for step in 0..400 {
             let context = format!("seed {seed}, step {step}");
-            now += Duration::from_millis(random.below(400).into());
-            match random.below(100) {
+            now += Duration::from_millis(random.random_range(0..400));
+            match random.random_range(0..100) {
                 0..60 => {
-                    let address = pool[random.below(24) as usize];
+                    let address = pool[random.random_range(0..pool.len())];
                     let own = model.roster.contains(&address) && model.count(address) < model.reserved();
                     let expected = model.admits(address);
                     let admitted = gate.admit(address, now);
@@ -461,7 +451,7 @@ mod model {
                     }
                 }
                 60..80 if !model.open.is_empty() => {
-                    let index = random.below(model.total()) as usize;
+                    let index = random.random_range(0..model.open.len());
                     gate.release(model.open.swap_remove(index).0);
                 }
                 80..95 => {
@@ -470,14 +460,14 @@ mod model {
                     }
                 }
                 95..98 => {
-                    let size = random.below(6);
-                    model.roster = (0..size).map(|_| pool[random.below(24) as usize]).collect();
+                    let size = random.random_range(0..6);
+                    model.roster = (0..size).map(|_| pool[random.random_range(0..pool.len())]).collect();
                     gate.replace_roster(model.roster.clone());
                     settled = false;
                 }
                 98.. => {
-                    model.max_pending = 1 + random.below(32);
-                    model.per_address = 1 + random.below(model.max_pending);
+                    model.max_pending = random.random_range(1..=32);
+                    model.per_address = random.random_range(1..=model.max_pending);
                     gate.replace_terms(terms(model.max_pending, model.per_address));
                     settled = false;
                 }

@@ -1,6 +1,8 @@
 //! Tests that secrets never appear in output, and that suspicious secrets raise warnings.
 
 use crate::support::{Fake, FakeFile, SECRET, text, warnings};
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt, SeedableRng};
 use replink_transport::config::{Config, ConfigErrors, SecretSource};
 
 /// A match of this many bytes counts as a leak. Shorter matches could be coincidence.
@@ -187,14 +189,8 @@ fn damage_neither_panics_nor_shows_a_secret() {
     );
     let link = "sealed = \"off\"\nmax_frame_size = \"1MiB\"\nheartbeat_interval = \"1s\"";
     let complete_file = text("replica_id = 0\nlisten = \"[::]:7400\"", &auth, link, "role = \"voter\"");
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut random = |below: usize| {
-        // xorshift64
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        usize::try_from(state % below as u64).expect("below a usize")
-    };
+    let mut generator = Xoshiro256PlusPlus::seed_from_u64(1);
+    let mut random = |below: usize| generator.random_range(0..below);
     let pieces = [
         "\"", "'", "\n", "=", ".", "[", "]", "{", "}", ",", "#", "\\", "\"\"\"", "0", "-", "é", "\u{0}", "[[",
     ];

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use replink_tests::random::Random;
 use rustix::process::Signal;
 
 use super::membership::remove;
@@ -30,7 +31,7 @@ struct Churn {
     secrets: String,
     /// The file of the present key, and then the file for the next one.
     key_files: [&'static str; 2],
-    random: u64,
+    random: Random,
 }
 
 impl Churn {
@@ -44,15 +45,8 @@ impl Churn {
             next_id: 3,
             secrets: super::membership::KEY.to_owned(),
             key_files: ["cluster.key", "next.key"],
-            random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
+            random: Random::new(seed),
         }
-    }
-
-    fn draw(&mut self, below: usize) -> usize {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        usize::try_from((self.random >> 11) % below as u64).unwrap()
     }
 
     fn ids(&self) -> Vec<u8> {
@@ -63,8 +57,9 @@ impl Churn {
     fn run_round(&mut self) {
         let mut faults = vec![Fault::Kill, Fault::Wipe, Fault::WipeInOutage, Fault::Replace, Fault::Rotate];
         while !faults.is_empty() {
-            let fault = faults.swap_remove(self.draw(faults.len()));
-            let id = if self.draw(2) == 0 { self.cluster.leader() } else { self.ids()[self.draw(3)] };
+            let fault = faults.swap_remove(self.random.below(faults.len()));
+            let id =
+                if self.random.once_in(2) { self.cluster.leader() } else { self.ids()[self.random.below(3)] };
             println!("{fault:?} for replica {id}");
             self.inject(fault, id);
             self.load.update_addresses(&self.cluster);

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use replink_tests::children::Guard;
+use replink_tests::random::Random;
 use rustix::process::Signal;
 
 use super::{Cluster, Load, TIMEOUT, exclusive, request, wait_for};
@@ -265,13 +266,8 @@ fn everything_for_minutes() {
     println!("REPLICATED_KV_SEED={seed} REPLICATED_KV_SECONDS={seconds}");
     let mut cluster = Cluster::start(5);
     let load = Load::start(&cluster);
-    let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut draw = |below: u64| {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        u8::try_from((random >> 11) % below).unwrap()
-    };
+    let mut random = Random::new(seed);
+    let mut draw = |below| u8::try_from(random.below(below)).unwrap();
     let deadline = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < deadline {
         let id = if draw(2) == 0 { cluster.leader() } else { draw(5) };

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use replink_tests::random::Random;
+
 use super::{
     Action, Cluster, Failure, History, Operation, Outcome, Response, TIMEOUT, Verdict, check, request,
     wait_for,
@@ -96,26 +98,15 @@ fn run(
     stop: &AtomicBool,
     values: &AtomicU64,
 ) {
-    // Each client has its own xorshift generator with a fixed seed.
-    let mut random = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(client + 1);
-    let mut draw = |below: u64| {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        (random >> 11) % below
-    };
+    let mut random = Random::new(client);
     while !stop.load(Ordering::Relaxed) {
-        let key = draw(KEYS);
-        let action = match draw(10) {
+        let key = random.number() % KEYS;
+        let action = match random.below(10) {
             0..4 => Action::Put(values.fetch_add(1, Ordering::Relaxed)),
             4 => Action::Delete,
             _ => Action::Get,
         };
-        let address = {
-            let addresses = addresses.lock().unwrap_or_else(PoisonError::into_inner);
-            let chosen = draw(addresses.len() as u64);
-            addresses[usize::try_from(chosen).unwrap()]
-        };
+        let address = random.pick(&addresses.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some(operation) = perform(address, key, action) {
             history.add(operation);
         }

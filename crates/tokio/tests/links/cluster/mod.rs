@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use replink_requests::{Answers, Commands, RequestFrame, Route, Unsent};
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT};
+use replink_tests::random::Random;
 use replink_tests::watchdog::with_watchdog;
 use replink_tokio::{
     Bytes, Cluster, ClusterOptions, Codec, CodecError, Config, ErrorKind, Incoming, Raw, Received, ReplicaId,
@@ -669,12 +670,10 @@ fn arbitrary_frames_from_a_peer_do_not_stop_the_cluster() {
     run(|| async {
         let (_fixture, [(a, _a), (b, incoming), (c, _c)]) = connected("", |options| options).await;
         tokio::spawn(echo(incoming));
-        let (handle, mut state) = (a.handle().unwrap(), 1_u64);
+        let handle = a.handle().unwrap();
+        let mut random = Random::new(1);
         // Small values are the ones that select frame types and give plausible lengths.
-        let mut byte = || {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            [0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 2, 3, 4, 9, 255][(state >> 60) as usize]
-        };
+        let mut byte = || random.pick(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 2, 3, 4, 9, 255]);
         let sender = handle.sender(B, 0).unwrap();
         for number in 0..20_000 {
             let body: Vec<u8> = (0..number % 70).map(|_| byte()).collect();

@@ -422,12 +422,8 @@ fn ticket_contents_are_redacted() {
     let ticket = TicketIssuer::new(NONCE).issue(halves, &local(0), &ring(&[SECRET]), &BINDING).unwrap();
     assert_eq!(format!("{ticket:?}"), "Ticket(redacted)");
     assert_eq!(format!("{ticket:#?}"), "Ticket(redacted)");
-    assert!(!format!("{BINDING:?}").contains("112"), "the payload must not be shown");
-    let keys = [&ticket.bytes()[80..144], &ticket.bytes()[160..224]].concat();
+    assert_eq!(format!("{BINDING:?}"), "TicketBinding(redacted)");
     let (receiving, sending) = outcome(ticket.bytes(), &terms(local(0)), LinkKind::V2).unwrap();
-    for text in [format!("{receiving:?}"), format!("{sending:?}")] {
-        for window in keys.windows(4) {
-            assert!(!text.contains(&format!("{window:?}")));
-        }
-    }
+    assert_eq!(format!("{receiving:?}"), format!("Receiving {{ peer: {:?}, .. }}", receiving.peer()));
+    assert_eq!(format!("{sending:?}"), format!("Sending {{ peer: {:?}, .. }}", sending.peer()));
 }

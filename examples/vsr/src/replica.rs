@@ -15,8 +15,8 @@ use crate::{GroupId, Kind, Message, Operation};
 /// The replicas of every group.
 pub const REPLICAS: [ReplicaId; 3] = [ReplicaId(0), ReplicaId(1), ReplicaId(2)];
 
-/// The ticks without a message from the primary after which a replica moves to the next view.
-const VIEW_TIMEOUT_TICKS: u32 = 10;
+/// The ticks without a heartbeat from the primary after which a replica moves to the next view.
+const VIEW_TIMEOUT_TICKS: u32 = 4;
 
 /// The most operations in a log. They take 8 MiB, which fits one frame with the default `max_frame_size`.
 const LOG_MAX: u32 = 1 << 20;

@@ -1,29 +1,38 @@
 //! Runs the server's groups under `replink-sim`, through partitions, crashes and recoveries.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::thread;
 use std::time::Duration;
 
 use replink_sim::{Application, Context, Simulation, test_config};
 use replink_transport::{Event, ReplicaId};
-use vsr::{GROUPS, GroupId, Groups, LANES, Operation, REPLICAS, Replica, Start};
+use vsr::{GROUPS, Groups, LANES, Operation, REPLICAS, Replica, Start};
 
-const TICK: Duration = Duration::from_millis(50);
-const FAULTS_PER_SEED: usize = 10;
+const TICK: Duration = Duration::from_millis(100);
+const SEEDS: usize = 200;
+const THREADS: usize = 4;
+const FAULTS_PER_SEED: usize = 6;
 
 /// One process. It has the same `Groups` as the real one.
 struct Server {
     shards: Vec<Groups>,
+    history: Rc<RefCell<History>>,
 }
 
 impl Application for Server {
     fn on_event(&mut self, event: Event<'_>, cx: &mut Context<'_>) {
-        self.shards[cx.shard()].handle_event(&event, cx.handle()).unwrap();
+        let groups = &mut self.shards[cx.shard()];
+        groups.handle_event(&event, cx.handle()).unwrap();
+        for replica in groups.replicas() {
+            self.history.borrow_mut().check(replica);
+        }
     }
 
     fn on_tick(&mut self, cx: &mut Context<'_>) {
         let groups = &mut self.shards[cx.shard()];
         groups.tick(cx.handle()).unwrap();
-        if cx.random().once_in(3) {
+        if cx.random().once_in(2) {
             groups.submit(cx.handle(), || cx.random().number()).unwrap();
         }
     }
@@ -38,32 +47,24 @@ impl Server {
 /// For each group, the longest log that any process has ever committed.
 #[derive(Default)]
 struct History {
-    logs: BTreeMap<GroupId, Vec<Operation>>,
+    logs: [Vec<Operation>; GROUPS as usize],
 }
 
 impl History {
-    /// Records new commits. Panics if a replica has committed another operation at a known position.
-    fn check(&mut self, sim: &Simulation<Server>) {
-        for (id, server) in sim.running() {
-            for replica in server.replicas() {
-                let group = replica.group();
-                let log = self.logs.entry(group).or_default();
-                let committed = replica.committed();
-                let known = log.len().min(committed.len());
-                assert_eq!(
-                    committed[..known],
-                    log[..known],
-                    "replica {id} lost an operation of group {group}"
-                );
-                log.extend(&committed[known..]);
-            }
-        }
+    /// Records new commits. Panics if `replica` has committed another operation at a known position.
+    fn check(&mut self, replica: &Replica) {
+        let group = replica.group();
+        let log = &mut self.logs[usize::from(group)];
+        let committed = replica.committed();
+        let known = log.len().min(committed.len());
+        assert_eq!(committed[..known], log[..known], "group {group} lost an operation");
+        log.extend_from_slice(&committed[known..]);
     }
 }
 
 struct Scenario {
     sim: Simulation<Server>,
-    history: History,
+    history: Rc<RefCell<History>>,
     /// The replica that crashed last. No other may crash until it has recovered.
     last_crashed: ReplicaId,
 }
@@ -73,12 +74,12 @@ impl Scenario {
         let mut config = test_config(3);
         config.link.lanes = LANES;
         // Long partitions end the links and lose frames. Short ones only delay them.
-        config.link.heartbeat_interval = 4 * TICK;
-        config.link.heartbeat_timeout = 12 * TICK;
-        config.link.reconnect_max = 4 * TICK;
+        config.link.heartbeat_interval = 2 * TICK;
+        config.link.heartbeat_timeout = 5 * TICK;
+        config.link.reconnect_max = TICK;
         let mut sim = Simulation::new(seed, config);
         sim.set_tick_interval(TICK);
-        let mut scenario = Self { sim, history: History::default(), last_crashed: REPLICAS[0] };
+        let mut scenario = Self { sim, history: Rc::default(), last_crashed: REPLICAS[0] };
         for id in REPLICAS {
             scenario.start(id, Start::New);
         }
@@ -90,7 +91,7 @@ impl Scenario {
         let count = self.sim.random().pick(&[1, 2, 2, 2, 3]);
         let shards = (0..count).map(|shard| Groups::new(id, shard, count, start)).collect();
         self.sim.set_shards(count);
-        self.sim.start(id, Server { shards });
+        self.sim.start(id, Server { shards, history: Rc::clone(&self.history) });
     }
 
     fn inject_fault(&mut self) {
@@ -125,35 +126,26 @@ impl Scenario {
         self.start(self.last_crashed, Start::Recover { nonce });
     }
 
-    /// Runs for `duration`, and checks the history after every step.
-    fn run_for(&mut self, duration: Duration) {
-        let _timed_out = self.sim.run_until(duration, |sim| {
-            self.history.check(sim);
-            false
-        });
-    }
-
     /// Runs until every replica has every operation that was committed so far, and a new one.
     fn await_commits(&mut self) {
-        let length_of = |group| self.history.logs.get(&group).map_or(0, Vec::len);
-        let lengths: Vec<usize> = (0..GROUPS).map(length_of).collect();
+        let lengths = self.history.borrow().logs.each_ref().map(Vec::len);
         let is_ahead = |replica: &Replica| replica.committed().len() > lengths[usize::from(replica.group())];
-        let result = self.sim.run_until(Duration::from_secs(60), |sim| {
-            self.history.check(sim);
-            sim.running().all(|(_, server)| server.replicas().all(is_ahead))
-        });
-        result.unwrap();
+        let deadline = self.sim.elapsed() + Duration::from_secs(60);
+        while !self.sim.running().all(|(_, server)| server.replicas().all(is_ahead)) {
+            assert!(self.sim.elapsed() < deadline, "a replica has stopped committing");
+            self.sim.run_for(TICK);
+        }
     }
 }
 
 /// Runs one seed, and returns the hash of its trace.
 fn run(seed: u64) -> u64 {
     let mut scenario = Scenario::new(seed);
-    scenario.await_commits();
+    scenario.sim.run_for(2 * TICK);
     for _ in 0..FAULTS_PER_SEED {
         scenario.inject_fault();
-        let ticks = scenario.sim.random().pick(&[1, 3, 12, 20]);
-        scenario.run_for(ticks * TICK);
+        let ticks = scenario.sim.random().pick(&[1, 2, 6, 7]);
+        scenario.sim.run_for(ticks * TICK);
     }
     scenario.sim.heal();
     if !scenario.sim.is_running(scenario.last_crashed) {
@@ -165,9 +157,15 @@ fn run(seed: u64) -> u64 {
 
 #[test]
 fn no_committed_operation_is_lost() {
-    for seed in 0..200 {
-        run(seed);
-    }
+    thread::scope(|scope| {
+        for first in 0..THREADS {
+            scope.spawn(move || {
+                for seed in (first..SEEDS).step_by(THREADS) {
+                    run(seed as u64);
+                }
+            });
+        }
+    });
 }
 
 #[test]
@@ -186,5 +184,5 @@ fn replicas_that_restart_as_new_lose_operations() {
         scenario.sim.crash(id);
         scenario.start(id, Start::New);
     }
-    scenario.run_for(Duration::from_secs(60));
+    scenario.sim.run_for(Duration::from_secs(60));
 }

@@ -58,7 +58,7 @@ pub(crate) fn event(event: &Event<'_>) -> io::Result<()> {
         Event::Up(up) => print(format_args!("uses lane {} to replica {}", up.peer.lane, up.peer.replica)),
         Event::Down(down) => {
             let Peer { replica, lane, .. } = down.peer;
-            print(format_args!("lost lane {lane} to replica {replica}: {}", down.reason))
+            print(format_args!("lane {lane} to replica {replica} is down: {}", down.reason))
         }
         Event::Rejected(refusal) => print(format_args!("{}", refusal.explanation)),
         Event::Warning(warning) => print(format_args!("{warning}")),

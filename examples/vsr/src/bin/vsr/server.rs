@@ -22,7 +22,7 @@ use crate::report::{self, Reporter};
 const SHARDS: usize = 2;
 
 /// The time between two ticks of the protocol.
-const TICK: Duration = Duration::from_millis(50);
+const TICK: Duration = Duration::from_millis(100);
 
 /// Runs the replica until a shard fails.
 pub(crate) fn run(
@@ -81,11 +81,12 @@ async fn drive(mut shard: Shard, groups: &RefCell<Groups>) -> Result<(), Failure
     let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
     while !shard.is_stopped() {
         shard.write_queued();
-        match shard.timeout() {
+        let wait_max = shard.timeout().unwrap_or(TICK);
+        if wait_max.is_zero() {
             // A busy shard must still let the thread's other tasks run.
-            Some(Duration::ZERO) => yield_now().await,
-            Some(wait_max) => timeout(wait_max, descriptor.read_ready()).await.unwrap_or(Ok(()))?,
-            None => descriptor.read_ready().await?,
+            yield_now().await;
+        } else if let Ok(result) = timeout(wait_max, descriptor.read_ready()).await {
+            result?;
         }
         // The runtime has done the waiting, so this poll must not block the thread.
         let mut events = shard.poll(Some(Duration::ZERO))?;

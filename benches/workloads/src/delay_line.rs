@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tun_rs::{DeviceBuilder, SyncDevice, VIRTIO_NET_HDR_LEN};
 
-use crate::testbed::exit_on_error;
+use crate::exit::exit_on_error;
 
 pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(50);
 

@@ -12,6 +12,7 @@
 
 mod contenders;
 mod delay_line;
+mod exit;
 mod job;
 mod meter;
 mod network;

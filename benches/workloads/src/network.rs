@@ -13,7 +13,14 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::geteuid;
 
 use crate::delay_line;
-use crate::testbed::End;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum End {
+    /// Sends the stream, leads the quorum, or makes the requests.
+    Sender,
+    /// All followers share this end, and therefore one core.
+    Receiver,
+}
 
 /// The token bucket on each end's device.
 const SHAPER: &str = "tbf rate 1000mbit burst 128kb latency 5ms";

@@ -2,23 +2,17 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::{io, process, thread};
+use std::{io, thread};
 
 use anyhow::{Result, anyhow};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 
+use crate::exit::exit_on_error;
+pub(crate) use crate::network::End;
 use crate::network::ShapedLink;
 
 const CALLING_THREAD: Pid = Pid::from_raw(0);
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
-    /// Sends the stream, leads the quorum, or makes the requests.
-    Sender,
-    /// All followers share this end, and therefore one core.
-    Receiver,
-}
 
 /// Gives each end a core, and an address on loopback or on a shaped link.
 #[derive(Clone)]
@@ -76,11 +70,4 @@ impl Testbed {
 /// Runs `task` on the current thread's runtime. An error ends the process.
 pub(crate) fn spawn_task(task: impl Future<Output = Result<()>> + Send + 'static) {
     tokio::spawn(async { exit_on_error(task.await) });
-}
-
-pub(crate) fn exit_on_error(result: Result<()>) {
-    if let Err(error) = result {
-        eprintln!("Error: {error:#}");
-        process::exit(1);
-    }
 }

@@ -1,12 +1,8 @@
 //! The [`Contender`] trait and the results that it returns.
 
-use std::error::Error;
 use std::time::Duration;
 
-use crate::{Counted, Window};
-
-/// The error returned when a measurement fails.
-pub type Failure = Box<dyn Error + Send + Sync>;
+use crate::{Counted, Failure, Window};
 
 /// A transport under measurement.
 ///

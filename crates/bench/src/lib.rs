@@ -15,6 +15,7 @@ mod compare;
 mod contender;
 mod counter;
 mod cpu_time;
+mod failure;
 mod frames;
 pub mod link;
 mod loopback;
@@ -25,7 +26,8 @@ mod run;
 mod threads;
 
 pub use compare::{Comparison, MEASURES, Plan, ROUNDS, compare};
-pub use contender::{Calls, Contender, Failure, Flow, Handshakes, RoundTrips};
+pub use contender::{Calls, Contender, Flow, Handshakes, RoundTrips};
+pub use failure::Failure;
 pub use link::{Driver, ReplicaLink};
 pub use placement::Placement;
 pub use ratio::Ratio;

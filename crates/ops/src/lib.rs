@@ -38,13 +38,12 @@ mod systemd;
 #[cfg(any(feature = "reload", feature = "systemd"))]
 mod text;
 
-pub use exposition::status_name;
 pub use family::{Family, Kind, Sample, Value};
 pub use health::{NotReady, Unhealthy, healthy, ready};
 #[cfg(feature = "http")]
 pub use http::{InvalidListenAddress, MetricsServer, RunningServer, parse_listen_address};
 pub use monitor::Monitor;
-pub use observer::Observer;
+pub use observer::{Observer, status_name};
 #[cfg(target_os = "linux")]
 pub use process::{reloads_on_sighup, reloads_on_sighup_by_identity};
 /// The version of `prometheus-client` that [`Monitor::register`] works with.

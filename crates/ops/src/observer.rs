@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
-use replink_transport::frame::ReplicaId;
+use replink_transport::frame::{ReplicaId, Status};
 use replink_transport::node::{Event, LinkDown, PeerStats, Refusal, Unreachable};
 
-use crate::status_name;
+/// Returns the name of `status` as the metrics spell it, or `status_N` if the code is unknown.
+pub fn status_name(status: Status) -> String {
+    status.name().map_or_else(|| format!("status_{}", status.0), str::to_owned)
+}
 
 /// The most recent failures. The maps are bounded by the 256 replica IDs, and by the lanes of links that
 /// were up.

@@ -7,8 +7,9 @@ use arbitrary::Unstructured;
 use replink_frame::{ReplicaId, Version};
 use replink_handshake::{Authentication, DialError, Peer, Side, disabled};
 
+use crate::dialing::{DialFault, Dialing, Target};
 use crate::link::{self, Dialed, End};
-use crate::node::{DialFault, Knobs, Randomness, Refusal, Role, Target};
+use crate::node::{Knobs, Randomness, Refusal, Role};
 use crate::patch::{self, byte};
 use crate::wire::{self, Frame};
 
@@ -59,12 +60,14 @@ pub fn run(data: &[u8]) -> Reached {
             }
             (3, Some(link)) => deliver(link, input, &mut pool, &mut reached),
             _ => {
-                let Some(dialing) = knobs.dial(&dialer, target, Randomness::new(Role::Dialer, step)) else {
+                let Some(dialing) =
+                    Dialing::begin(&knobs, &dialer, target, Randomness::new(Role::Dialer, step))
+                else {
                     break;
                 };
                 pool.push(dialing.dialed.hello);
                 let frame = patch::frame(input, &pool);
-                match knobs.answer(dialing, &frame) {
+                match dialing.answer(&frame) {
                     Ok(_) => panic!("the attacker authenticated without the key"),
                     Err(DialFault::Rejected(reject)) => {
                         assert!(!reject.authenticated, "the attacker forged a MAC");
@@ -116,12 +119,12 @@ fn recorded_frames(knobs: &Knobs, target: Target) -> Vec<Frame> {
 fn establish(knobs: &Knobs, target: Target, step: u8, pool: &mut Vec<Frame>) -> Option<Link> {
     // Skip X25519, which is slow. The `remac` target covers it.
     let knobs = Knobs { supported: knobs.supported & !wire::SHARE, ..*knobs };
-    let dialing = knobs.dial(&knobs.dialer(), target, Randomness::new(Role::Dialer, step))?;
+    let dialing = Dialing::begin(&knobs, &knobs.dialer(), target, Randomness::new(Role::Dialer, step))?;
     let (key, hello) = (dialing.key, dialing.dialed.hello);
     let acceptor = honest(&knobs, target);
     let randomness = Randomness::new(Role::Acceptor, step);
     let challenge = acceptor.challenge(&hello, &key, &randomness);
-    let (end, finish) = knobs.answer(dialing, &challenge).ok()?;
+    let (end, finish) = dialing.answer(&challenge).ok()?;
     let reject = acceptor.reject(&hello, 11.into(), Some(key), randomness.nonce);
     pool.extend([hello, challenge, finish, reject]);
     let mut controls = Vec::new();

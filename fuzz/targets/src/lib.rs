@@ -14,6 +14,7 @@ pub mod acceptor;
 pub mod aegis;
 pub mod config;
 pub mod dialer;
+pub mod dialing;
 pub mod exchange;
 pub mod feed;
 pub mod frame_parse;

@@ -9,13 +9,12 @@ use std::sync::{Arc, LazyLock};
 use arbitrary::{Arbitrary, Unstructured};
 use replink_frame::{ClusterId, Flags, KeyId, ReplicaId, Version};
 use replink_handshake::{
-    AcceptFailed, Acceptor, AcceptorConfig, App, Authentication, Availability, AwaitChallenge,
-    ChannelBinding, DialError, DialTarget, Dialer, DialerConfig, EphemeralSecret, FlagPolicy, Fresh, Key,
-    KeyRing, Local, Nonce, Peer, PeerReject, Rejected, Rejection, Roster, Secret, Side,
+    AcceptFailed, Acceptor, AcceptorConfig, App, Authentication, Availability, ChannelBinding, Dialer,
+    DialerConfig, EphemeralSecret, FlagPolicy, Fresh, Key, KeyRing, Local, Nonce, Peer, PeerReject, Rejected,
+    Rejection, Roster, Secret, Side,
 };
 
 use crate::frame_parse::handshake_fault;
-use crate::link::{Dialed, End};
 use crate::mac::{Binding, Keys, pair_secret, same};
 use crate::patch::byte;
 use crate::wire::{self, Frame, HandshakeFault, HandshakeFields};
@@ -30,7 +29,8 @@ const SECRETS: [&[u8]; 3] = [
 /// The id of the cluster `orders`, which also appears in the test vectors.
 pub static CLUSTER: LazyLock<[u8; 16]> =
     LazyLock::new(|| blake3::hash(b"orders").as_bytes()[..16].try_into().expect("sixteen bytes"));
-static KEYS: LazyLock<[Keys; 3]> = LazyLock::new(|| SECRETS.map(Keys::new));
+/// The keys of the shared secrets.
+pub static KEYS: LazyLock<[Keys; 3]> = LazyLock::new(|| SECRETS.map(Keys::new));
 
 /// The peers for which a node in pairwise mode has a secret.
 const PAIRED: std::ops::Range<u8> = 0..6;
@@ -148,7 +148,7 @@ impl Knobs {
     }
 
     /// Whether this node dials an introduction on `lane` (I-1).
-    fn introduces(&self, lane: u16) -> bool {
+    pub fn introduces(&self, lane: u16) -> bool {
         lane == wire::PROBE_LANE && self.offered() & wire::INTRODUCTION != 0
     }
 
@@ -160,13 +160,13 @@ impl Knobs {
 
     /// Returns the flags in this node's Hello. Inside TLS it offers sealing only if it requires it (S-6), as an
     /// introduction does (I-1).
-    fn asked_for(&self, lane: u16) -> u16 {
+    pub fn asked_for(&self, lane: u16) -> u16 {
         let declined = if self.switch(2) { wire::SEALED & !self.required } else { 0 };
         if self.introduces(lane) { self.offered() | wire::SEALED } else { self.offered() & !declined }
     }
 
     /// Returns the flags that this node requires of the handshake that `hello` begins (I-1).
-    fn required_for(&self, hello: &Frame) -> u16 {
+    pub fn required_for(&self, hello: &Frame) -> u16 {
         self.required | if self.is_introduction(hello) { wire::INTRODUCTION | wire::SEALED } else { 0 }
     }
 
@@ -635,215 +635,6 @@ pub fn availability(input: &mut Unstructured<'_>) -> Availability {
         2 => Availability::Busy { retry_after_ms: input.arbitrary().unwrap_or(0) },
         3 => Availability::Draining { retry_after_ms: input.arbitrary().unwrap_or(0) },
         _ => Availability::Open,
-    }
-}
-
-/// The peer, lane and key to dial with, decoded directly from the input.
-#[derive(Arbitrary, Clone, Copy, Debug)]
-pub struct Target {
-    pub peer: u8,
-    pub lane: u16,
-    pub key_index: u8,
-}
-
-impl Target {
-    pub fn read(input: &mut Unstructured<'_>) -> Self {
-        input.arbitrary().expect("integers decode from any input")
-    }
-}
-
-/// Why a dialer fails after receiving the challenge.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum DialFault {
-    Frame(HandshakeFault),
-    Version,
-    Rejected(PeerReject),
-    Cluster,
-    WrongPeer,
-    ZeroNonce,
-    Mac,
-    NotRepeated(&'static str),
-    NotOffered,
-    Policy,
-    Release,
-    LowOrderShare,
-}
-
-impl DialFault {
-    /// Returns the status of the reject that the dialer sends, which it does only to an authenticated
-    /// acceptor (D-12).
-    pub fn reject_status(&self) -> Option<u8> {
-        match self {
-            Self::Policy => Some(13),
-            Self::Release => Some(12),
-            Self::NotRepeated(_) | Self::NotOffered | Self::LowOrderShare => Some(14),
-            _ => None,
-        }
-    }
-}
-
-impl From<DialError> for DialFault {
-    fn from(error: DialError) -> Self {
-        assert!(!error.to_string().is_empty());
-        assert!(error.status().is_some_and(|status| !status.is_ok()));
-        match error {
-            DialError::Rejected(reject) => Self::Rejected(reject),
-            DialError::Frame(error) => Self::Frame(handshake_fault(error)),
-            DialError::Version { .. } => Self::Version,
-            DialError::Cluster { .. } => Self::Cluster,
-            DialError::WrongPeer { .. } => Self::WrongPeer,
-            DialError::ZeroNonce => Self::ZeroNonce,
-            DialError::Mac => Self::Mac,
-            DialError::NotRepeated { field } => Self::NotRepeated(field),
-            DialError::NotOffered { .. } => Self::NotOffered,
-            DialError::Policy { .. } => Self::Policy,
-            DialError::Release { .. } => Self::Release,
-            DialError::LowOrderShare => Self::LowOrderShare,
-            other => panic!("unexpected error after the challenge: {other}"),
-        }
-    }
-}
-
-/// A handshake in which the dialer under test has sent its Hello.
-pub struct Dialing {
-    pub state: AwaitChallenge<()>,
-    pub target: Target,
-    pub key: Keys,
-    pub randomness: Randomness,
-    pub dialed: Dialed,
-}
-
-/// The result of an accepted challenge: the dialer's end of the link, and the Finish to send.
-pub type Up = (End, Frame);
-
-impl Knobs {
-    /// Starts a handshake and checks the Hello. Returns `None` if the protocol forbids this node to dial
-    /// `target`.
-    pub fn dial(&self, dialer: &Dialer, target: Target, randomness: Randomness) -> Option<Dialing> {
-        let key_index = usize::from(target.key_index);
-        let key = self.serving(target.peer).nth(key_index);
-        let to = DialTarget::new(ReplicaId(target.peer)).lane(target.lane).key_index(key_index);
-        match dialer.begin((), to, self.channel_binding(), randomness.fresh()) {
-            Ok((state, hello)) => {
-                assert!(self.replica < target.peer || self.introduces(target.lane), "H-1, I-2");
-                assert!(!self.v1() || (self.offered() == 0 && target.lane == 0), "H-13");
-                let key = key.expect("a key with this index");
-                let hello = *hello.bytes();
-                assert_eq!(hello, self.hello(!self.v1(), &key, target.lane, &randomness));
-                assert_eq!(wire::handshake_fault(&hello, wire::HELLO), None);
-                let binding = self.binding();
-                let dialed = Dialed { hello, key: Some(key), binding, challenge: None };
-                Some(Dialing { state, target, key, randomness, dialed })
-            }
-            Err(failed) => {
-                assert_eq!(failed.reply, None);
-                match failed.error {
-                    DialError::Direction { .. } => {
-                        assert!(self.replica >= target.peer && !self.introduces(target.lane))
-                    }
-                    DialError::NotInVersion1 => {
-                        assert!(self.v1() && (self.offered() != 0 || target.lane != 0));
-                    }
-                    DialError::NoSuchKey { keys } => {
-                        let count = self.serving(target.peer).count();
-                        assert_eq!((keys, key.is_none()), (count, true));
-                    }
-                    other => panic!("unexpected error before the Hello: {other}"),
-                }
-                None
-            }
-        }
-    }
-
-    /// Computes the expected outcome of a challenge: the X25519 shared secret (K-4), or the reason why the
-    /// dialer fails.
-    fn expected_for_challenge(&self, dialing: &Dialing, frame: &Frame) -> Result<[u8; 32], DialFault> {
-        let Dialing { target, randomness, dialed, .. } = dialing;
-        let hello = &dialed.hello;
-        let key = self.challenge_key(dialing, frame);
-        if let Some(fault) = wire::handshake_fault(frame, wire::CHALLENGE) {
-            return Err(DialFault::Frame(fault));
-        }
-        if frame[wire::VERSION] != hello[wire::VERSION] {
-            return Err(DialFault::Version);
-        }
-        if let Some(reject) = dialed.read_reject(frame) {
-            return Err(DialFault::Rejected(reject));
-        }
-        let v2 = !self.v1();
-        let mac = if v2 {
-            key.acceptor(hello, frame, self.binding())
-        } else {
-            key.v1(hello, frame, target.peer, self.binding(), 2)
-        };
-        let selected = wire::u16_at(frame, wire::FLAGS);
-        // I-2: with a shared key, any id may answer an introduction.
-        let any_id = self.is_introduction(hello) && KEYS.iter().any(|shared| shared.id == key.id);
-        let unauthenticated_checks = [
-            (frame[wire::CLUSTER] != *CLUSTER, DialFault::Cluster),
-            (frame[wire::REPLICA] != target.peer && !any_id, DialFault::WrongPeer),
-            (wire::is_zero(&frame[wire::NONCE]), DialFault::ZeroNonce),
-            (!same(&frame[wire::MAC], mac), DialFault::Mac),
-        ];
-        let release = wire::u32_at(frame, wire::RELEASE);
-        let proved = [
-            (frame[wire::KEY_ID] != key.id, DialFault::NotRepeated("key_id")),
-            (wire::u16_at(frame, wire::LANE) != target.lane, DialFault::NotRepeated("lane")),
-            (selected & !self.asked_for(target.lane) != 0, DialFault::NotOffered),
-            (self.required_for(hello) & !selected != 0, DialFault::Policy),
-            (!self.releases().contains(&release), DialFault::Release),
-        ];
-        let proved = proved.into_iter().filter(|_| v2);
-        if let Some((_, fault)) = unauthenticated_checks.into_iter().chain(proved).find(|(wrong, _)| *wrong) {
-            return Err(fault);
-        }
-        if selected & wire::SHARE == 0 {
-            return Ok([0; 32]);
-        }
-        randomness.agree(frame).ok_or(DialFault::LowOrderShare)
-    }
-
-    /// Returns the key that authenticates a challenge. In version 1 that is whichever key in the ring matches
-    /// its MAC, if any (K-2).
-    fn challenge_key(&self, dialing: &Dialing, frame: &Frame) -> Keys {
-        let Dialing { target, key, dialed, .. } = dialing;
-        let mac = |key: &Keys| key.v1(&dialed.hello, frame, target.peer, self.binding(), 2);
-        let fits = |key: &Keys| self.v1() && same(&frame[wire::MAC], mac(key));
-        self.serving(target.peer).find(fits).unwrap_or(*key)
-    }
-
-    /// Passes `frame` to the dialer under test as the reply to its Hello, and checks the outcome.
-    pub fn answer(&self, dialing: Dialing, frame: &Frame) -> Result<Up, DialFault> {
-        let expected = self.expected_for_challenge(&dialing, frame);
-        let key = self.challenge_key(&dialing, frame);
-        let Dialing { state, dialed, .. } = dialing;
-        match state.receive(frame) {
-            Ok((link, finish)) => {
-                let shared =
-                    expected.unwrap_or_else(|fault| panic!("expected the dial to fail with {fault:?}"));
-                let hello = &dialed.hello;
-                let finish = *finish.bytes();
-                assert_eq!(finish, self.finish(hello, frame, &key));
-                assert_eq!(wire::handshake_fault(&finish, wire::FINISH), None);
-                let peer = peer(frame[wire::REPLICA], Side::Dialer, &key, frame, frame);
-                let session = key.session([hello, frame, &finish], self.binding(), &shared);
-                let session = (!self.v1()).then_some(session);
-                let dialed = Dialed { challenge: Some(*frame), ..dialed };
-                Ok((End::new(link, self, peer, session, Some(dialed)), finish))
-            }
-            Err(failed) => {
-                let proved = failed.error.is_proved();
-                let fault = DialFault::from(failed.error);
-                assert_eq!(expected, Err(fault.clone()));
-                assert_eq!(proved, fault.reject_status().is_some());
-                let reply = fault
-                    .reject_status()
-                    .map(|status| self.dialer_reject(&dialed.hello, frame, &key, status));
-                assert_eq!(failed.reply, reply);
-                assert!(reply.is_none_or(|reject| wire::dialer_reject_fault(&reject).is_none()));
-                Err(fault)
-            }
-        }
     }
 }
 

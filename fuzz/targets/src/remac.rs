@@ -10,9 +10,10 @@ use arbitrary::Unstructured;
 use replink_frame::{Status, Version};
 use replink_handshake::Side;
 
+use crate::dialing::{DialFault, Dialing, Target};
 use crate::link::{self, Dialed, End};
 use crate::mac::Keys;
-use crate::node::{DialFault, Knobs, Randomness, Refusal, Role, Target, availability, peer};
+use crate::node::{Knobs, Randomness, Refusal, Role, availability, peer};
 use crate::patch::{self, byte, change};
 use crate::wire::{self, Frame};
 
@@ -157,7 +158,7 @@ fn against_dialer(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option
     let crafted = Knobs::read(input);
     let target = Target::read(input);
     let crafted = Knobs { replica: target.peer, switches: knobs.switches, ..crafted };
-    let dialing = knobs.dial(&knobs.dialer(), target, Randomness::new(Role::Dialer, 1))?;
+    let dialing = Dialing::begin(&knobs, &knobs.dialer(), target, Randomness::new(Role::Dialer, 1))?;
     let (key, hello) = (dialing.key, dialing.dialed.hello);
     let randomness = Randomness::new(Role::Acceptor, 1);
 
@@ -173,7 +174,7 @@ fn against_dialer(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option
     let pool = [hello, challenge];
     // The original frame is validly signed too, and the two rounds of mutation may cancel out.
     let tampered = signed(input, &mut challenge, &pool, sign) && challenge != pool[1];
-    let (mut end, finish) = match knobs.answer(dialing, &challenge) {
+    let (mut end, finish) = match dialing.answer(&challenge) {
         Ok(up) => up,
         Err(DialFault::Rejected(reject)) => {
             assert!(!(tampered && reject.authenticated), "H-7");
@@ -263,7 +264,7 @@ fn man_in_the_middle(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opt
         _ => Knobs { replica: target.peer, switches: switches & 7, ..acceptor },
     };
 
-    let dialing = dialer.dial(&dialer.dialer(), target, Randomness::new(Role::Dialer, 1))?;
+    let dialing = Dialing::begin(&dialer, &dialer.dialer(), target, Randomness::new(Role::Dialer, 1))?;
     let (key, hello) = (dialing.key, dialing.dialed.hello);
     let mut their_hello = hello;
     let mut recorded = vec![hello];
@@ -288,7 +289,7 @@ fn man_in_the_middle(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opt
             let mut their_reply = reply;
             recorded.push(reply);
             change(input, &mut their_reply, &recorded);
-            if let Err(DialFault::Rejected(reject)) = dialer.answer(dialing, &their_reply) {
+            if let Err(DialFault::Rejected(reject)) = dialing.answer(&their_reply) {
                 let untouched = their_hello == hello && their_reply == reply;
                 assert!(!reject.authenticated || untouched, "H-7");
                 reached.authenticated_rejects += usize::from(reject.authenticated);
@@ -300,7 +301,7 @@ fn man_in_the_middle(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opt
     let mut their_challenge = challenge;
     change(input, &mut their_challenge, &recorded);
 
-    let answered = dialer.answer(dialing, &their_challenge);
+    let answered = dialing.answer(&their_challenge);
     let untouched = their_hello == hello && their_challenge == challenge;
     assert!(answered.is_err() || untouched, "H-4, H-5: the dialer accepted a modified handshake");
     let (mut near, finish) = match answered {

@@ -2,7 +2,11 @@
 
 use std::fmt;
 
-use crate::term::{ATTACKER, Origin, Term};
+/// Who generated a random value: a session, by its number, or the attacker.
+pub type Origin = u8;
+
+/// The origin of the attacker's own nonces and private keys.
+pub const ATTACKER: Origin = u8::MAX;
 
 /// The flag for exchanging X25519 shares.
 pub const EPHEMERAL: u8 = 4;
@@ -90,11 +94,6 @@ impl Frame {
     /// Returns the frame as version 1 would send it, with all other fields zero (H-10).
     pub fn in_version_1(self) -> Self {
         Self { version: 1, release: 0, flags: 0, key: 0, share: None, incarnation: 0, lane: 0, ..self }
-    }
-
-    /// Returns the random values in the frame: its nonce and its share.
-    pub fn random_values(&self) -> [Option<Term>; 2] {
-        [self.nonce.map(Term::Nonce), self.share.map(Term::Share)]
     }
 
     /// Returns the frame with `field` set to a constant.

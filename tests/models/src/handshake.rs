@@ -9,8 +9,8 @@ pub mod claims;
 use stateright::{Model, Property};
 
 use crate::formulas::{Formulas, Weakness};
-use crate::frame::{Command, EPHEMERAL, Frame, INTRODUCTION, PROBE_LANE, SEALED};
-use crate::term::{ATTACKER, Knowledge, Origin, Term};
+use crate::frame::{ATTACKER, Command, EPHEMERAL, Frame, INTRODUCTION, Origin, PROBE_LANE, SEALED};
+use crate::term::{Knowledge, Term, random_values};
 
 /// Origins of random values: acceptor `i` is `FIRST_ACCEPTOR + i`. Dialer `i` is `i`, or `NEXT_ATTEMPT + i`
 /// when it retries with its next key.
@@ -206,7 +206,7 @@ impl Scenario {
             known.learn(Term::Secret(key));
         }
         let mut observed =
-            |frame: Frame| frame.random_values().into_iter().flatten().for_each(|value| known.learn(value));
+            |frame: Frame| random_values(&frame).into_iter().flatten().for_each(|value| known.learn(value));
         for dialing in &state.dialers {
             observed(dialing.hello);
             dialing.earlier.into_iter().for_each(&mut observed);

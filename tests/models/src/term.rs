@@ -4,13 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::frame::Frame;
-
-/// Who generated a random value: a session, by its number, or the attacker.
-pub type Origin = u8;
-
-/// The origin of the attacker's own nonces and private keys.
-pub const ATTACKER: Origin = u8::MAX;
+use crate::frame::{ATTACKER, Frame, Origin};
 
 /// A value that is sent or computed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -36,6 +30,11 @@ pub enum Term {
     Hash(Arc<[Term]>),
     /// An AEAD ciphertext: key, nonce and plaintext.
     Sealed(Arc<[Term; 3]>),
+}
+
+/// Returns the random values in `frame`: its nonce and its share.
+pub fn random_values(frame: &Frame) -> [Option<Term>; 2] {
+    [frame.nonce.map(Term::Nonce), frame.share.map(Term::Share)]
 }
 
 /// Returns the hash of `terms`, keyed with the first.
@@ -68,7 +67,7 @@ impl Knowledge {
         self.0.contains(term)
             || match term {
                 Term::Label(_) | Term::Number(_) => true,
-                Term::Frame(frame) => frame.random_values().iter().flatten().all(|value| self.derives(value)),
+                Term::Frame(frame) => random_values(frame).iter().flatten().all(|value| self.derives(value)),
                 Term::Secret(_) | Term::Nonce(_) | Term::Private(_) => false,
                 Term::Share(origin) => self.derives(&Term::Private(*origin)),
                 Term::Agreed(one, other) => [(one, other), (other, one)].iter().any(|(private, share)| {

@@ -14,13 +14,8 @@ use replink_transport::node::{LinkStats, NodeStats, RejectedBy};
 
 use crate::active_config::ActiveConfig;
 use crate::family::{Family, Labels, Page, single};
-use crate::observer::Failures;
+use crate::observer::{Failures, status_name};
 use crate::process;
-
-/// Returns the name of `status` as the metrics spell it, or `status_N` if the code is unknown.
-pub fn status_name(status: Status) -> String {
-    status.name().map_or_else(|| format!("status_{}", status.0), str::to_owned)
-}
 
 /// The state of a replica at the time of one scrape.
 #[derive(Debug)]

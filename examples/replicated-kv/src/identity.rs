@@ -7,7 +7,8 @@ use openraft::BasicNode;
 use replink_tokio::{ClusterOptions, Config, ReplicaId};
 
 use crate::address::is_same_address;
-use crate::join::{JoinData, Joiner, join};
+use crate::join::{JoinData, join};
+use crate::leader::Joiner;
 use crate::roster::Roster;
 use crate::settings::ServeArguments;
 use crate::storage::{self, LogStore, StateMachine};

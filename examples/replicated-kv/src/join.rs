@@ -13,12 +13,12 @@ use openraft::raft::Precondition;
 use openraft::{BasicNode, ChangeMembers};
 use replink_tokio::{Config, Join, JoinRequest, Joined, ReplicaId};
 use replink_transport::config::Address;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use crate::address::{canonical_address, is_same_address};
-use crate::leader::{CHANGE_STEP_TIMEOUT, Leader};
+use crate::leader::{CHANGE_STEP_TIMEOUT, Joiner, Leader};
 use crate::peers::{OperationError, encode};
 use crate::storage::StateReader;
 use crate::store::Store;
@@ -26,15 +26,6 @@ use crate::types::{Raft, RaftMetrics};
 
 /// The pause before a learner asks again to become a voter.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// What a joiner says about itself.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Joiner {
-    /// The ID that its operator has chosen, or that an earlier attempt has got.
-    pub(crate) id: Option<u8>,
-    /// Whether its log holds anything.
-    pub(crate) has_log: bool,
-}
 
 /// The data of a join request.
 #[derive(Clone, Copy, Debug, Serialize)]

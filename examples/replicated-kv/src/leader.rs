@@ -9,11 +9,11 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, R
 use openraft::{BasicNode, ChangeMembers, ReadPolicy, ServerState};
 use replink_openraft::{Group, IdAsSlot, InFile};
 use replink_transport::config::Address;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::address::canonical_address;
-use crate::join::Joiner;
 use crate::leadership::has_quorum;
 use crate::peers::{Operation, OperationError, OperationOutput};
 use crate::storage::StateReader;
@@ -39,6 +39,15 @@ const LAG_MAX: u64 = 100;
 
 /// The interval between retries of a membership change while another is in progress.
 const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What a joiner says about itself.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Joiner {
+    /// The ID that its operator has chosen, or that an earlier attempt has got.
+    pub(crate) id: Option<u8>,
+    /// Whether its log holds anything.
+    pub(crate) has_log: bool,
+}
 
 /// Executes operations while this replica is the leader. Clones share their state.
 #[derive(Clone)]

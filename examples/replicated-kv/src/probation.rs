@@ -21,8 +21,7 @@ use replink_tokio::{CommittedRoster, Config, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::peers::{CallError, Operation, PeerRequest, PeerResponse, call};
-use crate::status::ReplicaStatus;
+use crate::peers::{CallError, Operation, PeerRequest, PeerResponse, ReplicaStatus, call};
 use crate::storage::{self, LogProgress};
 use crate::store::Store;
 

@@ -2,8 +2,6 @@
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,8 +29,8 @@ use crate::operations::{ConfigFile, MetricsAddress, Operations};
 use crate::peers::Peers;
 use crate::probation::{Probation, Trusted, listening_time};
 use crate::roster::follow;
-pub use crate::settings::ServeArguments;
 use crate::settings::Settings;
+pub use crate::settings::{SNAPSHOT_ENTRIES, ServeArguments, ServeOptions};
 use crate::storage::{self, Medium};
 use crate::store::Store;
 use crate::types::Raft;
@@ -44,9 +42,6 @@ const HEARTBEAT_INTERVAL_MS: u64 = 100;
 /// The range of the election timeout, in milliseconds. A follower starts an election after the upper bound
 /// (openraft's leader lease) plus a random time within the range.
 const ELECTION_TIMEOUT_MS: (u64, u64) = (300, 600);
-
-/// The default number of log entries between snapshots.
-pub const SNAPSHOT_ENTRIES: u64 = 5000;
 
 /// How much of the log is kept after compaction, in snapshot intervals. The retained entries serve followers
 /// that lag slightly, and a follower that is still receiving an older snapshot.
@@ -66,26 +61,6 @@ const RPC_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long shutdown waits for the links to close gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The options of [`serve`]. [`ServeArguments`] has more, and can leave settings to the file.
-#[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "mirrors the command line")]
-pub struct ServeOptions {
-    /// The path of `cluster.toml`.
-    pub config: PathBuf,
-    /// The ID of this replica.
-    pub replica: u8,
-    /// The address of the HTTP API. With port 0 the OS chooses a port.
-    pub http: SocketAddr,
-    /// The data directory.
-    pub directory: PathBuf,
-    /// Whether to take over from the process that is running this replica.
-    pub take_over: bool,
-    /// The number of log entries between snapshots.
-    pub snapshot_entries: u64,
-    /// Whether to stop when standard input is closed, which tells a child process that its parent has exited.
-    pub until_stdin_ends: bool,
-}
 
 type Failure = Box<dyn Error + Send + Sync>;
 

@@ -7,40 +7,15 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use replink_transport::frame::Flags;
 use replink_transport::node::LinkStats;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::leadership::live_leader;
-use crate::peers::{PeerRequest, PeerResponse, Peers, call};
+use crate::peers::{LinkStatus, PeerRequest, PeerResponse, Peers, ReplicaStatus, call};
 use crate::types::Raft;
 
 /// How long a peer may take to report its status. A healthy peer needs one round trip.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
-
-/// The status that a replica reports about itself.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct ReplicaStatus {
-    pub(crate) state: String,
-    pub(crate) term: u64,
-    pub(crate) leader: Option<u64>,
-    pub(crate) last_log: Option<u64>,
-    pub(crate) applied: Option<u64>,
-    /// The address of the replica's HTTP API.
-    pub(crate) http: String,
-    pub(crate) links: Vec<LinkStatus>,
-}
-
-/// The status of one end of a link.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct LinkStatus {
-    peer: u64,
-    lane: u16,
-    sealed: bool,
-    /// The ID of the key that authenticated the link, or `None` if the link is unauthenticated.
-    key_id: Option<String>,
-    /// `None` until the first ping has been answered.
-    round_trip_us: Option<u64>,
-}
 
 /// The response body of `GET /cluster`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]

@@ -21,7 +21,7 @@ mod stored;
 
 pub(crate) use self::message::{RaftResult, SnapshotChunk, SnapshotError, VoteRequest};
 pub(crate) use self::network::MixedNetwork;
-pub(crate) use self::releases::{Releases, decode_stamp, encode_response};
+pub(crate) use self::releases::Releases;
 pub(crate) use self::search::{ExtraPeers, Search};
 pub(crate) use self::server::RaftServer;
 pub(crate) use self::stored::{decode_vote, encode_vote, first_entry, history_write, written_history};

@@ -8,32 +8,16 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::peers::{CallError, PeerRequest, PeerResponse, Peers, Stamp, encode, exchange};
-
-const MARK: [u8; 4] = *b"rkv2";
+use crate::peers::{CallError, MARK, PeerRequest, PeerResponse, Peers, exchange};
 
 /// How long a peer may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The least time between two probes of one peer. Calls also fail because it is overloaded.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
-
-/// Encodes a response, with the mark. Pass a `stamp` only if the request had one: other callers expect the mark last.
-pub(crate) fn encode_response(response: &PeerResponse, stamp: Option<Stamp>) -> postcard::Result<Bytes> {
-    match stamp {
-        Some(stamp) => encode(&(response, MARK, stamp)),
-        None => encode(&(response, MARK)),
-    }
-}
-
-/// Returns the stamp in the bytes that follow a response, if the peer's release sends one.
-pub(crate) fn decode_stamp(rest: &[u8]) -> Option<Stamp> {
-    postcard::from_bytes(rest.strip_prefix(&MARK)?).ok()
-}
 
 /// The peers that run an earlier release. Clones share their state.
 #[derive(Clone)]

@@ -8,7 +8,7 @@ use openraft::vote::leader_id_adv::LeaderId;
 use openraft::{BasicNode, EntryPayload};
 use replink_tokio::HistoryId;
 
-use crate::types::{Entry, KEY_BYTES_MAX, LogId, Vote, Write};
+use crate::types::data::{Entry, KEY_BYTES_MAX, LogId, Vote, Write};
 
 /// Encodes a vote so that an earlier release reads it as not committed.
 ///

@@ -6,8 +6,9 @@ use replink_openraft::Network;
 use replink_tokio::{Incoming, Received, Responder};
 use tokio::sync::watch;
 
+use super::message::encode_response;
 use super::{OperationError, PeerRequest, PeerResponse, Stamp};
-use crate::compat::{self, RaftServer};
+use crate::compat::RaftServer;
 use crate::history::HistoryCheck;
 use crate::join::Admission;
 use crate::leader::Leader;
@@ -72,7 +73,7 @@ impl RequestHandler {
 }
 
 async fn reply(responder: Responder, response: &PeerResponse, stamp: Option<Stamp>) {
-    match compat::encode_response(response, stamp) {
+    match encode_response(response, stamp) {
         Ok(body) => {
             if let Err(error) = responder.reply(&body).await {
                 tracing::info!("a response was dropped: {error}");

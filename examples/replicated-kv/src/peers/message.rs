@@ -9,8 +9,10 @@ use replink_tokio::HistoryId;
 use serde::{Deserialize, Serialize};
 
 use crate::compat::{RaftResult, SnapshotChunk, SnapshotError, VoteRequest};
-use crate::status::ReplicaStatus;
 use crate::types::{TypeConfig, Vote, Write};
+
+/// Follows each response. [Earlier releases](crate::compat) neither send nor read it.
+pub(crate) const MARK: [u8; 4] = *b"rkv2";
 
 /// A request from one replica to another. The first three serve only [earlier releases](crate::compat).
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,6 +49,19 @@ pub(crate) fn encode(message: &impl Serialize) -> postcard::Result<Bytes> {
     postcard::to_extend(message, Vec::with_capacity(size)).map(Bytes::from)
 }
 
+/// Encodes a response, with the mark. Pass a `stamp` only if the request had one: other callers expect the mark last.
+pub(super) fn encode_response(response: &PeerResponse, stamp: Option<Stamp>) -> postcard::Result<Bytes> {
+    match stamp {
+        Some(stamp) => encode(&(response, MARK, stamp)),
+        None => encode(&(response, MARK)),
+    }
+}
+
+/// Returns the stamp in the bytes that follow a response, if the peer's release sends one.
+pub(super) fn decode_stamp(rest: &[u8]) -> Option<Stamp> {
+    postcard::from_bytes(rest.strip_prefix(&MARK)?).ok()
+}
+
 /// An operation that only the leader can execute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Operation {
@@ -76,6 +91,31 @@ pub(crate) enum PeerResponse {
     Snapshot(RaftResult<Vote, SnapshotError>),
     Leader(Result<OperationOutput, OperationError>),
     Status(ReplicaStatus),
+}
+
+/// The status that a replica reports about itself.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaStatus {
+    pub(crate) state: String,
+    pub(crate) term: u64,
+    pub(crate) leader: Option<u64>,
+    pub(crate) last_log: Option<u64>,
+    pub(crate) applied: Option<u64>,
+    /// The address of the replica's HTTP API.
+    pub(crate) http: String,
+    pub(crate) links: Vec<LinkStatus>,
+}
+
+/// The status of one end of a link.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct LinkStatus {
+    pub(crate) peer: u64,
+    pub(crate) lane: u16,
+    pub(crate) sealed: bool,
+    /// The ID of the key that authenticated the link, or `None` if the link is unauthenticated.
+    pub(crate) key_id: Option<String>,
+    /// `None` until the first ping has been answered.
+    pub(crate) round_trip_us: Option<u64>,
 }
 
 /// The result of a successful operation: the index of its log entry, or the read index for

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use replink_tokio::{Cluster, HistoryId, ReplicaId};
 use thiserror::Error;
 
+use super::message::decode_stamp;
 use super::{PeerRequest, PeerResponse, Stamp, encode};
-use crate::compat::decode_stamp;
 
 /// The connection to all other replicas. Clones share their state.
 pub(crate) type Peers = Cluster;

@@ -12,7 +12,7 @@ use openraft::{BasicNode, LogIdOptionExt, RaftLogReader};
 use replink_tokio::{HistoryId, ReplicaId};
 
 use super::{LOG, Medium, STATE, claim, open};
-use crate::types::{LogId, StoredMembership, Vote};
+use crate::types::data::{LogId, StoredMembership, Vote};
 
 /// The state machine with which every replica of the new cluster starts.
 pub(crate) struct Restored {

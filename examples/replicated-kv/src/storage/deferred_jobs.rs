@@ -3,7 +3,7 @@
 use std::mem;
 use std::time::Duration;
 
-use super::log_writer::Job;
+use super::log_job::Job;
 use super::state::DurableState;
 
 /// How often the writer checks whether the state machine has caught up. Installing a snapshot can take any

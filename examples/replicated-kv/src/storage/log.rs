@@ -1,11 +1,10 @@
-//! The Raft log and the vote. Recent entries are cached in memory, and `log_writer` does the disk writes.
+//! The Raft log and the vote. `shared_log` caches recent entries in memory, and `log_writer` does the disk writes.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::RangeBounds;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogIdOptionExt, LogState, OptionalSend, RaftLogReader};
@@ -14,24 +13,16 @@ use tokio::sync::oneshot;
 
 use super::deferred_jobs::DeferredJobs;
 use super::disk::{Database, METADATA, Medium, db_error, get_meta};
-use super::log_writer::{COMMITTED, ENTRIES, Job, LogWriter, PURGED, VOTE};
+use super::log_job::Job;
+use super::log_writer::{COMMITTED, LogWriter, PURGED, VOTE};
+use super::shared_log::{ENTRIES, LogCache, Shared, bytes_of};
 use super::state::DurableState;
 use super::{LOG, decoded, encoded};
 use crate::compat::decode_vote;
-use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote, Write};
-
-/// The number of entries above which written entries are evicted from the cache. Followers that keep up are
-/// served from the cache without a disk read.
-const RECENT_ENTRIES_MAX: usize = 4096;
-
-/// The size in bytes above which written entries are evicted from the cache.
-const RECENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+use crate::types::data::{Entry, LogId, StoredMembership, TypeConfig, Vote};
 
 /// The maximum size of a batch of entries sent to a peer. A single larger entry is sent alone.
 const READ_BYTES_MAX: usize = 1024 * 1024;
-
-/// The approximate size of an entry without its key and value.
-const ENTRY_BYTES: usize = 64;
 
 /// A replica's Raft log. Clones refer to the same log.
 #[derive(Clone)]
@@ -65,27 +56,6 @@ impl LogProgress {
     }
 }
 
-/// The state shared by the writer thread and the readers.
-pub(super) struct Shared {
-    database: Database,
-    medium: Medium,
-    cache: Mutex<LogCache>,
-}
-
-/// The in-memory view of the log.
-#[derive(Default)]
-struct LogCache {
-    vote: Option<Vote>,
-    committed: Option<LogId>,
-    purged: Option<LogId>,
-    last: Option<LogId>,
-    /// A contiguous tail of the log: all entries not yet on disk, and some that are.
-    recent: BTreeMap<u64, Entry>,
-    recent_bytes: usize,
-    /// All entries below this index are on disk.
-    written: u64,
-}
-
 impl LogStore {
     /// Opens the log in `directory`, creating it if necessary. The log is never purged beyond the point up to
     /// which `state` is durable.
@@ -112,7 +82,7 @@ impl LogStore {
             })
         })?;
         let deferred = DeferredJobs::new(state, cache.written);
-        let shared = Arc::new(Shared { database, medium, cache: Mutex::new(cache) });
+        let shared = Arc::new(Shared::new(database, medium, cache));
         let writer = LogWriter::start(Arc::clone(&shared), deferred)?;
         Ok(Self { writer: Arc::new(writer), shared })
     }
@@ -123,7 +93,7 @@ impl LogStore {
     ///
     /// Fails if the log cannot be read.
     pub fn last_membership(&self, applied: Option<LogId>) -> io::Result<Option<StoredMembership>> {
-        self.shared.database.begin_read()?.run(|transaction| {
+        self.shared.database().begin_read()?.run(|transaction| {
             let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
             let first = applied.map_or(0, |applied| applied.index + 1);
             for stored in entries.range(first..).map_err(db_error)?.rev() {
@@ -170,127 +140,6 @@ impl LogStore {
         self.submit(job(done))?;
         answer.await.unwrap_or_else(|error| Err(io::Error::other(error)))
     }
-}
-
-impl Shared {
-    pub(super) fn database(&self) -> &Database {
-        &self.database
-    }
-
-    pub(super) fn medium(&self) -> Medium {
-        self.medium
-    }
-
-    pub(super) fn committed(&self) -> Option<LogId> {
-        self.cache().committed
-    }
-
-    fn cache(&self) -> MutexGuard<'_, LogCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records that `jobs` are on disk, and trims the cache.
-    pub(super) fn written(&self, jobs: &[Job]) {
-        let mut cache = self.cache();
-        for job in jobs {
-            match job {
-                Job::Append { entries, .. } => {
-                    cache.written = entries.last().map_or(cache.written, |&(index, _)| index + 1);
-                }
-                Job::Truncate { since, .. } => cache.written = cache.written.min(*since),
-                Job::Vote { .. } | Job::Purge { .. } => {}
-            }
-        }
-        cache.evict();
-    }
-
-    /// Reads the entries in `range`, stopping before the one that would exceed `bytes_max` (but returning at
-    /// least one). Indexes that are purged or not yet appended are skipped.
-    fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        let mut take = |entry: Entry| {
-            bytes += bytes_of(&entry);
-            let fits = bytes <= bytes_max || found.is_empty();
-            if fits {
-                found.push(entry);
-            }
-            fits
-        };
-        let (range, recent) = {
-            let cache = self.cache();
-            let range = cache.clamp(&range);
-            let recent = cache.recent.range(range.clone()).map(|(_, entry)| entry.clone());
-            // Cloning under the lock is cheap: the cache is bounded, and values are reference-counted.
-            (range, recent.collect::<Vec<_>>())
-        };
-        let on_disk = range.start..recent.first().map_or(range.end, |entry| entry.log_id.index);
-        if !on_disk.is_empty() {
-            let is_full = self.database.begin_read()?.run(|transaction| {
-                let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
-                for stored in entries.range(on_disk).map_err(db_error)? {
-                    let (_, stored) = stored.map_err(db_error)?;
-                    if !take(decoded(stored.value())?) {
-                        return Ok(true);
-                    }
-                }
-                Ok(false)
-            })?;
-            if is_full {
-                return Ok(found);
-            }
-        }
-        for entry in recent {
-            if !take(entry) {
-                break;
-            }
-        }
-        Ok(found)
-    }
-}
-
-impl LogCache {
-    /// Clamps `range` to the indexes that the log holds.
-    fn clamp(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
-        let first = self.purged.map_or(0, |purged| purged.index + 1);
-        let end = self.last.map_or(0, |last| last.index + 1);
-        let start = match range.start_bound() {
-            Bound::Included(&start) => start,
-            Bound::Excluded(&start) => start + 1,
-            Bound::Unbounded => 0,
-        };
-        let stop = match range.end_bound() {
-            Bound::Included(&stop) => stop + 1,
-            Bound::Excluded(&stop) => stop,
-            Bound::Unbounded => end,
-        };
-        let start = start.max(first);
-        start..stop.min(end).max(start)
-    }
-
-    /// Evicts the oldest entries until the cache is within its limits, but never one that is not yet on disk.
-    fn evict(&mut self) {
-        while self.recent.len() > RECENT_ENTRIES_MAX || self.recent_bytes > RECENT_BYTES_MAX {
-            match self.recent.first_entry() {
-                Some(first) if *first.key() < self.written => self.recent_bytes -= bytes_of(&first.remove()),
-                _ => return,
-            }
-        }
-    }
-
-    fn log_id_before(&self, index: u64) -> Option<LogId> {
-        let before = self.recent.range(..index).next_back();
-        before.map(|(_, entry)| entry.log_id)
-    }
-}
-
-/// Returns the approximate size of an entry in bytes.
-fn bytes_of(entry: &Entry) -> usize {
-    let bytes = match &entry.payload {
-        EntryPayload::Normal(Write::Put { key, value }) => key.len() + value.len(),
-        EntryPayload::Normal(Write::Delete { key }) => key.len(),
-        _ => 0,
-    };
-    ENTRY_BYTES + bytes
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {

@@ -7,18 +7,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use openraft::storage::IOFlushed;
-use redb::{Durability, ReadableTable, TableDefinition};
-use tokio::sync::oneshot;
+use redb::{Durability, ReadableTable};
 
 use super::deferred_jobs::DeferredJobs;
 use super::disk::{METADATA, Medium, db_error, set_meta};
-use super::log::Shared;
+use super::log_job::Job;
+use super::shared_log::{ENTRIES, Shared};
 use crate::compat::encode_vote;
-use crate::types::{LogId, TypeConfig, Vote};
-
-/// The encoded log entries, by index.
-pub(super) const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 
 /// The keys of the log's `METADATA` table.
 pub(super) const VOTE: &str = "vote";
@@ -31,27 +26,6 @@ const TRANSACTION_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// With `Medium::Memory`, one transaction in this many is committed as durable, because redb reuses freed
 /// pages only after a durable commit.
 const MEMORY_DURABLE_INTERVAL: u64 = 256;
-
-/// A write to the log.
-pub(super) enum Job {
-    /// Appends entries.
-    Append { entries: Vec<(u64, Vec<u8>)>, flushed: IOFlushed<TypeConfig> },
-    /// Saves the vote.
-    Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
-    /// Deletes the entries from index `since` on.
-    Truncate { since: u64, done: oneshot::Sender<io::Result<()>> },
-    /// Deletes the entries up to and including `upto`, once the state machine is durable that far.
-    Purge { upto: LogId },
-}
-
-impl Job {
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Append { entries, .. } => entries.iter().map(|(_, bytes)| bytes.len()).sum(),
-            _ => 0,
-        }
-    }
-}
 
 /// The handle to the writer thread. Dropping it waits for the queued jobs, except deferred ones.
 pub(super) struct LogWriter {

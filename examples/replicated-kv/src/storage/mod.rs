@@ -10,8 +10,11 @@ mod deferred_jobs;
 mod descriptors;
 mod disk;
 mod disk_full;
+mod ending;
 mod log;
+mod log_job;
 mod log_writer;
+mod shared_log;
 mod snapshot;
 mod state;
 #[cfg(test)]
@@ -30,9 +33,10 @@ use serde::de::DeserializeOwned;
 
 pub(crate) use self::backup::Restored;
 pub use self::disk::Medium;
+pub use self::ending::Ending;
 pub(crate) use self::log::LogProgress;
 pub use self::log::{LogStore, Votes};
-pub use self::state::{Ending, StateMachine, StateReader};
+pub use self::state::{StateMachine, StateReader};
 
 /// The file that names the cluster and the replica that own the directory.
 const OWNER: &str = "owner";

@@ -12,7 +12,7 @@ use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Seek, Write};
 use replink_tokio::HistoryId;
 
 use super::{decoded, encoded};
-use crate::types::{KEY_BYTES_MAX, SnapshotMeta, VALUE_BYTES_MAX};
+use crate::types::data::{KEY_BYTES_MAX, SnapshotMeta, VALUE_BYTES_MAX};
 
 const MAGIC: &[u8; 8] = b"RKVSNAP1";
 

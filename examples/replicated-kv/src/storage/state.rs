@@ -6,7 +6,6 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Seek};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex as StandardMutex, PoisonError, Weak};
 
 use bytes::Bytes;
@@ -21,10 +20,13 @@ use tokio::task::spawn_blocking;
 
 use super::disk::{Database, METADATA, Medium, db_error, get_meta, remove, remove_temp_files, set_meta};
 use super::disk_full::retry_while_disk_full;
+use super::ending::{Ending, shutdown_error};
 use super::snapshot::{SnapshotReader, SnapshotWriter};
 use super::{STATE, descriptors};
 use crate::compat::written_history;
-use crate::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Write, Written};
+use crate::types::data::{
+    Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Write, Written,
+};
 
 const PAIRS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("pairs");
 
@@ -53,24 +55,6 @@ pub struct StateMachine {
 pub struct StateReader {
     database: Weak<Database>,
     history: watch::Receiver<Option<HistoryId>>,
-}
-
-/// A shutdown flag that cancels snapshot work. Clones share the flag.
-///
-/// openraft does not wait at shutdown for a snapshot that is being built or installed. That work would keep
-/// the database open until it finished, so it checks this flag and gives up.
-#[derive(Clone, Default, Debug)]
-pub struct Ending(Arc<AtomicBool>);
-
-impl Ending {
-    /// Sets the flag, which cancels current and future snapshot work.
-    pub fn begin(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn check(&self) -> io::Result<()> {
-        if self.0.load(Ordering::Relaxed) { Err(shutdown_error()) } else { Ok(()) }
-    }
 }
 
 /// Lets the log writer check how far the log may be purged.
@@ -250,10 +234,6 @@ impl StateReader {
             pairs.map(|pair| Ok(pair.map_err(db_error)?.0.value().to_owned())).collect()
         })
     }
-}
-
-fn shutdown_error() -> io::Error {
-    io::Error::other("this replica is shutting down")
 }
 
 fn applied(transaction: &ReadTransaction) -> io::Result<(Option<LogId>, StoredMembership)> {

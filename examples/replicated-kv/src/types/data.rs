@@ -7,8 +7,6 @@ use openraft::BasicNode;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
-use crate::storage::StateMachine;
-
 /// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
 
@@ -73,5 +71,3 @@ pub type Snapshot = alias::SnapshotOf<TypeConfig, tokio::fs::File>;
 pub type StorageError = openraft::StorageError<TypeConfig>;
 /// openraft's view of its own state.
 pub type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
-/// The handle to openraft.
-pub type Raft = openraft::Raft<TypeConfig, StateMachine>;

@@ -103,10 +103,6 @@ soak cycles="10000":
 asan:
     .ci/run sanitizer
 
-# Run the microbenchmarks of the codecs and the handshake.
-bench:
-    cargo bench -p replink-benches
-
 # Test whether MAC comparisons take constant time. Needs an idle machine.
 timing filter="":
     cargo run --profile dist -p replink-benches --bin timing -- {{filter}}
@@ -154,7 +150,7 @@ release-check: reviewed features msrv packages docs-rs
 
 # Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 12 minutes. See --help, or try: just workloads quorum --rounds 5
 workloads *options:
-    cargo run --profile default-release -p replink-workloads -- {{options}}
+    cargo run --release -p replink-workloads -- {{options}}
 
 # Compare `replink bench` at a revision with the working tree, in alternating rounds: just bench-against main
 bench-against rev seconds="4" drivers="blocking,poll,io_uring":

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::io::IoSlice;
 use std::net::SocketAddr;
 
-use super::network::EndId;
+use super::ids::EndId;
 use crate::Random;
 
 /// Callbacks from the network, which is locked during each call. The defaults change nothing.

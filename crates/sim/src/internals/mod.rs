@@ -6,6 +6,7 @@
 pub mod driver;
 pub mod hash;
 pub mod hooks;
+mod ids;
 pub mod network;
 pub mod scheduler;
 pub mod thread;

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{HostId, MILLISECOND, NameServer};
+use super::durations::MILLISECOND;
+use super::names::NameServer;
 use crate::Random;
+use crate::internals::ids::HostId;
 
 /// The value of [`Conditions::lateness`] when no fault is active.
 pub const NORMAL_LATENESS: (usize, usize) = (8, 3_000_000);

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::facts::Liveness;
 use super::keepalive::Keepalive;
 use super::pipe::Pipe;
-use super::{HostId, ProcessId, Registration};
+use crate::internals::ids::{HostId, ProcessId, Registration};
 
 /// The owner and socket state of one end of a connection.
 #[derive(Debug)]

@@ -15,8 +15,8 @@ use super::operations::{
     SocketParts, happens,
 };
 use super::tcp::{Readiness, Tcp};
-use super::{DriverId, EndId, HostId, ProcessId};
 use crate::internals::CONTRACT;
+use crate::internals::ids::{DriverId, EndId, HostId, ProcessId};
 
 /// The error that `epoll_ctl` returns when too many descriptors are registered.
 const ENOSPC: i32 = 28;

@@ -3,12 +3,14 @@
 use replink_transport::config::Address;
 use replink_transport::node::ResolverAnswer;
 
-use super::conditions::draw_delay;
+use super::conditions::{Conditions, draw_delay};
+use super::durations::RESEND;
 use super::event::NetEvent;
+use super::names::{NameServer, Names};
 use super::timeline::Timeline;
-use super::{Conditions, HostId, NameServer, Names, ProcessId, RESEND};
 use crate::Random;
 use crate::internals::hooks::Hooks;
+use crate::internals::ids::{HostId, ProcessId};
 use crate::internals::trace::Trace;
 
 /// The clock and the public fields of [`State`](super::State), borrowed for one call into TCP or a driver.

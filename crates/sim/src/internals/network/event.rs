@@ -1,7 +1,7 @@
 //! The events on the network's timeline.
 
 use super::operations::OperationId;
-use super::{DriverId, EndId};
+use crate::internals::ids::{DriverId, EndId};
 
 /// An event scheduled for a point in virtual time.
 #[derive(Clone, Copy, Debug)]

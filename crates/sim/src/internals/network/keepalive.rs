@@ -5,7 +5,7 @@
 //! that arrived beyond the window count as still in the sender's kernel, and are not acknowledged until the
 //! reader frees space. The receiving host answers probes even then.
 
-use super::SECOND;
+use super::durations::SECOND;
 
 /// A closed window is not reported as open until it has grown by this much, or by half its size.
 pub(super) const SEGMENT: usize = 1460;

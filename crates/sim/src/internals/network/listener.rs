@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{HostId, ProcessId, Registration};
+use crate::internals::ids::{HostId, ProcessId, Registration};
 
 /// A listening socket and its backlog.
 #[derive(Debug)]

@@ -13,6 +13,7 @@ mod accounting;
 mod conditions;
 mod connection;
 mod drivers;
+mod durations;
 mod environment;
 mod event;
 mod facts;
@@ -26,23 +27,24 @@ mod timeline;
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use replink_frame::ReplicaId;
 use replink_transport::config::Address;
 use replink_transport::driver::Token;
 use replink_transport::node::ResolverAnswer;
 
 pub use self::conditions::{Conditions, NORMAL_LATENESS};
 pub(super) use self::drivers::Drivers;
+pub use self::durations::{MILLISECOND, SECOND};
 pub(super) use self::environment::Environment;
 pub use self::facts::{EndFacts, Liveness};
 pub use self::listener::AcceptError;
 pub use self::names::{Answered, NameServer, Names, name_of};
 pub(crate) use self::operations::SocketParts;
 pub(super) use self::tcp::Tcp;
+pub use super::ids::{DriverId, EndId, HostId, Identity, ProcessId, address_of, host_at};
 
 use self::event::NetEvent;
 use self::timeline::Timeline;
@@ -50,57 +52,6 @@ use super::CONTRACT;
 use super::hooks::{Hooks, NoHooks};
 use super::trace::Trace;
 use crate::Random;
-
-/// One millisecond, in nanoseconds of virtual time.
-pub const MILLISECOND: u64 = 1_000_000;
-/// One second, in nanoseconds of virtual time.
-pub const SECOND: u64 = 1_000 * MILLISECOND;
-
-/// The retransmission interval for packets that did not get through.
-const RESEND: u64 = 150 * MILLISECOND;
-
-/// A machine that runs a replica or an attacker.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct HostId(pub u8);
-
-/// One run of a replica, from start to exit. IDs are never reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct ProcessId(pub u32);
-
-/// How peers identify a process. A hand-off passes the identity on to the successor.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Identity {
-    pub replica: ReplicaId,
-    pub incarnation: u64,
-}
-
-impl Identity {
-    /// Returns a fresh identity for `process`.
-    pub fn new(replica: ReplicaId, process: ProcessId) -> Self {
-        Self { replica, incarnation: 1_000 + u64::from(process.0) }
-    }
-}
-
-/// The driver of one shard.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct DriverId(pub usize);
-
-/// The driver that watches a socket, and the token under which it does.
-type Registration = (DriverId, Token);
-
-/// One end of a connection. Side 0 dialed and side 1 accepted.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct EndId {
-    pub connection: u64,
-    pub side: usize,
-}
-
-impl EndId {
-    /// The other end.
-    pub fn peer(self) -> Self {
-        Self { side: 1 - self.side, ..self }
-    }
-}
 
 /// A shared handle to the network.
 #[derive(Clone, Debug)]
@@ -146,19 +97,6 @@ impl Network {
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Returns the initial address of `host`.
-pub fn address_of(host: HostId) -> SocketAddr {
-    (Ipv4Addr::new(10, 0, 0, host.0.wrapping_add(1)), 7400).into()
-}
-
-/// Returns the host that `address` belongs to.
-pub fn host_at(address: SocketAddr) -> HostId {
-    match address {
-        SocketAddr::V4(address) => HostId(address.ip().octets()[3].wrapping_sub(1)),
-        SocketAddr::V6(_) => HostId(u8::MAX),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::Random;
 use replink_transport::config::Address;
 use replink_transport::node::ResolverAnswer;
 
-use super::{HostId, ProcessId, address_of};
+use crate::internals::ids::{HostId, ProcessId, address_of};
 use crate::internals::trace::Trace;
 
 /// The name server's current behaviour.

@@ -13,8 +13,8 @@ use replink_transport::driver::{SHORT_RECEIVE_MAX, Token};
 use replink_transport::memory::{Block, ReceiveMemory, SendBatch};
 
 use super::accounting::OperationCounts;
-use super::{DriverId, EndId, HostId, ProcessId};
 use crate::internals::CONTRACT;
+use crate::internals::ids::{DriverId, EndId, HostId, ProcessId};
 
 /// The parts from which the driver builds a socket: its end and its peer's address.
 pub(crate) type SocketParts = (EndId, SocketAddr);

@@ -9,14 +9,16 @@ use replink_transport::driver::Token;
 
 use super::conditions::draw_delay;
 use super::connection::{Connection, End, Progress};
+use super::durations::{RESEND, SECOND};
 use super::environment::Environment;
 use super::event::{NetEvent, Packet};
+use super::facts::EndFacts;
 use super::keepalive::{
     KEEPALIVE_IDLE, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Keepalive, PROBE_INTERVAL, SEGMENT,
 };
 use super::listener::{AcceptError, Listener, Listeners};
 use super::pipe::{Item, Pipe};
-use super::{DriverId, EndFacts, EndId, HostId, ProcessId, RESEND, Registration, SECOND, host_at};
+use crate::internals::ids::{DriverId, EndId, HostId, ProcessId, Registration, host_at};
 
 /// The most connections in one listener's backlog.
 const BACKLOG_MAX: usize = 16;

@@ -1,26 +1,27 @@
-//! The scheduler: runs a whole cluster step by step, injects faults and checks the cluster-wide rules.
+//! The first scenario: starts the processes of a cluster, injects faults and checks the cluster-wide rules.
 //!
 //! [`Cluster::run`] lists the phases of a run. The other methods are grouped in sections by topic.
 
 use std::mem;
 
 use replink_frame::ReplicaId;
-use replink_handshake::{Authentication, Nonce};
+use replink_handshake::Authentication;
 use replink_sim::Random;
-use replink_sim::internals::driver::{SimListener, SimSocket};
+use replink_sim::internals::driver::SimSocket;
 use replink_sim::internals::network::{
     AcceptError, EndId, HostId, Identity, MILLISECOND, NORMAL_LATENESS, NameServer, Network, ProcessId,
     SECOND,
 };
+use replink_sim::internals::scheduler::Scheduler;
+use replink_sim::internals::thread::Site;
 use replink_transport::hand_off::HandOffError;
 use replink_transport::mesh::{DownReason, LEAVE_MAX};
-use replink_transport::node::SimulatedImport;
 
 use super::attacker::{Attacker, Capabilities};
 use super::defects::Defect;
 use super::duplicates::REPORTED_WITHIN;
 use super::faults::{self, FAULT_LATENESS, Recovery};
-use super::hand_off::{PendingHandOff, TRANSFER_MAX};
+use super::hand_off::{Export, TRANSFER_MAX, Take};
 use super::hooks::StateExt;
 use super::intruder::Intruder;
 use super::keys::{self, Stolen};
@@ -28,13 +29,10 @@ use super::ledger::Ledger;
 use super::migration::Migration;
 use super::path::{CHANGES, Change};
 use super::plan::{AuthMode, Plan, REPLICAS, SETTLING, Settings, Stage};
-use super::process::{Process, Seen, config_of, options};
+use super::process::{PendingHandOff, Process, Seen, config_of, options, resolver};
 use super::rotation::Rotation;
 use super::rules::{Broken, broken};
 use super::traffic::Traffic;
-
-/// More polls than this at one instant count as a livelock.
-const POLLS_MAX: u32 = 20_000;
 
 /// Extra time beyond [`LEAVE_MAX`] by which a busy embedder may delay a shutdown.
 const LEAVE_SLACK: u64 = 8 * SECOND;
@@ -43,6 +41,7 @@ const LEAVE_SLACK: u64 = 8 * SECOND;
 #[derive(Debug)]
 pub(super) struct Cluster {
     network: Network,
+    scheduler: Scheduler<Task>,
     plan: Plan,
     random: Random,
     ledger: Ledger,
@@ -70,6 +69,17 @@ pub(super) const DUPLICATE: HostId = HostId(REPLICAS);
 /// own host.
 const PREDECESSOR: HostId = HostId(REPLICAS + 1);
 
+/// A step of the run.
+#[derive(Clone, Copy, Debug)]
+enum Task {
+    /// Polls a shard of the process at this index in [`Cluster::replicas`].
+    Poll(HostId, usize),
+    /// Checks the rules and the end of the phase, once the shards have become idle.
+    Check,
+    /// Takes the scheduled actions that are due.
+    Act,
+}
+
 /// One replica. Its settings outlive its processes.
 #[derive(Debug)]
 struct Replica {
@@ -95,6 +105,7 @@ impl Cluster {
         };
         let mut cluster = Self {
             network: network.clone(),
+            scheduler: Scheduler::new(network),
             traffic: Traffic::new(&mut random, &plan),
             plan,
             random,
@@ -199,61 +210,40 @@ impl Cluster {
 
     /// Runs until `done` returns true or `deadline` passes. Returns whether `done` did.
     fn run_until(&mut self, deadline: u64, mut done: impl FnMut(&mut Self) -> bool) -> Result<bool, Broken> {
-        let mut polls = 0;
-        loop {
-            let now = self.now();
-            let (due, next) = self.due_shards(now);
-            if !due.is_empty() {
-                polls += 1;
-                if polls > POLLS_MAX {
-                    return Err(broken!(Limits, "shards never become idle: {due:?}"));
+        let mut is_checked = false;
+        while let Some(task) = self.next_task(deadline, is_checked) {
+            match task {
+                Task::Poll(host, index) => self.poll(host, index)?,
+                Task::Act => self.act(self.now())?,
+                Task::Check => {
+                    if self.random.once_in(12) {
+                        self.check_idle(self.now())?;
+                    }
+                    if done(self) {
+                        return Ok(true);
+                    }
                 }
-                let (host, index) = due[self.random.below(due.len())];
-                self.poll(host, index)?;
-                continue;
             }
-            polls = 0;
-            if self.random.once_in(16) {
-                self.check_idle(now)?;
-            }
-            if done(self) {
-                return Ok(true);
-            }
-            if now >= deadline {
-                return Ok(false);
-            }
-            let next_action_at = self.next_action_at();
-            let next = [next, self.network.lock().next(), Some(next_action_at), Some(deadline)];
-            let next = next.into_iter().flatten().min().unwrap_or(deadline).max(now);
-            let answers = {
-                let mut state = self.network.lock();
-                state.advance(next);
-                state.names.take_answers()
-            };
-            for (answer, found) in answers {
-                answer(found);
-            }
-            if next_action_at <= next {
-                self.act(next)?;
-            }
+            is_checked = matches!(task, Task::Check);
         }
+        Ok(done(self))
     }
 
-    /// Returns the shards that are due, as (replica index, shard index), and the time at which the next one
-    /// is.
-    fn due_shards(&mut self, now: u64) -> (Vec<(HostId, usize)>, Option<u64>) {
-        let (mut due, mut next) = (Vec::new(), None);
-        for (slot, replica) in (0..).map(HostId).zip(&mut self.replicas) {
-            let Some(process) = &mut replica.process else { continue };
-            for index in 0..process.shards.len() {
-                match process.due(index, &self.network, now) {
-                    Some(at) if at <= now => due.push((slot, index)),
-                    Some(at) => next = Some(next.map_or(at, |next: u64| next.min(at))),
-                    None => {}
+    fn next_task(&mut self, deadline: u64, is_checked: bool) -> Option<Task> {
+        // The check comes first, because the end of a phase may cancel an action.
+        let (idle_task, idle_at) =
+            if is_checked { (Task::Act, self.next_action_at()) } else { (Task::Check, 0) };
+        self.scheduler.next(deadline, |agenda| {
+            for (slot, replica) in (0..).map(HostId).zip(&mut self.replicas) {
+                let Some(process) = &mut replica.process else { continue };
+                for index in 0..process.shards.len() {
+                    agenda.add(Task::Poll(slot, index), process.poll_at(index, agenda.now()));
                 }
             }
-        }
-        (due, next)
+            if agenda.is_idle() {
+                agenda.add(idle_task, idle_at);
+            }
+        })
     }
 
     fn poll(&mut self, host: HostId, index: usize) -> Result<(), Broken> {
@@ -399,7 +389,6 @@ impl Cluster {
                 self.record_fault("replica restarts at a new address");
                 self.network.lock().names.move_host(host);
             }
-            self.network.lock().down_hosts.retain(|&down_hosts| down_hosts != host);
             self.note(format_args!("{host:?} starts as process {}", id.0));
             let settings = &self.replicas[usize::from(host.0)].settings;
             let identity = Identity::new(ReplicaId(host.0), id);
@@ -512,7 +501,7 @@ impl Cluster {
     fn check_idle(&mut self, now: u64) -> Result<(), Broken> {
         for Replica { process, settings, .. } in &self.replicas {
             let Some(process) = process else { continue };
-            if process.is_idle(&self.network, now) {
+            if process.is_idle(now) {
                 process.check(&self.plan, &mut self.ledger)?;
                 if process.stopping.is_none() {
                     let live = self.ledger.live(process.id);
@@ -715,7 +704,7 @@ impl Cluster {
         let which = self.random.below(3);
         if let Some(process) = &mut self.replica(host).process {
             let shards = process.shards.len();
-            process.shards[which % shards].busy_until = until;
+            process.shards[which % shards].thread.busy_until = until;
             self.record_fault("embedder is busy");
         }
     }
@@ -844,7 +833,7 @@ impl Cluster {
         for replica in &mut self.replicas {
             replica.restart_at = replica.restart_at.map(|_| now);
             let slots = replica.process.iter_mut().flat_map(|process| &mut process.shards);
-            slots.for_each(|slot| (slot.busy_until, slot.slow_until) = (now, now));
+            slots.for_each(|slot| (slot.thread.busy_until, slot.slow_until) = (now, now));
         }
         Ok(())
     }
@@ -1006,11 +995,9 @@ impl Cluster {
         let network = self.network.clone();
         let process = self.replica(host).process.as_mut();
         let Some(process) = process.filter(|process| process.stopping.is_none()) else { return };
-        let Some(listener) = SimListener::share(&network, host) else { return };
-        let Some(export) = process.handle.simulate_hand_off() else { return };
+        let Some(export) = Export::begin(&network, host, process.id, &process.handle) else { return };
         let at = now + timeout_ms * MILLISECOND;
-        process.hand_off =
-            Some(PendingHandOff { export, listener, at, is_complete: false, dies_after, mixed_up });
+        process.hand_off = Some(PendingHandOff { export, at, is_complete: false, dies_after, mixed_up });
         process.stopping = Some(now);
         let id = process.id;
         self.ledger.causes.handed_over.insert(id);
@@ -1035,31 +1022,25 @@ impl Cluster {
     /// stops.
     fn finish_hand_off(&mut self, host: HostId) {
         let Some(mut old) = self.replica(host).process.take() else { return };
-        let Some(PendingHandOff { export, listener, is_complete, dies_after, mixed_up, .. }) =
-            old.hand_off.take()
+        let Some(PendingHandOff { export, is_complete, dies_after, mixed_up, .. }) = old.hand_off.take()
         else {
             self.replica(host).process = Some(old);
             return;
         };
         let id = self.new_process();
-        let nonce = Nonce::new(self.random.array()).unwrap();
-        let Self { network, plan, replicas, ledger, .. } = self;
+        let Self { network, plan, replicas, ledger, random, .. } = self;
         let settings = &replicas[usize::from(host.0)].settings;
-        let identity = network.lock().identity(old.id);
-        network.lock().identify(id, identity);
+        let site = Site { network, host, process: id, shards: old.shards.len() };
         let config = config_of(network, plan, HostId(old.replica.0), settings);
-        let mut relay =
-            SimulatedImport::new(config, options(plan, old.replica), identity.incarnation, nonce).unwrap();
-        let (nonce, mut left, mut count) = (*relay.nonce(), dies_after, 0);
-        let (given, lost) = export.give(&nonce, SimSocket::name, |socket, parcel| {
-            if left == Some(0) {
+        let mut count = 0;
+        let transfer = |socket: &SimSocket, take: Take<'_>| {
+            if dies_after == Some(count) {
                 return Err(HandOffError::Closed);
             }
-            left = left.map(|left| left - 1);
             count += 1;
             // A ticket is valid for only one socket.
             if mixed_up == Some(count - 1) {
-                let taken = relay.take(socket.share(id), &[], parcel);
+                let taken = take(&[]);
                 assert!(
                     matches!(taken, Err(HandOffError::Refused(_))),
                     "a link was accepted with the wrong socket: {taken:?}"
@@ -1067,23 +1048,25 @@ impl Cluster {
                 network.lock().trace.count("hand-off: sockets are mixed up");
                 return taken;
             }
-            relay.take(socket.share(id), &socket.name(), parcel)?;
+            take(&socket.name())?;
             ledger.changed.inherit(socket.end().peer());
             let mut state = network.lock();
             if state.has(Defect::HandedOverIsReset) {
                 state.cut(socket.end().connection);
             }
             Ok(())
-        });
+        };
+        let successor = export.give(site, config, options(plan, old.replica), random, transfer);
+        let given = successor.taken.len();
         let mut state = network.lock();
         state.note(format_args!(
-            "{host:?}: process {} took {given} links from process {}; lost: {lost:?}",
-            id.0, old.id.0
+            "{host:?}: process {} took {given} links from process {}; lost: {:?}",
+            id.0, old.id.0, successor.lost
         ));
         if given > 0 && dies_after.is_none() {
             state.trace.count("hand-off: links transferred");
         }
-        if lost.iter().any(|error| matches!(error, HandOffError::Refused(_))) {
+        if successor.has_refused_a_link() {
             state.trace.count("hand-off: a link is refused");
         }
         if !is_complete {
@@ -1092,15 +1075,12 @@ impl Cluster {
         if dies_after.is_some() {
             state.trace.count("hand-off: the successor dies");
             drop(state);
-            drop((relay, listener));
+            drop(successor);
             let restart = self.now() + self.random.between(0, 2_000) as u64 * MILLISECOND;
             self.replica(host).restart_at = Some(restart);
         } else {
-            state.pass_listener(host, id);
             drop(state);
-            let next = Process::on((network, plan, settings), id, host, identity, |resolver, drivers| {
-                relay.into_shards(resolver, listener, drivers).unwrap()
-            });
+            let next = Process::new(site, plan, settings, successor.start(resolver(site)));
             self.replica(host).process = Some(next);
         }
         self.replica(PREDECESSOR).process = Some(old);

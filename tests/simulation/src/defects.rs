@@ -115,11 +115,19 @@ pub enum Defect {
     FirstRosterLate,
     /// A replica announces a learned roster as its committed one.
     LearnedRosterRepeated,
+    /// The messengers of all shards but the first yield each message twice.
+    ShardDeliversTwice,
+    /// A shard that has lost a message gets no `PeerDown`.
+    ShardIgnoresPeerDown,
+    /// Links move between messengers although no fault is active.
+    LinkMovesInCalm,
+    /// Each dial is made ten times.
+    DialsRepeated,
 }
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 58] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -174,13 +182,21 @@ impl Defect {
         Self::ChangeAlwaysPending,
         Self::FirstRosterLate,
         Self::LearnedRosterRepeated,
+        Self::ShardDeliversTwice,
+        Self::ShardIgnoresPeerDown,
+        Self::LinkMovesInCalm,
+        Self::DialsRepeated,
     ];
 
     /// Returns the scenario that can have this defect.
     pub fn scenario(self) -> Scenario {
-        match self.breaks() {
-            rule if rule < Rule::Order => Scenario::Links,
-            rule if rule < Rule::Healing => Scenario::Messages,
+        match self {
+            Self::ShardDeliversTwice | Self::ShardIgnoresPeerDown | Self::LinkMovesInCalm => {
+                Scenario::Messengers
+            }
+            Self::DialsRepeated => Scenario::Reconnects,
+            _ if self.breaks() < Rule::Order => Scenario::Links,
+            _ if self.breaks() < Rule::Healing => Scenario::Messages,
             _ => Scenario::Membership,
         }
     }
@@ -196,7 +212,9 @@ impl Defect {
             Self::PhantomArrivals => Rule::Silence,
             Self::WrongAddress | Self::HandedOverIsReset => Rule::Connected,
             Self::OldKeyStays | Self::EndlessRenewal => Rule::Keys,
-            Self::PendingUnbounded | Self::QueuesUnbounded | Self::LinesRepeated => Rule::Limits,
+            Self::PendingUnbounded | Self::QueuesUnbounded | Self::LinesRepeated | Self::DialsRepeated => {
+                Rule::Limits
+            }
             Self::SocketForgotten => Rule::Termination,
             Self::BlocksKept => Rule::Contract,
             Self::ChangeUnnoticed => Rule::Tampering,
@@ -208,9 +226,9 @@ impl Defect {
             Self::DrainedUnreported => Rule::Drained,
             Self::LossUnreported | Self::UnsentUnreported => Rule::Losses,
             Self::EndedUncounted => Rule::Counters,
-            Self::MessageDeliveredTwice => Rule::Order,
-            Self::PeerDownUnreported | Self::GapUnreported => Rule::Silent,
-            Self::RenewalIsLoss => Rule::Calm,
+            Self::MessageDeliveredTwice | Self::ShardDeliversTwice => Rule::Order,
+            Self::PeerDownUnreported | Self::GapUnreported | Self::ShardIgnoresPeerDown => Rule::Silent,
+            Self::RenewalIsLoss | Self::LinkMovesInCalm => Rule::Calm,
             Self::RepliesMixedUp | Self::TimersLate | Self::BrokenStreamEnds => Rule::Requests,
             Self::ArrivalDenied => Rule::Arrival,
             Self::DrainCutShort | Self::UndeliveredUnreported => Rule::Drains,

@@ -1,4 +1,4 @@
-//! Deterministic simulation of whole clusters: the production code on the virtual network and clock of
+//! Deterministic simulation of whole clusters: the production code on the scheduler, network and clock of
 //! `replink-sim`.
 //!
 //! The seed decides the cluster's shape, the order in which shards are polled, every network delay, the
@@ -20,11 +20,13 @@ mod keys;
 mod ledger;
 mod membership;
 mod messages;
+mod messengers;
 mod migration;
 mod path;
 mod plan;
 mod process;
 mod reasons;
+mod reconnects;
 mod reports;
 mod rotation;
 mod rules;
@@ -35,10 +37,10 @@ mod traffic;
 use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use replink_sim::internals::CONTRACT;
 use replink_sim::internals::network::Network;
 pub use replink_sim::internals::trace::Coverage;
 use replink_sim::internals::trace::Trace;
+use replink_sim::internals::{CONTRACT, LIVELOCK};
 
 use self::cluster::Cluster;
 pub use self::defects::Defect;
@@ -81,6 +83,10 @@ pub enum Scenario {
     Messages,
     /// Nodes whose membership changes, and which take part in introductions.
     Membership,
+    /// Nodes with a `Messenger` on each of several shards, whose links move and are handed off.
+    Messengers,
+    /// Two to five idle nodes, which reconnect after many faults.
+    Reconnects,
 }
 
 /// The options of a run, other than its seed.
@@ -112,6 +118,12 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
         Scenario::Membership => {
             leak_on_failure(membership::Script::new(&network, seed, options.defect), membership::Script::run)
         }
+        Scenario::Messengers => {
+            leak_on_failure(messengers::Script::new(&network, seed, options.defect), messengers::Script::run)
+        }
+        Scenario::Reconnects => {
+            leak_on_failure(reconnects::Script::new(&network, seed, options.defect), reconnects::Script::run)
+        }
     }));
     let state = network.lock();
     let broken = match result {
@@ -123,6 +135,7 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
         Err(panic) => match panic.downcast_ref::<String>() {
             Some(text) if Rule::named_in(text).is_some() => text.clone(),
             Some(text) if text.starts_with(CONTRACT) => broken!(Contract, "{text}"),
+            Some(text) if text.starts_with(LIVELOCK) => broken!(Limits, "{text}"),
             Some(text) => format!("panic: {text}"),
             None => format!("panic: {:?}", panic.downcast_ref::<&str>()),
         },

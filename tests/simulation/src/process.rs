@@ -7,19 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use replink_frame::{GenericHeader, HEADER_SIZE, ReplicaId, Status, Version};
 use replink_handshake::{Authentication, Side};
-use replink_sim::internals::driver::{SimDriver, SimListener, SimSocket};
+use replink_sim::internals::driver::SimSocket;
 use replink_sim::internals::hash::Hash;
-use replink_sim::internals::network::{DriverId, EndId, HostId, Identity, MILLISECOND, Network, ProcessId};
+use replink_sim::internals::network::{EndId, HostId, Identity, MILLISECOND, Network, ProcessId};
+use replink_sim::internals::thread::{ShardThread, Site};
 use replink_transport::config::Config;
 use replink_transport::driver::Token;
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
-    EndedStats, Event, Handle, LinkDown, LinkUp, NodeOptions, Refusal, RejectedBy, Resolver, Shard, Warning,
-    with_drivers,
+    EndedStats, Event, Handle, LinkDown, LinkUp, NodeOptions, Refusal, RejectedBy, Resolver, Warning,
 };
 
 use super::defects::Defect;
-use super::hand_off::PendingHandOff;
+use super::hand_off::Export;
 use super::hooks::StateExt;
 use super::intruder::{INTRUDER, is_intruder};
 use super::ledger::{Ledger, Stamp};
@@ -59,12 +59,7 @@ pub(super) struct Process {
 /// One shard and its polling schedule.
 #[derive(Debug)]
 pub(super) struct ShardSlot {
-    pub(super) shard: Shard<SimDriver>,
-    pub(super) driver: DriverId,
-    /// When its timeout expires.
-    pub(super) due: Option<u64>,
-    /// Until when the embedder is busy with something else.
-    pub(super) busy_until: u64,
+    pub(super) thread: ShardThread,
     /// Until when the embedder takes only a few events per poll.
     pub(super) slow_until: u64,
     /// The last period during which the shard had work but the embedder was busy.
@@ -73,7 +68,21 @@ pub(super) struct ShardSlot {
     pub(super) emptied: bool,
 }
 
-/// The results of a poll that the scheduler needs.
+/// A hand-off in progress, held by the old process.
+#[derive(Debug)]
+pub(super) struct PendingHandOff {
+    pub(super) export: Export,
+    /// When the successor receives the links collected so far.
+    pub(super) at: u64,
+    /// Whether all links have been collected.
+    pub(super) is_complete: bool,
+    /// The number of links after which the successor dies, if it does.
+    pub(super) dies_after: Option<usize>,
+    /// The index of the link that is paired with the wrong socket, if any.
+    pub(super) mixed_up: Option<usize>,
+}
+
+/// The results of a poll that the cluster needs.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     /// Links that went down.
@@ -91,102 +100,67 @@ impl Process {
         identity: Identity,
     ) -> Self {
         let replica = identity.replica;
-        let listener = SimListener::new(network, host, id);
+        let site = Site { network, host, process: id, shards: plan.shards[usize::from(replica.0)] };
         let config = config_of(network, plan, HostId(replica.0), settings);
-        let options = options(plan, replica);
-        let start = |resolver, drivers| {
-            with_drivers(config, options, identity.incarnation, resolver, listener, drivers).unwrap()
-        };
-        Self::on((network, plan, settings), id, host, identity, start)
+        let threads = site.start(identity, config, options(plan, replica), resolver(site)).unwrap();
+        Self::new(site, plan, settings, threads)
     }
 
-    /// Creates a process with new drivers, from which `start` builds the shards.
-    pub(super) fn on(
-        (network, plan, settings): (&Network, &Plan, &Settings),
-        id: ProcessId,
-        host: HostId,
-        identity: Identity,
-        start: impl FnOnce(Resolver, Vec<SimDriver>) -> Vec<Shard<SimDriver>>,
-    ) -> Self {
-        network.lock().identify(id, identity);
-        let replica = identity.replica;
-        let shards = plan.shards[usize::from(replica.0)];
-        let drivers: Vec<SimDriver> = (0..shards).map(|_| SimDriver::new(network, host, id)).collect();
-        let ids: Vec<DriverId> = drivers.iter().map(SimDriver::id).collect();
-        let names = network.clone();
-        let resolver: Resolver = Arc::new(move |name, answer| {
-            names.lock().look_up(id, name, answer);
-            Ok(())
-        });
-        let shards = start(resolver, drivers);
-        let handle = shards[0].handle();
-        let slot = |(shard, driver)| ShardSlot {
-            shard,
-            driver,
-            due: Some(0),
-            busy_until: 0,
-            slow_until: 0,
-            late: 0..0,
-            emptied: true,
-        };
-        let shards = shards.into_iter().zip(ids).map(slot).collect();
-        let (max_pending, queue_frames) = (settings.max_pending, settings.queue_frames);
-        let (stage, stopping, lanes, kept) = (settings.stage, None, plan.lanes, Vec::new());
-        let (since, network) = (network.lock().now(), network.clone());
+    /// Creates the process that polls `threads`.
+    pub(super) fn new(site: Site<'_>, plan: &Plan, settings: &Settings, threads: Vec<ShardThread>) -> Self {
+        let handle = threads[0].shard.handle();
+        let slot = |thread| ShardSlot { thread, slow_until: 0, late: 0..0, emptied: true };
+        let since = site.network.lock().now();
         Self {
-            id,
-            host,
-            replica,
+            id: site.process,
+            host: site.host,
+            replica: handle.replica(),
             since,
             hand_off: None,
             handle,
-            shards,
-            stage,
-            stopping,
-            max_pending,
-            queue_frames,
-            network,
-            lanes,
-            kept,
+            shards: threads.into_iter().map(slot).collect(),
+            stage: settings.stage,
+            stopping: None,
+            max_pending: settings.max_pending,
+            queue_frames: settings.queue_frames,
+            network: site.network.clone(),
+            lanes: plan.lanes,
+            kept: Vec::new(),
             counters: [0; 6],
         }
     }
 
-    /// Returns when to poll shard `index`, `now` or later, or `None` if it has nothing to do.
-    pub(super) fn due(&mut self, index: usize, network: &Network, now: u64) -> Option<u64> {
-        let slot = &mut self.shards[index];
-        if slot.shard.is_stopped() && slot.emptied {
-            return None;
+    /// Returns when to poll shard `index`, and records whether a busy embedder delays that.
+    pub(super) fn poll_at(&mut self, index: usize, now: u64) -> u64 {
+        let ShardSlot { thread, late, emptied, .. } = &mut self.shards[index];
+        if thread.shard.is_stopped() && *emptied {
+            return u64::MAX;
         }
-        let due = if network.lock().is_due(slot.driver) { Some(now) } else { slot.due };
-        if slot.busy_until > now && due.is_some_and(|due| due <= now) {
-            let continues = slot.late.end + NOTICE_DELAY_MAX >= now;
-            slot.late = if continues { slot.late.start } else { now }..slot.busy_until;
+        if thread.busy_until > now && thread.work_at() <= now {
+            let continues = late.end + NOTICE_DELAY_MAX >= now;
+            *late = if continues { late.start } else { now }..thread.busy_until;
         }
-        due.map(|due| due.max(slot.busy_until).max(now))
+        thread.poll_at()
     }
 
     /// Rechecks the timeouts after the embedder used a link between polls. A call from a shard's own thread
     /// does not wake it, and only shows in its timeout.
     pub(super) fn recheck_timeouts(&mut self, now: u64) {
-        for slot in &mut self.shards {
-            if slot.shard.timeout() == Some(Duration::ZERO) {
-                slot.due = Some(now);
+        for ShardSlot { thread, .. } in &mut self.shards {
+            if thread.shard.timeout() == Some(Duration::ZERO) {
+                thread.waits_until = now;
             }
         }
     }
 
     /// Whether no shard has pending work or events.
-    pub(super) fn is_idle(&self, network: &Network, now: u64) -> bool {
-        let state = network.lock();
-        self.shards
-            .iter()
-            .all(|slot| slot.emptied && !state.is_due(slot.driver) && slot.due.is_none_or(|due| due > now))
+    pub(super) fn is_idle(&self, now: u64) -> bool {
+        self.shards.iter().all(|slot| slot.emptied && slot.thread.work_at() > now)
     }
 
     /// Whether all shards have stopped and their events were taken.
     pub(super) fn is_over(&self) -> bool {
-        self.shards.iter().all(|slot| slot.shard.is_stopped() && slot.emptied)
+        self.shards.iter().all(|slot| slot.thread.shard.is_stopped() && slot.emptied)
     }
 
     /// Polls shard `index` and takes its events.
@@ -208,7 +182,7 @@ impl Process {
         let since = late.map(|late| late.start).min().unwrap_or(now).saturating_sub(NOTICE_DELAY_MAX);
         let (id, lanes, slot) = (self.id, self.lanes, &mut self.shards[index]);
         let checker = EventChecker { network, id, index, lanes, since };
-        let mut events = slot.shard.poll(Some(Duration::ZERO)).map_err(|error| error.to_string())?;
+        let mut events = slot.thread.shard.poll(Some(Duration::ZERO)).map_err(|error| error.to_string())?;
         slot.emptied = false;
         for _ in 0..wanted {
             let Some(event) = events.next() else {
@@ -217,16 +191,15 @@ impl Process {
             };
             checker.check(event, ledger, seen, &mut self.kept)?;
         }
-        slot.shard.check_invariants();
-        let timeout = slot.shard.timeout();
+        slot.thread.shard.check_invariants();
+        slot.thread.wait(None);
         // The last event taken may have been the last one available.
-        slot.emptied |= timeout != Some(Duration::ZERO);
+        slot.emptied |= slot.thread.waits_until > now;
         if !slot.emptied {
             let mut state = network.lock();
             state.trace.count("events left untaken");
-            slot.busy_until = now + state.random.between(1, 20) as u64 * MILLISECOND;
+            slot.thread.busy_until = now + state.random.between(1, 20) as u64 * MILLISECOND;
         }
-        slot.due = timeout.map(|timeout| now.saturating_add(u64::try_from(timeout.as_nanos()).unwrap()));
         Ok(())
     }
 
@@ -253,7 +226,8 @@ impl Process {
             network.trace.count("frames never went out");
         }
         let now = network.now();
-        let busy = self.shards.iter().map(|slot| slot.busy_until.max(slot.slow_until)).max().unwrap_or(0);
+        let busy =
+            self.shards.iter().map(|slot| slot.thread.busy_until.max(slot.slow_until)).max().unwrap_or(0);
         for link in &stats.links {
             // After a failed send the link reports `Down` instead of `Drained`, once all input is read.
             if link.sent.queued_bytes == 0 && link.sent.dropped_frames == 0 {
@@ -331,6 +305,16 @@ pub(super) fn config_of(network: &Network, plan: &Plan, host: HostId, settings: 
         config.link.link_max_age = Duration::from_millis(1);
     }
     config
+}
+
+/// Returns a resolver that asks the network's name server.
+pub(super) fn resolver(site: Site<'_>) -> Resolver {
+    let network = site.network.clone();
+    let process = site.process;
+    Arc::new(move |name, answer| {
+        network.lock().look_up(process, name, answer);
+        Ok(())
+    })
 }
 
 /// Returns the node options for `replica`.

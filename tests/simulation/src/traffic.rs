@@ -38,7 +38,7 @@ impl Traffic {
     ) -> Result<(), Broken> {
         let to = (process.replica.0 + 1 + u8::try_from(random.below(usize::from(REPLICAS) - 1)).unwrap())
             % REPLICAS;
-        let shard = &process.shards[random.below(process.shards.len())].shard;
+        let shard = &process.shards[random.below(process.shards.len())].thread.shard;
         let lane = u16::try_from(random.below(plan.lanes.into())).unwrap();
         let times = if random.once_in(6) { 30 } else { 1 };
         for _ in 0..times {

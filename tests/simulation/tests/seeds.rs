@@ -19,7 +19,14 @@ const MESSAGES_SEED: &str = "REPLINK_MESSAGES_SEED";
 /// Like [`SEED`], for the scenario of the membership.
 const MEMBERSHIP_SEED: &str = "REPLINK_MEMBERSHIP_SEED";
 
-const SCENARIOS: [Scenario; 3] = [Scenario::Links, Scenario::Messages, Scenario::Membership];
+/// Like [`SEED`], for the scenario of `Messenger`.
+const MESSENGERS_SEED: &str = "REPLINK_MESSENGERS_SEED";
+
+/// Like [`SEED`], for the scenario of reconnects.
+const RECONNECTS_SEED: &str = "REPLINK_RECONNECTS_SEED";
+
+const SCENARIOS: [Scenario; 5] =
+    [Scenario::Links, Scenario::Messages, Scenario::Membership, Scenario::Messengers, Scenario::Reconnects];
 
 /// Set to the number of seeds to run, or to `from..to`.
 const SEEDS: &str = "REPLINK_SEEDS";
@@ -32,6 +39,9 @@ const DEFAULT_SEEDS: u64 = 12;
 
 /// The scenario of the membership runs one seed for this many, because its seeds take longer.
 const MEMBERSHIP_SHARE: u64 = 10;
+
+/// Like [`MEMBERSHIP_SHARE`], for the scenario of reconnects.
+const RECONNECTS_SHARE: u64 = 25;
 
 /// A run that starts at seed 0 and has at least this many seeds must produce every coverage label of its scenario.
 const COVERAGE_SEEDS: u64 = 2_000;
@@ -246,6 +256,26 @@ const MEMBERSHIP_TO_MEET: &[&str] = &[
     "the quota of introductions is full",
 ];
 
+/// Like [`TO_MEET`], for the scenario of `Messenger`.
+const MESSENGERS_TO_MEET: &[&str] = &[
+    "as many shards as lanes",
+    "embedder is busy",
+    "error: timeout",
+    "fewer shards than lanes",
+    "link moved",
+    "machine vanishes",
+    "more shards than lanes",
+    "partition: one replica",
+    "process dies",
+    "reply arrives",
+    "reset",
+    "several shards hand off",
+    "shut down",
+];
+
+/// Like [`TO_MEET`], for the scenario of reconnects.
+const RECONNECTS_TO_MEET: &[&str] = &["machine vanishes", "process dies", "reset", "the secret is replaced"];
+
 #[test]
 fn every_seed_keeps_all_rules() {
     check_seeds(Scenario::Links, TO_MEET);
@@ -261,9 +291,23 @@ fn every_seed_keeps_the_rules_of_the_membership() {
     check_seeds(Scenario::Membership, MEMBERSHIP_TO_MEET);
 }
 
+#[test]
+fn every_seed_keeps_the_rules_with_a_messenger_on_each_shard() {
+    check_seeds(Scenario::Messengers, MESSENGERS_TO_MEET);
+}
+
+#[test]
+fn clusters_of_every_size_reconnect_with_few_dials() {
+    check_seeds(Scenario::Reconnects, RECONNECTS_TO_MEET);
+}
+
 fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
     let (from, to) = seeds();
-    let share = if scenario == Scenario::Membership { MEMBERSHIP_SHARE } else { 1 };
+    let share = match scenario {
+        Scenario::Membership => MEMBERSHIP_SHARE,
+        Scenario::Reconnects => RECONNECTS_SHARE,
+        Scenario::Links | Scenario::Messages | Scenario::Messengers => 1,
+    };
     let met = run_all(scenario, from, from + to.saturating_sub(from).div_ceil(share));
     if from == 0 && to >= COVERAGE_SEEDS {
         let missed: Vec<_> = to_meet.iter().filter(|what| !met.contains_key(*what)).collect();
@@ -274,7 +318,7 @@ fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for scenario in SCENARIOS {
-        let count = if scenario == Scenario::Membership { 1 } else { 3 };
+        let count = if matches!(scenario, Scenario::Membership | Scenario::Reconnects) { 1 } else { 3 };
         for seed in [3, 1_000, u64::MAX].into_iter().take(count) {
             let options = RunOptions { scenario, ..RunOptions::default() };
             let once =
@@ -331,6 +375,8 @@ fn seed_variable(scenario: Scenario) -> &'static str {
         Scenario::Links => SEED,
         Scenario::Messages => MESSAGES_SEED,
         Scenario::Membership => MEMBERSHIP_SEED,
+        Scenario::Messengers => MESSENGERS_SEED,
+        Scenario::Reconnects => RECONNECTS_SEED,
     }
 }
 

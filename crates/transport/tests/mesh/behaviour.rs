@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt, SeedableRng};
 use replink_transport::InboundError;
 use replink_transport::frame::{Command, Flags, FrameError, GoodbyeReason, ReplicaId, Status, Version};
 use replink_transport::handshake::{Authentication, DialError, Peer, Side};
@@ -13,7 +15,6 @@ use replink_transport::mesh::{
 };
 
 use crate::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, reject, settings};
-use crate::network::Random;
 
 fn dial(peer: u8, lane: u16) -> Action {
     Action::Dial { peer: ReplicaId(peer), lane }
@@ -72,11 +73,11 @@ fn backs_off_until_a_link_stays_up() {
 #[test]
 fn flapping_links_cause_no_dial_storm() {
     let mut harness = Harness::new(0, settings(2));
-    let mut random = Random(1);
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(1);
     let mut dials = 0;
     let end = harness.now + Duration::from_secs(60);
     while harness.now < end {
-        harness.random = random.next();
+        harness.random = random.random();
         if harness.actions().contains(&dial(1, 0)) {
             dials += 1;
             let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);

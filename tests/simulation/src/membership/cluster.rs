@@ -1,8 +1,9 @@
-//! [`Cluster`]: all replicas, and the scheduler that runs their processes.
+//! [`Cluster`]: all replicas, and their processes.
 
 use replink_frame::ReplicaId;
 use replink_sim::Random;
 use replink_sim::internals::network::{HostId, Network, ProcessId, address_of};
+use replink_sim::internals::scheduler::Scheduler;
 use replink_transport::config::{Config, NodeConfig};
 use replink_transport::membership::Member;
 use replink_transport::mesh::Role;
@@ -14,8 +15,14 @@ use super::plan::Plan;
 use super::replica::{Replica, World};
 use crate::rules::{Broken, broken};
 
-/// More polls than this in one call of [`Cluster::run_until`] count as a livelock.
-const POLLS_MAX: u32 = 20_000;
+/// The poll of one process.
+#[derive(Clone, Copy, Debug)]
+enum Task {
+    /// An index into [`Cluster::replicas`].
+    Replica(usize),
+    /// An index into [`Cluster::others`].
+    Other(usize),
+}
 
 #[derive(Debug)]
 pub(super) struct Cluster {
@@ -25,6 +32,7 @@ pub(super) struct Cluster {
     /// Processes without an embedder: those that are about to exit, and one without a key.
     pub(super) others: Vec<Node>,
     last_process: u32,
+    scheduler: Scheduler<Task>,
 }
 
 impl Cluster {
@@ -49,42 +57,46 @@ impl Cluster {
             announced: [].into(),
             restore_rule: None,
         };
-        Self { world, replicas, others: Vec::new(), last_process: 0 }
+        Self { world, replicas, others: Vec::new(), last_process: 0, scheduler: Scheduler::new(network) }
     }
 
     /// Polls the processes that are due up to `deadline`.
     pub(super) fn run_until(&mut self, deadline: u64) -> Result<(), Broken> {
-        for _ in 0..POLLS_MAX {
-            let now = self.world.now();
-            let nodes =
-                self.replicas.iter().map(|replica| replica.node.as_ref()).chain(self.others.iter().map(Some));
-            let times = nodes.map(|node| node.map_or(u64::MAX, |node| node.due(now).max(now)));
-            match times.zip(0..).min() {
-                Some((at, index)) if at == now => self.poll(index)?,
-                _ if now >= deadline => return Ok(()),
-                next => {
-                    let mut state = self.world.network.lock();
-                    let times = [next.map(|(at, _)| at), state.next()];
-                    state.advance(times.into_iter().flatten().fold(deadline, u64::min).max(now));
-                }
+        while let Some(task) = self.next_task(deadline) {
+            match task {
+                Task::Replica(index) => self.poll_replica(index)?,
+                Task::Other(index) => self.poll_other(index),
             }
         }
-        Err(broken!(Limits, "the processes never become idle"))
+        Ok(())
     }
 
-    fn poll(&mut self, index: usize) -> Result<(), Broken> {
-        let Some(other) = index.checked_sub(self.replicas.len()) else {
-            let replica = &mut self.replicas[index];
-            replica.poll(&mut self.world)?;
-            return if self.world.random.once_in(16) { replica.check_peers(&self.world) } else { Ok(()) };
-        };
-        let node = &mut self.others[other];
+    fn next_task(&mut self, deadline: u64) -> Option<Task> {
+        self.scheduler.next(deadline, |agenda| {
+            for (index, replica) in self.replicas.iter().enumerate() {
+                if let Some(node) = &replica.node {
+                    agenda.add(Task::Replica(index), node.thread.poll_at());
+                }
+            }
+            for (index, node) in self.others.iter().enumerate() {
+                agenda.add(Task::Other(index), node.thread.poll_at());
+            }
+        })
+    }
+
+    fn poll_replica(&mut self, index: usize) -> Result<(), Broken> {
+        let replica = &mut self.replicas[index];
+        replica.poll(&mut self.world)?;
+        if self.world.random.once_in(16) { replica.check_peers(&self.world) } else { Ok(()) }
+    }
+
+    fn poll_other(&mut self, index: usize) {
+        let node = &mut self.others[index];
         node.poll();
         node.schedule();
         if node.is_stopped() {
-            self.others.remove(other);
+            self.others.remove(index);
         }
-        Ok(())
     }
 
     /// Restarts processes, completes hand-offs, and lets the replicas apply entries that they have received.
@@ -109,7 +121,7 @@ impl Cluster {
                 self.others.push(old);
             }
             replica.set_first_roster(world);
-            let is_idle = replica.node.as_ref().is_some_and(|node| node.busy_until <= now);
+            let is_idle = replica.node.as_ref().is_some_and(|node| node.thread.busy_until <= now);
             if is_idle && replica.applied < replica.received && world.random.once_in(8) {
                 replica.apply(world.random.pick(&[replica.applied + 1, replica.received]), world);
             }

@@ -1,23 +1,20 @@
 //! [`Node`]: one process, with one shard.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replink_frame::{Command, GenericHeader, ReplicaId};
-use replink_handshake::{Nonce, Peer};
+use replink_handshake::Peer;
 use replink_sim::Random;
-use replink_sim::internals::driver::{SimDriver, SimListener, SimSocket};
-use replink_sim::internals::network::{DriverId, EndId, HostId, Identity, Network, ProcessId, SECOND};
+use replink_sim::internals::driver::SimSocket;
+use replink_sim::internals::network::{EndId, HostId, Identity, Network, ProcessId};
+use replink_sim::internals::thread::{ShardThread, Site, no_names};
 use replink_transport::config::Config;
 use replink_transport::driver::Token;
 use replink_transport::membership::{JoinRequest, MembershipEvent};
-use replink_transport::node::{
-    Event, Handle, NodeOptions, Resolver, Shard, SimulatedExport, SimulatedImport, with_drivers,
-};
+use replink_transport::node::{Event, Handle, NodeOptions};
 
-/// How long a successor waits for the links.
-const EXPORT_MAX: u64 = 4 * SECOND;
+use crate::hand_off::{EXPORT_MAX, Export, faithfully};
 
 /// An event that matters to the embedder or to a rule.
 #[derive(Debug)]
@@ -37,14 +34,10 @@ pub(super) struct Node {
     pub(super) id: ProcessId,
     pub(super) host: HostId,
     pub(super) handle: Handle<SimSocket>,
-    /// Until when the shard's thread is busy with something else.
-    pub(super) busy_until: u64,
-    shard: Shard<SimDriver>,
-    driver: DriverId,
+    pub(super) thread: ShardThread,
     network: Network,
-    timeout: u64,
     /// The links and the listener on their way to a successor, and when it stops waiting for them.
-    export: Option<(SimulatedExport<SimSocket>, SimListener, u64)>,
+    export: Option<(Export, u64)>,
 }
 
 impl Node {
@@ -56,29 +49,21 @@ impl Node {
         options: NodeOptions,
     ) -> Self {
         let identity = Identity::new(options.replica, id);
-        network.lock().identify(id, identity);
-        network.lock().down_hosts.retain(|&down| down != host);
-        let listener = SimListener::new(network, host, id);
-        Self::new(network, (id, host), |resolver, drivers| {
-            with_drivers(config, options, identity.incarnation, resolver, listener, drivers).unwrap()
-        })
+        let site = Site { network, host, process: id, shards: 1 };
+        Self::new(site, site.start(identity, config, options, no_names()).unwrap())
     }
 
-    fn new(
-        network: &Network,
-        (id, host): (ProcessId, HostId),
-        start: impl FnOnce(Resolver, Vec<SimDriver>) -> Vec<Shard<SimDriver>>,
-    ) -> Self {
-        let driver = SimDriver::new(network, host, id);
-        let driver_id = driver.id();
-        let shard = start(Arc::new(|_, _| unreachable!("rosters have no names")), vec![driver]).remove(0);
-        let (handle, network) = (shard.handle(), network.clone());
-        Self { id, host, handle, busy_until: 0, shard, driver: driver_id, network, timeout: 0, export: None }
-    }
-
-    /// Returns when [`Node::poll`] must be called next.
-    pub(super) fn due(&self, now: u64) -> u64 {
-        if self.network.lock().is_due(self.driver) { now } else { self.timeout }.max(self.busy_until)
+    fn new(site: Site<'_>, mut threads: Vec<ShardThread>) -> Self {
+        let thread = threads.remove(0);
+        let handle = thread.shard.handle();
+        Self {
+            id: site.process,
+            host: site.host,
+            handle,
+            thread,
+            network: site.network.clone(),
+            export: None,
+        }
     }
 
     /// Polls the shard once, and logs its events.
@@ -91,7 +76,7 @@ impl Node {
                 self.handle.replica()
             ));
         };
-        let mut events = self.shard.poll(Some(Duration::ZERO)).unwrap();
+        let mut events = self.thread.shard.poll(Some(Duration::ZERO)).unwrap();
         while let Some(event) = events.next() {
             inputs.push(match event {
                 Event::Up(up) => {
@@ -128,8 +113,7 @@ impl Node {
 
     /// Sets the time of the next poll. This must follow a poll, and any use of the handle.
     pub(super) fn schedule(&mut self) {
-        let timeout = self.shard.timeout().map(|timeout| u64::try_from(timeout.as_nanos()).unwrap());
-        self.timeout = timeout.map_or(u64::MAX, |timeout| self.network.lock().now() + timeout);
+        self.thread.wait(None);
     }
 
     /// Sends the first `count` entries of the log. If the link fails, the next one to come up carries them.
@@ -149,11 +133,11 @@ impl Node {
     }
 
     pub(super) fn check_invariants(&self) {
-        self.shard.check_invariants();
+        self.thread.shard.check_invariants();
     }
 
     pub(super) fn is_stopped(&self) -> bool {
-        self.shard.is_stopped()
+        self.thread.shard.is_stopped()
     }
 
     pub(super) fn is_handing_off(&self) -> bool {
@@ -161,14 +145,14 @@ impl Node {
     }
 
     pub(super) fn begin_hand_off(&mut self) {
-        let listener = SimListener::share(&self.network, self.host).unwrap();
+        let export = Export::begin(&self.network, self.host, self.id, &self.handle).unwrap();
         let until = self.network.lock().now() + EXPORT_MAX;
-        self.export = Some((self.handle.simulate_hand_off().unwrap(), listener, until));
+        self.export = Some((export, until));
     }
 
     /// Returns whether it is time for [`Node::transfer`].
     pub(super) fn is_exported(&self, now: u64) -> bool {
-        self.export.as_ref().is_some_and(|(sender, _, until)| sender.is_complete() || *until <= now)
+        self.export.as_ref().is_some_and(|(export, until)| export.is_complete() || *until <= now)
     }
 
     /// Passes the links and the listener to a new process, and returns it.
@@ -179,18 +163,10 @@ impl Node {
         options: NodeOptions,
         random: &mut Random,
     ) -> Self {
-        let (sender, listener, _) = self.export.take().unwrap();
-        let identity = self.network.lock().identity(self.id);
-        self.network.lock().identify(id, identity);
-        let nonce = Nonce::new(random.array()).unwrap();
-        let mut import = SimulatedImport::new(config, options, identity.incarnation, nonce).unwrap();
-        let nonce = *import.nonce();
-        sender.give(&nonce, SimSocket::name, |socket, parcel| {
-            import.take(socket.share(id), &socket.name(), parcel)
-        });
-        self.network.lock().pass_listener(self.host, id);
-        self.timeout = 0; // A simulated export does not wake the shard when it ends.
-        let start = |resolver, drivers| import.into_shards(resolver, listener, drivers).unwrap();
-        Self::new(&self.network, (id, self.host), start)
+        let (export, _) = self.export.take().unwrap();
+        let site = Site { network: &self.network, host: self.host, process: id, shards: 1 };
+        let successor = export.give(site, config, options, random, faithfully);
+        self.thread.waits_until = 0; // A simulated export does not wake the shard when it ends.
+        Self::new(site, successor.start(no_names()))
     }
 }

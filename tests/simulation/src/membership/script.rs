@@ -138,7 +138,7 @@ impl Script {
             }
             (23, Some(node)) => {
                 record(&network, "embedder is busy");
-                node.busy_until = node.busy_until.max(until.min(now + 3 * SECOND));
+                node.thread.busy_until = node.thread.busy_until.max(until.min(now + 3 * SECOND));
             }
             (24..26, _) => self.partition(host, absence_end),
             (26, _) => {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use replink_requests::internals::Mode;
+use replink_sim::internals::thread::nanos;
 
 use super::payload::{self, Content, ItemId};
-use super::shell::nanos;
 use crate::rules::{Broken, broken};
 
 #[derive(Debug)]

@@ -1,9 +1,10 @@
-//! [`Cluster`]: the processes of all replicas, and the scheduler that runs them.
+//! [`Cluster`]: the processes of all replicas, from their start to their end.
 
 use replink_frame::ReplicaId;
 use replink_requests::internals::Phase;
 use replink_sim::Random;
 use replink_sim::internals::network::{HostId, MILLISECOND, Network, ProcessId};
+use replink_sim::internals::scheduler::Scheduler;
 
 use super::application::Application;
 use super::ledger::{Ledger, PerReplica};
@@ -14,8 +15,13 @@ use crate::defects::Defect;
 use crate::plan::REPLICAS;
 use crate::rules::{Broken, broken};
 
-/// More polls than this at one instant count as a livelock.
-const POLLS_MAX: u32 = 20_000;
+/// A step of the run.
+#[derive(Clone, Copy, Debug)]
+enum Task {
+    /// Polls the process at this index in [`Cluster::processes`].
+    Poll(usize),
+    Restart(HostId),
+}
 
 #[derive(Debug)]
 pub(super) struct Cluster {
@@ -34,6 +40,7 @@ pub(super) struct Cluster {
     pub(super) len_max: usize,
     restart_at: PerReplica<Option<u64>>,
     last_process: u32,
+    scheduler: Scheduler<Task>,
 }
 
 impl Cluster {
@@ -56,6 +63,7 @@ impl Cluster {
             is_status_late: false,
             restart_at: [Some(0); REPLICAS as usize],
             last_process: 0,
+            scheduler: Scheduler::new(network),
         }
     }
 
@@ -79,35 +87,28 @@ impl Cluster {
         (&mut processes[index], Surroundings { ledger, random, now, len_max: *len_max })
     }
 
-    // ---- Scheduling ----
+    // ---- Running ----
 
     /// Runs everything that is due up to `deadline`.
     pub(super) fn run_until(&mut self, deadline: u64) -> Result<(), Broken> {
-        let mut polls = 0;
-        loop {
-            let now = self.now();
-            self.restart(now);
-            // Starting at a random process varies the order of those that are due together.
-            let (count, first) = (self.processes.len(), self.random.below(self.processes.len()));
-            let times = (first..first + count).map(|turn| turn % count);
-            let next =
-                times.map(|index| (index, self.processes[index].due(now).max(now))).min_by_key(|&(_, at)| at);
-            if let Some((index, _)) = next.filter(|&(_, at)| at == now) {
-                polls += 1;
-                if polls > POLLS_MAX {
-                    return Err(broken!(Limits, "{:?} never becomes idle", self.processes[index].shell.id));
-                }
-                self.poll(index)?;
-                continue;
+        while let Some(task) = self.next_task(deadline) {
+            match task {
+                Task::Poll(index) => self.poll(index)?,
+                Task::Restart(host) => self.restart(host),
             }
-            if now >= deadline {
-                return Ok(());
-            }
-            polls = 0;
-            let mut state = self.network.lock();
-            let times = [next.map(|(_, at)| at), state.next()].into_iter().chain(self.restart_at);
-            state.advance(times.flatten().fold(deadline, u64::min).max(now));
         }
+        Ok(())
+    }
+
+    fn next_task(&mut self, deadline: u64) -> Option<Task> {
+        self.scheduler.next(deadline, |agenda| {
+            for (index, process) in self.processes.iter().enumerate() {
+                agenda.add(Task::Poll(index), process.due(agenda.now()));
+            }
+            for (host, at) in (0..).map(HostId).zip(self.restart_at) {
+                agenda.add(Task::Restart(host), at.filter(|_| self.restarts).unwrap_or(u64::MAX));
+            }
+        })
     }
 
     fn poll(&mut self, index: usize) -> Result<(), Broken> {
@@ -133,22 +134,18 @@ impl Cluster {
 
     // ---- Starting and ending processes ----
 
-    fn restart(&mut self, now: u64) {
-        for (host, index) in (0..REPLICAS).map(HostId).zip(0..) {
-            if self.restart_at[index].take_if(|at| *at <= now).is_none() || !self.restarts {
-                continue;
-            }
-            // Like a supervisor, wait for the previous process to exit, or there would be two.
-            if self.processes.iter().any(|process| process.shell.host == host) {
-                self.restart_at[index] = Some(now + 20 * MILLISECOND);
-                continue;
-            }
-            self.network.lock().down_hosts.retain(|&down| down != host);
-            (0..REPLICAS).for_each(|peer| self.ledger.add_break(host, HostId(peer)));
-            let (config, options) = (self.plan.config(&self.settings[index]), self.plan.layer_options(false));
-            let id = self.new_process();
-            self.add(Shell::start(&self.network, id, host, config, options));
+    fn restart(&mut self, host: HostId) {
+        let index = usize::from(host.0);
+        // Like a supervisor, wait for the previous process to exit, or there would be two.
+        if self.processes.iter().any(|process| process.shell.host == host) {
+            self.restart_at[index] = Some(self.now() + 20 * MILLISECOND);
+            return;
         }
+        self.restart_at[index] = None;
+        (0..REPLICAS).for_each(|peer| self.ledger.add_break(host, HostId(peer)));
+        let config = self.plan.config(&self.settings[index]);
+        let id = self.new_process();
+        self.add(Shell::start(&self.network, id, host, config, self.plan.layer_options(false)));
     }
 
     fn transfer(&mut self, index: usize) {

@@ -161,7 +161,7 @@ impl Faults {
         match fault {
             Fault::Busy => {
                 record(&network, "embedder is busy");
-                process.shell.busy_until = process.shell.busy_until.max(until);
+                process.shell.thread.busy_until = process.shell.thread.busy_until.max(until);
             }
             // The application of a process that is handing off must leave nothing in its inbox.
             Fault::Stall if !around.ledger.life(process.shell.id).is_exporting => {

@@ -3,24 +3,20 @@
 use std::time::Duration;
 
 use replink_frame::ReplicaId;
-use replink_handshake::Nonce;
 use replink_requests::internals::{Options, Phase};
-use replink_sim::internals::driver::{SimListener, SimSocket};
-use replink_sim::internals::network::{EndId, HostId, MILLISECOND, Network, ProcessId, SECOND};
+use replink_sim::internals::network::{EndId, HostId, MILLISECOND, Network, ProcessId};
+use replink_sim::internals::thread::{Site, nanos, no_names};
 use replink_transport::config::Config;
-use replink_transport::node::{NodeOptions, SimulatedExport, SimulatedImport};
+use replink_transport::node::NodeOptions;
 
 use super::application::Application;
 use super::plan::AMPLE_GRACE;
 use super::process::Surroundings;
-use super::shell::{Shell, nanos};
+use super::shell::Shell;
 use super::task::Context;
-use crate::hand_off::TRANSFER_MAX;
+use crate::hand_off::{EXPORT_MAX, Export, Successor, TRANSFER_MAX, faithfully};
 use crate::plan::REPLICAS;
 use crate::rules::{Broken, broken};
-
-/// How long a successor waits for the links.
-const EXPORT_MAX: u64 = 4 * SECOND;
 
 /// How a pause ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,14 +45,13 @@ enum Step {
     /// The application saves its state.
     Saving,
     Writing,
-    Exporting(Export),
+    Exporting(Departure),
 }
 
 /// The links on their way to the successor.
 #[derive(Debug)]
-struct Export {
-    sender: SimulatedExport<SimSocket>,
-    listener: SimListener,
+struct Departure {
+    links: Export,
     is_complete: bool,
     /// This node's end of the main lane to each peer.
     main_links: Vec<(HostId, EndId)>,
@@ -124,7 +119,7 @@ impl HandOff {
                 (self.step, self.until) = (Step::Exporting(self.export(cx)), cx.now + EXPORT_MAX);
             }
             (Step::Exporting(export), _) => {
-                if !export.is_complete && export.sender.is_complete() {
+                if !export.is_complete && export.links.is_complete() {
                     export.is_complete = true;
                     self.until = cx.now + cx.random.below(TRANSFER_MAX) as u64 * MILLISECOND;
                 }
@@ -135,7 +130,7 @@ impl HandOff {
         Ok(Some(self))
     }
 
-    fn export(&self, cx: &mut Context<'_>) -> Export {
+    fn export(&self, cx: &mut Context<'_>) -> Departure {
         // The application may have sent more during the pause than the links could take.
         if (0..REPLICAS).any(|peer| cx.shell.layer.usage(ReplicaId(peer)).outbox > 0)
             || cx.shell.layer.is_writing()
@@ -145,10 +140,9 @@ impl HandOff {
         }
         cx.ledger.life(cx.shell.id).is_exporting = true;
         let main_links = cx.shell.links().into_iter().filter(|&(_, lane, _)| lane == 0);
-        Export {
+        Departure {
             main_links: main_links.map(|(peer, _, end)| (peer, end)).collect(),
-            listener: SimListener::share(&self.network, cx.shell.host).unwrap(),
-            sender: cx.shell.handle.simulate_hand_off().unwrap(),
+            links: Export::begin(&self.network, cx.shell.host, cx.shell.id, &cx.shell.handle).unwrap(),
             is_complete: false,
         }
     }
@@ -165,22 +159,14 @@ impl HandOff {
         (id, config, options): (ProcessId, Config, Options),
         around: &mut Surroundings<'_>,
     ) -> Option<Shell> {
-        let Step::Exporting(Export { sender, listener, main_links, .. }) = self.step else {
+        let Step::Exporting(Departure { links, main_links, .. }) = self.step else {
             unreachable!("the hand-off is ready")
         };
-        let (network, ledger) = (&self.network, &mut *around.ledger);
-        let identity = network.lock().identity(old.id);
-        network.lock().identify(id, identity);
-        let nonce = Nonce::new(around.random.array()).unwrap();
-        let mut relay =
-            SimulatedImport::new(config, NodeOptions::new(identity.replica), identity.incarnation, nonce)
-                .unwrap();
-        let (nonce, mut taken, mut is_any_refused) = (*relay.nonce(), Vec::new(), false);
-        let (_, lost) = sender.give(&nonce, SimSocket::name, |socket, parcel| {
-            relay.take(socket.share(id), &socket.name(), parcel).inspect_err(|_| is_any_refused = true)?;
-            taken.push(socket.end());
-            Ok(())
-        });
+        let ledger = &mut *around.ledger;
+        let site = Site { network: &self.network, host: old.host, process: id, shards: 1 };
+        let successor =
+            links.give(site, config, NodeOptions::new(old.handle.replica()), around.random, faithfully);
+        let Successor { taken, lost, .. } = &successor;
         ledger.note(format_args!(
             "process {} takes {} links of {} -- lost: {lost:?}",
             id.0,
@@ -188,7 +174,8 @@ impl HandOff {
             old.id.0
         ));
         // The result of the node's hand-off reports a link that the successor has refused.
-        ledger.life(old.id).is_deaf |= is_any_refused || self.outcome == Outcome::SuccessorDies;
+        ledger.life(old.id).is_deaf |=
+            successor.has_refused_a_link() || self.outcome == Outcome::SuccessorDies;
         if self.outcome == Outcome::SuccessorDies {
             return None;
         }
@@ -200,8 +187,6 @@ impl HandOff {
                 ledger.add_break(old.host, peer);
             }
         }
-        network.lock().pass_listener(old.host, id);
-        let start = |resolver, drivers| relay.into_shards(resolver, listener, drivers).unwrap();
-        Some(Shell::new(network, id, old.host, options, start))
+        Some(Shell::new(site, successor.start(no_names()), options))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Script ───► Cluster ─► Process ─┬─► Application ─► Task ─┐
-//!    phases,    scheduler           ├─► HandOff              ├─► Layer
+//!    phases,    processes           ├─► HandOff              ├─► Layer
 //!    faults                         └─► Shell ───────────────┘
 //! ```
 //!
@@ -15,8 +15,8 @@ mod faults;
 mod hand_off;
 mod ledger;
 mod pair;
-mod payload;
-mod plan;
+pub(super) mod payload;
+pub(super) mod plan;
 mod process;
 mod rate;
 mod script;

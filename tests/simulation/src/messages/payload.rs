@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes};
 use replink_sim::Random;
 
 /// The length of the shortest payload: the item, the part and the length.
-pub(super) const LEN_MIN: usize = 12;
+pub(crate) const LEN_MIN: usize = 12;
 
 /// The length of the longest payload.
 const LEN_MAX: usize = 200_000;
@@ -16,11 +16,11 @@ const OFFSETS: usize = 251;
 
 /// Identifies a message or a request. It is an index into the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct ItemId(pub(super) u32);
+pub(crate) struct ItemId(pub(crate) u32);
 
 /// What a payload is to its item.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Content {
+pub(crate) enum Content {
     /// The message or request itself.
     Item,
     /// A single reply.
@@ -30,7 +30,7 @@ pub(super) enum Content {
 }
 
 /// Returns a payload of `len` bytes, which is at least [`LEN_MIN`].
-pub(super) fn write(item: ItemId, content: Content, len: usize) -> Bytes {
+pub(crate) fn write(item: ItemId, content: Content, len: usize) -> Bytes {
     let code = match content {
         Content::Item => 0,
         Content::Reply => 1,
@@ -45,7 +45,7 @@ pub(super) fn write(item: ItemId, content: Content, len: usize) -> Bytes {
 }
 
 /// Returns what a payload is, or `None` if [`write`] did not make it.
-pub(super) fn read(mut payload: &[u8]) -> Option<(ItemId, Content)> {
+pub(crate) fn read(mut payload: &[u8]) -> Option<(ItemId, Content)> {
     let len = Some(payload.len()).filter(|len| (LEN_MIN..=LEN_MAX).contains(len))?;
     let (item, code, written_len) = (ItemId(payload.get_u32()), payload.get_u32(), payload.get_u32());
     let content = match code {

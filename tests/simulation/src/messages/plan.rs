@@ -14,7 +14,7 @@ use crate::keys;
 use crate::plan::REPLICAS;
 
 /// A grace period that is long enough for any drain.
-pub(super) const AMPLE_GRACE: Duration = Duration::from_secs(100);
+pub(crate) const AMPLE_GRACE: Duration = Duration::from_secs(100);
 
 /// The `link_max_age` of a replica that renews its links.
 const LINK_MAX_AGE: Duration = Duration::from_millis(400);
@@ -127,7 +127,7 @@ impl Plan {
 }
 
 /// Starts a configuration with the roster, secret number `secret`, and the timeouts of all runs.
-pub(super) fn builder(members: impl Iterator<Item = HostId>, secret: u32) -> ConfigBuilder {
+pub(crate) fn builder(members: impl Iterator<Item = HostId>, secret: u32) -> ConfigBuilder {
     let builder = Config::builder("orders")
         .shared_secret(keys::shared(secret))
         .handshake_timeout(Duration::from_secs(2))
@@ -139,7 +139,7 @@ pub(super) fn builder(members: impl Iterator<Item = HostId>, secret: u32) -> Con
 }
 
 /// Draws the length of a payload. Most are short.
-pub(super) fn draw_len(random: &mut Random, len_max: usize) -> usize {
+pub(crate) fn draw_len(random: &mut Random, len_max: usize) -> usize {
     match random.below(12) {
         0 => len_max,
         1 | 2 => random.between(LEN_MIN, len_max),

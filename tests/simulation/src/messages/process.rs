@@ -65,12 +65,12 @@ impl Process {
     /// Returns when [`Process::poll`] must be called next.
     pub(super) fn due(&self, now: u64) -> u64 {
         let hand_off = self.hand_off.as_ref().map_or(u64::MAX, HandOff::due);
-        self.shell.due(now).min(self.application.due(now)).min(hand_off)
+        self.shell.due().min(self.application.due(now)).min(hand_off)
     }
 
     /// Runs the shell if it is due, and then the application.
     pub(super) fn poll(&mut self, around: &mut Surroundings<'_>) -> Result<(), Broken> {
-        if self.shell.due(around.now) <= around.now {
+        if self.shell.due() <= around.now {
             self.shell.poll(around.now);
         }
         // M-8: a renewal that completes during the export closes its lane.

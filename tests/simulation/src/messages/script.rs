@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use replink_sim::internals::network::{HostId, MILLISECOND, Network, SECOND};
+use replink_sim::internals::thread::nanos;
 
 use super::application::Application;
 use super::cluster::Cluster;
 use super::faults::{Fault, Faults};
 use super::plan::AMPLE_GRACE;
 use super::process::Process;
-use super::shell::nanos;
 use crate::defects::Defect;
 use crate::plan::{REPLICAS, SETTLING};
 use crate::rules::{Broken, broken};
@@ -133,7 +133,8 @@ impl Script {
             }
         }
         if self.cluster.is_status_late {
-            let busy_until = self.cluster.processes.iter().map(|process| process.shell.busy_until).max();
+            let busy_until =
+                self.cluster.processes.iter().map(|process| process.shell.thread.busy_until).max();
             self.wait(busy_until.unwrap_or(0).saturating_sub(self.cluster.now()) + SETTLING)?;
         }
         self.settle()?;

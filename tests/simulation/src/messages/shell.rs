@@ -1,15 +1,15 @@
 //! [`Shell`]: one node with one shard, whose layer it drives in the way that `replink_tokio::Cluster` does.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
 use replink_requests::internals::{COMMAND, Layer, Options, Phase};
-use replink_sim::internals::driver::{SimDriver, SimListener, SimSocket};
-use replink_sim::internals::network::{DriverId, EndId, HostId, Identity, MILLISECOND, Network, ProcessId};
+use replink_sim::internals::driver::SimSocket;
+use replink_sim::internals::network::{EndId, HostId, Identity, MILLISECOND, Network, ProcessId};
+use replink_sim::internals::thread::{ShardThread, Site, nanos, no_names};
 use replink_transport::config::Config;
 use replink_transport::driver::Token;
-use replink_transport::node::{Event, Handle, NodeOptions, Resolver, Shard, with_drivers};
+use replink_transport::node::{Event, Handle, NodeOptions};
 
 use crate::defects::Defect;
 
@@ -22,19 +22,14 @@ pub(super) struct Shell {
     pub(super) host: HostId,
     pub(super) layer: Layer,
     pub(super) handle: Handle<SimSocket>,
-    /// Until when the shard's thread is, or last was, busy with something else.
-    pub(super) busy_until: u64,
+    pub(super) thread: ShardThread,
     pub(super) defect: Option<Defect>,
     /// Whether a link came up when the node was already closing.
     pub(super) has_late_link: bool,
-    shard: Shard<SimDriver>,
-    driver: DriverId,
     network: Network,
     /// The node's clock at virtual time 0.
     epoch: Instant,
     last_poll: u64,
-    /// When the shard or the layer has work, unless the driver wakes the shard earlier.
-    timeout: u64,
 }
 
 impl Shell {
@@ -47,42 +42,29 @@ impl Shell {
         options: Options,
     ) -> Self {
         let identity = Identity::new(ReplicaId(host.0), id);
-        network.lock().identify(id, identity);
-        let (listener, node) = (SimListener::new(network, host, id), NodeOptions::new(identity.replica));
-        Self::new(network, id, host, options, |resolver, drivers| {
-            with_drivers(config, node, identity.incarnation, resolver, listener, drivers).unwrap()
-        })
+        let site = Site { network, host, process: id, shards: 1 };
+        let threads = site.start(identity, config, NodeOptions::new(identity.replica), no_names()).unwrap();
+        Self::new(site, threads, options)
     }
 
-    /// Creates a driver, from which `start` builds the shard.
-    pub(super) fn new(
-        network: &Network,
-        id: ProcessId,
-        host: HostId,
-        options: Options,
-        start: impl FnOnce(Resolver, Vec<SimDriver>) -> Vec<Shard<SimDriver>>,
-    ) -> Self {
-        let driver = SimDriver::new(network, host, id);
-        let driver_id = driver.id();
-        let resolver: Resolver = Arc::new(|_, _| unreachable!("the roster has no names"));
-        let mut shard = start(resolver, vec![driver]).remove(0);
-        let (handle, now) = (shard.handle(), network.lock().now());
+    /// Creates the layer for the only shard in `threads`.
+    pub(super) fn new(site: Site<'_>, mut threads: Vec<ShardThread>, options: Options) -> Self {
+        let mut thread = threads.remove(0);
+        let handle = thread.shard.handle();
         let node = handle.attach_layer(COMMAND, options.removal_grace);
         let instant = node.now();
+        let now = site.network.lock().now();
         Self {
-            id,
-            host,
-            layer: Layer::new(node, options, 0, shard.random(), instant),
+            id: site.process,
+            host: site.host,
+            layer: Layer::new(node, options, 0, thread.shard.random(), instant),
             handle,
-            busy_until: 0,
+            thread,
             defect: None,
             has_late_link: false,
-            shard,
-            driver: driver_id,
-            network: network.clone(),
+            network: site.network.clone(),
             epoch: instant.checked_sub(Duration::from_nanos(now)).unwrap(),
             last_poll: now,
-            timeout: now,
         }
     }
 
@@ -92,9 +74,9 @@ impl Shell {
     }
 
     /// Returns when [`Shell::poll`] must be called next.
-    pub(super) fn due(&self, now: u64) -> u64 {
-        let is_woken = self.takes_events() && self.network.lock().is_due(self.driver);
-        if is_woken { now } else { self.timeout }.max(self.busy_until)
+    pub(super) fn due(&self) -> u64 {
+        let thread = &self.thread;
+        if self.takes_events() { thread.poll_at() } else { thread.waits_until.max(thread.busy_until) }
     }
 
     /// Runs one round of the shell's loop.
@@ -102,10 +84,10 @@ impl Shell {
         self.last_poll = now;
         self.flush(now);
         if self.layer.phase().is_paused() {
-            return self.shard.poll_writes().unwrap();
+            return self.thread.shard.poll_writes().unwrap();
         }
         let (takes_events, instant) = (self.takes_events(), self.instant(now));
-        let mut events = self.shard.poll(Some(Duration::ZERO)).unwrap();
+        let mut events = self.thread.shard.poll(Some(Duration::ZERO)).unwrap();
         while takes_events && let Some(event) = events.next() {
             self.has_late_link |= matches!(event, Event::Up(_)) && self.layer.phase() == Phase::Closing;
             match event {
@@ -142,14 +124,14 @@ impl Shell {
     /// Sets the time of the next poll. This must follow a poll, and any use of the layer or the handle.
     pub(super) fn schedule(&mut self, now: u64) {
         let shard = if self.takes_events() {
-            self.shard.timeout().map(|timeout| now + nanos(timeout))
+            self.thread.shard.timeout().map(|timeout| now + nanos(timeout))
         } else {
             Some(self.last_poll + TICK)
         };
         let lateness = if self.defect == Some(Defect::TimersLate) { 50 * MILLISECOND } else { 0 };
         let timer = self.layer.timeout().map(|timeout| nanos(timeout - self.epoch) + lateness);
         let flush = self.layer.needs_flush().then_some(now);
-        self.timeout = [shard, timer, flush].into_iter().flatten().min().unwrap_or(u64::MAX);
+        self.thread.waits_until = [shard, timer, flush].into_iter().flatten().min().unwrap_or(u64::MAX);
     }
 
     fn takes_events(&self) -> bool {
@@ -165,14 +147,9 @@ impl Shell {
     }
 
     pub(super) fn check_invariants(&self) {
-        self.shard.check_invariants();
+        self.thread.shard.check_invariants();
         self.layer.check_invariants();
     }
-}
-
-/// Converts a duration to virtual time.
-pub(super) fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap()
 }
 
 /// Logs the events that change a link.

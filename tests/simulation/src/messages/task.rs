@@ -120,7 +120,7 @@ impl Task {
         let call = cx.ledger.call(self.item);
         // The responder extends the limit of a body whenever it has read some.
         let is_exact = call.mode != Mode::Push || matches!(step, Step::AwaitAcceptance);
-        let is_late = call.waits_until.is_some_and(|until| cx.now > until.max(cx.shell.busy_until));
+        let is_late = call.waits_until.is_some_and(|until| cx.now > until.max(cx.shell.thread.busy_until));
         if self.resumes_at.is_none() && is_exact && is_late {
             return Err(broken!(Requests, "{call:?} has not ended at {} ns", cx.now));
         }

@@ -5,16 +5,20 @@ use std::time::{Duration, Instant};
 use replink_frame::ReplicaId;
 use replink_requests::internals::{Layer, Options};
 use replink_sim::internals::network::{HostId, Network, ProcessId};
+use replink_sim::internals::scheduler::Scheduler;
+use replink_sim::internals::thread::nanos;
 use replink_sim::internals::trace::Trace;
 use replink_transport::config::{Config, Policy};
 
 use super::plan::builder;
-use super::shell::{Shell, nanos};
+use super::shell::Shell;
 
 /// A connected cluster in virtual time. Replica IDs start at 0, and links are not sealed.
 #[derive(Debug)]
 pub struct Testbed {
     network: Network,
+    /// A task is the index of a shell.
+    scheduler: Scheduler<usize>,
     shells: Vec<Shell>,
     config: Config,
 }
@@ -30,7 +34,8 @@ impl Testbed {
         let config = builder((0..replicas).map(HostId), 0).sealed(Policy::Off).build().unwrap();
         let start =
             |host| Shell::start(&network, ProcessId(u32::from(host)), HostId(host), config.clone(), options);
-        let mut testbed = Self { shells: (0..replicas).map(start).collect(), network, config };
+        let shells = (0..replicas).map(start).collect();
+        let mut testbed = Self { scheduler: Scheduler::new(&network), shells, network, config };
         testbed.run(Duration::from_secs(2), |_| false);
         for shell in &mut testbed.shells {
             assert!((0..replicas).all(|peer| peer == shell.host.0 || shell.layer.is_up(ReplicaId(peer))));
@@ -69,29 +74,30 @@ impl Testbed {
                 layer.take_changed();
                 layer.take_ready().for_each(drop);
             }
-            let next = self.poll_shells();
-            if self.shells.iter().any(|shell| shell.layer.has_outputs()) {
-                continue;
+            self.poll_shells();
+            let has_outputs = self.shells.iter().any(|shell| shell.layer.has_outputs());
+            if !has_outputs && !self.poll_next(deadline) {
+                return step(self);
             }
-            let mut state = self.network.lock();
-            if state.now() >= deadline {
-                return false;
-            }
-            let next = next.min(deadline).min(state.next().unwrap_or(u64::MAX));
-            state.advance(next);
         }
     }
 
-    /// Polls the nodes until none has work now. Returns when the first will.
-    fn poll_shells(&mut self) -> u64 {
+    /// Polls the nodes until none has work now.
+    fn poll_shells(&mut self) {
         let now = self.network.lock().now();
-        loop {
-            self.shells.iter_mut().for_each(|shell| shell.schedule(now));
-            let shell = self.shells.iter_mut().min_by_key(|shell| shell.due(now)).unwrap();
-            if shell.due(now) > now {
-                return shell.due(now);
-            }
-            shell.poll(now);
-        }
+        while self.poll_next(now) {}
+    }
+
+    /// Polls the next node that has work. Returns false if none has any until `deadline`.
+    fn poll_next(&mut self, deadline: u64) -> bool {
+        let now = self.network.lock().now();
+        self.shells.iter_mut().for_each(|shell| shell.schedule(now));
+        let next = self.scheduler.next(deadline, |agenda| {
+            self.shells.iter().enumerate().for_each(|(index, shell)| agenda.add(index, shell.due()));
+        });
+        let Some(index) = next else { return false };
+        let now = self.network.lock().now();
+        self.shells[index].poll(now);
+        true
     }
 }

@@ -55,6 +55,11 @@ simulate seeds="5000":
 networks:
     cargo test --test system -- --include-ignored network_faults:: machine_faults::
 
+# Test reloads and hot upgrades under a real systemd, in a container. Needs root and debootstrap: just systemd bookworm
+systemd release="stable":
+    cargo build -p replink -p replicated-kv
+    tests/systemd/run "${CARGO_TARGET_DIR:-target}/debug" "${CARGO_TARGET_DIR:-target}/systemd/{{release}}" {{release}}
+
 # Check the licences, sources and advisories of all dependencies.
 deny:
     cargo deny check
@@ -97,10 +102,6 @@ soak cycles="10000":
 # Run the node tests under the address sanitizer.
 asan:
     .ci/run sanitizer
-
-# Run the microbenchmarks of the codecs and the handshake.
-bench:
-    cargo bench -p replink-benches
 
 # Test whether MAC comparisons take constant time. Needs an idle machine.
 timing filter="":
@@ -149,7 +150,7 @@ release-check: reviewed features msrv packages docs-rs
 
 # Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 15 minutes. See --help, or try: just workloads quorum --rounds 5
 workloads *options:
-    cargo run --profile default-release -p replink-workloads --features aws-lc -- {{options}}
+    cargo run --release -p replink-workloads --features aws-lc -- {{options}}
 
 # Compare `replink bench` at a revision with the working tree, in alternating rounds: just bench-against main
 bench-against rev seconds="4" drivers="blocking,poll,io_uring":

@@ -13,6 +13,7 @@
 mod chart;
 mod contenders;
 mod delay_line;
+mod exit;
 mod job;
 mod meter;
 mod network;

@@ -1,25 +1,32 @@
 //! [`Messenger`]: the message layer for the links of one shard.
 
 use std::collections::VecDeque;
-use std::task::Poll;
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_transport::driver::Driver;
-use replink_transport::node::{Event, Shard};
+use replink_transport::internals::{HandOffStep, ShardHost};
+use replink_transport::node::{Event, Events, Shard};
 
 use crate::internals::{
-    COMMAND, CallOptions, Class, Delivery, Layer, Mode, Options, Reason, Token, deadline_after,
+    COMMAND, CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Reason, Token, deadline_after,
 };
 use crate::{PeerError, RequestId};
+
+/// The bytes after which [`Messenger::handle_events`] lets the application run. The application then takes the payloads
+/// while they are in the cache, and the allocator reuses their memory.
+const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
+
+/// The most full batches in a row that delay a request's timeout, because its reply may be in the input behind them.
+const CATCH_UP_BATCHES: u32 = 64;
 
 /// Messages, requests and broadcasts with flow control, for a thread-per-core server. It speaks the same wire as
 /// `replink_tokio::Cluster`, and gives the same promise: an accepted message arrives once and in its order, or both
 /// ends get [`Received::PeerDown`].
 ///
 /// Create one for each shard that has links. It serves the links that its shard owns, and takes no lock of its own.
-/// It sends on the shard's [default lane](Shard::lane). A link that moves between shards counts as a reconnect.
 ///
 /// It has no streams. A caller that asks for a streamed reply gets one part, and a request with a streamed body fails
 /// with `BadRequest`.
@@ -31,10 +38,8 @@ use crate::{PeerError, RequestId};
 /// fn echo(mut shard: Shard) -> std::io::Result<()> {
 ///     let mut messenger = Messenger::new(&mut shard);
 ///     while !shard.is_stopped() {
-///         let mut events = shard.poll(messenger.flush())?;
-///         while let Some(event) = events.next() {
-///             messenger.handle_event(event);
-///         }
+///         let events = shard.poll(messenger.flush())?;
+///         messenger.handle_events(events, |_other_event| {});
 ///         while let Some(received) = messenger.recv() {
 ///             if let Received::Request(payload, request) = received {
 ///                 let _ = messenger.reply(request, payload); // If it fails, so does the caller's request.
@@ -44,12 +49,62 @@ use crate::{PeerError, RequestId};
 ///     Ok(())
 /// }
 /// ```
-#[derive(Debug)]
+///
+/// # Lanes and shards
+///
+/// Set `cluster.link.lanes` to the largest number of shards that any replica has. Every shard then reaches every peer.
+///
+/// A messenger owns the lanes whose links are on its shard. With several lanes, lane *i* is on shard *i* modulo the
+/// number of shards, at each end. The messenger receives on all its lanes, and a reply uses the lane of its request. It
+/// sends all other items, of every class, on one *main lane*: the shard's [default lane](Shard::lane).
+///
+/// | Setup | Result |
+/// |---|---|
+/// | As many lanes as shards, or more | Shard *i* sends on lane *i*, to shard *i* modulo the peer's number of shards. A shard that thereby receives from several shards of a peer gets each one's items in order. |
+/// | Several lanes, but more shards | A shard whose index is `lanes` or higher owns no link, and reaches no peer. |
+/// | One lane and several shards | [`Placement`](replink_transport::node::Placement) gives each peer to one shard, and only that shard reaches it. |
+/// | A move or a placement function has put the default lane on another shard | The main lane is the lowest lane that this shard owns, for as long as that link stays. Items arrive at the peer's shard that owns that lane. |
+///
+/// A peer is up while it has a main lane. If another shard owns the link instead, sending fails with `PeerDown`, and the
+/// error names that shard and `lanes`. A link that moves between shards counts as a reconnect at both ends.
+///
+/// # Another event loop
+///
+/// Call [`flush`](Self::flush) and then [`Shard::timeout`], and wait for the shard's descriptor for at most the shorter
+/// of the two times. Other tasks may use the messenger meanwhile. A call that leaves work for `flush` makes the
+/// descriptor readable.
+///
+/// # Backpressure
+///
+/// [`send`](Self::send) and [`request`](Self::request) fail with `QueueFull` while a queue is full.
+/// [`reply`](Self::reply) never does. Instead, [`recv`](Self::recv) holds back a peer's requests while that peer is slow
+/// to read the replies.
+///
+/// # Hot upgrade
+///
+/// Call `Handle::hand_over` on another thread, and keep running each loop until its shard has stopped. Once the
+/// successor has connected, each messenger finishes the requests in flight and waits until its peers have received
+/// everything, for at most half of the time until the deadline. Its shard then yields no more frames, and new messages
+/// and requests fail with `Stopped`. What arrives afterwards goes to the successor, and the peers notice nothing.
+///
+/// Items that [`recv`](Self::recv) still yields belong to this process, so take them before you pass on your state. A
+/// peer that is too slow for the drain sees a reconnect, and `HandedOver::undelivered` counts its items. If the
+/// hand-off fails and the node keeps running, the messengers continue.
 pub struct Messenger {
     layer: Layer,
+    shard: Box<dyn ShardHost>,
+    /// Whether the shard knows that a flush is due.
+    has_requested_flush: bool,
+    /// Whether the last flush found a hand-off in progress.
+    is_handing_off: bool,
     /// The requests that have ended, and the peers that have capacity again.
     ready: VecDeque<Token>,
+    /// The time of the last flush that found no input left over from the poll before it.
     last_flush: Option<Instant>,
+    /// Whether a batch was full since the last flush, so that input may be left over.
+    is_batch_full: bool,
+    /// The number of flushes since `last_flush`.
+    full_batches: u32,
 }
 
 /// An item from [`Messenger::recv`].
@@ -85,26 +140,60 @@ impl OpenRequest {
 impl Messenger {
     /// Creates the messenger of `shard`. Call this before the shard is first polled.
     pub fn new<D: Driver>(shard: &mut Shard<D>) -> Self {
-        let options = Options::default();
-        let host = shard.handle().attach_layer(COMMAND, options.removal_grace);
+        let (host, shard_host) = shard.attach_layer(COMMAND, Options::default().removal_grace);
+        let options = Options { is_successor: shard_host.is_successor(), ..Options::default() };
         let now = host.now();
         Self {
-            layer: Layer::new(host, options, shard.lane(), shard.random(), now),
+            layer: Layer::new(host, options, shard.lane(), shard.random(), now).without_bulk_lane(),
+            shard: shard_host,
+            has_requested_flush: false,
+            is_handing_off: false,
             ready: VecDeque::new(),
             last_flush: None,
+            is_batch_full: false,
+            full_batches: 0,
         }
     }
 
-    /// Handles an event of the shard. Pass it every event, in order.
+    /// Handles the events of one poll, and passes to `on_event` those that [`Messenger::handle_event`] returns.
+    ///
+    /// It stops after 64 KiB of frames, so that [`Messenger::recv`] yields the payloads while they are in the cache.
+    /// The next poll returns the other events without waiting.
+    #[inline]
+    pub fn handle_events<D: Driver>(
+        &mut self,
+        mut events: Events<'_, D>,
+        mut on_event: impl FnMut(Event<'_>),
+    ) {
+        let mut received = 0;
+        while received < RECEIVE_BATCH_BYTES {
+            let Some(event) = events.next() else { return };
+            if let Event::Frame { frame, .. } = &event {
+                received += frame.header().size.get() as usize;
+            }
+            if let Some(event) = self.handle_event(event) {
+                on_event(event);
+            }
+        }
+        self.is_batch_full = true;
+    }
+
+    /// Handles one event of the shard. The messenger must get every event, in order. [`Messenger::handle_events`] is
+    /// faster under load.
     ///
     /// Returns the event, unless it is a frame with the command `REQUEST`, `REPLY` or 247. Other commands remain
     /// free for your own frames.
     #[inline]
     pub fn handle_event<'a>(&mut self, event: Event<'a>) -> Option<Event<'a>> {
-        self.layer.handle_event(event, self.layer.node_time())
+        let event = self.layer.handle_event(event, self.layer.node_time());
+        self.request_flush();
+        event
     }
 
     /// Takes the next item. A peer can send about one window more than has been taken, and then waits.
+    ///
+    /// Once 8 MiB of replies wait for a peer, its next request of the class that caused them is held back, with the
+    /// later items of that class, until half of those replies have been sent.
     #[inline]
     pub fn recv(&mut self) -> Option<Received> {
         self.ready.extend(self.layer.take_ready());
@@ -117,11 +206,19 @@ impl Messenger {
             }
         }
         loop {
-            return Some(match self.layer.take_delivery()? {
+            let Some(delivery) = self.layer.take_delivery() else {
+                if self.layer.release_requests() {
+                    continue;
+                }
+                return None;
+            };
+            self.request_flush(); // The peer may be due more credit.
+            return Some(match delivery {
                 Delivery::Message(peer, payload) => Received::Message(peer, payload),
                 // A reply would tell the caller that its body has been read.
                 Delivery::Request(token, Mode::Push, _) => {
                     self.layer.refuse(token, Reason::BadRequest);
+                    self.request_flush();
                     continue;
                 }
                 Delivery::Request(token, _, payload) => Received::Request(payload, OpenRequest(token)),
@@ -135,18 +232,77 @@ impl Messenger {
     ///
     /// Returns the longest time for which that poll may wait. It is zero if there are new results to receive.
     pub fn flush(&mut self) -> Option<Duration> {
-        let (now, had_deliveries) = (self.layer.node_time(), self.layer.has_deliveries());
-        // The shard has been polled since the last flush, so that poll has read what had arrived by then.
-        self.layer.handle_input_read(self.last_flush.replace(now));
-        self.layer.flush(now);
+        let now = self.layer.node_time();
+        let deliveries = self.layer.delivery_count();
+        self.record_input_read(now);
+        self.has_requested_flush = false;
+        let hand_off = self.shard.begin_flush();
+        let has_resumed = self.is_handing_off && hand_off.is_none();
+        self.is_handing_off = hand_off.is_some();
+        if has_resumed {
+            self.resume(now);
+        }
+        match hand_off {
+            Some(step) => self.flush_for_hand_off(step, now),
+            None => self.layer.flush(now),
+        }
         self.layer.take_unwritten().for_each(|link| link.request_write());
         self.layer.take_deferred().run();
         let count = self.ready.len();
         self.ready.extend(self.layer.take_ready());
-        if self.ready.len() > count || self.layer.has_deliveries() && !had_deliveries {
+        let has_released = self.layer.release_requests();
+        if self.ready.len() > count || self.layer.delivery_count() > deliveries || has_released || has_resumed
+        {
             return Some(Duration::ZERO);
         }
         self.layer.timeout().map(|timeout| timeout.saturating_duration_since(now))
+    }
+
+    /// Flushes the layer, and takes it as far through `step` as is possible now.
+    #[cold]
+    fn flush_for_hand_off(&mut self, step: HandOffStep, now: Instant) {
+        let deadline = match step {
+            HandOffStep::Drain(deadline) => deadline,
+            HandOffStep::Export => now, // A shard that was stuck may have missed the drain.
+        };
+        self.layer.pause(deadline, now);
+        self.layer.flush(now);
+        // A paused layer reads no more credit, so it could not promise to deliver further items.
+        self.layer.begin_hand_off(now);
+        let phase = self.layer.phase();
+        let has_exported = matches!(phase, Phase::Exporting | Phase::Closing | Phase::Stopped);
+        self.shard.set_paused(phase.is_paused() || has_exported);
+        if has_exported || phase.is_paused() && step != HandOffStep::Export && !self.layer.is_writing() {
+            self.shard.finish_step(step);
+        }
+    }
+
+    /// Handles the end of a hand-off. Unless the node is stopping, the layer continues.
+    #[cold]
+    fn resume(&mut self, now: Instant) {
+        self.shard.set_paused(false);
+        self.layer.resume(now);
+        self.layer.end_hand_off(now);
+    }
+
+    /// Makes sure that the shard does not wait while the layer has work for a flush. The caller may be another task
+    /// than the one that polls the shard.
+    #[inline]
+    fn request_flush(&mut self) {
+        if !self.has_requested_flush && self.layer.needs_flush() {
+            self.has_requested_flush = true;
+            self.shard.request_flush();
+        }
+    }
+
+    /// Tells the layer that the polls since `last_flush` have read what had arrived by then, unless input is left over.
+    fn record_input_read(&mut self, now: Instant) {
+        if std::mem::take(&mut self.is_batch_full) && self.full_batches < CATCH_UP_BATCHES {
+            self.full_batches += 1;
+            return;
+        }
+        self.full_batches = 0;
+        self.layer.handle_input_read(self.last_flush.replace(now));
     }
 
     /// Queues a message.
@@ -158,14 +314,18 @@ impl Messenger {
     /// [`Received::PeerDown`] follows.
     #[inline]
     pub fn send(&mut self, peer: ReplicaId, class: Class, message: Bytes) -> Result<(), PeerError> {
-        self.layer.try_send(peer, class, message)
+        let result = self.layer.try_send(peer, class, message);
+        self.request_flush();
+        result
     }
 
     /// Queues a message for every peer in the roster. Returns the error of each peer that will not get it.
     ///
-    /// A peer whose link belongs to another shard counts as down.
+    /// A peer to which this shard [has no lane](Self#lanes-and-shards) counts as down.
     pub fn broadcast(&mut self, class: Class, message: &Bytes) -> Vec<PeerError> {
-        self.layer.broadcast(class, message)
+        let errors = self.layer.broadcast(class, message);
+        self.request_flush();
+        errors
     }
 
     /// Queues a request. Its result arrives as [`Received::Reply`] with the returned ID, within `timeout`.
@@ -183,26 +343,29 @@ impl Messenger {
     ) -> Result<RequestId, PeerError> {
         let options = CallOptions { class, mode: Mode::Single, timeout, waits: false, notifies: None };
         let token = self.layer.request(peer, request, &options, self.layer.node_time())?;
+        self.request_flush();
         Ok(RequestId(token.number()))
     }
 
-    /// Queues the reply to a request.
+    /// Queues the reply to a request, however many replies already wait.
     ///
     /// # Errors
     ///
-    /// Fails if the link has gone down since the request arrived, if 8 MiB of replies already wait, or if the reply
-    /// cannot be sent at all. The caller then gets an error.
+    /// Fails if the link has gone down since the request arrived, or if the reply cannot be sent at all. The caller
+    /// then gets an error.
     #[inline]
     #[expect(clippy::needless_pass_by_value, reason = "a request is answered only once")]
-    pub fn reply(&mut self, request: OpenRequest, mut reply: Bytes) -> Result<(), PeerError> {
-        without_waiter(self.layer.poll_send_reply(request.0, &mut reply, None))
-            .inspect_err(|_| self.layer.refuse(request.0, Reason::Dropped))
+    pub fn reply(&mut self, request: OpenRequest, reply: Bytes) -> Result<(), PeerError> {
+        let result = self.layer.send_reply(request.0, reply);
+        self.request_flush();
+        result
     }
 
     /// Tells the caller that a request gets no reply.
     #[expect(clippy::needless_pass_by_value, reason = "a request is answered only once")]
     pub fn refuse(&mut self, request: OpenRequest) {
         self.layer.refuse(request.0, Reason::Dropped);
+        self.request_flush();
     }
 
     /// Delivers what the messengers of all shards have accepted, for at most `grace`, and then shuts the node down.
@@ -214,8 +377,8 @@ impl Messenger {
     }
 }
 
-#[inline]
-fn without_waiter(polled: Poll<Result<(), PeerError>>) -> Result<(), PeerError> {
-    let Poll::Ready(result) = polled else { unreachable!("only a sender with a waiter waits") };
-    result
+impl fmt::Debug for Messenger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Messenger").field("layer", &self.layer).finish_non_exhaustive()
+    }
 }

@@ -1,0 +1,13 @@
+//! Tests of membership that changes. The seeded ones run the recipe of `docs/membership.md` under turmoil.
+
+mod changes;
+mod disks;
+mod healing;
+mod hints;
+mod joining;
+mod log;
+mod recipe;
+mod simulation;
+mod site;
+mod stored;
+mod world;

@@ -73,10 +73,7 @@ impl Endpoint {
     #[inline]
     fn poll(&mut self, limit: Option<Duration>) -> Result<()> {
         let timeout = self.messenger.flush().into_iter().chain(limit).min();
-        let mut events = self.shard.poll(timeout)?;
-        while let Some(event) = events.next() {
-            self.messenger.handle_event(event);
-        }
+        self.messenger.handle_events(self.shard.poll(timeout)?, |_| {});
         Ok(())
     }
 

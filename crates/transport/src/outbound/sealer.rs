@@ -57,11 +57,12 @@ impl RecordWriter {
         }
         let records = self.records.get_or_insert_default();
         records.clear();
-        loop {
+        // S-1: a record never waits for more data.
+        while !frames.is_empty() {
             let len = next_record_len(frames);
             let unwritten = len + RECORD_OVERHEAD;
-            if len == 0 || records.to + unwritten > SEALED_MAX {
-                break; // S-1: a record never waits for more data
+            if records.to + unwritten > SEALED_MAX {
+                break;
             }
             let sealed = records.to;
             if let Err(error) = self.sealer.seal(frames.first(len), records.add(unwritten)) {
@@ -123,6 +124,9 @@ impl RecordWriter {
 /// can decrypt the body directly into its final buffer. The following header joins the body's last record if
 /// it fits.
 fn next_record_len(frames: &SendBatch) -> usize {
+    if frames.ready.is_empty() {
+        return (frames.staging.len() - frames.staged_from).min(RECORD_CIPHERTEXT_MAX);
+    }
     let mut len = 0;
     let mut segments = frames.iter().peekable();
     while let Some(segment) = segments.next() {

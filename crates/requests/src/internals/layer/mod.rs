@@ -161,10 +161,12 @@ impl Layer {
     /// Handles a frame. If its lane has no session, this starts one.
     #[inline]
     pub fn handle_frame(&mut self, from: PeerLink, header: &GenericHeader, body: Bytes, now: Instant) {
-        if self.peers.get_or_insert(from.peer).lanes().session(from.lane).is_none() {
+        let mut peer = self.peers.get_or_insert(from.peer);
+        if peer.lanes().session(from.lane).is_none() {
             self.handle_up(from, now);
+            peer = self.peers.get_or_insert(from.peer);
         }
-        if self.peers.get_or_insert(from.peer).handle_frame(from.lane, header, body, &mut self.cx, now) {
+        if peer.handle_frame(from.lane, header, body, &mut self.cx, now) {
             self.peers.mark_dirty(from.peer);
         } else {
             self.peers.end_batch(from.peer);

@@ -340,7 +340,10 @@ fn every_defect_is_found_by_its_rule() {
         loop {
             let Some(defect) = defects.lock().unwrap().next() else { break };
             let options = RunOptions { scenario: defect.scenario(), defect: Some(defect), verbose: false };
-            let failure = (0..DEFECT_SEEDS).find_map(|seed| run(seed, options).err());
+            // In some runs, a side effect of the defect breaks another rule first.
+            let mut failures = (0..DEFECT_SEEDS).filter_map(|seed| run(seed, options).err()).peekable();
+            let first = failures.peek().cloned();
+            let failure = failures.find(|failure| failure.rule == Some(defect.breaks())).or(first);
             found.lock().unwrap().push((defect, failure));
         }
     };

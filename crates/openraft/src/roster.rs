@@ -221,9 +221,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> RosterDriver<C
 pub(crate) fn keep_configured_links(router: &Router) {
     // A simulated cluster does not show its configuration.
     let Some(handle) = router.cluster.handle() else { return };
-    let roster = handle.stats().membership.map(|membership| membership.roster).unwrap_or_default();
-    let history = router.history().or(roster.history());
-    if let Err(error) = router.cluster.set_roster(handle.config().nodes, roster.with_history(history)) {
+    let committed = handle.stats().membership.map(|membership| membership.roster).unwrap_or_default();
+    let history = router.history().or(committed.history());
+    if let Err(error) = router.cluster.set_roster(handle.config().nodes, committed.with_history(history)) {
         tracing::error!("this node has an empty log, and cannot look for newer members: {error}");
     }
 }

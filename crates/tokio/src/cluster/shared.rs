@@ -226,7 +226,7 @@ impl Shared {
                 Some(_) => state.cancel_send(waiter),
                 None => {
                     state.prepaid_sends =
-                        state.prepaid_sends.checked_sub(1).unwrap_or(SENDS_PER_BUDGET_UNIT - 1)
+                        state.prepaid_sends.checked_sub(1).unwrap_or(SENDS_PER_BUDGET_UNIT - 1);
                 }
             }
             offered

@@ -1,7 +1,5 @@
 //! Tests of the sans-I/O mesh, in virtual time.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
 mod admission;
 mod behaviour;
 mod harness;

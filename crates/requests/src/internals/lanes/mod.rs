@@ -80,14 +80,14 @@ pub(crate) struct Destination {
 #[derive(Debug)]
 pub(crate) struct Lanes {
     peer: ReplicaId,
-    lanes: Vec<Lane>,
+    all: Vec<Lane>,
     /// The main lane, while the peer is up.
     main: Option<u16>,
 }
 
 impl Lanes {
     pub(crate) fn new(peer: ReplicaId) -> Self {
-        Self { peer, lanes: Vec::new(), main: None }
+        Self { peer, all: Vec::new(), main: None }
     }
 
     #[inline]
@@ -100,39 +100,39 @@ impl Lanes {
     /// Returns the lanes in the order of their first links, which is not that of their indices.
     #[inline]
     pub(crate) fn all(&self) -> &[Lane] {
-        &self.lanes
+        &self.all
     }
 
     #[inline]
     pub(crate) fn all_mut(&mut self) -> &mut [Lane] {
-        &mut self.lanes
+        &mut self.all
     }
 
     #[inline]
     pub(crate) fn get_mut(&mut self, index: u16) -> Option<&mut Lane> {
-        self.lanes.iter_mut().find(|lane| lane.index() == index)
+        self.all.iter_mut().find(|lane| lane.index() == index)
     }
 
     pub(crate) fn get_or_insert(&mut self, index: u16, cx: &Context) -> &mut Lane {
-        let position = self.lanes.iter().position(|lane| lane.index() == index).unwrap_or(self.lanes.len());
-        if position == self.lanes.len() {
-            self.lanes.push(Lane::new(index, cx));
+        let position = self.all.iter().position(|lane| lane.index() == index).unwrap_or(self.all.len());
+        if position == self.all.len() {
+            self.all.push(Lane::new(index, cx));
         }
-        &mut self.lanes[position]
+        &mut self.all[position]
     }
 
     pub(crate) fn with_link(&mut self, link: LinkId) -> Option<&mut Lane> {
-        self.lanes.iter_mut().find(|lane| lane.has_link(link))
+        self.all.iter_mut().find(|lane| lane.has_link(link))
     }
 
     /// Returns the indices of the matching lanes, so that the caller can change the lanes while it visits them.
     pub(crate) fn indices_where(&self, matches: impl Fn(&Lane) -> bool) -> Vec<u16> {
-        self.lanes.iter().filter(|lane| matches(lane)).map(Lane::index).collect()
+        self.all.iter().filter(|lane| matches(lane)).map(Lane::index).collect()
     }
 
     #[inline]
     pub(crate) fn session(&self, index: u16) -> Option<&Session> {
-        self.lanes.iter().find(|lane| lane.index() == index)?.session()
+        self.all.iter().find(|lane| lane.index() == index)?.session()
     }
 
     #[inline]
@@ -141,11 +141,11 @@ impl Lanes {
     }
 
     pub(crate) fn sessions(&self) -> impl Iterator<Item = &Session> {
-        self.lanes.iter().filter_map(Lane::session)
+        self.all.iter().filter_map(Lane::session)
     }
 
     pub(crate) fn sessions_mut(&mut self) -> impl Iterator<Item = &mut Session> {
-        self.lanes.iter_mut().filter_map(Lane::session_mut)
+        self.all.iter_mut().filter_map(Lane::session_mut)
     }
 
     /// Returns the main lane, or its default while the peer is down.
@@ -163,7 +163,7 @@ impl Lanes {
             return false;
         }
         let default = cx.main_lane();
-        let up = self.lanes.iter().filter(|lane| lane.session().is_some()).map(Lane::index);
+        let up = self.all.iter().filter(|lane| lane.session().is_some()).map(Lane::index);
         let Some(lane) = up.min_by_key(|&lane| (lane != default, lane)) else { return false };
         if lane != default && cx.host().other_owner(self.peer, default).is_none() {
             return false; // The default lane may still come up here.
@@ -263,7 +263,7 @@ impl Lanes {
             Some(token) if queue.is_notified(token) == Some(true) => queue.fill(token, make_item().into()),
             Some(_) => return Poll::Pending,
             None if has_capacity && !waiter.must_yield || waiter.ignores_capacity => {
-                queue.push(make_item().into(), peer, cx)
+                queue.push(make_item().into(), peer, cx);
             }
             None => {
                 let token = cx.new_token(peer);

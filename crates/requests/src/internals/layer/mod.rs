@@ -112,7 +112,7 @@ impl Layer {
                 }
             }
             Event::Renewed { link, peer, lane, by, .. } => {
-                self.handle_renewed(PeerLink { peer, lane, link }, by, now)
+                self.handle_renewed(PeerLink { peer, lane, link }, by, now);
             }
             Event::Down(ref down) => self.handle_down(down.peer.replica, down.link, Some(down.reason), now),
             Event::Released { link, peer, .. } => self.handle_down(peer, link, None, now),

@@ -408,7 +408,7 @@ mod tests {
         assert!(!inbox.release_requests(|_| false) && inbox.pop().is_none());
 
         assert!(inbox.release_requests(|_| true));
-        assert!(matches!(inbox.pop(), Some((_, Entry::Item(arrival))) if arrival.request == request));
+        assert!(matches!(inbox.pop(), Some((_, Entry::Item(arrival))) if arrival.content == content));
         assert!(matches!([inbox.pop(), inbox.pop()], [Some((_, Entry::Item(_))), Some((_, Entry::Down))]));
     }
 

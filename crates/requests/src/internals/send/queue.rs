@@ -108,7 +108,7 @@ impl PeerLimits {
 }
 
 /// The end of a request's wait: its queue has accepted it, or the peer never would.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Admission {
     pub(crate) call: Token,
     pub(crate) result: Result<(), ErrorKind>,

@@ -416,7 +416,7 @@ mod tests {
         }
         let mark = [&1_u64.to_le_bytes()[..], &2_u64.to_le_bytes(), &[3, 0, 0, 0, 3, 0, 0, 0]].concat();
         assert_eq!(pack, [&[2, 0, 0, 1][..], b"ab", &[1, 0, 0, 2], &mark, b"c", &[0, 0, 0, 1]].concat());
-        assert_eq!(pack.len(), items.iter().map(packed_len).sum());
+        assert_eq!(pack.len(), items.iter().map(packed_len).sum::<usize>());
         let mut pack = Bytes::from(pack);
         for item in items {
             assert_eq!(unpack_from(&mut pack), Ok(item));

@@ -154,7 +154,7 @@ impl<S: Socket> Introductions<S> {
                 Action::Ask { token, proposal, data } => {
                     let mailboxes = Arc::clone(&self.shared.mailboxes);
                     let report = move |decision| {
-                        mailboxes.send_to_control(ControlCommand::Decide(Token(token), decision))
+                        mailboxes.send_to_control(ControlCommand::Decide(Token(token), decision));
                     };
                     return Some(IntroductionCommand::Ask(JoinRequest::new(proposal, data, report)));
                 }

@@ -222,7 +222,7 @@ impl<D: Driver> Control<D> {
             ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, driver),
             ControlCommand::Announce(found) => self.announce(found.0, found.1, driver),
             ControlCommand::Decide(token, decision) => {
-                self.introductions.handle_decision(token, decision, &self.settings)
+                self.introductions.handle_decision(token, decision, &self.settings);
             }
             ControlCommand::Shutdown => self.shut_down(driver),
             ControlCommand::HandOff(collector) => self.begin_hand_off(collector, driver),
@@ -874,7 +874,7 @@ impl<D: Driver> Control<D> {
                 }
             }
             Introduction::Unanswered { token, from, error } => {
-                self.introductions.handle_unanswered(token, from, &error)
+                self.introductions.handle_unanswered(token, from, &error);
             }
             Introduction::Announced { contact, result } => {
                 self.introductions.handle_announced(&contact, result, &self.settings, now, |error| {
@@ -897,12 +897,12 @@ impl<D: Driver> Control<D> {
             while let Some(command) = self.introductions.poll_command(self.addresses.resolver()) {
                 match command {
                     IntroductionCommand::Announce(contact, addresses) => {
-                        self.announce(contact, addresses, driver)
+                        self.announce(contact, addresses, driver);
                     }
                     IntroductionCommand::Reply(token, reply) => self.reply(token, &reply, driver),
                     IntroductionCommand::Ask(request) => self.diagnostics.join_requested(request),
                     IntroductionCommand::Report(event) => {
-                        self.diagnostics.membership_changed(event, driver.now())
+                        self.diagnostics.membership_changed(event, driver.now());
                     }
                 }
                 has_acted = true;

@@ -154,7 +154,10 @@ fn code_fragments(text: &str) -> Vec<String> {
         if line.trim_start().starts_with("```") {
             in_block = !in_block;
         } else if in_block {
-            fragments.push(line.to_owned());
+            // A Rust comment is prose, in which "replink" is not a command.
+            if !line.trim_start().starts_with("//") {
+                fragments.push(line.to_owned());
+            }
         } else {
             fragments.extend(code_spans(line).map(str::to_owned));
         }

@@ -40,7 +40,7 @@ mod tests {
     fn memory_returns_once_a_burst_is_over() {
         let tokens = (0..60_000).map(|index| Token::new(index, ReplicaId(0)));
         let mut deque: VecDeque<_> = tokens.clone().collect();
-        let mut table: FxHashMap<_, _> = tokens.map(|token| (token, ())).collect();
+        let mut table: FxHashMap<_, _> = tokens.map(|token| (token, token.number())).collect();
         while let Some(token) = deque.pop_front() {
             table.remove(&token);
             shrink_deque(&mut deque);

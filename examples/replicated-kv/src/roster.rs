@@ -162,6 +162,8 @@ pub(crate) async fn follow(
         let metrics = changes.borrow_and_update().clone();
         let (effective, committed) = (metrics.membership_config, metrics.committed_membership_config);
         let leader = live_leader(&raft.metrics().borrow_watched());
+        // A replica on probation starts no election, so Raft never forgets a leader that is gone.
+        let leader = leader.filter(|&leader| is_reachable(&peers, leader));
         search.update(leader.map(|leader| effective.get_node(&leader).is_some()), Instant::now());
         let history = *histories.borrow_and_update();
         let wanted = Some((*effective.log_id(), *committed.log_id(), history, search.extra_peers()));
@@ -184,6 +186,12 @@ pub(crate) async fn follow(
             }
         }
     }
+}
+
+/// Returns whether `id` is this replica, or a peer whose link is up.
+fn is_reachable(peers: &Peers, id: u64) -> bool {
+    let is_up = || peers.peers().iter().any(|peer| u64::from(peer.id.0) == id && peer.is_up);
+    id == u64::from(peers.replica().0) || is_up()
 }
 
 #[cfg(test)]

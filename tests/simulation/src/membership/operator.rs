@@ -211,12 +211,16 @@ impl Operator {
             |replica: &&mut Replica| !plan.in_pairs && !replica.is_member(log) && !replica.is_told;
         for replica in cluster.replicas.iter_mut().filter(needs_contact) {
             let is_answering = |node: &NodeConfig| {
+                // A node never asks the address that the roster has for its own id, even if a member is now there.
                 let members = log.latest().members().iter();
-                members
-                    .filter(|member| plan.legacy != Some(member.id))
-                    .any(|member| member.address == node.address)
+                node.id != replica.member.id
+                    && members
+                        .filter(|member| plan.legacy != Some(member.id))
+                        .any(|member| member.address == node.address)
             };
-            if replica.is_replaying() || !replica.linked(log).iter().any(is_answering) {
+            // The members that a stored entry drops do not count. The replica forgets them when it applies that entry.
+            let known = log.after(replica.stored).nodes();
+            if replica.is_replaying() || !known.iter().any(is_answering) {
                 cluster.world.count("a file gets a present address");
                 // Any id will do, and the leader's may be this replica's own.
                 replica.file = vec![NodeConfig::new(ReplicaId(99), leader.address.clone(), Role::Standby)];

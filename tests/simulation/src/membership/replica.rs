@@ -69,7 +69,7 @@ pub(super) struct Replica {
     /// How many steps of key rotations it has taken.
     pub(super) key_step: u32,
     /// How many entries of the log it has on its disk, how many it knows to be committed, and how many it has applied.
-    stored: usize,
+    pub(super) stored: usize,
     pub(super) received: usize,
     pub(super) applied: usize,
     /// Whether it knows that it was removed.

@@ -219,7 +219,17 @@ impl Script {
         let is_untold = |replica: &&Replica| !replica.is_member(log) && !replica.is_told;
         match self.cluster.replicas.iter().filter(is_untold).find(|replica| !self.has_stale_majority(replica))
         {
-            Some(replica) => Err(broken!(Removal, "{:?} does not know that it was removed", replica.host())),
+            Some(replica) => {
+                let view = replica
+                    .node
+                    .as_ref()
+                    .map(|node| (node.handle.config().nodes, node.handle.stats().membership));
+                Err(broken!(
+                    Removal,
+                    "{:?} does not know that it was removed; it has {view:?}",
+                    replica.host()
+                ))
+            }
             None => Ok(()),
         }
     }

@@ -370,7 +370,8 @@ impl Messenger {
 
     /// Delivers what the messengers of all shards have accepted, for at most `grace`, and then shuts the node down.
     ///
-    /// One call on any shard is enough. Keep running each loop until its shard has stopped.
+    /// One call on any shard is enough. Keep running each loop until its shard has stopped. Do not move a link
+    /// meanwhile: a move counts as a reconnect, and discards what its old shard has not sent.
     pub fn shutdown(&mut self, grace: Duration) {
         let now = self.layer.node_time();
         self.layer.shutdown_all(deadline_after(now, grace), now);

@@ -309,7 +309,10 @@ fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
         Scenario::Links | Scenario::Messages | Scenario::Messengers => 1,
     };
     let met = run_all(scenario, from, from + to.saturating_sub(from).div_ceil(share));
-    if from == 0 && to >= COVERAGE_SEEDS {
+    // Some labels of the membership are too rare for its share of the seeds.
+    let needed =
+        if matches!(scenario, Scenario::Membership) { COVERAGE_SEEDS * share } else { COVERAGE_SEEDS };
+    if from == 0 && to >= needed {
         let missed: Vec<_> = to_meet.iter().filter(|what| !met.contains_key(*what)).collect();
         assert!(missed.is_empty(), "no run met {missed:?}; met: {met:#?}");
     }

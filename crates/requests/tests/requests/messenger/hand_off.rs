@@ -140,7 +140,8 @@ fn shutdown_during_the_drain_cancels_the_hand_off() {
     let taker = take_over(&a0.handle, stream);
     wait_until_paused(&a0);
     a0.run(|local| local.messenger.shutdown(LONG));
-    assert!(matches!(giver.join().unwrap(), Err(HandOverError::Stopping)));
+    let handed = giver.join().unwrap();
+    assert!(matches!(handed, Err(HandOverError::Stopping)), "{handed:?}");
     assert!(taker.join().unwrap().is_err());
 
     b1.set_stalled(false);

@@ -351,7 +351,8 @@ impl Peer {
         if self.pacer.take_spent() {
             self.first_lane = position + 1;
         }
-        // A request for a stream that went to an older release has a window in parts. Its reader must know that.
+        // An older release counts a stream's credit in parts, and not in bytes. If a request for a stream has just gone to
+        // one, this end must grant credit for the reply in the same unit.
         while let Some(call) =
             lane.session_mut().and_then(|session| session.outbox_mut().pop_windowed_by_parts())
         {

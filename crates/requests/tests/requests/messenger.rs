@@ -4,6 +4,7 @@
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -221,7 +222,19 @@ fn numbered(number: usize) -> Bytes {
     (number as u64).to_le_bytes().repeat(URGENT_MAX / 8).into()
 }
 
+/// Waits until no other test of this module runs, and keeps them out until this test's thread ends.
+///
+/// Each test has up to six shards. Several tests at once would exceed a limit of 256 descriptors.
+fn run_alone() {
+    static RUNNING: Mutex<()> = Mutex::new(());
+    thread_local! {
+        static GUARD: MutexGuard<'static, ()> = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+    }
+    GUARD.with(|_| {});
+}
+
 fn config(fixture: &ClusterFixture, link: &str) -> Config {
+    run_alone();
     fixture.config(AUTH, &format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\n{link}"))
 }
 

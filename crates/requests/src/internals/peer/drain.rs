@@ -1,4 +1,4 @@
-//! [`Drain`]: whether the links to a peer are being emptied, and what was lost meanwhile (M-11).
+//! [`Drain`]: whether the links to a peer are being emptied, and how many items were lost meanwhile (M-11).
 //!
 //! All peers drain during a pause or a shutdown. A single peer drains when it is removed from the roster.
 

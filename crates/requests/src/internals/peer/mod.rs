@@ -197,7 +197,7 @@ impl Peer {
     /// Discards the items of a session whose link has ended, and counts those that a drain has thereby lost.
     fn discard_session(&mut self, mut session: Session, reason: Option<DownReason>, cx: &mut Context) {
         if let Some(DownReason::Left(_)) = reason {
-            // A peer of an older release confirms nothing. It left in good order, so assume that it read what was written.
+            // A peer of an older release confirms nothing. It sent a goodbye, so assume that it read every written frame.
             session.confirm_written();
         }
         let lost = match reason {

@@ -1,4 +1,4 @@
-//! The receiving side: what waits for the application, and how much more a peer may send.
+//! The receiving side: the inbox of the application, and the credit of each peer.
 
 mod credit;
 mod inbox;

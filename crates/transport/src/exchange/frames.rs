@@ -13,8 +13,7 @@ pub(super) enum Cause {
     Failed(io::Error),
 }
 
-/// A frame being received. Bytes after the frame are never requested, because they belong to the link's codec
-/// (protocol section 6).
+/// A frame being received. Bytes after the frame are never requested, because they belong to the link's codec.
 pub(super) struct Incoming {
     pub(super) step: Step,
     bytes: [u8; HEADER_SIZE],

@@ -163,6 +163,11 @@ fn check_directories(path: &Path, sources: &dyn Sources, remarks: &RefCell<Vec<S
     remarks.borrow_mut().extend(open);
 }
 
+/// Returns the rest of a path that begins with `$CREDENTIALS_DIRECTORY/`.
+fn credential_name(path: &str) -> Option<&str> {
+    CREDENTIALS_PREFIXES.into_iter().find_map(|prefix| path.strip_prefix(prefix))
+}
+
 /// Returns the hint for a file that was refused for its mode or owner.
 fn access_hint(error: &SecretFileError, path: &Path) -> String {
     match error {
@@ -372,8 +377,7 @@ impl KeyLoader<'_> {
 
     /// Expands a leading `$CREDENTIALS_DIRECTORY`. Other paths are returned unchanged.
     fn credential(&self, key: &str, path: &Path) -> Option<PathBuf> {
-        let strip = |prefix| path.to_str()?.strip_prefix(prefix);
-        let Some(name) = CREDENTIALS_PREFIXES.into_iter().find_map(strip) else {
+        let Some(name) = path.to_str().and_then(credential_name) else {
             return Some(path.to_owned());
         };
         let variable = self.sources.environment(CREDENTIALS_VARIABLE);
@@ -393,6 +397,11 @@ impl KeyLoader<'_> {
         let hint = match error {
             SecretFileError::Unreadable(_) if written.trim_matches(is_invisible) != written => {
                 "remove the space or invisible character at the start or end of the path".to_owned()
+            }
+            SecretFileError::Unreadable(_) if credential_name(written).is_some() => {
+                "must name a credential that the unit passes with LoadCredential=; a file from a directory is \
+                 named ID_FILE, and systemd loads a new file only at a restart"
+                    .to_owned()
             }
             SecretFileError::Unreadable(_) if written.starts_with(['~', '%']) || written.contains('$') => {
                 format!("use a literal path; only a leading ${CREDENTIALS_VARIABLE}/ is expanded")

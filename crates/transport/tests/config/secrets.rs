@@ -304,6 +304,17 @@ fn credentials_directory_is_expanded() {
     }
 }
 
+#[test]
+fn missing_credential_is_explained() {
+    let fake = Fake { credentials: Some("/run/credentials/replink.service"), ..Fake::default() };
+    for path in ["$CREDENTIALS_DIRECTORY/cluster.key", "${CREDENTIALS_DIRECTORY}/cluster.key"] {
+        let auth = format!("shared_secret_file = \"{path}\"");
+        let shown = fake.parse(&text("", &auth, "", "")).unwrap_err().to_string();
+        let expected = "no such file; must name a credential that the unit passes with LoadCredential=";
+        assert!(shown.contains(expected), "{shown}");
+    }
+}
+
 /// Loads `secret` from each possible source, and returns the warnings of each configuration.
 fn warnings_from_every_source(secret: &str) -> [Vec<String>; 5] {
     let file = || Fake::default().file("/k", secret.as_bytes());

@@ -243,9 +243,11 @@ async fn stop_cluster(peers: &Peers, reason: StopReason, systemd: &Systemd) -> R
     let result = match reason {
         StopReason::Stop => Ok(()),
         StopReason::Failed(failure) => Err(failure),
-        StopReason::HandOver(successor) => upgrade::hand_over(successor, peers, systemd)
-            .await
-            .map_err(|error| format!("hand-off to the new process failed: {error}").into()),
+        StopReason::HandOver(successor) => {
+            upgrade::hand_over(successor, peers, systemd).await.map_err(|error| {
+                format!("exiting because the hand-off to the new process failed: {error}").into()
+            })
+        }
     };
     // Raft has stopped, so this process cannot resume after a failed hand-off either.
     if timeout(STOP_TIMEOUT, peers.shutdown(RPC_DRAIN_TIMEOUT)).await.is_err() {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use replink_ops::Systemd;
+use replink_transport::node::HandOverError;
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixSocket};
 use tokio::time::{sleep, timeout};
@@ -192,7 +193,7 @@ pub(crate) async fn hand_over(
     let process = successor.peer_cred()?.pid().and_then(|pid| u32::try_from(pid).ok());
     let successor = successor.into_std()?;
     successor.set_nonblocking(false)?;
-    let handed = peers.hand_over(successor, UPGRADE_TIMEOUT).await.map_err(io::Error::other)?;
+    let handed = peers.hand_over(successor, UPGRADE_TIMEOUT).await.map_err(cause_of)?;
     // The successor reports this too, but systemd would end the unit if this process exited first.
     if let Some(process) = process {
         systemd.set_main_process(process);
@@ -202,6 +203,16 @@ pub(crate) async fn hand_over(
     }
     tracing::info!("handed {} links to the new process", handed.links);
     Ok(())
+}
+
+/// Returns the cause of a failed hand-off, without the node's claim that the process keeps running. The node could,
+/// but Raft has stopped, so the store exits.
+fn cause_of(error: HandOverError) -> io::Error {
+    match error {
+        HandOverError::NotBegun(cause) => io::Error::other(cause),
+        HandOverError::Listener(cause) => cause,
+        other => io::Error::other(other),
+    }
 }
 
 #[cfg(test)]

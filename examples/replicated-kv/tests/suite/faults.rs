@@ -127,6 +127,9 @@ fn links_close_gracefully_if_the_successor_dies() {
     wait_for("the replica to stop serving", TIMEOUT, || cluster.status(0).is_none().then_some(()));
     drop(successor);
     wait_for("the replica to exit", TIMEOUT, || (!cluster.replica(0).is_running()).then_some(()));
+    let log = cluster.log(0);
+    assert!(log.contains("exiting because the hand-off to the new process failed"), "{log}");
+    assert!(!log.contains("keeps running"), "{log}");
     for peer in [1, 2] {
         wait_for("a graceful close", TIMEOUT, || {
             cluster.log(peer).contains("the peer left: shutdown").then_some(())

@@ -7,8 +7,8 @@ use replink_sim::Random;
 use replink_sim::internals::network::{EndId, HostId, Network, SECOND, State};
 use replink_tests::raw_peer::{Frame, RawPeer, at, command, put};
 
+use super::hosts::REPLICAS;
 use super::keys::Stolen;
-use super::plan::REPLICAS;
 
 /// The attacker's machines.
 const HOSTS: [u8; 3] = [100, 101, 150];

@@ -23,12 +23,13 @@ use super::duplicates::REPORTED_WITHIN;
 use super::faults::{self, FAULT_LATENESS, Recovery};
 use super::hand_off::{Export, TRANSFER_MAX, Take};
 use super::hooks::StateExt;
+use super::hosts::{DUPLICATE, REPLICAS};
 use super::intruder::Intruder;
 use super::keys::{self, Stolen};
 use super::ledger::Ledger;
 use super::migration::Migration;
 use super::path::{CHANGES, Change};
-use super::plan::{AuthMode, Plan, REPLICAS, SETTLING, Settings, Stage};
+use super::plan::{AuthMode, Plan, SETTLING, Settings, Stage};
 use super::process::{PendingHandOff, Process, Seen, config_of, options, resolver};
 use super::rotation::Rotation;
 use super::rules::{Broken, broken};
@@ -61,9 +62,6 @@ pub(super) struct Cluster {
     /// While set, any link that goes down fails the run.
     calm: bool,
 }
-
-/// The index in [`Cluster::replicas`], and the host, of a duplicate process of some replica.
-pub(super) const DUPLICATE: HostId = HostId(REPLICAS);
 
 /// The index in [`Cluster::replicas`] of a process that has handed off and not exited yet. It stays on its
 /// own host.

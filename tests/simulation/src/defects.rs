@@ -1,8 +1,8 @@
 //! Deliberate defects that test the checks themselves. They are injected around the production code, never
 //! into it, and each must be reported under the rule that it breaks.
 
-use super::Scenario;
 use super::rules::Rule;
+use super::scenario::Scenario;
 
 /// A bug that the simulation can imitate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

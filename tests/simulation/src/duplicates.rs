@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use replink_frame::ReplicaId;
 use replink_sim::internals::network::{ProcessId, SECOND, address_of};
 
-use super::cluster::DUPLICATE;
+use super::hosts::DUPLICATE;
 use super::rules::{Broken, broken};
 
 /// Which replicas had a duplicate process, and which processes reported it.

@@ -3,7 +3,7 @@
 use replink_sim::Random;
 use replink_sim::internals::network::{HostId, MILLISECOND, Network};
 
-use super::plan::REPLICAS;
+use super::hosts::REPLICAS;
 
 /// The action that ends a fault.
 #[derive(Clone, Debug)]

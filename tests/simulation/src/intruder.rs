@@ -6,18 +6,15 @@
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
-use std::net::IpAddr;
 
 use replink_frame::ReplicaId;
-use replink_sim::internals::network::{EndId, HostId, Network, SECOND, State, address_of};
+use replink_sim::internals::network::{EndId, HostId, Network, SECOND, State};
 use replink_tests::raw_peer::RawPeer;
 
+use super::hosts::INTRUDER;
 use super::ledger::Ledger;
 use super::plan::HANDSHAKE_TIMEOUT;
 use super::process::Process;
-
-/// The intruder's machine.
-pub(super) const INTRUDER: HostId = HostId(102);
 
 /// How long the intruder keeps a connection after sending its Hello.
 const STAYS_FOR: u64 = 2 * SECOND;
@@ -29,11 +26,6 @@ pub(super) struct Intruder {
     ready: BTreeMap<HostId, (EndId, u64)>,
     /// Connections on which the Hello was sent.
     used: Vec<(EndId, u64)>,
-}
-
-/// Whether `address` is the intruder's.
-pub(super) fn is_intruder(address: IpAddr) -> bool {
-    address == address_of(INTRUDER).ip()
 }
 
 impl Intruder {

@@ -12,7 +12,7 @@ use replink_transport::config::{
 };
 use zeroize::Zeroizing;
 
-use super::plan::{REPLICAS, Settings};
+use super::hosts::REPLICAS;
 
 /// A secret known to the attacker.
 #[derive(Clone, Copy, Debug)]
@@ -57,18 +57,19 @@ pub(super) fn pair_bytes(number: u32, (a, b): (HostId, HostId)) -> &'static [u8]
     &ALL[number as usize][usize::from(without)]
 }
 
-/// Builds `config` with the secrets that `settings` selects for the replica at `host`.
+/// Builds `config` for the replica at `host`, which offers secret number `offers` and also accepts `accepts`.
 pub(super) fn with_secrets(
     config: ConfigBuilder,
     in_pairs: bool,
     host: HostId,
-    settings: &Settings,
+    offers: u32,
+    accepts: Option<u32>,
 ) -> Result<Config, ConfigErrors> {
     if in_pairs {
-        return config.pairwise("pairs").build_with(&PairFile { host, settings });
+        return config.pairwise("pairs").build_with(&PairFile { host, offers, accepts });
     }
-    let config = config.shared_secret(shared(settings.offers));
-    let accepted = settings.accepts.map(shared);
+    let config = config.shared_secret(shared(offers));
+    let accepted = accepts.map(shared);
     accepted.into_iter().fold(config, ConfigBuilder::accept_secret).build()
 }
 
@@ -91,12 +92,13 @@ pub(super) fn shared(number: u32) -> Secret {
 }
 
 /// An in-memory pairwise secrets file for one replica.
-struct PairFile<'a> {
+struct PairFile {
     host: HostId,
-    settings: &'a Settings,
+    offers: u32,
+    accepts: Option<u32>,
 }
 
-impl Sources for PairFile<'_> {
+impl Sources for PairFile {
     fn environment(&self, _: &str) -> Option<Zeroizing<Vec<u8>>> {
         None
     }
@@ -105,7 +107,7 @@ impl Sources for PairFile<'_> {
         if !path.ends_with("pairs") {
             return Err(io::Error::from(io::ErrorKind::NotFound).into());
         }
-        let numbers = [Some(self.settings.offers), self.settings.accepts];
+        let numbers = [Some(self.offers), self.accepts];
         debug_assert!(numbers.len() <= PAIR_SECRETS_MAX);
         let others = (0..REPLICAS).map(HostId).filter(|&peer| peer != self.host);
         let secrets: Vec<_> = others

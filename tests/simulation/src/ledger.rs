@@ -7,15 +7,13 @@ use replink_sim::internals::network::{EndId, ProcessId};
 use replink_transport::mesh::{DownReason, LinkId};
 
 use super::duplicates::Duplicates;
+use super::link_key::Key;
 use super::plan::RENEWAL_AGE_MIN;
 use super::reasons::Causes;
 use super::reports::Reports;
 use super::rules::{Broken, broken};
 use super::senders::Senders;
 use super::tampering::Tampering;
-
-/// Identifies a link at one of its ends.
-pub(super) type Key = (ProcessId, LinkId);
 
 /// Identifies a frame by its sequence number on its link and the hash of its contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,9 +15,11 @@ mod duplicates;
 mod faults;
 mod hand_off;
 mod hooks;
+mod hosts;
 mod intruder;
 mod keys;
 mod ledger;
+mod link_key;
 mod membership;
 mod messages;
 mod messengers;
@@ -30,6 +32,7 @@ mod reconnects;
 mod reports;
 mod rotation;
 mod rules;
+mod scenario;
 mod senders;
 mod tampering;
 mod traffic;
@@ -48,6 +51,7 @@ use self::hooks::TestHooks;
 pub use self::messages::{Pair, Testbed};
 pub use self::rules::Rule;
 use self::rules::{Broken, broken};
+pub use self::scenario::Scenario;
 
 /// The result of a run that broke no rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -71,22 +75,6 @@ pub struct Failure {
     pub broken: String,
     /// The last lines of the log.
     pub tail: Vec<String>,
-}
-
-/// What a run exercises.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum Scenario {
-    /// Nodes with several shards, which send frames and are attacked.
-    #[default]
-    Links,
-    /// Nodes with a message layer, whose applications send messages, requests and streams.
-    Messages,
-    /// Nodes whose membership changes, and which take part in introductions.
-    Membership,
-    /// Nodes with a `Messenger` on each of several shards, whose links move and are handed off.
-    Messengers,
-    /// Two to five idle nodes, which reconnect after many faults.
-    Reconnects,
 }
 
 /// The options of a run, other than its seed.

@@ -11,10 +11,8 @@ use replink_transport::config::{Config, Policy};
 use replink_transport::mesh::RETIRE_SPREAD;
 use replink_transport::node::Placement;
 
+use super::hosts::REPLICAS;
 use super::keys::with_secrets;
-
-/// The number of replicas.
-pub(super) const REPLICAS: u8 = 3;
 
 /// `handshake_timeout`.
 pub(super) const HANDSHAKE_TIMEOUT: u64 = 2 * SECOND;
@@ -253,7 +251,7 @@ impl Plan {
             Stage::Open => config.enabled(false).build(),
             stage => {
                 let config = config.migrating(stage == Stage::Migrating);
-                with_secrets(config, self.auth == AuthMode::Pairs, host, settings)
+                with_secrets(config, self.auth == AuthMode::Pairs, host, settings.offers, settings.accepts)
             }
         }
         .unwrap()

@@ -21,9 +21,9 @@ use replink_transport::node::{
 use super::defects::Defect;
 use super::hand_off::Export;
 use super::hooks::StateExt;
-use super::intruder::{INTRUDER, is_intruder};
+use super::hosts::{INTRUDER, REPLICAS, is_intruder};
 use super::ledger::{Ledger, Stamp};
-use super::plan::{LEAVE_TIME_MAX, Plan, REPLICAS, Settings, Stage, VANISHED_WITHIN};
+use super::plan::{LEAVE_TIME_MAX, Plan, Settings, Stage, VANISHED_WITHIN};
 use super::reasons::NOTICE_DELAY_MAX;
 use super::rules::{Broken, broken};
 

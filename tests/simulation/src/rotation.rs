@@ -6,7 +6,7 @@ use replink_sim::Random;
 use replink_sim::internals::network::{HostId, MILLISECOND, SECOND};
 use replink_transport::mesh::RETIRE_SPREAD;
 
-use super::plan::REPLICAS;
+use super::hosts::REPLICAS;
 
 /// The pause after each round of a rotation. It is longer than any handshake.
 const ROTATION_GAP: u64 = 4 * SECOND;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use replink_sim::internals::network::{EndId, ProcessId};
 
-use super::ledger::Key;
+use super::link_key::Key;
 use super::rules::{Broken, broken};
 
 /// The frames that embedders have sent, and the reports that they received about them.

@@ -10,8 +10,9 @@ use replink_transport::driver::Token;
 
 use super::defects::Defect;
 use super::hooks::StateExt;
+use super::hosts::REPLICAS;
 use super::ledger::Ledger;
-use super::plan::{Plan, REPLICAS};
+use super::plan::Plan;
 use super::process::{Process, read_stamp};
 use super::rules::{Broken, broken};
 

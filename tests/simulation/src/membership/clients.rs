@@ -18,19 +18,10 @@ use replink_transport::node::NodeOptions;
 use super::call::Call;
 use super::cluster::Cluster;
 use super::log::host_of;
-use super::plan::{OUTSIDER, ROTATION_STEPS, builder};
+use super::plan::{KEY_HOLDER, KEYLESS, OUTSIDER, PHANTOM, ROTATION_STEPS, builder};
 use super::replica::{Replica, World};
 use crate::defects::Defect;
 use crate::rules::{Broken, Rule, broken};
-
-/// The machine of the client without the key.
-pub(super) const KEYLESS: HostId = HostId(100);
-
-/// The machine of the client that has the shared key, or the pair secrets of a replica that is no voter.
-pub(super) const KEY_HOLDER: HostId = HostId(101);
-
-/// The machine of a member that only forged rosters have. Its node has no key.
-pub(super) const PHANTOM: HostId = HostId(102);
 
 /// The time between two introductions of a flood.
 const FLOOD_INTERVAL: Duration = Duration::from_millis(40);

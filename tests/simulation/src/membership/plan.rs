@@ -6,6 +6,7 @@ use std::time::Duration;
 use replink_frame::ReplicaId;
 use replink_handshake::{App, Secret};
 use replink_sim::Random;
+use replink_sim::internals::network::HostId;
 use replink_transport::config::{
     Config, ConfigBuilder, NodeConfig, Policy, SecretFileError, Sources, pair_file,
 };
@@ -17,6 +18,15 @@ use crate::keys;
 
 /// Pair files have secrets for the ids from 1 to this one, which never becomes a member.
 pub(super) const OUTSIDER: ReplicaId = ReplicaId(10);
+
+/// The machine of the client without the key.
+pub(super) const KEYLESS: HostId = HostId(100);
+
+/// The machine of the client that has the shared key, or the pair secrets of a replica that is no voter.
+pub(super) const KEY_HOLDER: HostId = HostId(101);
+
+/// The machine of a member that only forged rosters have. Its node has no key.
+pub(super) const PHANTOM: HostId = HostId(102);
 
 /// The steps of one key rotation: accept the new secret, offer it, and drop the old one.
 pub(super) const ROTATION_STEPS: u32 = 3;

@@ -11,10 +11,9 @@ use replink_transport::membership::{CommittedRoster, JoinRequest, Member, Member
 use replink_transport::mesh::Role;
 use replink_transport::node::{NodeOptions, ReloadError};
 
-use super::clients::{KEY_HOLDER, KEYLESS};
 use super::log::{Log, host_of, is_majority, voters_of};
 use super::node::{Input, Node};
-use super::plan::{OUTSIDER, Plan};
+use super::plan::{KEY_HOLDER, KEYLESS, OUTSIDER, Plan};
 use crate::defects::Defect;
 use crate::rules::{Broken, Rule, broken};
 

@@ -6,11 +6,11 @@ use replink_sim::Random;
 use replink_sim::internals::network::{HostId, MILLISECOND, Network, SECOND};
 use replink_transport::mesh::Role;
 
-use super::clients::{Clients, Eavesdropper, PHANTOM};
+use super::clients::{Clients, Eavesdropper};
 use super::cluster::Cluster;
 use super::node::Node;
 use super::operator::Operator;
-use super::plan::Plan;
+use super::plan::{PHANTOM, Plan};
 use super::replica::Replica;
 use super::restore::{LEFTOVER, Restore};
 use crate::defects::Defect;

@@ -13,7 +13,7 @@ use super::payload::{self, Content, ItemId};
 use super::plan::draw_len;
 use super::task::{Context, Task, note_error};
 use crate::defects::Defect;
-use crate::plan::REPLICAS;
+use crate::hosts::REPLICAS;
 use crate::rules::{Broken, broken};
 
 /// The time limits of requests. With the last, a request that the layer forgets never ends.

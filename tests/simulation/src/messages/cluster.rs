@@ -9,10 +9,11 @@ use replink_sim::internals::scheduler::Scheduler;
 use super::application::Application;
 use super::ledger::{Ledger, PerReplica};
 use super::plan::{Plan, Settings};
-use super::process::{Process, Surroundings};
+use super::process::Process;
 use super::shell::Shell;
+use super::surroundings::Surroundings;
 use crate::defects::Defect;
-use crate::plan::REPLICAS;
+use crate::hosts::REPLICAS;
 use crate::rules::{Broken, broken};
 
 /// A step of the run.

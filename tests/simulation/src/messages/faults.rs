@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::hand_off::{HandOff, Outcome};
 use super::plan::AMPLE_GRACE;
 use crate::faults::{cut, partition, record, spike};
-use crate::plan::REPLICAS;
+use crate::hosts::REPLICAS;
 use crate::rotation::Rotation;
 use crate::rules::Broken;
 

@@ -11,11 +11,11 @@ use replink_transport::node::NodeOptions;
 
 use super::application::Application;
 use super::plan::AMPLE_GRACE;
-use super::process::Surroundings;
 use super::shell::Shell;
+use super::surroundings::Surroundings;
 use super::task::Context;
 use crate::hand_off::{EXPORT_MAX, Export, Successor, TRANSFER_MAX, faithfully};
-use crate::plan::REPLICAS;
+use crate::hosts::REPLICAS;
 use crate::rules::{Broken, broken};
 
 /// How a pause ends.

@@ -10,7 +10,7 @@ use super::calls::Call;
 use super::payload::{self, Content, ItemId};
 use super::rate::RateMeter;
 use crate::defects::Defect;
-use crate::plan::REPLICAS;
+use crate::hosts::REPLICAS;
 use crate::rules::{Broken, broken};
 
 /// Orders the ledger's records, many of which have the same virtual time. The first is 1.

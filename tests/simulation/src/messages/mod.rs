@@ -21,6 +21,7 @@ mod process;
 mod rate;
 mod script;
 mod shell;
+mod surroundings;
 mod task;
 mod testbed;
 

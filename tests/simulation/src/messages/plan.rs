@@ -10,8 +10,8 @@ use replink_transport::config::{Config, ConfigBuilder, Policy};
 
 use super::payload::LEN_MIN;
 use crate::defects::Defect;
+use crate::hosts::REPLICAS;
 use crate::keys;
-use crate::plan::REPLICAS;
 
 /// A grace period that is long enough for any drain.
 pub(crate) const AMPLE_GRACE: Duration = Duration::from_secs(100);

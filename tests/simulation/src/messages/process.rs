@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use replink_frame::ReplicaId;
 use replink_requests::internals::{Phase, Usage};
-use replink_sim::Random;
 use replink_sim::internals::network::HostId;
 
 use super::application::Application;
@@ -12,9 +11,10 @@ use super::hand_off::HandOff;
 use super::ledger::{Ledger, PerReplica};
 use super::plan::Plan;
 use super::shell::Shell;
+use super::surroundings::Surroundings;
 use super::task::Context;
 use crate::defects::Defect;
-use crate::plan::REPLICAS;
+use crate::hosts::REPLICAS;
 use crate::rules::{Broken, broken};
 
 /// M-2: the credit that a sender may use if its peer sends no status for a second.
@@ -38,15 +38,6 @@ pub(super) struct Process {
     pub(super) is_replaced: bool,
     /// The phase that was last logged.
     phase: Phase,
-}
-
-/// What a process needs from the cluster in order to act.
-pub(super) struct Surroundings<'a> {
-    pub(super) ledger: &'a mut Ledger,
-    pub(super) random: &'a mut Random,
-    pub(super) now: u64,
-    /// The longest payload that an application may make.
-    pub(super) len_max: usize,
 }
 
 impl Process {

@@ -3,7 +3,7 @@
 use replink_sim::internals::network::{MILLISECOND, SECOND};
 
 use super::payload::{Content, ItemId};
-use crate::plan::REPLICAS;
+use crate::hosts::REPLICAS;
 use crate::rules::{Broken, broken};
 
 /// The time's worth of bytes that a sender may have saved up.

@@ -11,7 +11,8 @@ use super::faults::{Fault, Faults};
 use super::plan::AMPLE_GRACE;
 use super::process::Process;
 use crate::defects::Defect;
-use crate::plan::{REPLICAS, SETTLING};
+use crate::hosts::REPLICAS;
+use crate::plan::SETTLING;
 use crate::rules::{Broken, broken};
 
 /// The time between two checks of a condition that the run waits for.

@@ -15,8 +15,8 @@ use super::worker::{Surroundings, Worker};
 use crate::defects::Defect;
 use crate::faults::record;
 use crate::hand_off::{EXPORT_MAX, Export, TRANSFER_MAX, faithfully};
+use crate::hosts::REPLICAS;
 use crate::messages::plan::builder;
-use crate::plan::REPLICAS;
 use crate::rules::{Broken, broken};
 
 /// The most shards of a process, and the most lanes.

@@ -7,8 +7,8 @@ use replink_sim::internals::network::{HostId, MILLISECOND, Network, SECOND};
 use super::cluster::Cluster;
 use crate::defects::Defect;
 use crate::faults::{cut, partition};
+use crate::hosts::REPLICAS;
 use crate::messages::plan::AMPLE_GRACE;
-use crate::plan::REPLICAS;
 use crate::rules::Broken;
 
 /// The time between two checks of a condition that the run waits for.

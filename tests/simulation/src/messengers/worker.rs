@@ -13,9 +13,9 @@ use replink_transport::node::Event;
 
 use super::ledger::{Endpoint, Kind, Ledger};
 use crate::defects::Defect;
+use crate::hosts::REPLICAS;
 use crate::messages::payload::{self, Content, ItemId};
 use crate::messages::plan::draw_len;
-use crate::plan::REPLICAS;
 use crate::rules::{Broken, broken};
 
 /// The longest payload. Several of them exceed the bytes that a messenger handles in one poll.

@@ -1,0 +1,17 @@
+//! [`Scenario`]: the kinds of run.
+
+/// What a run exercises.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Scenario {
+    /// Nodes with several shards, which send frames and are attacked.
+    #[default]
+    Links,
+    /// Nodes with a message layer, whose applications send messages, requests and streams.
+    Messages,
+    /// Nodes whose membership changes, and which take part in introductions.
+    Membership,
+    /// Nodes with a `Messenger` on each of several shards, whose links move and are handed off.
+    Messengers,
+    /// Two to five idle nodes, which reconnect after many faults.
+    Reconnects,
+}

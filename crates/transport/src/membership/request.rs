@@ -22,7 +22,10 @@ pub(crate) enum Decision {
 /// The leader adds [`member`](Self::member) to its log unless it [is known](Self::is_known), and calls
 /// [`accept`](Self::accept). Other replicas [`redirect`](Self::redirect) the joiner. If the request is dropped, or
 /// gets no answer within `cluster.auth.handshake_timeout`, the joiner asks again.
-pub struct JoinRequest {
+pub struct JoinRequest(Box<Pending>);
+
+/// Boxed, because a request shares an enum with messages, and its size would slow every move of one.
+struct Pending {
     member: Member,
     is_known: bool,
     data: Bytes,
@@ -37,13 +40,13 @@ impl JoinRequest {
         data: Bytes,
         report: impl Fn(Decision) + Send + Sync + 'static,
     ) -> Self {
-        Self {
+        Self(Box::new(Pending {
             member,
             is_known,
             data,
             decision: Decision::Undecided,
             report: AssertUnwindSafe(Box::new(report)),
-        }
+        }))
     }
 
     /// Returns the member that already has the joiner's address, or else an entry to add.
@@ -52,7 +55,7 @@ impl JoinRequest {
     /// stays the same if the joiner asks again. With pair secrets it is the id that the joiner has authenticated as.
     /// When the log applies the entry, it must ignore it if its id or its address is taken by then.
     pub fn member(&self) -> &Member {
-        &self.member
+        &self.0.member
     }
 
     /// Returns whether a member already has the joiner's address.
@@ -63,41 +66,41 @@ impl JoinRequest {
     /// With pair secrets it is also true if the joiner's id belongs to a member at another address. If the id and the
     /// address do not both match [`member`](Self::member), [`accept`](Self::accept) refuses the joiner.
     pub fn is_known(&self) -> bool {
-        self.is_known
+        self.0.is_known
     }
 
     /// Returns the joiner's [`data`](super::Join::data).
     pub fn data(&self) -> &[u8] {
-        &self.data
+        &self.0.data
     }
 
     /// Gives the joiner its id, as soon as a committed roster from `set_roster` has a member at its address.
     pub fn accept(mut self) {
-        self.decision = Decision::Accept;
+        self.0.decision = Decision::Accept;
     }
 
     /// Sends the joiner to `leader`.
     pub fn redirect(mut self, leader: ReplicaId) {
-        self.decision = Decision::Redirect(leader);
+        self.0.decision = Decision::Redirect(leader);
     }
 
     /// Refuses the joiner, which gets the first 256 bytes of `reason` and does not ask again.
     pub fn refuse(mut self, reason: &str) {
-        self.decision = Decision::Refuse(reason.to_owned());
+        self.0.decision = Decision::Refuse(reason.to_owned());
     }
 }
 
 impl Drop for JoinRequest {
     fn drop(&mut self) {
-        (self.report.0)(std::mem::replace(&mut self.decision, Decision::Undecided));
+        (self.0.report.0)(std::mem::replace(&mut self.0.decision, Decision::Undecided));
     }
 }
 
 impl fmt::Debug for JoinRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JoinRequest")
-            .field("member", &self.member)
-            .field("is_known", &self.is_known)
+            .field("member", &self.0.member)
+            .field("is_known", &self.0.is_known)
             .finish_non_exhaustive()
     }
 }

@@ -215,8 +215,8 @@ impl GenericHeader {
     }
 
     /// Returns the offset of the first nonzero header byte in `from..to`.
-    // Inlining makes the bounds constant, so this compiles to a few vector instructions.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "with constant bounds, this is a few vector instructions")]
+    #[inline(always)]
     pub(crate) fn first_nonzero(&self, from: usize, to: usize) -> Option<usize> {
         let bytes = &self.bytes()[from..to];
         if bytes.iter().fold(0, |all, byte| all | byte) == 0 {

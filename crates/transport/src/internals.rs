@@ -140,6 +140,15 @@ pub trait LinkQueue: Send + Sync {
     /// Returns why the link refuses the frame, and leaves `body` unchanged. After backpressure, the link's shard emits `Drained`.
     fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause>;
 
+    /// Like [`LinkQueue::append`], with a copy of `body`. A small one then needs no allocation.
+    ///
+    /// # Errors
+    ///
+    /// See [`LinkQueue::append`].
+    fn append_copy(&self, header: &GenericHeader, body: &[u8]) -> Result<(), SendCause> {
+        self.append(header, &mut Bytes::copy_from_slice(body))
+    }
+
     /// Returns the bytes that are not written yet. If there are any, the link's shard emits `Drained` later.
     fn backlog(&self) -> u64;
 

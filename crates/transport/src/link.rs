@@ -110,7 +110,11 @@ impl Link {
     }
 
     pub(crate) fn send_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        SockRef::from(&*self.stream).send_vectored_with_flags(slices, NO_SIGNAL | self.wait_flag())
+        let (socket, flags) = (SockRef::from(&*self.stream), NO_SIGNAL | self.wait_flag());
+        match slices {
+            [only] => socket.send_with_flags(only, flags), // The kernel then copies no message header.
+            _ => socket.send_vectored_with_flags(slices, flags),
+        }
     }
 
     /// Reads once into the buffers from [`Inbound::room`](crate::Inbound::room), filling them in order.

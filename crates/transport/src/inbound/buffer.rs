@@ -48,6 +48,7 @@ impl ReadAhead {
         &self.bytes[self.start..self.end]
     }
 
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.start == self.end
     }
@@ -90,6 +91,7 @@ impl ReadAhead {
     }
 
     /// Returns whether there is no allocation.
+    #[inline]
     pub(super) fn is_absent(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -100,6 +102,7 @@ impl ReadAhead {
     }
 
     /// Removes the allocation if it has the size of a block and no unread bytes.
+    #[inline]
     pub(super) fn give_up(&mut self) -> Option<Block> {
         if self.bytes.len() != BLOCK_SIZE || !self.is_empty() {
             return None;
@@ -189,6 +192,7 @@ impl RecordReader {
     }
 
     /// Returns the most bytes that the next receive should read.
+    #[inline]
     pub(super) fn wanted(&self) -> usize {
         let unread = self.ciphertext.unread();
         let len = match unread.first_chunk() {

@@ -67,6 +67,13 @@ impl<'a> Admitted<'a> {
         }
     }
 
+    /// Like [`Admitted::into_owned`], but does not copy the header.
+    #[doc(hidden)]
+    #[inline]
+    pub fn into_parts(self) -> (&'a GenericHeader, Bytes) {
+        (self.header, self.into_body())
+    }
+
     /// Returns the header and body in one contiguous buffer.
     ///
     /// The buffer comes from the application's allocator if one was set with

@@ -238,7 +238,11 @@ impl Inbound {
     pub fn find(&mut self) -> Result<Option<Found>, InboundError> {
         self.release_taken();
         if self.ready.is_none() {
-            if let Some(size) = self.decode_fast() {
+            if self.ahead.is_empty() {
+                if self.is_exhausted() {
+                    return Ok(None);
+                }
+            } else if let Some(size) = self.decode_fast() {
                 self.ready = Some(Ready::Ahead { size });
                 return Ok(Some(Found::Frame(self.first_command())));
             }
@@ -284,6 +288,7 @@ impl Inbound {
     }
 
     /// Returns whether no frame or part of one is buffered, so that an end of stream here would lose nothing.
+    #[inline]
     pub fn is_at_frame_boundary(&mut self) -> bool {
         self.release_taken();
         let holds = self.records.as_ref().is_some_and(|records| !records.ciphertext.is_empty());
@@ -341,6 +346,14 @@ impl Inbound {
         (rest.len() >= body_len).then_some(HEADER_SIZE + body_len)
     }
 
+    /// Returns whether no record, large body or error is left to report.
+    #[inline]
+    fn is_exhausted(&self) -> bool {
+        self.records.as_ref().is_none_or(|records| records.ciphertext.is_empty())
+            && self.direct.is_none()
+            && self.failed.is_none()
+    }
+
     fn decode_slow(&mut self) -> Result<Option<Ready>, InboundError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -371,12 +384,10 @@ impl Inbound {
     }
 
     fn step_frames(&mut self) -> Result<Option<Ready>, InboundError> {
-        if let Some(whole) = self.direct.take_if(|direct| direct.missing() == 0) {
+        if self.direct.is_some() {
+            let Some(whole) = self.direct.take_if(|direct| direct.missing() == 0) else { return Ok(None) };
             self.direct_body = whole;
             return Ok(Some(Ready::Direct));
-        }
-        if self.direct.is_some() {
-            return Ok(None);
         }
         let Some((header, rest)) = self.ahead.unread().split_first_chunk::<HEADER_SIZE>() else {
             return Ok(None);
@@ -557,6 +568,7 @@ impl Inbound {
 
     /// Returns whether the codec has no receive buffer, lent out or not. The next receive may then use the
     /// caller's own buffer, for up to [`Inbound::receive_max`] bytes.
+    #[inline]
     pub fn holds_nothing(&self) -> bool {
         let absent = match &self.records {
             Some(records) => records.ciphertext.is_absent(),
@@ -567,6 +579,7 @@ impl Inbound {
 
     /// Returns the most bytes that the next receive should read. The limit is small between large bodies, so
     /// that the next body can be received directly into its own buffer.
+    #[inline]
     pub fn receive_max(&self) -> usize {
         let (body, ahead) = self.wanted();
         let ahead = if self.holds_nothing() { ahead.min(BLOCK_SIZE) } else { ahead };
@@ -577,6 +590,7 @@ impl Inbound {
     /// on demand.
     ///
     /// Returns `None` if the block holds data, or is needed for the bytes after a large body in progress.
+    #[inline]
     pub fn give_up_block(&mut self) -> Option<Block> {
         self.release_taken();
         if self.direct_target().is_some() { None } else { self.input_buffer().give_up() }
@@ -647,11 +661,13 @@ impl Inbound {
     }
 
     /// Returns the direct body if the socket reads straight into it. That is never the case on a sealed link.
+    #[inline]
     fn direct_target(&mut self) -> Option<&mut BodyMemory> {
         if self.records.is_some() { None } else { self.direct.as_mut() }
     }
 
     /// Returns the buffer for received bytes that do not go to the direct body.
+    #[inline]
     fn input_buffer(&mut self) -> &mut ReadAhead {
         match &mut self.records {
             Some(records) => &mut records.ciphertext,
@@ -665,6 +681,7 @@ impl Inbound {
     }
 
     /// Returns the limits for the next receive: bytes for the direct body, and bytes after it.
+    #[inline]
     fn wanted(&self) -> (usize, usize) {
         if self.lent.is_some() {
             return (0, 0);

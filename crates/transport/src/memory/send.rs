@@ -42,6 +42,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
+    #[inline]
     pub(crate) fn waiting(&self) -> &[u8] {
         &self.bytes[self.from..self.to]
     }
@@ -51,6 +52,7 @@ impl Records {
     }
 
     /// Marks the next `len` bytes as sent.
+    #[inline]
     pub(crate) fn advance(&mut self, len: usize) {
         assert!(len <= self.waiting().len(), "sent more bytes than the batch holds");
         self.from += len;
@@ -83,6 +85,7 @@ impl SendBatch {
     }
 
     /// Returns whether there is nothing to send.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         let has_records = self.records.as_ref().is_some_and(|records| !records.is_empty());
         self.ready.is_empty() && self.staged_from == self.staging.len() && !has_records
@@ -121,6 +124,7 @@ impl SendBatch {
     }
 
     /// Returns the whole batch if it is contiguous, which is the case for small frames and for records.
+    #[inline]
     pub fn only(&self) -> Option<&[u8]> {
         if !self.ready.is_empty() {
             return None;

@@ -203,6 +203,26 @@ struct NodeLink<S> {
     link: Arc<SharedLink<S>>,
 }
 
+impl<S: Socket> NodeLink<S> {
+    /// Calls `append` if the command policy allows the frame, and requests `Drained` if the queue is full.
+    #[inline]
+    fn append_with(
+        &self,
+        header: &GenericHeader,
+        append: impl FnOnce() -> Result<(), SendCause>,
+    ) -> Result<(), SendCause> {
+        let Self { shared, link } = self;
+        if shared.denies(shared.replica, header.command) {
+            return Err(SendCause::Denied(header.command));
+        }
+        append().inspect_err(|cause| {
+            if cause.is_backpressure() {
+                shared.flusher.request_drained(link);
+            }
+        })
+    }
+}
+
 impl<S: Socket> LinkQueue for NodeLink<S> {
     fn lane(&self) -> u16 {
         self.link.peer().lane
@@ -217,15 +237,11 @@ impl<S: Socket> LinkQueue for NodeLink<S> {
     }
 
     fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
-        let Self { shared, link } = self;
-        if shared.denies(shared.replica, header.command) {
-            return Err(SendCause::Denied(header.command));
-        }
-        link.outbound.append(header, body).map(drop).inspect_err(|cause| {
-            if cause.is_backpressure() {
-                shared.flusher.request_drained(link);
-            }
-        })
+        self.append_with(header, || self.link.outbound.append(header, body).map(drop))
+    }
+
+    fn append_copy(&self, header: &GenericHeader, body: &[u8]) -> Result<(), SendCause> {
+        self.append_with(header, || self.link.outbound.append_copy(header, body))
     }
 
     fn backlog(&self) -> u64 {

@@ -37,7 +37,7 @@ const KEEPALIVE_SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Converts a duration to nanoseconds, saturating.
 #[inline]
 pub(super) fn as_nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+    duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos().into())
 }
 
 /// When a shard last polled its driver. The shard writes it and any thread reads it.

@@ -442,11 +442,12 @@ impl<D: Driver> Shard<D> {
     /// Records that the links in `token_buffer` have had input since the given time.
     #[inline]
     fn note_input(&mut self, since: u64) {
-        for token in self.token_buffer.drain(..) {
+        for token in &self.token_buffer {
             if let Some(link) = self.links.get_mut(LinkId(token.0)) {
                 link.shared.activity.input_pending(since);
             }
         }
+        self.token_buffer.clear();
     }
 
     /// Restarts the silence timer of links that the driver reported as readable but that had no data.
@@ -1163,6 +1164,7 @@ impl<S> OwnedLinks<S> {
         self.indices.get(&id).copied()
     }
 
+    #[inline]
     fn get_mut(&mut self, id: LinkId) -> Option<&mut OwnedLink<S>> {
         self.index_of(id).map(|index| &mut self[index])
     }

@@ -13,7 +13,7 @@ pub(crate) struct OutboundState {
     pub(crate) ciphertext: Vec<u8>,
     /// The size of each queued frame. For the first, only the part that is not yet written or sealed counts.
     pub(crate) frame_sizes: Vec<u32>,
-    segments: Segments,
+    segments: Box<Segments>,
 }
 
 impl OutboundState {
@@ -83,7 +83,7 @@ impl Outbound {
         }
         frame_sizes.for_each(|size| outbound.count(size));
         assert_eq!(outbound.queued, sealed + unwritten.len() as u64, "the sizes of the frames add up");
-        outbound.segments = Segments::of(unwritten);
+        *outbound.segments = Segments::of(unwritten);
         outbound
     }
 }

@@ -116,7 +116,8 @@ pub struct Outbound {
     /// On a sealed link, the sealer and the unwritten records.
     sealing: Option<Box<RecordWriter>>,
     limits: OutboundLimits,
-    segments: Segments,
+    /// Boxed, because every write of a [`SharedOutbound`] swaps it.
+    segments: Box<Segments>,
     /// The total frame bytes queued and written so far. The difference is the size of the queue.
     queued: u64,
     written: u64,
@@ -147,7 +148,7 @@ impl Outbound {
             sending,
             sealing: sealer.map(RecordWriter::new).map(Box::new),
             limits,
-            segments: Segments::default(),
+            segments: Box::default(),
             queued: 0,
             written: 0,
             ends: VecDeque::new(),
@@ -187,6 +188,16 @@ impl Outbound {
     fn enqueue(&mut self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         self.check(header, body.len())?;
         self.segments.push(header.bytes(), body);
+        self.count(header.size.get());
+        Ok(())
+    }
+
+    /// Queues a frame with a copy of `body`.
+    #[cfg(feature = "node")]
+    #[inline]
+    fn enqueue_copy(&mut self, header: &GenericHeader, body: &[u8]) -> Result<(), SendCause> {
+        self.check(header, body.len())?;
+        self.segments.push_copy(header.bytes(), body);
         self.count(header.size.get());
         Ok(())
     }
@@ -422,7 +433,7 @@ impl Outbound {
     }
 
     /// Empties the queue and returns its storage.
-    fn clear(&mut self) -> Segments {
+    fn clear(&mut self) -> Box<Segments> {
         (self.written, self.last_end) = (self.queued, self.queued);
         self.ends.clear();
         self.withdrawn = 0;

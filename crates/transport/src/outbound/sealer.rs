@@ -40,11 +40,13 @@ impl RecordWriter {
     }
 
     /// Returns whether all sealed records have been written.
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.lens.is_empty()
     }
 
     /// Returns the unwritten record bytes.
+    #[inline]
     pub(super) fn waiting(&self) -> &[u8] {
         self.records.as_ref().map_or(&[], |records| records.waiting())
     }
@@ -65,7 +67,12 @@ impl RecordWriter {
                 break;
             }
             let sealed = records.to;
-            if let Err(error) = self.sealer.seal(frames.first(len), records.add(unwritten)) {
+            let record = records.add(unwritten);
+            let result = match frames.only() {
+                Some(bytes) => self.sealer.seal([&bytes[..len]], record),
+                None => self.sealer.seal(frames.first(len), record),
+            };
+            if let Err(error) = result {
                 records.to = sealed; // discard the failed record, which must not be sent
                 return Err(error);
             }
@@ -87,6 +94,7 @@ impl RecordWriter {
 
     /// Marks `len` bytes of [`RecordWriter::waiting`] as written. Returns the frame bytes in the records that this
     /// completes.
+    #[inline]
     pub(super) fn advance(&mut self, len: usize) -> usize {
         if len > 0 {
             self.records.as_mut().expect("sent more bytes than the batch holds").advance(len);
@@ -96,6 +104,7 @@ impl RecordWriter {
 
     /// Accounts for `len` written bytes without advancing the buffer. Returns the frame bytes in the
     /// completed records.
+    #[inline]
     pub(super) fn count_written(&mut self, len: usize) -> usize {
         let (mut left, mut completed) = (len, 0);
         while let Some(first) = self.lens.front_mut() {

@@ -38,6 +38,7 @@ impl Segments {
         Self { batch: bytes.into(), ..Self::default() }
     }
 
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.batch.is_empty()
     }
@@ -51,6 +52,17 @@ impl Segments {
         } else {
             self.stage(header, &[]);
             self.push_shared(mem::take(body));
+        }
+    }
+
+    /// Appends a frame with a copy of `body`.
+    #[cfg(feature = "node")]
+    #[inline]
+    pub(super) fn push_copy(&mut self, header: &[u8; HEADER_SIZE], body: &[u8]) {
+        if body.len() <= COPY_MAX {
+            self.stage(header, body);
+        } else {
+            self.push(header, &mut Bytes::copy_from_slice(body));
         }
     }
 

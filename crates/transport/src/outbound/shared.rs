@@ -112,8 +112,8 @@ struct Queue {
     /// The bytes that no writer has taken yet. Its counters also include the bytes that a writer has taken.
     outbound: OutboundSlot,
     /// The bytes left over from a partial write, which precede `outbound`. The writer holds them while it
-    /// writes.
-    front: Segments,
+    /// writes. `None` is the same as empty.
+    front: Option<Box<Segments>>,
     writer_state: WriterState,
     /// Whether the current writer is the holder of a batch from `lend`.
     lent: bool,
@@ -197,7 +197,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let peer = *outbound.peer();
         let queue = Queue {
             outbound: OutboundSlot::new(outbound),
-            front: Segments::default(),
+            front: None,
             writer_state: WriterState::Idle,
             lent: false,
             end: None,
@@ -418,7 +418,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
 
     /// Acts as the writer for up to [`WRITES_PER_CALL_MAX`] writes. No other thread may be writing.
     fn write<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> WriteOutcome {
-        let mut batch = mem::take(&mut queue.front);
+        let mut batch = queue.front.take().unwrap_or_default();
         let mut sealing = queue.outbound.sealing.take();
         let mut writes = 0;
         let stop = loop {
@@ -461,7 +461,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     fn finish_writing(
         &self,
         mut queue: MutexGuard<'_, Queue>,
-        batch: Segments,
+        batch: Box<Segments>,
         sealing: Option<Box<RecordWriter>>,
         stop: Stop,
     ) {
@@ -470,7 +470,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             drop(batch); // outside the lock, because it may free a lot of memory
             return;
         }
-        queue.front = batch;
+        queue.front = Some(batch);
         queue.outbound.sealing = sealing;
         if stop == Stop::Empty {
             self.finish_close(queue);
@@ -532,6 +532,17 @@ impl<W: GatherWrite> SharedOutbound<W> {
     #[inline]
     pub(crate) fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<FollowUp, SendCause> {
         self.lock().append(header, body)
+    }
+
+    /// Like [`SharedOutbound::append`], with a copy of `body`.
+    #[cfg(feature = "node")]
+    #[inline]
+    pub(crate) fn append_copy(&self, header: &GenericHeader, body: &[u8]) -> Result<(), SendCause> {
+        let mut queue = self.lock();
+        match queue.end {
+            Some(end) => Err(end.into()),
+            None => queue.outbound.enqueue_copy(header, body),
+        }
     }
 
     /// Writes the queue like [`SharedOutbound::send`], without adding a frame.
@@ -608,7 +619,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             return false;
         }
         let Queue { outbound, front, writer_state, .. } = &mut *queue;
-        let front = (!matches!(writer_state, WriterState::Writing { .. })).then_some(front);
+        let front = front.as_deref_mut().filter(|_| !matches!(writer_state, WriterState::Writing { .. }));
         outbound.withdraw(frame.number, front)
     }
 
@@ -676,10 +687,10 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let Some(mut queue) = self.lock_to_write()? else {
             return Ok(NextWrite::Nothing(Flushed::Elsewhere));
         };
-        let mut segments = mem::take(&mut queue.front);
+        let mut segments = queue.front.take().unwrap_or_default();
         let mut sealing = queue.outbound.sealing.take();
         if !queue.fill(&mut segments, sealing.as_deref()) {
-            queue.front = segments;
+            queue.front = Some(segments);
             queue.outbound.sealing = sealing;
             queue.writer_state = WriterState::Idle;
             self.finish_close(queue);
@@ -704,7 +715,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         queue.lent = true;
         if queue.end.and_then(End::error).is_none() {
             queue.outbound.sealing = sealing;
-            queue.front = segments; // keeps its chunks for reuse
+            queue.front = Some(segments); // keeps its chunks for reuse
         } else {
             drop(queue); // unlock before `segments` is dropped: a body's `Drop` may run application code
         }
@@ -751,7 +762,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
                 queue.writer_state = WriterState::Idle;
                 match &mut queue.outbound.sealing {
                     Some(sealing) => sealing.take_back(batch),
-                    None => queue.front.put_first(batch),
+                    None => queue.front.get_or_insert_default().put_first(batch),
                 }
             }
             WriteEffect::Ended => {
@@ -766,7 +777,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     pub fn relax(&self) {
         let mut queue = self.lock();
         if queue.writer_state == WriterState::Idle && queue.end.is_none() {
-            queue.front.relax();
+            queue.front.take_if(|front| front.is_empty());
             queue.outbound.relax();
         }
     }
@@ -829,7 +840,7 @@ impl<W> SharedOutbound<W> {
         };
         queue.end = Some(End::HandedOff);
         queue.writer_state = WriterState::Idle;
-        let mut front = mem::take(&mut queue.front);
+        let mut front = queue.front.take().unwrap_or_default();
         drop(queue);
         outbound.segments.put_first(front.take_batch());
         Ok(outbound)
@@ -870,7 +881,8 @@ impl Queue {
     }
 
     /// Moves the queued bytes into `batch` if it is empty. Returns whether there is anything to write.
-    fn fill(&mut self, batch: &mut Segments, sealing: Option<&RecordWriter>) -> bool {
+    #[inline]
+    fn fill(&mut self, batch: &mut Box<Segments>, sealing: Option<&RecordWriter>) -> bool {
         if batch.is_empty() {
             // Swapping lets both sides keep their allocations.
             mem::swap(batch, &mut self.outbound.segments);
@@ -878,6 +890,7 @@ impl Queue {
         !batch.is_empty() || sealing.is_some_and(|sealing| !sealing.is_empty())
     }
 
+    #[inline]
     fn count_write(&mut self, result: io::Result<Written>) -> WriteEffect {
         self.writes += 1;
         if let Ok(Written { taken, .. }) = result {
@@ -898,10 +911,10 @@ impl Queue {
     }
 
     /// Ends the queue and returns its contents, for the caller to drop after releasing the lock.
-    fn end_with(&mut self, end: End) -> [Segments; 2] {
+    fn end_with(&mut self, end: End) -> [Option<Box<Segments>>; 2] {
         self.end = Some(end);
         self.dropped_frames += self.outbound.held().map_or(0, Outbound::queued_frames) as u64;
-        [self.outbound.clear(), mem::take(&mut self.front)]
+        [Some(self.outbound.clear()), self.front.take()]
     }
 }
 

@@ -142,23 +142,21 @@ impl<P: Poller> PollDriver<P> {
 
     /// Waits up to `timeout` for readiness events and handles them.
     fn poll_events(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
-        let mut events = std::mem::take(&mut self.events);
-        let waited = self.poller.wait(timeout, &mut events);
-        for readiness in events.drain(..) {
-            self.handle_readiness(readiness, arrived);
+        let waited = self.poller.wait(timeout, &mut self.events);
+        for index in 0..self.events.len() {
+            self.handle_readiness(self.events[index], arrived);
         }
-        self.events = events;
+        self.events.clear();
         self.has_more = waited?;
         Ok(())
     }
 
     fn handle_readiness(&mut self, readiness: Readiness, arrived: &mut Vec<Token>) {
         let Readiness { token, readable, writable, ended } = readiness;
-        // The socket may have been unregistered after the poller queued this event.
-        let Some(registered) = self.registered.get_mut(&token) else { return };
-        if writable && matches!(registered, Registered::Connecting(_)) {
+        if writable {
             self.finish_connecting(token);
         }
+        // The socket may have been unregistered after the poller queued this event.
         match self.registered.get_mut(&token) {
             Some(Registered::Listening(listening)) => {
                 listening.readable = true;
@@ -184,6 +182,7 @@ impl<P: Poller> PollDriver<P> {
         }
     }
 
+    /// Completes the connect of `token`, if it has one in progress.
     fn finish_connecting(&mut self, token: Token) {
         let Some(Registered::Connecting(link)) = self.registered.get(&token) else { return };
         let result = match system_calls::connected(link.stream()) {

@@ -151,6 +151,7 @@ impl Connection {
     }
 
     /// Adds the connection to `ready` if it is readable and has a receive pending.
+    #[inline]
     pub(super) fn queue(&mut self, token: Token, ready: &mut Ready) {
         let Some(receive) = self.receiving.as_ref().filter(|_| self.readable && !self.queued) else { return };
         self.queued = true;

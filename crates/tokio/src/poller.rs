@@ -31,7 +31,11 @@ pub struct RuntimePoller {
 
 /// The sockets that the runtime has woken and the shard has not checked yet.
 #[derive(Default)]
-pub(crate) struct ReadyQueue(Mutex<ReadyState>);
+pub(crate) struct ReadyQueue {
+    state: Mutex<ReadyState>,
+    /// Whether `state` has tokens. It changes only under the lock.
+    has_tokens: AtomicBool,
+}
 
 #[derive(Default)]
 struct ReadyState {
@@ -140,10 +144,12 @@ impl Poller for RuntimePoller {
                 self.deferred.pop();
             }
         }
-        std::mem::swap(&mut self.woken, &mut self.ready_queue.lock().tokens);
+        self.ready_queue.take_tokens(&mut self.woken);
         for token in self.woken.drain(..) {
-            if let Some(socket) = self.sockets.get_mut(&token) {
-                ready.extend(socket.take_readiness()?);
+            if let Some(socket) = self.sockets.get_mut(&token)
+                && let Some(readiness) = socket.take_readiness()?
+            {
+                ready.push(readiness);
             }
         }
         Ok(false)
@@ -158,8 +164,9 @@ impl Poller for RuntimePoller {
         true
     }
 
+    #[inline]
     fn has_news(&self) -> bool {
-        !self.deferred.is_empty() || !self.ready_queue.lock().tokens.is_empty()
+        !self.deferred.is_empty() || self.ready_queue.has_tokens()
     }
 }
 
@@ -240,7 +247,10 @@ impl ReadyQueue {
     /// Wakes the shard's task, and queues `token` if there is one.
     pub(crate) fn wake(&self, token: Option<Token>) {
         let mut state = self.lock();
-        state.tokens.extend(token);
+        if let Some(token) = token {
+            state.tokens.push(token);
+            self.has_tokens.store(true, Ordering::Release);
+        }
         let task = state.task.take();
         drop(state);
         if let Some(task) = task {
@@ -248,8 +258,22 @@ impl ReadyQueue {
         }
     }
 
+    /// Returns whether there are tokens. A task that then waits must have called [`ReadyQueue::register_task`] first.
+    #[inline]
+    pub(crate) fn has_tokens(&self) -> bool {
+        self.has_tokens.load(Ordering::Acquire)
+    }
+
+    /// Moves the tokens to `into`, which must be empty.
+    fn take_tokens(&self, into: &mut Vec<Token>) {
+        let mut state = self.lock();
+        std::mem::swap(into, &mut state.tokens);
+        self.has_tokens.store(false, Ordering::Release);
+    }
+
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, ReadyState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -93,7 +93,7 @@ impl<D: Driver> AsyncShard<D> {
     /// Panics outside a runtime, or if the runtime lacks I/O (`enable_io`) or a timer (`enable_time`).
     pub async fn poll(&mut self) -> io::Result<Events<'_, D>> {
         poll_fn(|context| self.poll_due(context)).await;
-        self.shard.poll(Some(Duration::ZERO))
+        self.poll_now()
     }
 
     /// Polls until the node has shut down, and passes every event to `handle`. The shard does no work while
@@ -133,8 +133,22 @@ impl<D: Driver> AsyncShard<D> {
         self.shard.poll_writes()
     }
 
+    /// Performs the work that there is now.
+    #[inline]
+    pub(crate) fn poll_now(&mut self) -> io::Result<Events<'_, D>> {
+        self.shard.poll(Some(Duration::ZERO))
+    }
+
+    /// Returns whether the runtime has reported a socket that the shard has not checked yet.
+    #[cfg(feature = "cluster")]
+    #[inline]
+    pub(crate) fn has_ready_sockets(&self) -> bool {
+        self.ready_queue.has_tokens()
+    }
+
     /// Waits until the shard has work.
-    fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    #[inline]
+    pub(crate) fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.shard.write_queued();
         // Register before checking for work, so that no wake-up is lost.
         let has_ready_sockets = self.ready_queue.register_task(context.waker());

@@ -39,6 +39,8 @@ pub(crate) struct Context {
     deferred: Deferred,
     /// No timer expires before this.
     timeout: Option<Instant>,
+    /// Whether `timeout` has moved to an earlier time since the last flush, after which the shell reads it.
+    has_earlier_timeout: bool,
     /// Whether the phase, the roster or a peer's link has changed since the shell last asked.
     has_changed: bool,
 }
@@ -65,6 +67,7 @@ impl Context {
             unwritten: VecDeque::new(),
             deferred: Deferred::default(),
             timeout: None,
+            has_earlier_timeout: false,
             has_changed: false,
         }
     }
@@ -198,6 +201,7 @@ impl Context {
     pub(crate) fn wake_at(&mut self, deadline: Instant) {
         if self.timeout.is_none_or(|timeout| deadline < timeout) {
             self.timeout = Some(deadline);
+            self.has_earlier_timeout = true;
         }
     }
 
@@ -237,6 +241,16 @@ impl Context {
     #[inline]
     pub(crate) fn timeout(&self) -> Option<Instant> {
         self.timeout
+    }
+
+    #[inline]
+    pub(crate) fn has_earlier_timeout(&self) -> bool {
+        self.has_earlier_timeout
+    }
+
+    #[inline]
+    pub(crate) fn end_flush(&mut self) {
+        self.has_earlier_timeout = false;
     }
 
     /// Clears the timeout if it has passed, and returns whether it has. The timers that remain must then set it again.

@@ -38,4 +38,5 @@ pub use base::{Deferred, Options, Phase, Throttle, Token, Usage};
 pub use calls::{CallOptions, Reason, deadline_after};
 pub use lanes::Waiter;
 pub use layer::{Delivery, Layer, PeerLink};
+pub use recv::Run;
 pub use wire::{COMMAND, Class, Mode, is_layer_command};

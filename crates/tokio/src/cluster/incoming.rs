@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use replink_requests::PeerError;
-use replink_requests::internals::{Delivery, Phase, Reason};
+use replink_requests::internals::{Delivery, Phase, Reason, Run};
 use replink_transport::frame::ReplicaId;
 use replink_transport::membership::JoinRequest;
 use tokio::task::coop;
@@ -73,12 +73,14 @@ pub struct Incoming<C: Codec = Raw> {
     guard: Arc<ShutdownOnDrop>,
     /// The number of items that may be taken before the next unit of budget is used.
     prepaid: u8,
+    /// The next messages, which can be taken without the lock.
+    run: Option<Run>,
     codec: PhantomData<fn() -> C>,
 }
 
 impl<C: Codec> Incoming<C> {
     pub(super) fn new(guard: Arc<ShutdownOnDrop>) -> Self {
-        Self { guard, prepaid: 0, codec: PhantomData }
+        Self { guard, prepaid: 0, run: None, codec: PhantomData }
     }
 
     /// Waits for the next item. Returns `None` once the cluster has stopped and all items have been taken.
@@ -95,8 +97,18 @@ impl<C: Codec> Incoming<C> {
             ready!(coop::poll_proceed(context)).made_progress();
             self.prepaid = ITEMS_PER_BUDGET_UNIT;
         }
+        let shared = &*self.guard.0;
+        if shared.may_continue_run()
+            && let Some((peer, payload)) = self.run.as_mut().and_then(Run::take_message)
+        {
+            self.prepaid -= 1;
+            return Poll::Ready(Some(self.decode(Delivery::Message(peer, payload))));
+        }
         let mut other = Poll::Pending;
-        let delivery = self.guard.0.with(|state| {
+        let delivery = shared.with_inbox(|state| {
+            if let Some(run) = self.run.take() {
+                shared.end_run(state, run);
+            }
             if state.notices.has_any() {
                 other = Poll::Ready(state.notices.pop().map(Box::new));
                 return None;
@@ -109,7 +121,11 @@ impl<C: Codec> Incoming<C> {
                 }
                 return None;
             }
-            state.layer.take_delivery()
+            let delivery = state.layer.take_delivery();
+            if let Some(run) = shared.begin_run(state) {
+                self.run = Some(run);
+            }
+            delivery
         });
         let Some(delivery) = delivery else { return other.map(|notice| Some(Self::from_notice(*notice?))) };
         self.prepaid -= 1;
@@ -124,7 +140,8 @@ impl<C: Codec> Incoming<C> {
         }
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
+    #[inline(always)]
     fn decode(&self, delivery: Delivery) -> Received<C> {
         let shared = &self.guard.0;
         let undecodable = |peer, error| Received::Undecodable(shared.decode_error(peer, error));
@@ -160,7 +177,13 @@ impl<C: Codec> Stream for Incoming<C> {
 
 impl<C: Codec> Drop for Incoming<C> {
     fn drop(&mut self) {
-        self.guard.0.with(|state| state.layer.close_inbox());
+        let shared = &self.guard.0;
+        shared.with(|state| {
+            if let Some(run) = self.run.take() {
+                shared.end_run(state, run);
+            }
+            state.layer.close_inbox();
+        });
     }
 }
 

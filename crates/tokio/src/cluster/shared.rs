@@ -4,11 +4,12 @@
 //! afterwards, so the code of the application that runs then may call the cluster.
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use replink_requests::internals::{Layer, Throttle, Token, Waiter, deadline_after};
+use replink_requests::internals::{Layer, Run, Throttle, Token, Waiter, deadline_after};
 use replink_requests::{ErrorKind, PeerError};
 use replink_transport::Event;
 use replink_transport::frame::ReplicaId;
@@ -23,7 +24,7 @@ use super::notices::Notices;
 
 /// The number of accepted items that cost one unit of a task's cooperative budget. Yielding after every 128 small
 /// messages would cost more than sending them.
-const SENDS_PER_BUDGET_UNIT: u8 = 8;
+const SENDS_PER_BUDGET_UNIT: u8 = 16;
 
 /// The source of the times that the layer gets. Tests can pause a runtime's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,8 +52,10 @@ pub(super) struct State {
     prepaid_sends: u8,
     /// The task that waits in `Incoming::recv`.
     pub(super) receiver: Option<Waker>,
-    /// The cluster's task if it is waiting, and when its timer fires.
-    pub(super) task: Option<(Waker, Option<Instant>)>,
+    /// The cluster's task, unless it has been woken.
+    pub(super) task: Option<Waker>,
+    /// Whether that task is running and will flush before it waits, so that it need not be woken.
+    pub(super) is_flush_next: bool,
 }
 
 impl State {
@@ -99,9 +102,7 @@ impl State {
     /// Returns whether the cluster's task is waiting, and must flush before its timer fires.
     #[inline]
     fn is_task_due(&self) -> bool {
-        let Some((_, armed)) = &self.task else { return false };
-        self.layer.needs_flush()
-            || self.layer.timeout().is_some_and(|due| armed.is_none_or(|armed| due < armed))
+        self.layer.needs_flush() && self.task.is_some() && !self.is_flush_next
     }
 
     /// Returns whether [`Shared::unlock`] has work.
@@ -119,6 +120,8 @@ pub(super) struct Shared {
     pub(super) request_timeout: Duration,
     pub(super) clock: Clock,
     state: Mutex<State>,
+    /// Whether `Incoming` may continue its run. It changes only under the lock, and guards no data: a stale value would merely delay another entry by one message.
+    may_continue_run: AtomicBool,
     /// Notified when the phase, the roster or a peer's link changes.
     changed: Notify,
     decode_log: Mutex<Throttle>,
@@ -134,6 +137,7 @@ impl Shared {
             prepaid_sends: 0,
             receiver: None,
             task: None,
+            is_flush_next: false,
         });
         Self {
             node,
@@ -141,6 +145,7 @@ impl Shared {
             request_timeout,
             clock,
             state,
+            may_continue_run: AtomicBool::new(false),
             changed: Notify::new(),
             decode_log: Mutex::default(),
         }
@@ -152,10 +157,22 @@ impl Shared {
     pub(super) fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);
-        if state.has_outputs() {
+        if state.has_outputs() || self.is_run_interrupted(&state) {
             self.unlock(state);
         }
         result
+    }
+
+    /// Like [`Shared::with`], for taking from the inbox. Its only possible effect is that the peer is due more credit.
+    #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
+    #[inline(always)]
+    pub(super) fn with_inbox<T>(&self, take: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = lock(&self.state);
+        let taken = take(&mut state);
+        if state.is_task_due() {
+            self.unlock(state);
+        }
+        taken
     }
 
     /// Like [`Shared::with`], for a change of the layer that needs the time.
@@ -164,25 +181,74 @@ impl Shared {
         self.with(|state| change(&mut state.layer, now))
     }
 
+    /// Returns whether `Incoming` may take the next message of its run without the lock.
+    #[inline]
+    pub(super) fn may_continue_run(&self) -> bool {
+        self.may_continue_run.load(Ordering::Relaxed)
+    }
+
+    /// Starts a run of messages, if the inbox has one.
+    #[inline]
+    pub(super) fn begin_run(&self, state: &mut State) -> Option<Run> {
+        let run = state.layer.begin_run()?;
+        self.may_continue_run.store(true, Ordering::Relaxed);
+        Some(run)
+    }
+
+    /// Tells the layer which messages of `run` the application has taken.
+    pub(super) fn end_run(&self, state: &mut State, run: Run) {
+        self.may_continue_run.store(false, Ordering::Relaxed);
+        state.layer.end_run(run);
+    }
+
     /// Passes a membership event of the node to `Incoming`.
     pub(super) fn notify(&self, event: Event<'_>) {
-        let (_too_old, receiver) = self.with(|state| (state.notices.push(event), state.receiver.take()));
+        let (_too_old, receiver) = self.with(|state| {
+            let too_old = state.notices.push(event);
+            self.may_continue_run.store(false, Ordering::Relaxed);
+            (too_old, state.receiver.take())
+        });
         receiver.into_iter().for_each(Waker::wake);
     }
 
+    #[inline]
+    fn is_run_interrupted(&self, state: &State) -> bool {
+        self.may_continue_run() && !state.layer.may_continue_run()
+    }
+
+    /// Releases the lock, and then does what the last change has made necessary.
     fn unlock(&self, mut state: MutexGuard<'_, State>) {
         if state.layer.needs_immediate_flush() {
             state.layer.flush_immediate(self.clock.now());
         }
+        if self.is_run_interrupted(&state) {
+            self.may_continue_run.store(false, Ordering::Relaxed);
+        }
         let has_changed = state.layer.take_changed();
-        let is_task_due = state.is_task_due();
-        let State { layer, waiters, receiver, task, .. } = &mut *state;
+        let is_receiver_due = has_changed || state.layer.has_deliveries();
+        let receiver = if is_receiver_due { state.receiver.take() } else { None };
+        let task = if state.is_task_due() { state.task.take() } else { None };
+        let wake = || {
+            if let Some(receiver) = receiver {
+                receiver.wake();
+            }
+            if let Some(task) = task {
+                task.wake();
+            }
+            if has_changed {
+                self.changed.notify_waiters();
+            }
+        };
+        if !state.layer.has_outputs() {
+            drop(state);
+            return wake();
+        }
+
+        let State { layer, waiters, .. } = &mut *state;
         let mut wakers = Few::new();
         for token in layer.take_ready() {
             wakers.push(waiters.remove(&token));
         }
-        wakers.push(receiver.take_if(|_| layer.has_deliveries() || has_changed));
-        wakers.push(task.take_if(|_| is_task_due).map(|(task, _)| task));
         let mut links = Few::new();
         for link in layer.take_unwritten() {
             links.push(Some(link));
@@ -191,9 +257,7 @@ impl Shared {
         drop(state);
 
         wakers.for_each(Waker::wake);
-        if has_changed {
-            self.changed.notify_waiters();
-        }
+        wake();
         links.for_each(|link| link.write());
         if let Some(deferred) = deferred {
             deferred.run();

@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use replink_requests::internals::{Layer, Phase};
+use replink_requests::internals::{Layer, PeerLink, Phase, is_layer_command};
+use replink_transport::Admitted;
 use replink_transport::driver::Driver;
 use replink_transport::node::Event;
 
@@ -37,7 +38,7 @@ pub(super) struct Task<D: Driver> {
     on_event: Option<EventHook>,
 }
 
-/// Flushes the layer whenever it has changed or one of its timers is due.
+/// Passes events to the layer, and flushes it whenever it has changed or one of its timers is due.
 struct Flusher {
     shared: Arc<Shared>,
     alarm: Alarm,
@@ -86,12 +87,23 @@ async fn step<D: Driver>(
         flusher.flush_for(PAUSED_POLL_INTERVAL).await;
         return Ok(());
     }
-    let mut polled = pin!(shard.poll());
-    let events = poll_fn(|context| {
+    let mut has_flushed = false;
+    poll_fn(|context| {
+        // A socket's wake-up goes straight to its input. The next step flushes whatever has changed meanwhile.
+        if std::mem::replace(&mut has_flushed, true)
+            && flusher.phase == Phase::Running
+            && shard.has_ready_sockets()
+        {
+            return Poll::Ready(());
+        }
         flusher.flush(context);
-        if flusher.phase.is_paused() { Poll::Ready(None) } else { polled.as_mut().poll(context).map(Some) }
-    });
-    let Some(mut events) = events.await.transpose()? else { return Ok(()) };
+        if flusher.phase.is_paused() { Poll::Ready(()) } else { shard.poll_due(context) }
+    })
+    .await;
+    if flusher.phase.is_paused() {
+        return Ok(());
+    }
+    let mut events = shard.poll_now()?;
     if flusher.phase == Phase::Exporting {
         flusher.flush_for(PAUSED_POLL_INTERVAL).await;
         return Ok(());
@@ -100,21 +112,18 @@ async fn step<D: Driver>(
     while received < RECEIVE_BATCH_BYTES
         && let Some(event) = events.next()
     {
-        if let Event::Frame { frame, .. } = &event {
-            received += frame.header().size.get() as usize;
-        }
         if let Some(hook) = hook {
             hook(&event);
         }
-        if matches!(event, Event::Join(_) | Event::Membership(_)) {
-            flusher.shared.notify(event);
-            continue;
-        }
         let now = *now.get_or_insert_with(|| flusher.shared.clock.now());
-        flusher.shared.with(|state| {
-            state.task = None; // The next step flushes anyway.
-            state.layer.handle_event(event, now)
-        });
+        let Event::Frame { link, peer, lane, frame } = event else {
+            flusher.handle_other(event, now);
+            continue;
+        };
+        received += frame.header().size.get() as usize;
+        if is_layer_command(frame.header().command) {
+            flusher.handle_frame(PeerLink { peer, lane, link }, frame, now);
+        }
     }
     if received >= RECEIVE_BATCH_BYTES {
         yield_to_ready_tasks().await;
@@ -123,6 +132,29 @@ async fn step<D: Driver>(
 }
 
 impl Flusher {
+    /// Passes a frame to the layer. The caller must flush before it waits.
+    #[inline]
+    fn handle_frame(&self, from: PeerLink, frame: Admitted<'_>, now: Instant) {
+        let (header, body) = frame.into_parts(); // This copies a small body, so it precedes the lock.
+        self.shared.with(|state| {
+            state.is_flush_next = true;
+            state.layer.handle_frame(from, header, body, now);
+        });
+    }
+
+    /// Like [`Flusher::handle_frame`], for any other event.
+    #[inline(never)]
+    fn handle_other(&self, event: Event<'_>, now: Instant) {
+        if matches!(event, Event::Join(_) | Event::Membership(_)) {
+            self.shared.notify(event);
+        } else {
+            let _dropped_without_lock = self.shared.with(|state| {
+                state.is_flush_next = true;
+                state.layer.handle_event(event, now)
+            });
+        }
+    }
+
     /// Flushes the layer, and arranges for the task to be woken when that is needed again.
     fn flush(&mut self, context: &mut Context<'_>) {
         let mut flushed_at = None;
@@ -143,12 +175,12 @@ impl Flusher {
                 layer.handle_input_read(self.catch_up.map(|catch_up| catch_up.read_until));
                 layer.flush(now);
             }
-            let timeout = layer.timeout();
             match &mut state.task {
-                Some((task, armed)) if task.will_wake(context.waker()) => *armed = timeout,
-                task => *task = Some((context.waker().clone(), timeout)),
+                Some(task) => task.clone_from(context.waker()),
+                task => *task = Some(context.waker().clone()),
             }
-            (state.layer.phase(), timeout)
+            state.is_flush_next = false;
+            (state.layer.phase(), state.layer.timeout())
         });
         let (Some(now), Some(timeout)) = (flushed_at, timeout) else { return };
         // While the task catches up, the timers that it has missed stay due.

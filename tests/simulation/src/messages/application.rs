@@ -128,7 +128,19 @@ impl Application {
                     cx.ledger.report_down(cx.shell.id, cx.shell.host, HostId(peer.0))?;
                 }
             }
+            Self::take_run(cx)?;
         }
+        Ok(())
+    }
+
+    /// Takes some or all of the messages that follow in a run, as the tokio shell does.
+    fn take_run(cx: &mut Context<'_>) -> Result<(), Broken> {
+        let Some(mut run) = cx.shell.layer.begin_run() else { return Ok(()) };
+        let count = cx.random.pick(&[0, 1, 3, usize::MAX]);
+        for (peer, payload) in std::iter::from_fn(|| run.take_message()).take(count) {
+            deliver(peer, None, &payload, cx)?;
+        }
+        cx.shell.layer.end_run(run);
         Ok(())
     }
 

@@ -21,6 +21,13 @@ pub(crate) enum Warning {
 #[must_use = "the warnings are logged only by `run`"]
 #[derive(Default)]
 pub struct Deferred {
+    /// Most calls of a layer discard one payload at most, and that needs no allocation.
+    payload: Option<Bytes>,
+    rest: Option<Box<Rest>>,
+}
+
+#[derive(Default)]
+struct Rest {
     payloads: Vec<Bytes>,
     /// Links that have ended. The last reference to one drops the payloads in its queue.
     links: Vec<Arc<dyn LinkQueue>>,
@@ -31,25 +38,38 @@ pub struct Deferred {
 impl Deferred {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.payloads.is_empty() && self.links.is_empty() && self.warnings.is_empty()
+        self.payload.is_none() && self.rest.is_none()
     }
 
     #[inline]
     pub(crate) fn discard(&mut self, payload: Bytes) {
-        self.payloads.push(payload);
+        match self.payload {
+            None => self.payload = Some(payload),
+            Some(_) => self.rest.get_or_insert_default().payloads.push(payload),
+        }
     }
 
     pub(crate) fn discard_link(&mut self, link: Arc<dyn LinkQueue>) {
-        self.links.push(link);
+        self.rest.get_or_insert_default().links.push(link);
     }
 
     pub(crate) fn warn(&mut self, replica: ReplicaId, peer: ReplicaId, warning: Warning) {
-        self.warnings.push((replica, peer, warning));
+        self.rest.get_or_insert_default().warnings.push((replica, peer, warning));
     }
 
     /// Logs the records, and drops the payloads.
     #[inline]
     pub fn run(self) {
+        let Self { payload, rest } = self;
+        if let Some(rest) = rest {
+            rest.run();
+        }
+        drop(payload);
+    }
+}
+
+impl Rest {
+    fn run(self) {
         for (replica, peer, warning) in &self.warnings {
             warning.log(*replica, *peer);
         }
@@ -58,7 +78,8 @@ impl Deferred {
 
 impl std::fmt::Debug for Deferred {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Deferred").field("warnings", &self.warnings).finish_non_exhaustive()
+        let warnings = self.rest.as_ref().map_or(&[][..], |rest| &rest.warnings);
+        f.debug_struct("Deferred").field("warnings", &warnings).finish_non_exhaustive()
     }
 }
 

@@ -80,7 +80,7 @@ impl Exchanges {
     #[inline]
     pub(crate) fn handle_timeout(&mut self, lanes: &mut Lanes, cx: &mut Context, now: Instant) {
         if self.calls.has_deadlines() {
-            self.calls.handle_timeout(&mut self.streams, lanes, cx, now);
+            self.calls.handle_timeout(&mut self.streams, lanes, cx, cx.input_time(now));
         }
     }
 
@@ -258,6 +258,12 @@ impl Exchanges {
     }
 
     // Inspection.
+
+    /// Returns whether a reply or a grant can give a flush work here: a free slot to fill, or a time limit to move.
+    #[inline]
+    pub(crate) fn reacts_to_replies(&self) -> bool {
+        self.calls.has_waiters() || self.calls.has_streams()
+    }
 
     /// Returns whether no request is in flight in either direction.
     pub(crate) fn is_idle(&self) -> bool {

@@ -524,6 +524,11 @@ impl Calls {
         self.has_refused || self.without_slot.iter().any(|waiting| !waiting.is_empty())
     }
 
+    #[inline]
+    pub(crate) fn has_streams(&self) -> bool {
+        self.active_streams > 0
+    }
+
     /// Returns whether no call awaits its end.
     pub(crate) fn is_idle(&self) -> bool {
         self.active == 0 && self.without_slot.iter().all(BTreeMap::is_empty)

@@ -124,6 +124,12 @@ impl Lane {
         session.flush(&mut self.credit, pacer, refusing, cx, now)
     }
 
+    /// See [`Session::poll_settled`].
+    #[inline]
+    pub(crate) fn poll_settled(&mut self) -> bool {
+        self.session.as_ref().is_some_and(|session| session.poll_settled(&mut self.credit))
+    }
+
     pub(crate) fn handle_status(&mut self, status: Status, now: Instant) -> Result<Continuity, Loss> {
         let Some(session) = &mut self.session else { return Ok(Continuity::Unchanged) };
         session.handle_status(status, &mut self.credit, now)

@@ -110,7 +110,10 @@ impl Lanes {
 
     #[inline]
     pub(crate) fn get_mut(&mut self, index: u16) -> Option<&mut Lane> {
-        self.all.iter_mut().find(|lane| lane.index() == index)
+        match self.all.as_mut_slice() {
+            [first, ..] if first.index() == index => self.all.first_mut(), // Most peers have one lane.
+            _ => self.all.iter_mut().find(|lane| lane.index() == index),
+        }
     }
 
     pub(crate) fn get_or_insert(&mut self, index: u16, cx: &Context) -> &mut Lane {
@@ -132,7 +135,10 @@ impl Lanes {
 
     #[inline]
     pub(crate) fn session(&self, index: u16) -> Option<&Session> {
-        self.all.iter().find(|lane| lane.index() == index)?.session()
+        match self.all.as_slice() {
+            [first, ..] if first.index() == index => first.session(),
+            all => all.iter().find(|lane| lane.index() == index)?.session(),
+        }
     }
 
     #[inline]

@@ -21,7 +21,7 @@ use super::calls::{CallOptions, Reason};
 use super::context::Context;
 use super::lanes::{Destination, Waiter};
 use super::peer::Peer;
-use super::recv::{Content, Entry};
+use super::recv::{Content, Entry, Run};
 use super::send::{QUEUE_MAX, QueueId};
 use super::session::Session;
 #[cfg(feature = "node")]
@@ -98,8 +98,8 @@ impl Layer {
     pub fn handle_event<'a>(&mut self, event: Event<'a>, now: Instant) -> Option<Event<'a>> {
         match event {
             Event::Frame { link, peer, lane, frame } if is_layer_command(frame.header().command) => {
-                let header = *frame.header();
-                self.handle_frame(PeerLink { peer, lane, link }, &header, frame.into_body(), now);
+                let (header, body) = frame.into_parts();
+                self.handle_frame(PeerLink { peer, lane, link }, header, body, now);
                 return None;
             }
             Event::Up(ref up) => {
@@ -161,16 +161,10 @@ impl Layer {
     /// Handles a frame. If its lane has no session, this starts one.
     #[inline]
     pub fn handle_frame(&mut self, from: PeerLink, header: &GenericHeader, body: Bytes, now: Instant) {
-        let mut peer = self.peers.get_or_insert(from.peer);
-        if peer.lanes().session(from.lane).is_none() {
+        if self.peers.get(from.peer).is_none_or(|peer| peer.lanes().session(from.lane).is_none()) {
             self.handle_up(from, now);
-            peer = self.peers.get_or_insert(from.peer);
         }
-        if peer.handle_frame(from.lane, header, body, &mut self.cx, now) {
-            self.peers.mark_dirty(from.peer);
-        } else {
-            self.peers.end_batch(from.peer);
-        }
+        self.peers.serve(from.peer, |peer| peer.handle_frame(from.lane, header, body, &mut self.cx, now));
     }
 
     /// Records that the shell has passed on the frames that had arrived by `time`.
@@ -227,12 +221,13 @@ impl Layer {
         if let Some(deadline) = self.cx.phase().deadline() {
             self.cx.wake_at(deadline);
         }
+        self.cx.end_flush();
     }
 
-    /// Returns whether [`Layer::flush`] has work now.
+    /// Returns whether [`Layer::flush`] has work now, or [`Layer::timeout`] is earlier than it was after the last flush.
     #[inline]
     pub fn needs_flush(&self) -> bool {
-        self.peers.has_dirty() || self.needs_immediate_flush()
+        self.peers.has_dirty() || self.needs_immediate_flush() || self.cx.has_earlier_timeout()
     }
 
     /// Returns whether the node has a roster or settings that [`Layer::flush`] would adopt.
@@ -472,16 +467,39 @@ impl Layer {
             (id, Entry::Up) => return Some(Delivery::Up(id)),
             (id, Entry::Down) => return Some(Delivery::Down(id)),
         };
-        let lane = self.peers.get_or_insert(id).lanes_mut().get_mut(arrival.lane);
-        let is_status_due =
-            lane.is_some_and(|lane| lane.count_taken(arrival.class, cost_of(arrival.payload.len())));
-        if is_status_due {
-            self.peers.mark_dirty(id);
-        }
+        self.count_taken(id, arrival.lane, arrival.class, cost_of(arrival.payload.len()));
         Some(match arrival.content {
             Content::Message | Content::Pack => Delivery::Message(id, arrival.payload),
             Content::Request(token, mode) => Delivery::Request(token, mode, arrival.payload),
         })
+    }
+
+    /// Returns the next messages of the inbox, if several follow each other. A shell can then pass them on without its lock.
+    ///
+    /// It must call [`Layer::end_run`] before it takes anything else, and as soon as [`Layer::may_continue_run`] is `false`.
+    #[inline]
+    pub fn begin_run(&mut self) -> Option<Run> {
+        self.cx.inbox_mut().begin_run()
+    }
+
+    /// Returns whether a run has begun, and no entry has arrived whose turn comes before its end (M-53).
+    #[inline]
+    pub fn may_continue_run(&self) -> bool {
+        self.cx.inbox().may_continue_run()
+    }
+
+    /// Removes the messages that were taken from `run`. Their sender may then send as much again.
+    pub fn end_run(&mut self, run: Run) {
+        let (id, lane, cost) = self.cx.inbox_mut().end_run(run);
+        self.count_taken(id, lane, Class::Ordered, cost);
+    }
+
+    #[inline]
+    fn count_taken(&mut self, id: ReplicaId, lane: u16, class: Class, cost: u64) {
+        let lane = self.peers.get_or_insert(id).lanes_mut().get_mut(lane);
+        if lane.is_some_and(|lane| lane.count_taken(class, cost)) {
+            self.peers.mark_dirty(id);
+        }
     }
 
     /// Discards all messages and refuses all requests from now on, because the application takes no more.

@@ -62,11 +62,13 @@ impl Peers {
         true
     }
 
-    /// Records that the shard has served a peer without needing a flush.
+    /// Passes input to a peer. `handle` returns whether a flush must follow.
     #[inline]
-    pub(super) fn end_batch(&mut self, id: ReplicaId) {
+    pub(super) fn serve(&mut self, id: ReplicaId, handle: impl FnOnce(&mut Peer) -> bool) {
         let entry = Self::entry(&mut self.entries, id);
-        if !entry.is_dirty {
+        if handle(&mut entry.peer) {
+            self.mark_dirty(id);
+        } else if !entry.is_dirty {
             entry.batching.end_batch();
         }
     }
@@ -112,9 +114,10 @@ impl Peers {
 
     #[inline]
     pub(super) fn flush_immediate(&mut self, cx: &mut Context, now: Instant) {
-        for id in self.immediate.drain(..) {
+        for &id in &self.immediate {
             Self::entry(&mut self.entries, id).peer.flush(cx, now);
         }
+        self.immediate.clear();
     }
 
     #[inline]

@@ -234,7 +234,10 @@ impl Peer {
         now: Instant,
     ) -> bool {
         let handled = match Frame::decode(header, body) {
-            Ok(Frame::Status(status)) => self.handle_status(lane, status, cx, now),
+            Ok(Frame::Status(status)) => match self.handle_status(lane, status, cx, now) {
+                Ok(()) => return true,
+                lost => lost,
+            },
             Ok(Frame::Item(class, item)) => self.intake(lane, class, now).take_single(item, cx),
             Ok(Frame::Pack(class, body)) => {
                 let mut intake = self.intake(lane, class, now);
@@ -249,8 +252,18 @@ impl Peer {
         };
         if let Err(loss) = handled {
             self.restart_session(lane, loss, cx, now);
+            return true;
         }
-        true
+        !self.poll_settled(lane, cx)
+    }
+
+    /// Returns whether the items that have just arrived on `lane` leave nothing for a flush to do.
+    #[inline]
+    fn poll_settled(&mut self, lane: u16, cx: &Context) -> bool {
+        cx.phase() == Phase::Running // Any item may end a drain.
+            && self.is_member()
+            && !self.exchanges.reacts_to_replies()
+            && self.lanes.get_mut(lane).is_some_and(Lane::poll_settled)
     }
 
     fn handle_status(
@@ -310,28 +323,34 @@ impl Peer {
 
     /// Runs the timers, admits waiting senders, and passes frames to the links.
     pub(crate) fn flush(&mut self, cx: &mut Context, now: Instant) {
-        self.exchanges.handle_timeout(&mut self.lanes, cx, cx.input_time(now));
+        self.exchanges.handle_timeout(&mut self.lanes, cx, now);
         self.flush_lanes(cx, now);
         if self.is_draining(cx) {
-            self.lanes.sessions_mut().for_each(Session::confirm_written);
-            let is_drained = self.poll_drained(cx);
-            self.flush_lanes(cx, now); // `poll_drained` may have made a status due, which asks for confirmation.
-            if is_drained {
-                self.drain.handle_drained(&self.lanes, cx);
-            }
+            self.advance_drain(cx, now);
         }
         for session in self.lanes.sessions_mut() {
             session.finish_flush(cx);
         }
     }
 
+    #[cold]
+    fn advance_drain(&mut self, cx: &mut Context, now: Instant) {
+        self.lanes.sessions_mut().for_each(Session::confirm_written);
+        let is_drained = self.poll_drained(cx);
+        self.flush_lanes(cx, now); // `poll_drained` may have made a status due, which asks for confirmation.
+        if is_drained {
+            self.drain.handle_drained(&self.lanes, cx);
+        }
+    }
+
     /// Passes frames to the links. That frees capacity for waiting senders, so this repeats until none is admitted.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "a call costs a tenth of a flush")]
+    #[inline(always)]
     fn flush_lanes(&mut self, cx: &mut Context, now: Instant) {
         loop {
-            let first = self.first_lane;
-            let count = self.lanes.all().len();
-            for position in (first..count).chain(0..first) {
+            let (first, count) = (self.first_lane, self.lanes.all().len());
+            for position in first..first + count {
+                let position = if position < count { position } else { position - count };
                 if let Err(loss) = self.flush_lane(position, cx, now) {
                     self.handle_unsendable(position, loss, cx, now);
                 }

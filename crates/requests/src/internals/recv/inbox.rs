@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 
+use super::run::Run;
 use crate::internals::base::{Token, shrink_deque};
 use crate::internals::wire::{self, Class, Mode};
 
@@ -61,6 +62,8 @@ pub(crate) struct Inbox {
     len: usize,
     /// The peers with a class that holds its requests back.
     holding: Vec<ReplicaId>,
+    /// Whether a [`Run`] has begun, and no entry has arrived since whose turn may come before its end.
+    may_continue_run: bool,
     /// Whether the application has dropped its receiver.
     is_closed: bool,
 }
@@ -117,6 +120,9 @@ impl Inbox {
     #[inline]
     pub(crate) fn push(&mut self, id: ReplicaId, arrival: Arrival) {
         let class = arrival.class;
+        if class != Class::Ordered {
+            self.may_continue_run = false;
+        }
         let peer = self.add_entry(id);
         peer.classes[class as usize].items.push_back(arrival);
         if class == Class::Urgent {
@@ -184,6 +190,41 @@ impl Inbox {
         Some((id, Entry::Item(arrival)))
     }
 
+    /// Returns the next messages, if they are the rest of a pack, and no other peer or class has a turn in between.
+    #[inline]
+    pub(crate) fn begin_run(&mut self) -> Option<Run> {
+        if self.len == 0 || self.turns.len() != 1 || !self.urgent_turns.is_empty() {
+            return None;
+        }
+        let id = *self.turns.front()?;
+        let peer = &self.peers[usize::from(id.0)];
+        let first = peer.classes[Class::Ordered as usize].items.front()?;
+        if first.content != Content::Pack || !peer.has(Class::Ordered) || peer.has(Class::Bulk) {
+            return None;
+        }
+        self.may_continue_run = true;
+        Some(Run::new(id, first.payload.clone()))
+    }
+
+    #[inline]
+    pub(crate) fn may_continue_run(&self) -> bool {
+        self.may_continue_run
+    }
+
+    /// Removes the messages that were taken from `run`. Returns their sender, their lane and their cost.
+    pub(crate) fn end_run(&mut self, run: Run) -> (ReplicaId, u16, u64) {
+        let inbox = &mut self.peers[usize::from(run.peer.0)].classes[Class::Ordered as usize];
+        let pack = inbox.items.front_mut().expect("nothing else is taken during a run");
+        let lane = pack.lane;
+        self.may_continue_run = false;
+        pack.payload = run.rest;
+        if pack.payload.is_empty() {
+            inbox.remove_first();
+            self.len -= 1;
+        }
+        (run.peer, lane, run.taken_cost)
+    }
+
     #[inline]
     fn next_urgent_turn(&mut self) -> Option<ReplicaId> {
         while self.urgent_streak < OVERTAKES_MAX
@@ -232,6 +273,7 @@ impl Inbox {
         self.len += 1;
         if !std::mem::replace(&mut self.peers[index].has_turn, true) {
             self.turns.push_back(id);
+            self.may_continue_run = false;
         }
         &mut self.peers[index]
     }
@@ -380,6 +422,43 @@ mod tests {
     #[test]
     fn messages_of_a_pack_are_served_like_single_ones() {
         assert_eq!(order("+pb-+pu", "pp"), order("+ooob-+ooou", "oooooo"));
+    }
+
+    #[test]
+    fn run_has_the_messages_that_are_next_in_any_case() {
+        let begin_run = |first, second| {
+            let mut inbox = Inbox::default();
+            fill(&mut inbox, 0, first);
+            fill(&mut inbox, 1, second);
+            inbox.begin_run().is_some()
+        };
+        assert!(begin_run("p", "") && begin_run("po-b", "") && begin_run("", "pp"));
+        for (first, second) in
+            [("", ""), ("op", ""), ("+p", ""), ("pu", ""), ("pb", ""), ("p", "o"), ("p", "+")]
+        {
+            assert!(!begin_run(first, second), "{first} {second}");
+        }
+    }
+
+    #[test]
+    fn run_yields_to_other_peers_and_classes_and_loses_nothing() {
+        for (peer, entry, may_continue) in [
+            (0, "o", true),
+            (0, "-", true),
+            (0, "u", false),
+            (0, "b", false),
+            (1, "o", false),
+            (1, "+", false),
+        ] {
+            let mut inbox = Inbox::default();
+            fill(&mut inbox, 0, "p");
+            let mut run = inbox.begin_run().unwrap();
+            assert!(run.take_message().is_some());
+            fill(&mut inbox, peer, entry);
+            assert_eq!(inbox.may_continue_run(), may_continue, "{entry} of {peer}");
+            assert_eq!(inbox.end_run(run), (ReplicaId(0), 0, wire::cost_of(0)));
+            assert_eq!(std::iter::from_fn(|| inbox.pop()).count(), 3);
+        }
     }
 
     #[test]

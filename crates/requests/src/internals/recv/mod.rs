@@ -3,9 +3,11 @@
 mod credit;
 mod inbox;
 mod reassembly;
+mod run;
 mod window;
 
 pub(crate) use credit::ReceiveCredit;
 pub(crate) use inbox::{Arrival, Content, Entry, Inbox};
 pub(crate) use reassembly::{Assembled, Reassembly};
+pub use run::Run;
 pub(crate) use window::Window;

@@ -166,6 +166,12 @@ impl Outbox {
         }
     }
 
+    /// Returns `true` only if no queue has an item or a waiter. It may miss that until [`Outbox::forget_idle_queues`].
+    #[inline]
+    pub(crate) fn is_unused(&self) -> bool {
+        self.in_use == 0
+    }
+
     /// Returns whether no item and no sender waits.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
@@ -186,7 +192,7 @@ impl Outbox {
     /// Returns whether any wait queue may have work.
     #[inline]
     pub(crate) fn has_waiters(&self) -> bool {
-        self.ids_in_use().any(|id| self[id].has_waiters())
+        !self.is_unused() && self.ids_in_use().any(|id| self[id].has_waiters())
     }
 
     /// Returns the number of accepted items that an application has supplied.
@@ -309,14 +315,29 @@ impl Outbox {
     }
 
     /// Sends the first pack of ordered messages, if there is credit.
+    #[inline]
     fn send_pack(&mut self, framing: &mut Framing<'_>, cx: &mut Context) -> Result<Option<u64>, Loss> {
         if !self.credit.is_open(Account::Ordered) {
             return Ok(None);
         }
+        let copy = |body: &[u8]| {
+            framing
+                .transmitter
+                .try_send_copy(&wire::pack_header(cx.cluster(), Class::Ordered, body.len()), body)
+        };
+        if let Some((messages, len)) = self[QueueId::Ordered].copy_out_pack(copy) {
+            self.count_pack(messages, len);
+            return Ok(Some((HEADER_SIZE + len) as u64));
+        }
         let pack = self[QueueId::Ordered].pop_pack();
-        self.items_sent += pack.messages as u64;
-        self.credit.spend(Account::Ordered, pack.cost());
+        self.count_pack(pack.messages, pack.body.len());
         framing.transmitter.send(Outgoing::pack(cx.cluster(), Class::Ordered, pack.body), cx).map(Some)
+    }
+
+    #[inline]
+    fn count_pack(&mut self, messages: usize, len: usize) {
+        self.items_sent += messages as u64;
+        self.credit.spend(Account::Ordered, wire::cost_of_messages(len, messages));
     }
 
     /// Like [`Outbox::send_small`], for items that were not packed when they were accepted.
@@ -478,9 +499,10 @@ impl Outbox {
             None => {}
             // M-13: the time is rounded up, so that the responder never gives up before the caller.
             Some(deadline) if framing.support == Support::Extended && item.tag == Tag::TimedRequest => {
-                let remaining =
-                    deadline.saturating_duration_since(framing.now).as_nanos().div_ceil(1_000_000);
-                item.value = u32::try_from(remaining).unwrap_or(u32::MAX);
+                let remaining = deadline.saturating_duration_since(framing.now);
+                let millis =
+                    remaining.as_secs() * 1000 + u64::from(remaining.subsec_nanos().div_ceil(1_000_000));
+                item.value = u32::try_from(millis).unwrap_or(u32::MAX);
             }
             // The time limit of a stream starts again with each wait, so the caller cannot say when it gives up.
             Some(_) if framing.support == Support::Extended || item.tag == Tag::PushRequest => {

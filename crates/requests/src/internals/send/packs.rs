@@ -8,6 +8,9 @@ use bytes::Bytes;
 
 use crate::internals::wire::{self, Item, Kind, cost_of};
 
+/// The largest buffer that is used for one pack after another. A link copies a body of this size in any case.
+const REUSED_MAX: usize = 1024;
+
 /// The body of one frame.
 #[derive(Debug, Default)]
 pub(super) struct Pack {
@@ -28,7 +31,7 @@ pub(super) struct Packs {
     /// The pack that takes new messages. It is empty only if there is no other.
     open: Pack,
     messages: usize,
-    /// The length of the last pack. It predicts that of the next, so that an idle link needs no buffer.
+    /// The length of the last pack. It predicts that of the next, so that an idle link keeps no large buffer.
     last_len: usize,
 }
 
@@ -69,6 +72,19 @@ impl Packs {
         } else {
             body.reserve_exact(body.len().min(len_max - body.len()).max(len));
         }
+    }
+
+    /// Returns the only pack, if its buffer is worth keeping for the next. [`Packs::clear_reusable`] then removes it.
+    #[inline]
+    pub(super) fn reusable(&self) -> Option<&Pack> {
+        (self.full.is_empty() && self.open.body.capacity() <= REUSED_MAX).then_some(&self.open)
+    }
+
+    #[inline]
+    pub(super) fn clear_reusable(&mut self) {
+        self.last_len = self.open.body.len();
+        self.open.body.clear();
+        (self.open.messages, self.messages) = (0, 0);
     }
 
     /// Removes the first pack, which must exist.

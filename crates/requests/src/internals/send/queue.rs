@@ -227,6 +227,17 @@ impl Queue {
         self.packs.first_len()
     }
 
+    /// Passes the only pack to `copy`, and removes it if that returns `true`. Does nothing unless the pack is small.
+    /// Returns the number of its messages and the length of its body.
+    #[inline]
+    pub(super) fn copy_out_pack(&mut self, copy: impl FnOnce(&[u8]) -> bool) -> Option<(usize, usize)> {
+        let pack = self.packs.reusable().filter(|pack| copy(&pack.body))?;
+        let size = (pack.messages, pack.body.len());
+        self.items_cost -= pack.cost();
+        self.packs.clear_reusable();
+        Some(size)
+    }
+
     /// Removes the first pack, which must exist.
     #[inline]
     pub(super) fn pop_pack(&mut self) -> Pack {

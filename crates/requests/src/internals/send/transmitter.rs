@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use replink_frame::{GenericHeader, HEADER_SIZE};
 use replink_transport::internals::{LinkQueue, Waiting};
 use replink_transport::mesh::LinkId;
 
@@ -129,6 +130,17 @@ impl Transmitter {
             Err(_) => self.unsent = Some(frame),
         }
         Ok(size)
+    }
+
+    /// Passes a frame to the link, which copies `body`. Returns `false` if the link refuses it.
+    #[inline]
+    pub(crate) fn try_send_copy(&mut self, header: &GenericHeader, body: &[u8]) -> bool {
+        let is_appended = self.queue.as_ref().is_some_and(|queue| queue.append_copy(header, body).is_ok());
+        if is_appended {
+            self.backlog += (HEADER_SIZE + body.len()) as u64;
+            self.has_appended = true;
+        }
+        is_appended
     }
 
     /// Asks the layer's caller to write the new frames, and publishes the size of the outbox.

@@ -7,6 +7,7 @@ mod remote;
 
 use std::time::{Duration, Instant};
 
+use replink_transport::internals::Waiting;
 use replink_transport::mesh::LinkId;
 
 use super::base::{Loss, Token};
@@ -339,7 +340,7 @@ impl Session {
         credit.set_measuring(self.probe.is_measuring() && self.remote.extension().is_some());
         // M-1: the status goes first, because a request before it would tell the peer that this end is plain.
         self.flush_status(credit, refusing, cx, now)?;
-        if self.outbox.is_empty() {
+        if self.outbox.is_unused() {
             return Ok(());
         }
         self.outbox
@@ -355,18 +356,30 @@ impl Session {
             now,
         };
         while framing.transmitter.is_open()
+            && !self.outbox.is_unused()
             && self.outbox.send_next(&mut framing, cx)?
-            && !self.outbox.is_empty()
-        {}
+        {
+            self.outbox.forget_idle_queues();
+        }
         // Sending makes a status due only if it uses up a basic peer's credit, or completes an item before a hand-off.
         if support == Support::Extended { Ok(()) } else { self.flush_status(credit, refusing, cx, now) }
+    }
+
+    /// Returns whether the items that have just arrived leave nothing for a flush: no refusal, and no new credit.
+    #[inline]
+    pub(crate) fn poll_settled(&self, credit: &mut ReceiveCredit) -> bool {
+        self.remote.support() == Support::Extended && self.outbox.is_unused() && !credit.poll_update_due()
     }
 
     /// Asks the shell to write the frames of the last flushes, and publishes the size of the outbox.
     #[inline]
     pub(crate) fn finish_flush(&mut self, cx: &mut Context) {
-        self.outbox.forget_idle_queues();
-        self.transmitter.finish(self.outbox.waiting(self.remote.support()), cx);
+        let mut waiting = Waiting::default();
+        if !self.outbox.is_unused() {
+            self.outbox.forget_idle_queues();
+            waiting = self.outbox.waiting(self.remote.support());
+        }
+        self.transmitter.finish(waiting, cx);
     }
 
     /// Removes a queued request that has turned out to be too large, if its call `is_awaited`. Returns that call.
@@ -552,7 +565,7 @@ impl Session {
         if tag.costs_credit() {
             credit.count_received(class.into(), cost_of(len));
         }
-        if !matches!(tag, Tag::Message | Tag::Unknown(_)) {
+        if !matches!(tag, Tag::Message | Tag::UnknownRequest | Tag::UnknownReply) {
             self.remote.handle_marked_item();
         }
     }

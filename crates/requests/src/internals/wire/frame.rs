@@ -190,11 +190,12 @@ impl Outgoing {
         Self {
             header: GenericHeader::new(cluster, command, body.len()).with_fields(fields),
             body,
-            has_user_body: fields.frame != PACK,
+            has_user_body: true,
         }
     }
 
     /// Returns the frame that carries only `item`.
+    #[inline]
     pub(crate) fn whole(cluster: ClusterId, class: Class, item: Item) -> Self {
         let frame = if item.tag == Tag::Message { MESSAGE } else { 0 };
         let fields = ItemFields { frame, class: class as u8, mark: item.mark(), ..ItemFields::new_zeroed() };
@@ -224,14 +225,20 @@ impl Outgoing {
     /// Returns the frame for a body that [`pack_into`] has filled.
     #[inline]
     pub(crate) fn pack(cluster: ClusterId, class: Class, body: Vec<u8>) -> Self {
-        let fields = ItemFields { frame: PACK, class: class as u8, ..ItemFields::new_zeroed() };
-        Self::new(cluster, COMMAND, &fields, body.into())
+        Self { header: pack_header(cluster, class, body.len()), body: body.into(), has_user_body: false }
     }
 
     #[inline]
     pub(crate) fn size(&self) -> u64 {
         (HEADER_SIZE + self.body.len()) as u64
     }
+}
+
+/// Returns the header of a pack whose body has `len` bytes.
+#[inline]
+pub(crate) fn pack_header(cluster: ClusterId, class: Class, len: usize) -> GenericHeader {
+    let fields = ItemFields { frame: PACK, class: class as u8, ..ItemFields::new_zeroed() };
+    GenericHeader::new(cluster, COMMAND, len).with_fields(&fields)
 }
 
 /// Returns the bytes that `item` occupies in a pack.

@@ -93,8 +93,9 @@ pub(crate) enum Tag {
     BodyGrant,
     /// The responder wants no more body parts.
     BodyStop,
-    /// An invalid mark, or one from a later version. The receiver ignores the item.
-    Unknown(Kind),
+    /// This and the next have an invalid mark, or one from a later version. The receiver ignores the item.
+    UnknownRequest,
+    UnknownReply,
 }
 
 /// The tags of marked items, indexed by the kind byte of the mark.
@@ -113,15 +114,32 @@ const REQUEST_TAGS: [Tag; 10] = [
 const REPLY_TAGS: [Tag; 6] =
     [Tag::Reply, Tag::Part, Tag::LastPart, Tag::Refusal, Tag::BodyGrant, Tag::BodyStop];
 
+/// The inverse of the two tables above, indexed by tag.
+const KIND_BYTES: [u8; Tag::UnknownReply as usize + 1] = {
+    let mut bytes = [0; Tag::UnknownReply as usize + 1];
+    let mut byte = 0;
+    while (byte as usize) < REQUEST_TAGS.len() {
+        bytes[REQUEST_TAGS[byte as usize] as usize] = byte;
+        if (byte as usize) < REPLY_TAGS.len() {
+            bytes[REPLY_TAGS[byte as usize] as usize] = byte;
+        }
+        byte += 1;
+    }
+    bytes
+};
+
 impl Tag {
     #[inline]
     pub(crate) fn kind(self) -> Kind {
         match self {
             Self::Message => Kind::Message,
-            Self::Reply | Self::Part | Self::LastPart | Self::Refusal | Self::BodyGrant | Self::BodyStop => {
-                Kind::Reply
-            }
-            Self::Unknown(kind) => kind,
+            Self::Reply
+            | Self::Part
+            | Self::LastPart
+            | Self::Refusal
+            | Self::BodyGrant
+            | Self::BodyStop
+            | Self::UnknownReply => Kind::Reply,
             _ => Kind::Request,
         }
     }
@@ -177,15 +195,15 @@ impl Item {
         let mark = Mark::from_bytes(mark).filter(|mark| mark.key.number > 0);
         match mark.and_then(|mark| Some((mark, *Tag::table(kind).get(usize::from(mark.kind))?))) {
             Some((Mark { key, value, .. }, tag)) => Self { tag, key, value, payload },
-            None => Self { tag: Tag::Unknown(kind), ..Self::message(payload) },
+            None if kind == Kind::Request => Self { tag: Tag::UnknownRequest, ..Self::message(payload) },
+            None => Self { tag: Tag::UnknownReply, ..Self::message(payload) },
         }
     }
 
     /// Returns the bytes of the item's mark, which are zero for a message.
     #[inline]
     pub(crate) fn mark(&self) -> [u8; mark::BYTES] {
-        let kind = (0..).zip(Tag::table(self.tag.kind())).find(|&(_, &tag)| tag == self.tag);
-        Mark { key: self.key, value: self.value, kind: kind.map_or(0, |(kind, _)| kind) }.to_bytes()
+        Mark { key: self.key, value: self.value, kind: KIND_BYTES[self.tag as usize] }.to_bytes()
     }
 
     /// Returns the item's size for the purposes of credit and queue limits.

@@ -51,6 +51,51 @@ fn backlog_of_one_peer_does_not_delay_another() {
     });
 }
 
+/// `Incoming` takes the messages of a pack without the lock, so it must notice what arrives meanwhile.
+#[test]
+fn pack_that_is_being_taken_delays_no_urgent_item_and_no_other_peer() {
+    const COUNT: usize = 100;
+    run(|| async {
+        let (_fixture, [(a, _a), (b, _b), (c, mut incoming)]) = connected("", |options| options).await;
+        let bytes_from_a =
+            || c.stats().links.iter().find(|link| link.peer.replica == A).unwrap().received.bytes;
+        // The sessions have exchanged their first statuses once these have arrived.
+        for sender in [&a, &b] {
+            sender.send(C, &Bytes::new()).await.unwrap();
+            message(&mut incoming).await;
+        }
+        for number in 0..COUNT {
+            a.try_send(C, &numbered(number, 8)).unwrap();
+        }
+        let mut numbers = (0..COUNT).map(|number| numbered(number, 8));
+        for expected in numbers.by_ref().take(3) {
+            assert_eq!(message(&mut incoming).await, expected);
+        }
+
+        let urgent = numbered(COUNT, 16 * 1024);
+        let before = bytes_from_a();
+        a.send_urgent(C, &urgent).await.unwrap();
+        until(|| bytes_from_a() > before + 16 * 1024).await;
+        assert_eq!(message(&mut incoming).await, urgent);
+        for expected in numbers.by_ref().take(3) {
+            assert_eq!(message(&mut incoming).await, expected);
+        }
+
+        b.send(C, &"from the other peer".into()).await.unwrap();
+        b.shutdown(LONG).await; // A drain ends only when the peer has everything.
+        assert_eq!(message(&mut incoming).await, numbers.next().unwrap());
+        assert_eq!(message(&mut incoming).await, "from the other peer");
+        for expected in numbers {
+            let received = loop {
+                if let Some(Received::Message(_, message)) = incoming.recv().await {
+                    break message;
+                }
+            };
+            assert_eq!(received, expected);
+        }
+    });
+}
+
 #[test]
 fn responder_knows_how_long_its_caller_waits() {
     run(|| async {

@@ -1,0 +1,36 @@
+//! [`Run`]: messages that a shell can pass to the application without calling the layer for each.
+
+use bytes::Bytes;
+use replink_frame::ReplicaId;
+
+use crate::internals::wire;
+
+/// The cost after which a run ends. Its sender gets no new credit until then.
+const COST_MAX: u64 = 16 * 1024;
+
+/// A view of the next messages in the inbox, all from one pack. They stay there until `Layer::end_run`.
+#[derive(Debug)]
+#[must_use = "the layer delivers the messages again unless the run is ended"]
+pub struct Run {
+    pub(super) peer: ReplicaId,
+    /// The part of the pack that has not been taken.
+    pub(super) rest: Bytes,
+    pub(super) taken_cost: u64,
+}
+
+impl Run {
+    pub(super) fn new(peer: ReplicaId, pack: Bytes) -> Self {
+        Self { peer, rest: pack, taken_cost: 0 }
+    }
+
+    /// Takes the next message, and returns it with its sender.
+    #[inline]
+    pub fn take_message(&mut self) -> Option<(ReplicaId, Bytes)> {
+        if self.rest.is_empty() || self.taken_cost >= COST_MAX {
+            return None;
+        }
+        let payload = wire::unpack_message(&mut self.rest);
+        self.taken_cost += wire::cost_of(payload.len());
+        Some((self.peer, payload))
+    }
+}

@@ -13,6 +13,7 @@ use super::base::{Deferred, Options, Phase, Token, Warning};
 use super::recv::Inbox;
 use super::wire::Kind;
 
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Context {
     host: Box<dyn Host>,
     replica: ReplicaId,

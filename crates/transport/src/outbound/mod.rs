@@ -433,11 +433,11 @@ impl Outbound {
     }
 
     /// Empties the queue and returns its storage.
-    fn clear(&mut self) -> Box<Segments> {
+    fn clear(&mut self) -> Segments {
         (self.written, self.last_end) = (self.queued, self.queued);
         self.ends.clear();
         self.withdrawn = 0;
-        std::mem::take(&mut self.segments)
+        std::mem::take(&mut *self.segments)
     }
 
     /// Returns the number of the most recently queued frame.

@@ -911,10 +911,10 @@ impl Queue {
     }
 
     /// Ends the queue and returns its contents, for the caller to drop after releasing the lock.
-    fn end_with(&mut self, end: End) -> [Option<Box<Segments>>; 2] {
+    fn end_with(&mut self, end: End) -> (Segments, Option<Box<Segments>>) {
         self.end = Some(end);
         self.dropped_frames += self.outbound.held().map_or(0, Outbound::queued_frames) as u64;
-        [Some(self.outbound.clear()), self.front.take()]
+        (self.outbound.clear(), self.front.take())
     }
 }
 

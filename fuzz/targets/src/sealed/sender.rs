@@ -31,7 +31,6 @@ pub struct Sender<'a, 'b> {
     controls: u64,
 }
 
-#[expect(clippy::large_enum_variant, reason = "only one value exists at a time")]
 enum End {
     Codec { outbound: Outbound, writer: Writer },
     Cutting { control: SendingControl, sealer: RecordSealer, cuts: [usize; 3], sealed: usize, count: usize },

@@ -34,7 +34,11 @@ impl<'a> ReplicatedHeader<'a> {
     ///
     /// Returns the first failed check, in the order size ([F-1](crate::protocol#f-1)), cluster
     /// ([F-3](crate::protocol#f-3)), command (section 1.1), reserved bytes ([F-4](crate::protocol#f-4)).
-    #[inline]
+    #[expect(
+        clippy::inline_always,
+        reason = "every frame is checked, and a call costs as much as the checks"
+    )]
+    #[inline(always)]
     pub fn check(
         header: &'a GenericHeader,
         cluster: ClusterId,

@@ -234,7 +234,8 @@ impl Inbound {
     /// # Errors
     ///
     /// An [`InboundError`] ends the link. Every later call returns the same error.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the calls would add half to the cost of a small frame")]
+    #[inline(always)]
     pub fn find(&mut self) -> Result<Option<Found>, InboundError> {
         self.release_taken();
         if self.ready.is_none() {
@@ -256,7 +257,8 @@ impl Inbound {
     }
 
     /// Returns the frame that [`Inbound::find`] decoded, or `None` if it found none.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the calls would add half to the cost of a small frame")]
+    #[inline(always)]
     pub fn take(&mut self) -> Option<Received<'_>> {
         // Match in place. Copying the whole enum just after its fields were written stalls store forwarding.
         match *self.ready.as_ref()? {

@@ -22,9 +22,11 @@ pub(crate) enum Decision {
 /// The leader adds [`member`](Self::member) to its log unless it [is known](Self::is_known), and calls
 /// [`accept`](Self::accept). Other replicas [`redirect`](Self::redirect) the joiner. If the request is dropped, or
 /// gets no answer within `cluster.auth.handshake_timeout`, the joiner asks again.
-pub struct JoinRequest(Box<Pending>);
+pub struct JoinRequest {
+    /// Boxed, because a request shares an enum with messages, and its size would slow every move of one.
+    pending: Box<Pending>,
+}
 
-/// Boxed, because a request shares an enum with messages, and its size would slow every move of one.
 struct Pending {
     member: Member,
     is_known: bool,
@@ -40,13 +42,14 @@ impl JoinRequest {
         data: Bytes,
         report: impl Fn(Decision) + Send + Sync + 'static,
     ) -> Self {
-        Self(Box::new(Pending {
+        let pending = Pending {
             member,
             is_known,
             data,
             decision: Decision::Undecided,
             report: AssertUnwindSafe(Box::new(report)),
-        }))
+        };
+        Self { pending: Box::new(pending) }
     }
 
     /// Returns the member that already has the joiner's address, or else an entry to add.
@@ -55,7 +58,7 @@ impl JoinRequest {
     /// stays the same if the joiner asks again. With pair secrets it is the id that the joiner has authenticated as.
     /// When the log applies the entry, it must ignore it if its id or its address is taken by then.
     pub fn member(&self) -> &Member {
-        &self.0.member
+        &self.pending.member
     }
 
     /// Returns whether a member already has the joiner's address.
@@ -66,41 +69,41 @@ impl JoinRequest {
     /// With pair secrets it is also true if the joiner's id belongs to a member at another address. If the id and the
     /// address do not both match [`member`](Self::member), [`accept`](Self::accept) refuses the joiner.
     pub fn is_known(&self) -> bool {
-        self.0.is_known
+        self.pending.is_known
     }
 
     /// Returns the joiner's [`data`](super::Join::data).
     pub fn data(&self) -> &[u8] {
-        &self.0.data
+        &self.pending.data
     }
 
     /// Gives the joiner its id, as soon as a committed roster from `set_roster` has a member at its address.
     pub fn accept(mut self) {
-        self.0.decision = Decision::Accept;
+        self.pending.decision = Decision::Accept;
     }
 
     /// Sends the joiner to `leader`.
     pub fn redirect(mut self, leader: ReplicaId) {
-        self.0.decision = Decision::Redirect(leader);
+        self.pending.decision = Decision::Redirect(leader);
     }
 
     /// Refuses the joiner, which gets the first 256 bytes of `reason` and does not ask again.
     pub fn refuse(mut self, reason: &str) {
-        self.0.decision = Decision::Refuse(reason.to_owned());
+        self.pending.decision = Decision::Refuse(reason.to_owned());
     }
 }
 
 impl Drop for JoinRequest {
     fn drop(&mut self) {
-        (self.0.report.0)(std::mem::replace(&mut self.0.decision, Decision::Undecided));
+        (self.pending.report.0)(std::mem::replace(&mut self.pending.decision, Decision::Undecided));
     }
 }
 
 impl fmt::Debug for JoinRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JoinRequest")
-            .field("member", &self.0.member)
-            .field("is_known", &self.0.is_known)
+            .field("member", &self.pending.member)
+            .field("is_known", &self.pending.is_known)
             .finish_non_exhaustive()
     }
 }

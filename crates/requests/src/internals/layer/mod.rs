@@ -482,7 +482,7 @@ impl Layer {
         self.cx.inbox_mut().begin_run()
     }
 
-    /// Returns whether a run has begun, and no entry has arrived whose turn comes before its end (M-53).
+    /// Returns whether a run has begun, and no entry has arrived whose turn comes before its end.
     #[inline]
     pub fn may_continue_run(&self) -> bool {
         self.cx.inbox().may_continue_run()

@@ -119,6 +119,7 @@ impl Lanes {
     pub(crate) fn get_or_insert(&mut self, index: u16, cx: &Context) -> &mut Lane {
         let position = self.all.iter().position(|lane| lane.index() == index).unwrap_or(self.all.len());
         if position == self.all.len() {
+            self.all.reserve_exact(1); // A `Vec` would start with room for four, and most peers have one lane.
             self.all.push(Lane::new(index, cx));
         }
         &mut self.all[position]

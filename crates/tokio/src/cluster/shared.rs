@@ -24,7 +24,7 @@ use super::notices::Notices;
 
 /// The number of accepted items that cost one unit of a task's cooperative budget. Yielding after every 128 small
 /// messages would cost more than sending them.
-const SENDS_PER_BUDGET_UNIT: u8 = 16;
+const SENDS_PER_BUDGET_UNIT: u8 = 8;
 
 /// The source of the times that the layer gets. Tests can pause a runtime's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -203,6 +203,7 @@ impl Peer {
         let lost = match reason {
             // The successor writes the frames in the link's queue, and reports their loss.
             Some(DownReason::HandedOver) => session.outbox().counted(),
+            Some(DownReason::Lost(_)) => session.lost_with_link(),
             _ => session.unconfirmed(),
         };
         self.drain.count_lost(lost, cx);

@@ -63,6 +63,8 @@ struct Receipts {
     /// The count that a drain waits for. It is set when the drain first finds the peer idle.
     awaited: Option<u64>,
     has_carried_message: bool,
+    /// Whether a predecessor's frames may still be on their way. An echo of this session confirms them.
+    has_inherited: bool,
 }
 
 #[derive(Debug)]
@@ -104,7 +106,7 @@ impl Session {
             outbox: Outbox::default(),
             remote: Remote::new(history, now),
             probe: Probe::new(),
-            receipts: Receipts::default(),
+            receipts: Receipts { has_inherited: history == History::Inherited, ..Receipts::default() },
             reassembly: Reassembly::default(),
             items_received: 0,
             confirmable: None,
@@ -263,6 +265,11 @@ impl Session {
     /// Returns the number of accepted items that the peer has not confirmed.
     pub(crate) fn unconfirmed(&self) -> u64 {
         self.outbox.counted() + self.outbox.items_sent() - self.receipts.confirmed
+    }
+
+    /// Like [`Session::unconfirmed`], but a predecessor's unconfirmed items count as one, because their number is unknown.
+    pub(crate) fn lost_with_link(&self) -> u64 {
+        self.unconfirmed().max(u64::from(self.receipts.has_inherited && !self.remote.lacks_extension()))
     }
 
     /// Returns whether the end of this session's link may lose a message that its sender would not learn of.
@@ -526,6 +533,7 @@ impl Session {
     /// Handles the fields of a status that refer to this session.
     fn handle_echo(&mut self, status: &Status, now: Instant) {
         self.outbox.credit_mut().set_limits(status.limits);
+        self.receipts.has_inherited = false;
         let is_current = match status.extension {
             Some(extension) => {
                 let received = extension.items_received.min(self.outbox.items_sent());

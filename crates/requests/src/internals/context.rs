@@ -40,7 +40,7 @@ pub(crate) struct Context {
     deferred: Deferred,
     /// No timer expires before this.
     timeout: Option<Instant>,
-    /// Whether `timeout` has moved to an earlier time since the last flush, after which the shell reads it.
+    /// Whether `timeout` has moved to an earlier time since the last flush. The shell must then set its timer again.
     has_earlier_timeout: bool,
     /// Whether the phase, the roster or a peer's link has changed since the shell last asked.
     has_changed: bool,

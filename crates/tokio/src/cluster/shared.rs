@@ -99,7 +99,7 @@ impl State {
         self.layer.cancel_send(waiter);
     }
 
-    /// Returns whether the cluster's task is waiting, and must flush before its timer fires.
+    /// Returns whether the cluster's task must be woken, because the layer needs a flush.
     #[inline]
     fn is_task_due(&self) -> bool {
         self.layer.needs_flush() && self.task.is_some() && !self.is_flush_next
@@ -120,7 +120,9 @@ pub(super) struct Shared {
     pub(super) request_timeout: Duration,
     pub(super) clock: Clock,
     state: Mutex<State>,
-    /// Whether `Incoming` may continue its run. It changes only under the lock, and guards no data: a stale value would merely delay another entry by one message.
+    /// Whether `Incoming` may continue its run. It changes only under the lock.
+    ///
+    /// Relaxed ordering is enough, because it guards no data. A stale value only delays another entry.
     may_continue_run: AtomicBool,
     /// Notified when the phase, the roster or a peer's link changes.
     changed: Notify,

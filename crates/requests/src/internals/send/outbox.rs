@@ -166,7 +166,9 @@ impl Outbox {
         }
     }
 
-    /// Returns `true` only if no queue has an item or a waiter. It may miss that until [`Outbox::forget_idle_queues`].
+    /// Returns whether no queue is in use, so that none has an item or a waiter.
+    ///
+    /// A queue that has become idle stays in use until [`Outbox::forget_idle_queues`].
     #[inline]
     pub(crate) fn is_unused(&self) -> bool {
         self.in_use == 0

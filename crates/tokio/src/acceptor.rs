@@ -28,7 +28,8 @@ use crate::{FramedLink, StreamEndpoint};
 ///
 /// let roster = ["10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap()];
 /// let listener = TcpListener::bind("0.0.0.0:7400").await?;
-/// endpoint.endpoint().socket_options().apply(&listener)?; // accepted sockets inherit them
+/// let options = endpoint.endpoint().socket_options();
+/// options.apply(&listener)?;
 /// let acceptor = Acceptor::new(endpoint, terms, roster); // terms: Terms::from(&config.auth)
 /// loop {
 ///     let Ok((stream, from)) = listener.accept().await else {
@@ -39,6 +40,7 @@ use crate::{FramedLink, StreamEndpoint};
 ///         Err(refused) => println!("{from}: {refused}"), // closed unread
 ///         Ok(admission) => drop(tokio::spawn(async move {
 ///             let _ = stream.set_nodelay(true);
+///             let _ = options.apply(&stream); // it may be older than the listener's options
 ///             match admission.accept(stream).await {
 ///                 Ok(link) => println!("replica {} at {from} authenticated", link.peer().replica),
 ///                 Err(failure) => println!("{from}: {failure}"),

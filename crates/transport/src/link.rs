@@ -186,8 +186,8 @@ impl Link {
 impl Link {
     /// Wraps a stream without setting any option. The link is non-blocking.
     ///
-    /// A dialed socket gets its options in `connecting::socket`. An accepted socket inherits them from the
-    /// listener, which `driver::system_calls` configures.
+    /// A dialed socket gets its options in `connecting::socket`. An accepted socket gets them at the latest
+    /// when its link comes up.
     pub(crate) fn accepted(stream: TcpStream, peer_address: SocketAddr) -> Self {
         Self { stream: Arc::new(stream), peer_address, dont_wait: true }
     }

@@ -25,8 +25,8 @@ pub struct SocketOptions {
 impl SocketOptions {
     /// Sets the options on `socket`. Makes no system call if none is set.
     ///
-    /// TCP agrees on the window scale when it connects. So call this before connecting, or on the listener,
-    /// whose accepted sockets inherit the options.
+    /// TCP agrees on the window scale when it connects. So call this before connecting, and on the listener.
+    /// Call it on each accepted socket too, because one that was already in the backlog inherits nothing.
     ///
     /// # Errors
     ///
@@ -42,15 +42,15 @@ impl SocketOptions {
             socket.set_send_buffer_size(bytes as usize)?;
         }
         if let Some(bytes) = self.receive_buffer_size {
-            socket.set_recv_buffer_size(bytes as usize)?;
+            crate::sys::set_receive_buffer_size(&socket, bytes as usize)?;
         }
         Ok(())
     }
 
     /// Returns whether a connection that was opened with `previous` cannot use these options in full.
     ///
-    /// TCP derives the window scale from the receive buffer when it connects (RFC 7323), and Linux does not
-    /// widen the window of a buffer whose size has been set. Every other change takes effect at once.
+    /// TCP derives the window scale from the receive buffer when it connects (RFC 7323). Every other change
+    /// takes effect at once.
     #[cfg(feature = "node")]
     pub(crate) fn needs_new_connection(&self, previous: Self) -> bool {
         self.receive_buffer_size.is_some_and(|size| previous.receive_buffer_size.is_none_or(|old| size > old))

@@ -256,7 +256,7 @@ pub trait Socket: GatherWrite + Send + Sync + 'static {
     /// Enables TCP keepalive, so that an idle connection fails within 30 seconds if the peer's host vanishes.
     fn keep_alive(&self);
 
-    /// Sets the options of a socket that is already connected. The default does nothing.
+    /// Sets `TCP_NODELAY` and `options` on a socket that is already connected. The default does nothing.
     fn set_options(&self, options: SocketOptions) {
         let _ = options;
     }

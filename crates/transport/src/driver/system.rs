@@ -211,6 +211,8 @@ impl Socket for Link {
     }
 
     fn set_options(&self, options: SocketOptions) {
+        // This fails only on a dead socket, which the next receive or send reports.
+        let _ = self.stream().set_nodelay(true);
         // A size that the system refuses has been logged for the listener, and the link works without it.
         let _ = options.apply(self);
     }

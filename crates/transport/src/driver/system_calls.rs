@@ -22,7 +22,8 @@ const BACKLOG: i32 = 4096;
 
 /// Sets `TCP_NODELAY` and a large backlog on a listener.
 pub(super) fn prepare_listener(listener: &TcpListener) -> io::Result<()> {
-    // Accepted sockets inherit this option, which saves a system call for each.
+    // Later connections inherit this option for their handshake. Those already in the backlog do not, so
+    // `Socket::set_options` sets it on every link.
     SockRef::from(listener).set_tcp_nodelay(true)?;
     // Calling `listen` on a listening socket only changes its backlog.
     SockRef::from(listener).listen(BACKLOG)

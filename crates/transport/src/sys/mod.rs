@@ -18,7 +18,7 @@ pub(crate) use environment::take_variable;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub(crate) use socket::peer_name;
 #[cfg(feature = "sockets")]
-pub(crate) use socket::unacknowledged_for;
+pub(crate) use socket::{set_receive_buffer_size, unacknowledged_for};
 #[cfg(feature = "node")]
 pub(crate) use thread::start_thread;
 

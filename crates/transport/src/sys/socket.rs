@@ -1,6 +1,5 @@
-//! Socket options that have no safe wrapper: `TCP_INFO` and `SO_PEERNAME`.
+//! Socket options that have no safe wrapper: `TCP_INFO`, `TCP_WINDOW_CLAMP` and `SO_PEERNAME`.
 
-#[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 use std::io;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 use std::net::SocketAddr;
@@ -49,6 +48,48 @@ fn tcp_info(stream: &TcpStream) -> Option<libc::tcp_info> {
     (got == 0).then_some(info)
 }
 
+/// Sets `SO_RCVBUF`, and lets a socket that is already connected advertise a window of that size.
+///
+/// Linux limits a new connection's window to its initial buffer, about 64 KiB, and raises that limit as part of the
+/// automatic sizing. `SO_RCVBUF` turns that off, and so would leave the limit where it is.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+pub(crate) fn set_receive_buffer_size(socket: &socket2::Socket, bytes: usize) -> io::Result<()> {
+    socket.set_recv_buffer_size(bytes)?;
+    // Linux may cap the size, and reports twice the result, to allow for its bookkeeping.
+    let wanted = libc::c_int::try_from(socket.recv_buffer_size()? / 2).unwrap_or(libc::c_int::MAX);
+    if window_limit(socket).is_none_or(|limit| limit >= wanted) {
+        return Ok(());
+    }
+    let pointer = (&raw const wanted).cast();
+    // SAFETY: `pointer` is valid for `INT_LEN` bytes during the call, and the kernel only reads them.
+    let set = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, pointer, INT_LEN)
+    };
+    if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+pub(crate) fn set_receive_buffer_size(socket: &socket2::Socket, bytes: usize) -> io::Result<()> {
+    socket.set_recv_buffer_size(bytes)
+}
+
+#[cfg(any(target_os = "linux", target_os = "android"))]
+const INT_LEN: libc::socklen_t = (libc::c_int::BITS / 8) as libc::socklen_t;
+
+/// Returns the largest window that `socket` advertises, or `None` if it is not a TCP connection.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+fn window_limit(socket: &socket2::Socket) -> Option<libc::c_int> {
+    let mut limit: libc::c_int = 0;
+    let mut len = INT_LEN;
+    let pointer = (&raw mut limit).cast();
+    // SAFETY: `pointer` is valid for `len` bytes, and the kernel writes no more than that. `limit` and `len`
+    // outlive the call.
+    let got = unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, pointer, &raw mut len)
+    };
+    (got == 0 && limit > 0).then_some(limit)
+}
+
 /// Returns the peer's address. Unlike `getpeername`, this also works after the connection has been reset.
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub(crate) fn peer_name(stream: &TcpStream) -> io::Result<SocketAddr> {
@@ -85,6 +126,20 @@ mod tests {
     use socket2::SockRef;
 
     use super::*;
+
+    #[test]
+    fn a_receive_buffer_that_is_set_late_widens_the_window() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let _peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (accepted, _) = listener.accept().unwrap();
+        for socket in [SockRef::from(&listener), SockRef::from(&accepted)] {
+            set_receive_buffer_size(&socket, 200_000).unwrap();
+        }
+        assert_eq!(window_limit(&SockRef::from(&listener)), None);
+        // A sandbox with its own network stack may have no such limit.
+        let limit = window_limit(&SockRef::from(&accepted));
+        assert!(limit.is_none_or(|limit| limit >= 200_000), "{limit:?}");
+    }
 
     /// The peer's host is alive but its application does not read. A vanished host needs a network namespace,
     /// and is covered by the workspace's `namespaces` tests.

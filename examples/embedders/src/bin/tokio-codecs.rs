@@ -112,6 +112,7 @@ async fn accept_and_serve(stream: TcpStream, admission: Admission, replica: &Rep
 async fn serve(mut link: Link, replica: &Replica) -> Result<(), Failure> {
     // Small frames must not wait for Nagle's algorithm.
     link.stream().set_nodelay(true)?;
+    replica.endpoint.endpoint().socket_options().apply(link.stream())?;
     if link.peer().lane != 0 {
         // Only a probe uses another lane. `receive` answers its ping, and it does not matter how the link ends.
         let _ = link.receive().await;

@@ -53,6 +53,7 @@ impl Link {
         }
         let (stream, session) = link.into_parts();
         stream.set_nodelay(true)?; // small frames must not wait for Nagle's algorithm
+        endpoint.socket_options().apply(&stream)?;
         let (receiving, sending) = session.split();
         let limits = endpoint.outbound_limits();
         let sending = Sending::new(Outbound::new(sending, limits), config);

@@ -604,7 +604,7 @@ impl<D: Driver> Control<D> {
     /// Makes a link available to senders, and gives it to its shard.
     fn link_up(&mut self, id: LinkId, open: OpenLink<D::Socket>, now: Instant) {
         let (peer, address) = (*open.peer(), open.socket.peer_address());
-        // The connection may be older than the options: it was inherited, or began before a reload.
+        // The connection may be older than the options: it was inherited, or began before the start or a reload.
         open.socket.set_options(self.settings.endpoint.socket_options());
         if self.settings.mesh.lacks(&peer) != Flags::NONE {
             self.shared.counters.weaker.count(peer.replica);

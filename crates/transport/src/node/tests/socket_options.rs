@@ -1,6 +1,6 @@
 //! Reads the socket options of `[cluster.link]` back from the kernel.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -55,6 +55,10 @@ fn link_sizes(shard: &Shard) -> Option<Sizes> {
     shard.handle().shared.routes.all().first().map(|link| read_back(link.socket()))
 }
 
+fn link_socket(shard: &Shard) -> TcpStream {
+    shard.handle().shared.routes.all()[0].socket().stream().try_clone().unwrap()
+}
+
 fn poll_until(shards: &mut [Shard], done: impl Fn(&Shard) -> bool) {
     let began = Instant::now();
     while !shards.iter().all(&done) {
@@ -86,6 +90,32 @@ fn drivers_set_the_options_before_a_connection_exists() {
             }));
         }
         assert_eq!(found.iter().map(read_back).collect::<Vec<_>>(), [FIRST; 2], "{choice:?}");
+    }
+}
+
+/// A connection copies the listener's options when it enters the backlog, which may be before the node exists.
+#[cfg(feature = "blocking")]
+#[test]
+fn a_connection_from_before_the_start_gets_every_option() {
+    use replink_handshake::DialTarget;
+
+    use crate::{Link, blocking};
+
+    for driver in ["auto", "poll"] {
+        let config = tuned(config(driver), FIRST);
+        let dialer = config.endpoint(ReplicaId(0), None, 7).unwrap();
+        let listener = listen();
+        let early = Link::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap()).unwrap();
+        let node = Node::with_listener(config, NodeOptions::new(ReplicaId(1)), listener).unwrap();
+        let mut shards = node.into_shards(1).unwrap();
+        let deadline = Instant::now() + DEADLINE;
+        let dialing = std::thread::spawn(move || {
+            blocking::dial(early, &dialer, DialTarget::new(ReplicaId(1)), deadline)
+        });
+        poll_until(&mut shards, |shard| link_sizes(shard).is_some());
+        assert_eq!(link_sizes(&shards[0]), Some(FIRST), "{driver}");
+        assert!(link_socket(&shards[0]).nodelay().unwrap(), "{driver}");
+        dialing.join().unwrap().unwrap();
     }
 }
 
@@ -123,6 +153,7 @@ fn a_successor_applies_its_own_options_to_inherited_links() {
     with_watchdog(|| {
         let (config, mut shards) = linked("auto", None);
         assert_eq!(link_sizes(&shards[0]).map(|[low_water, ..]| low_water), Some(0), "unset by default");
+        link_socket(&shards[0]).set_nodelay(false).unwrap(); // Version 0.1.2 can hand over such a socket.
         let (handle, deadline) = (shards[0].handle(), Instant::now() + DEADLINE);
         let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
         let node = std::thread::scope(|scope| {
@@ -137,6 +168,7 @@ fn a_successor_applies_its_own_options_to_inherited_links() {
         let mut successor = node.into_shards(1).unwrap();
         poll_until(&mut successor, |shard| link_sizes(shard).is_some());
         assert_eq!(link_sizes(&successor[0]), Some(FIRST));
+        assert!(link_socket(&successor[0]).nodelay().unwrap());
     });
 }
 

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 #[cfg(target_os = "linux")]
+mod held_bodies;
+#[cfg(target_os = "linux")]
 mod self_connect;
 #[cfg(target_os = "linux")]
 mod slow_network;

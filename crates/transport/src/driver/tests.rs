@@ -1287,7 +1287,7 @@ fn driver_can_be_dropped_on_another_thread() {
     });
 }
 
-/// The same for a blocked send, whose buffer the kernel may still read.
+/// The same for a blocked send, which must also release its body.
 #[test]
 fn dropped_driver_releases_the_socket_of_a_blocked_send() {
     on_every_driver(|mut rig| {
@@ -1301,6 +1301,7 @@ fn dropped_driver_releases_the_socket_of_a_blocked_send() {
             }
         }
         thread::spawn(move || drop((rig, end))).join().unwrap();
+        assert!(body.is_unique(), "the driver has leaked the body");
         let mut sink = Vec::new();
         peer.read_to_end(&mut sink).unwrap();
         assert!(sink.len() > 1 << 16, "{}", sink.len());

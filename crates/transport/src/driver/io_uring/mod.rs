@@ -126,7 +126,7 @@ impl IoUringDriver {
     /// See [`IoUringDriver::new`].
     #[doc(hidden)]
     pub fn with_faults(seed: u64) -> io::Result<Self> {
-        let features = Features { zero_copy_to_itself: true, ..Features::find()? };
+        let features = Features::find()?;
         Self::with_features(features, Duration::ZERO, Some(Faults::new(seed)))
     }
 
@@ -390,11 +390,6 @@ impl IoUringDriver {
                         listening.ended(ring, id, connection);
                     }
                 }
-                ring::Completion::Released { owner, copied } => {
-                    if let Some((connection, _)) = self.connection(Token(owner)).filter(|_| copied) {
-                        connection.copies = true;
-                    }
-                }
                 ring::Completion::Ended { owner, id, work, result, more_to_receive } => {
                     let token = Token(owner);
                     let completion = self.ended(token, id, work, result, more_to_receive, arrived);
@@ -471,7 +466,7 @@ impl IoUringDriver {
             return None;
         };
         let result = connecting::confirm(link.stream()).map(|()| {
-            let connection = Connection::new(token, &link, self.ring.features(), &self.outer_loop);
+            let connection = Connection::new(token, &link, &self.outer_loop);
             self.registered.insert(token, Registered::Connected(connection));
             link
         });
@@ -545,7 +540,7 @@ impl Driver for IoUringDriver {
         // driver may be non-blocking.
         link.stream().set_nonblocking(false)?;
         system_calls::set_oob_inline(link.stream())?;
-        let connection = Connection::new(token, link, self.ring.features(), &self.outer_loop);
+        let connection = Connection::new(token, link, &self.outer_loop);
         Ok(self.insert(token, Registered::Connected(connection)))
     }
 

@@ -9,12 +9,8 @@ use std::sync::Arc;
 use super::wakeup::OuterLoop;
 use crate::driver::{Released, SHORT_RECEIVE_MAX, Token, system_calls};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
-use crate::sys::ring::{Features, OperationId, Ring, Work};
+use crate::sys::ring::{OperationId, Ring, Work};
 use crate::{Link, sys};
-
-/// The smallest batch that is sent with zero copy. Below this size, tracking the pages costs more than
-/// copying.
-const ZERO_COPY_MIN: usize = 128 * 1024;
 
 /// Receives up to this size get a buffer of exactly their size instead of a block. They may come from
 /// handshakes with unauthenticated clients, of which there can be many.
@@ -32,8 +28,6 @@ pub(super) struct Connection {
     pub(super) is_idle: bool,
     /// Set if the socket is registered with the outer event loop's `epoll`.
     epoll: Option<EpollState>,
-    /// Whether the kernel copies zero-copy sends anyway, as on loopback. An ordinary send is then cheaper.
-    pub(super) copies: bool,
     receive_failures: Failures,
     send_failures: Failures,
 }
@@ -92,7 +86,7 @@ impl Receiving {
 }
 
 impl Connection {
-    pub(super) fn new(token: Token, link: &Link, features: Features, outer_loop: &OuterLoop) -> Self {
+    pub(super) fn new(token: Token, link: &Link, outer_loop: &OuterLoop) -> Self {
         let mut connection = Self {
             token,
             socket: Arc::clone(link.socket()),
@@ -101,7 +95,6 @@ impl Connection {
             more_to_receive: false,
             is_idle: false,
             epoll: None,
-            copies: !features.zero_copy_to_itself && link.peer_address().ip().to_canonical().is_loopback(),
             receive_failures: Failures::default(),
             send_failures: Failures::default(),
         };
@@ -272,33 +265,26 @@ impl Connection {
         Some(ReceiveOutcome::Readable)
     }
 
-    /// Sends with a direct system call. Falls back to a ring operation if that would block or zero copy is
-    /// better.
+    /// Sends with a direct system call. Falls back to a ring operation if that would block.
     pub(super) fn send_direct(
         &mut self,
         ring: &mut Ring,
         batch: SendBatch,
     ) -> Option<(SendBatch, io::Result<usize>)> {
-        if !self.prefers_zero_copy(ring, &batch) {
-            match system_calls::send(&self.socket, &batch) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                result => return Some((batch, result)),
+        match system_calls::send(&self.socket, &batch) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                self.send(ring, batch);
+                None
             }
+            result => Some((batch, result)),
         }
-        self.send(ring, batch);
-        None
-    }
-
-    fn prefers_zero_copy(&self, ring: &Ring, batch: &SendBatch) -> bool {
-        ring.features().zero_copy && !self.copies && batch.can_be_shared() && has_bytes(batch, ZERO_COPY_MIN)
     }
 
     /// Starts a send operation.
     pub(super) fn send(&mut self, ring: &mut Ring, batch: SendBatch) {
         debug_assert!(self.sending.is_none(), "a send is already in flight");
-        let zero_copy = self.prefers_zero_copy(ring, &batch);
         let socket = Arc::clone(&self.socket);
-        self.sending = Some(ring.start(self.token.0, Work::Send { socket, batch, zero_copy }));
+        self.sending = Some(ring.start(self.token.0, Work::Send { socket, batch }));
     }
 
     /// Handles the completion of a send. Returns `None` if it is stale or the send was restarted.
@@ -552,11 +538,11 @@ impl Failures {
 }
 
 /// Returns whether an error says nothing about the connection: the operation was cancelled or interrupted,
-/// memory ran out, or the socket does not support zero copy, in which case the retry copies.
+/// or memory ran out.
 pub(super) fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
-        Some(libc::ECANCELED | libc::EINTR | libc::EAGAIN | libc::ENOBUFS | libc::ENOMEM | libc::EOPNOTSUPP)
+        Some(libc::ECANCELED | libc::EINTR | libc::EAGAIN | libc::ENOBUFS | libc::ENOMEM)
     )
 }
 

@@ -59,8 +59,6 @@ pub(crate) enum Completion {
     Ended { owner: u64, id: OperationId, work: Work, result: io::Result<u32>, more_to_receive: bool },
     /// An accept finished.
     Accepted { owner: u64, id: OperationId, connection: io::Result<OwnedFd> },
-    /// The kernel released the buffers of a zero-copy send. `copied` says whether it copied them after all.
-    Released { owner: u64, copied: bool },
     /// [`RingAddress::wake`] was called.
     Woken,
 }
@@ -251,8 +249,8 @@ impl Ring {
         loop {
             while let Some(entry) = self.unsubmitted.pop_front() {
                 // SAFETY: the entry points only into its `InFlight` and the buffers that this owns. They stay
-                // allocated and in place until the operation's last completion (`finish`), or are leaked
-                // (`drop`).
+                // allocated and in place until the operation's last completion (`finish`), or for as long as
+                // the kernel can use them (`release_sockets`).
                 let pushed = unsafe { self.io_uring.submission().push(&entry) };
                 if pushed.is_err() {
                     self.unsubmitted.push_front(entry);
@@ -403,14 +401,9 @@ impl Ring {
         let operation = self.operation(id)?;
         let more = cqueue::more(flags);
         // SAFETY: the slot holds a live allocation to which no other reference exists. If the operation
-        // continues (`more`), it is a multishot poll, which uses no memory, or a zero-copy send. For that,
-        // the kernel reads only the bytes that `held` keeps alive, and the code below does not touch them.
+        // continues (`more`), it is a multishot poll, which uses no memory.
         let in_flight = unsafe { &mut *operation.as_ptr() };
         let owner = in_flight.owner;
-        if cqueue::notif(flags) {
-            self.finish(id);
-            return Some(Completion::Released { owner, copied: setup::was_copied(result) });
-        }
         let result = u32::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
         let more_to_receive = cqueue::sock_nonempty(flags);
         let work = match &mut in_flight.work {
@@ -433,7 +426,6 @@ impl Ring {
                 }
                 return Some(Completion::Woken);
             }
-            Work::Send { .. } if more => std::mem::take(&mut in_flight.work),
             Work::ReceiveProvided { .. } => self.finish_provided(id, &result, flags),
             _ => self.finish(id),
         };
@@ -470,10 +462,10 @@ impl Ring {
         }
     }
 
-    /// Releases the sockets of the in-flight operations and leaks their buffers.
+    /// Releases the sockets of the in-flight operations, and leaks their receive buffers.
     ///
     /// This is for a ring that is dropped on a thread that may not submit, and so cannot wait for
-    /// cancellations. The buffers must never be freed: while the ring closes, kernels before late 2025 can
+    /// cancellations. Those buffers must never be freed: while the ring closes, kernels before late 2025 can
     /// still run a newly ready operation on the thread that submitted it.
     fn release_sockets(&mut self) {
         for index in 0..self.slots.len() {
@@ -482,7 +474,7 @@ impl Ring {
             let index = u32::try_from(index).expect("slot indices fit in u32");
             let id = OperationId { index, generation: slot.generation };
             // SAFETY: the slot holds a live allocation to which no other reference exists. The call changes
-            // only `work`, which the kernel does not read, and it leaks the buffers instead of freeing them.
+            // only `work`, which the kernel does not read, and it frees no buffer that the kernel may still use.
             let has_memory = unsafe { (*operation.as_ptr()).release_socket() };
             if !has_memory {
                 self.finish(id);

@@ -1,16 +1,15 @@
 //! The operations of a ring: their resources, their submission entries, and fault injection for tests.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::ptr;
 use std::sync::Arc;
+use std::{io, ptr};
 
-use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
 use socket2::SockAddr;
 
 use super::buffer_ring;
-use super::setup::{POLL_FIRST, REPORT_USAGE};
+use super::setup::POLL_FIRST;
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
 
 /// The heap-allocated state of one in-flight operation. The memory that its submission entry points to is
@@ -22,9 +21,6 @@ pub(super) struct InFlight {
     header: libc::msghdr,
     slices: Vec<libc::iovec>,
     address: Option<SockAddr>,
-    /// Keeps the data of a zero-copy send alive. The kernel needs it until its notification, after the send
-    /// completes.
-    held: Vec<Bytes>,
 }
 
 impl Default for Box<InFlight> {
@@ -36,7 +32,6 @@ impl Default for Box<InFlight> {
             header: unsafe { std::mem::zeroed() },
             slices: Vec::new(),
             address: None,
-            held: Vec::new(),
         })
     }
 }
@@ -100,11 +95,8 @@ impl InFlight {
                 let events = bits(libc::POLLIN.into()) | bits(libc::POLLRDHUP.into());
                 opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), events).build()
             }
-            Work::Send { socket, batch, zero_copy } => {
+            Work::Send { socket, batch } => {
                 let socket = types::Fd(socket.as_raw_fd());
-                if *zero_copy {
-                    self.held = batch.share(SLICES_MAX);
-                }
                 let mut left = at_most.min(SEND_MAX);
                 for bytes in batch.iter().take(SLICES_MAX) {
                     let len = bytes.len().min(left);
@@ -114,14 +106,8 @@ impl InFlight {
                         self.slices.push(libc::iovec { iov_base, iov_len: len });
                     }
                 }
-                let zero_copy = *zero_copy;
                 self.point_to_slices();
-                let (header, flags) = (&raw const self.header, bits(libc::MSG_NOSIGNAL));
-                if zero_copy {
-                    opcode::SendMsgZc::new(socket, header).flags(flags).ioprio(REPORT_USAGE).build()
-                } else {
-                    opcode::SendMsg::new(socket, header).flags(flags).build()
-                }
+                opcode::SendMsg::new(socket, &raw const self.header).flags(bits(libc::MSG_NOSIGNAL)).build()
             }
             Work::Wakeable { event } => {
                 let events = bits(libc::POLLIN.into());
@@ -151,17 +137,22 @@ impl InFlight {
         }
     }
 
-    /// Drops the socket of a receive or send, and leaks its buffer because the kernel may still use it.
-    /// Returns whether the operation has such memory, in which case it must never be finished.
+    /// Drops the socket of a receive or send. A receive leaks its buffer, because the kernel may still fill it.
+    /// Returns whether the kernel may still use memory of the operation, in which case it must never be finished.
     pub(super) fn release_socket(&mut self) -> bool {
         match std::mem::take(&mut self.work) {
-            Work::Send { batch, .. } => std::mem::forget(batch),
+            // The batch holds the embedder's bodies, which must not leak. TCP copies data only while it holds the
+            // socket's lock and the write side is open, so it reads no more of the batch after this shutdown.
+            Work::Send { socket, batch } => match socket.shutdown(Shutdown::Write) {
+                Err(error) if error.kind() != io::ErrorKind::NotConnected => std::mem::forget(batch),
+                _ => drop(batch),
+            },
             Work::Receive { memory, .. } => std::mem::forget(memory),
             // The ring keeps its provided blocks as long as this operation counts as in flight.
             Work::ReceiveProvided { .. } => {}
             other => {
                 self.work = other;
-                return !self.held.is_empty();
+                return false;
             }
         }
         true
@@ -171,7 +162,6 @@ impl InFlight {
     pub(super) fn clear(&mut self) -> Work {
         self.header.msg_iov = ptr::null_mut();
         self.slices.clear();
-        self.held.clear();
         self.address = None;
         std::mem::take(&mut self.work)
     }
@@ -210,11 +200,10 @@ pub(crate) enum Work {
     AwaitReadable {
         socket: Arc<TcpStream>,
     },
-    /// Sends from the front of `batch`. `zero_copy` asks the kernel not to copy the data.
+    /// Sends from the front of `batch`.
     Send {
         socket: Arc<TcpStream>,
         batch: SendBatch,
-        zero_copy: bool,
     },
     /// A multishot poll on the eventfd with which other threads wake the ring.
     Wakeable {

@@ -15,14 +15,6 @@ const COMPLETIONS: u32 = 4096;
 /// `IORING_RECVSEND_POLL_FIRST`. Linux 5.19.
 pub(super) const POLL_FIRST: u16 = 1;
 
-/// `IORING_SEND_ZC_REPORT_USAGE`. Linux 6.2.
-pub(super) const REPORT_USAGE: u16 = 8;
-
-/// Returns whether a notification's result has `IORING_NOTIF_USAGE_ZC_COPIED`, which is the sign bit.
-pub(super) fn was_copied(result: i32) -> bool {
-    result < 0
-}
-
 /// The optional `io_uring` features that a ring uses.
 #[expect(clippy::struct_excessive_bools, reason = "the features are independent")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,10 +23,6 @@ pub(crate) struct Features {
     pub(crate) single_issuer: bool,
     /// Any thread can post a message to the ring. Linux 6.13.
     pub(crate) messages: bool,
-    /// Zero-copy sends that report whether the data was copied. Linux 6.2.
-    pub(crate) zero_copy: bool,
-    /// Use zero-copy sends on loopback too, where the kernel copies anyway. For tests.
-    pub(crate) zero_copy_to_itself: bool,
     /// A buffer ring from which the kernel picks a block when data arrives. Linux 5.19, but some sandboxes
     /// forbid it.
     pub(crate) provided_blocks: bool,
@@ -42,13 +30,7 @@ pub(crate) struct Features {
 
 impl Features {
     /// The features of Linux 5.19, the oldest supported kernel.
-    pub(crate) const OLDEST: Self = Self {
-        single_issuer: false,
-        messages: false,
-        zero_copy: false,
-        zero_copy_to_itself: false,
-        provided_blocks: true,
-    };
+    pub(crate) const OLDEST: Self = Self { single_issuer: false, messages: false, provided_blocks: true };
 
     /// Detects the features of the running kernel.
     ///
@@ -88,10 +70,6 @@ impl Features {
         if !needed.iter().all(|&code| probe.is_supported(code)) || features.contains(&false) {
             return Err(too_old(io::Error::from_raw_os_error(libc::EINVAL)));
         }
-        // Usage reporting came one release after zero-copy sends and cannot be probed. `ReadMulti` is newer
-        // still, so its presence implies it.
-        let zero_copy =
-            probe.is_supported(opcode::SendMsgZc::CODE) && probe.is_supported(opcode::ReadMulti::CODE);
         let messages = single_issuer && has_messages(&ring);
         let provided_blocks = ProvidedBlocks::register(&ring).is_ok_and(|provided| {
             // Close the ring before freeing the memory that is registered with it.
@@ -99,7 +77,7 @@ impl Features {
             drop(provided);
             true
         });
-        Ok(Self { single_issuer, messages, zero_copy, provided_blocks, ..Self::OLDEST })
+        Ok(Self { single_issuer, messages, provided_blocks })
     }
 }
 

@@ -78,6 +78,7 @@ fn io_uring_variants() -> Vec<(&'static str, Variant)> {
         ("io_uring", || IoUringDriver::new(Duration::ZERO).map(boxed)),
         ("io_uring, spinning", || IoUringDriver::new(SPIN).map(boxed)),
         ("io_uring, oldest", || IoUringDriver::as_on_the_oldest_kernel().map(boxed)),
+        ("io_uring, before 6.15", || IoUringDriver::as_before_linux_6_15().map(boxed)),
         ("io_uring, no blocks provided", || IoUringDriver::without_provided_blocks().map(boxed)),
         ("io_uring, faults 1", || IoUringDriver::with_faults(1).map(boxed)),
         ("io_uring, faults 2", || IoUringDriver::with_faults(0x5EED_0F00).map(boxed)),

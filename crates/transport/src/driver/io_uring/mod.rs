@@ -12,6 +12,8 @@
 //! outer event loop.
 
 mod socket;
+#[cfg(test)]
+mod tests;
 mod wakeup;
 
 use std::collections::VecDeque;
@@ -126,8 +128,17 @@ impl IoUringDriver {
     /// See [`IoUringDriver::new`].
     #[doc(hidden)]
     pub fn with_faults(seed: u64) -> io::Result<Self> {
-        let features = Features::find()?;
+        let mut features = Features::find()?;
+        // Half of all seeds test the way in which a ring sleeps on older kernels.
+        if seed.count_ones().is_multiple_of(2) {
+            features = features.with_iowait();
+        }
         Self::with_features(features, Duration::ZERO, Some(Faults::new(seed)))
+    }
+
+    #[cfg(test)]
+    pub(super) fn as_before_linux_6_15() -> io::Result<Self> {
+        Self::with_features(Features::find()?.with_iowait(), Duration::ZERO, None)
     }
 
     fn with_features(features: Features, busy_poll: Duration, faults: Option<Faults>) -> io::Result<Self> {
@@ -266,7 +277,7 @@ impl IoUringDriver {
         let found = busy_poll.spin(began, timeout, || self.try_active(arrived) || self.ring.has_work());
         if !found {
             self.stop_polling();
-            self.ring.enter(timeout.map_or(Wait::Forever, Wait::For))?;
+            self.ring.sleep(timeout)?;
         } else if self.ring.has_work() {
             self.ring.enter(Wait::No)?;
         }
@@ -596,7 +607,7 @@ impl Driver for IoUringDriver {
         } else if !self.busy_poll.is_off() {
             return self.spin_then_wait(timeout, arrived);
         }
-        self.ring.enter(timeout.map_or(Wait::Forever, Wait::For))?;
+        self.ring.sleep(timeout)?;
         self.handle_completions(arrived);
         Ok(())
     }

@@ -6,6 +6,7 @@
 
 mod address;
 mod buffer_ring;
+mod idle;
 mod operation;
 mod setup;
 
@@ -17,11 +18,12 @@ use std::ptr::NonNull;
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
-use io_uring::{IoUring, cqueue, opcode, squeue, types};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
 use crate::memory::SpareBlocks;
 use address::WOKEN;
 use buffer_ring::ProvidedBlocks;
+use idle::{Load, PollSet, RING_WAIT_MAX};
 use operation::InFlight;
 
 pub(crate) use address::RingAddress;
@@ -94,6 +96,9 @@ pub(crate) struct Ring {
     want_blocks: usize,
     /// Scratch space for raw completion entries.
     taken: Vec<(u64, i32, u32)>,
+    /// Only used without [`Features::no_iowait`], as is `poll_set`.
+    load: Load,
+    poll_set: PollSet,
     closing: bool,
     faults: Option<Faults>,
 }
@@ -136,6 +141,8 @@ impl Ring {
             blocks: SpareBlocks::default(),
             want_blocks: 0,
             taken: Vec::new(),
+            load: Load::default(),
+            poll_set: PollSet::default(),
             closing: false,
             faults,
         })
@@ -261,9 +268,9 @@ impl Ring {
             let is_done = match wait {
                 Wait::For(time) if !full => {
                     let time = types::Timespec::from(time.min(WAIT_MAX));
-                    self.io_uring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&time))
+                    self.submit_and_wait(&types::SubmitArgs::new().timespec(&time))
                 }
-                Wait::Forever if !full => self.io_uring.submitter().submit_and_wait(1),
+                Wait::Forever if !full => self.submit_and_wait(&types::SubmitArgs::new()),
                 _ => self.io_uring.submitter().submit(),
             };
             match is_done {
@@ -278,6 +285,53 @@ impl Ring {
                 }
             }
         }
+    }
+
+    fn submit_and_wait(&self, arguments: &types::SubmitArgs<'_, '_>) -> io::Result<usize> {
+        let flags = if self.features.no_iowait { EnterFlags::NO_IOWAIT } else { EnterFlags::empty() };
+        self.io_uring.submitter().submit_with_args_and_flags(1, arguments, flags)
+    }
+
+    /// Like [`Ring::enter`], for a wait that may be long. The kernel counts the thread as idle, not as in iowait.
+    ///
+    /// # Errors
+    ///
+    /// See [`Ring::enter`].
+    pub(crate) fn sleep(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        if self.features.no_iowait {
+            return self.enter(timeout.map_or(Wait::Forever, Wait::For));
+        }
+        // The module `idle` explains these steps.
+        let began = Instant::now();
+        let timeout = timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX);
+        let in_ring = Wait::For(timeout.min(RING_WAIT_MAX));
+        self.enter(if self.load.is_busy() { in_ring } else { Wait::No })?;
+        if !self.has_completions() {
+            let remaining = timeout.saturating_sub(began.elapsed());
+            if self.has_work() || self.wait_for_readiness(remaining) {
+                self.enter(in_ring)?;
+            }
+        }
+        let completed_after = self.has_completions().then(|| began.elapsed());
+        self.load.record(completed_after);
+        Ok(())
+    }
+
+    fn has_completions(&mut self) -> bool {
+        !self.completed.is_empty() || !self.io_uring.completion().is_empty()
+    }
+
+    /// Waits outside the ring until an operation may be able to complete. Returns `false` after a timeout or a signal.
+    fn wait_for_readiness(&mut self, timeout: Duration) -> bool {
+        if !self.features.single_issuer {
+            // The kernel completes operations without being entered, which makes the ring readable.
+            return self.poll_set.wait([(self.io_uring.as_raw_fd(), libc::POLLIN)], timeout);
+        }
+        let operations = self.slots.iter().filter_map(|slot| slot.operation);
+        // SAFETY: each slot holds a live allocation to which no other reference exists. The kernel does not write
+        // to the field `work`, and `readiness` reads none of its buffers.
+        let awaited = operations.filter_map(|operation| unsafe { (*operation.as_ptr()).work.readiness() });
+        self.poll_set.wait(awaited, timeout)
     }
 
     /// Registers an eventfd that the kernel signals whenever the ring has work.

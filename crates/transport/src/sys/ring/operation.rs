@@ -1,7 +1,7 @@
 //! The operations of a ring: their resources, their submission entries, and fault injection for tests.
 
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::{io, ptr};
 
@@ -212,6 +212,21 @@ pub(crate) enum Work {
 }
 
 impl Work {
+    /// Returns the descriptor that the operation waits for, and the `poll` events that let it proceed.
+    pub(super) fn readiness(&self) -> Option<(RawFd, libc::c_short)> {
+        match self {
+            Self::None => None,
+            Self::Accept { listener } => Some((listener.as_raw_fd(), libc::POLLIN)),
+            Self::Wakeable { event } => Some((event.as_raw_fd(), libc::POLLIN)),
+            Self::Receive { socket, .. }
+            | Self::ReceiveProvided { socket, .. }
+            | Self::AwaitReadable { socket } => Some((socket.as_raw_fd(), libc::POLLIN)),
+            Self::Connect { socket, .. } | Self::Send { socket, .. } => {
+                Some((socket.as_raw_fd(), libc::POLLOUT))
+            }
+        }
+    }
+
     /// Returns the buffer of a receive.
     pub(crate) fn into_memory(self) -> Option<ReceiveMemory> {
         match self {

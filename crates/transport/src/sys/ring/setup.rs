@@ -21,8 +21,11 @@ pub(super) const POLL_FIRST: u16 = 1;
 pub(crate) struct Features {
     /// Only one thread submits, and completion work is deferred until it enters the kernel. Linux 6.1.
     pub(crate) single_issuer: bool,
-    /// Any thread can post a message to the ring. Linux 6.13.
+    /// Any thread can post a message to the ring. Linux 6.13, but only used with `no_iowait`, because a message
+    /// does not end a sleep outside the ring.
     pub(crate) messages: bool,
+    /// A wait in the ring can be exempt from iowait accounting. Linux 6.15.
+    pub(crate) no_iowait: bool,
     /// A buffer ring from which the kernel picks a block when data arrives. Linux 5.19, but some sandboxes
     /// forbid it.
     pub(crate) provided_blocks: bool,
@@ -30,7 +33,13 @@ pub(crate) struct Features {
 
 impl Features {
     /// The features of Linux 5.19, the oldest supported kernel.
-    pub(crate) const OLDEST: Self = Self { single_issuer: false, messages: false, provided_blocks: true };
+    pub(crate) const OLDEST: Self =
+        Self { single_issuer: false, messages: false, no_iowait: false, provided_blocks: true };
+
+    /// Returns these features as they would be before Linux 6.15, for tests.
+    pub(crate) fn with_iowait(self) -> Self {
+        Self { messages: false, no_iowait: false, ..self }
+    }
 
     /// Detects the features of the running kernel.
     ///
@@ -70,14 +79,15 @@ impl Features {
         if !needed.iter().all(|&code| probe.is_supported(code)) || features.contains(&false) {
             return Err(too_old(io::Error::from_raw_os_error(libc::EINVAL)));
         }
-        let messages = single_issuer && has_messages(&ring);
+        let no_iowait = parameters.is_feature_no_iowait();
+        let messages = single_issuer && no_iowait && has_messages(&ring);
         let provided_blocks = ProvidedBlocks::register(&ring).is_ok_and(|provided| {
             // Close the ring before freeing the memory that is registered with it.
             drop(ring);
             drop(provided);
             true
         });
-        Ok(Self { single_issuer, messages, provided_blocks })
+        Ok(Self { single_issuer, messages, no_iowait, provided_blocks })
     }
 }
 

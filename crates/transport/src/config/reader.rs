@@ -427,6 +427,10 @@ impl<'a> Entry<'a> {
         matches!(self.value.get_ref(), DeValue::String(text) if text.trim().eq_ignore_ascii_case(keyword))
     }
 
+    pub(super) fn is_empty_string(&self) -> bool {
+        matches!(self.value.get_ref(), DeValue::String(text) if text.is_empty())
+    }
+
     pub(super) fn is_empty_list(&self) -> bool {
         matches!(self.value.get_ref(), DeValue::Array(values) if values.is_empty())
     }

@@ -101,8 +101,11 @@ const PATH_HINT: &str = "must be a path without control characters";
 
 /// Reads the secret settings from `[cluster.auth]` and the environment. An invalid value is reported and
 /// treated as absent.
+///
+/// Unless a secret `is_required`, an empty source counts as absent, because that is how many servers write "unset".
 pub(super) fn read(
     auth: &Table<'_>,
+    is_required: bool,
     config_file: Option<&ConfigFile<'_>>,
     sources: &dyn Sources,
 ) -> SecretsDraft {
@@ -110,13 +113,16 @@ pub(super) fn read(
     if let Some(config_file) = config_file {
         check_config_file(auth, config_file, sources, &remarks);
     }
+    let is_set = |entry: &Entry<'_>| is_required || !entry.is_empty_string();
+    let variable = sources.environment(SECRET_VARIABLE).filter(|bytes| is_required || !bytes.is_empty());
     let path = |key, hint| {
         // Unlike other keys, a source of the secret is never overridden.
-        if let (Some(variable), Some(written)) = (auth.variable_entry(key), auth.entry_without_override(key))
+        if let Some(variable) = auth.variable_entry(key)
+            && let Some(written) = auth.entry_without_override(key).filter(is_set)
         {
             written.report(second_source(&format!("the {}", variable.key())), SECOND_SOURCE_HINT);
         }
-        Some(PathBuf::from(auth.entry(key)?.string(hint)?))
+        Some(PathBuf::from(auth.entry(key).filter(is_set)?.string(hint)?))
     };
     let list = |key, hint: &str| auth.entry(key).and_then(|entry| entry.list(hint)).unwrap_or_default();
     let secrets = list("accept_secrets", "must be an array of secrets");
@@ -126,9 +132,12 @@ pub(super) fn read(
     let accept_secrets = secrets.iter().map(accepted).collect();
     let files = list("accept_secret_files", "must be an array of paths");
     SecretsDraft {
-        shared_secret: auth.entry("shared_secret").and_then(|entry| read_secret(&entry, &remarks)),
+        shared_secret: auth
+            .entry("shared_secret")
+            .filter(is_set)
+            .and_then(|entry| read_secret(&entry, &remarks)),
         shared_secret_file: path("shared_secret_file", FILE_HINT),
-        variable: sources.environment(SECRET_VARIABLE).and_then(|bytes| read_variable(auth, bytes, &remarks)),
+        variable: variable.and_then(|bytes| read_variable(auth, bytes, &remarks)),
         pairwise: path("pairwise", PAIR_FILE_HINT),
         accept_secrets,
         accept_secret_files: files.iter().map(|entry| entry.string(FILE_HINT).map(PathBuf::from)).collect(),
@@ -145,7 +154,7 @@ fn check_config_file(
 ) {
     let &ConfigFile { path, access: Some(access) } = config_file else { return };
     let mut inline = ["shared_secret", "accept_secrets"].into_iter().filter_map(|key| auth.entry(key));
-    if inline.all(|entry| entry.is_empty_list()) {
+    if inline.all(|entry| entry.is_empty_list() || entry.is_empty_string()) {
         // A file without a secret may be public, but it still decides who can connect.
         if access.is_world_writable() {
             remarks.borrow_mut().push(SecretRemark::OpenConfiguration { file: path.to_owned() });

@@ -408,3 +408,25 @@ fn a_secret_with_leftovers_from_copying_raises_a_warning_and_keeps_its_bytes() {
         assert_eq!(config.changed(&plain), ["cluster.auth secrets"]);
     }
 }
+
+#[test]
+fn an_empty_secret_counts_as_unset_only_while_authentication_is_disabled() {
+    let sources = [
+        ("shared_secret = ''", Fake::default()),
+        ("shared_secret_file = ''", Fake::default()),
+        ("pairwise = ''", Fake::default()),
+        ("", Fake::default().variable(b"")),
+        ("shared_secret = ''", Fake::default().variable(b"")),
+    ];
+    for (setting, fake) in sources {
+        let parse = |enabled| fake.parse(&text("", &format!("{enabled}\n{setting}"), "", ""));
+        let config = parse("enabled = false").unwrap();
+        assert!(config.auth.keys.is_none(), "{setting}");
+        assert_eq!(config.auth.secret_remarks, [], "{setting}");
+        for enabled in ["", "enabled = true", "enabled = false\nmigrating = true"] {
+            assert!(parse(enabled).is_err(), "{enabled} {setting}");
+        }
+    }
+    let short = text("", "enabled = false\nshared_secret = 'short'", "", "");
+    assert!(Fake::default().parse(&short).is_err());
+}

@@ -179,10 +179,10 @@ impl Admission {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let inside_tls = is_tls(&binding);
-        let Self { acceptor, endpoint, address, deadline, slot } = &self;
+        let Self { acceptor, endpoint, address, slot, .. } = &self;
         // K-2: only roster addresses may influence which version 1 key is tried next.
         let is_known = acceptor.lock().gate.knows(*address);
-        let handshake = InboundHandshake { deadline: *deadline, keys: is_known.then_some(&acceptor.keys) };
+        let handshake = InboundHandshake { slot: slot.as_ref(), keys: is_known.then_some(&acceptor.keys) };
         let availability = || match slot {
             Some(slot) => acceptor.lock().gate.availability(slot, Instant::now().into_std()),
             None => Availability::Open,

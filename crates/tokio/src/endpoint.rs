@@ -47,6 +47,7 @@ impl StreamEndpoint {
     }
 
     /// Creates the endpoint of `replica` from `config`, including its optional and required link features.
+    /// Logs the configuration's warnings, as [`Config::endpoint`] does.
     ///
     /// `release` is the embedder's software release; if given, it overrides [`Config::release`].
     /// `incarnation` is the [random number](replink_transport::incarnation) that this process drew at start.

@@ -9,6 +9,7 @@ use replink_transport::exchange::{
     AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, VersionOneKeys, Want,
 };
 use replink_transport::fresh;
+use replink_transport::gate::Slot;
 use replink_transport::handshake::{Authenticated, Availability, ChannelBinding, DialTarget};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
@@ -154,8 +155,9 @@ where
 /// Runs the handshake as the acceptor over `stream`. The handshake timeout bounds the whole call. A rejected
 /// peer is sent the reason before this returns.
 ///
-/// For connections from an untrusted network, use an [`Acceptor`](crate::Acceptor), which limits the
-/// resources that unauthenticated clients can use.
+/// A stream has no address, so this applies neither `cluster.auth.allow` nor the limits on unauthenticated
+/// connections. It logs a warning if the configuration sets one of them. For connections from an untrusted network,
+/// use an [`Acceptor`](crate::Acceptor).
 ///
 /// The caller decides which lanes are valid. A link on lane 65535
 /// ([`PROBE_LANE`](replink_transport::mesh::PROBE_LANE)) is a probe: it only expects a reply to its ping, and
@@ -193,14 +195,15 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let inside_tls = is_tls(&binding);
-    let handshake = InboundHandshake { deadline: deadline(endpoint), keys: None };
+    let handshake = InboundHandshake { slot: None, keys: None };
     let link = handshake.answer(endpoint, stream, binding, || Availability::Open).await?;
     Ok(FramedLink::opened(link, endpoint, inside_tls))
 }
 
 /// The per-connection settings of an inbound handshake.
 pub(crate) struct InboundHandshake<'a> {
-    pub(crate) deadline: Instant,
+    /// `None` unless an `Acceptor` has admitted the connection.
+    pub(crate) slot: Option<&'a Slot>,
     /// Tracks which key to try next for version 1 peers. `None` unless the connection comes from a roster
     /// address.
     pub(crate) keys: Option<&'a Arc<VersionOneKeys>>,
@@ -217,7 +220,10 @@ impl InboundHandshake<'_> {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let mut accepting = Accepting::new(stream, &endpoint.endpoint, binding, self.deadline.into_std());
+        let mut accepting = match self.slot {
+            Some(slot) => Accepting::admitted(stream, &endpoint.endpoint, binding, slot),
+            None => Accepting::new(stream, &endpoint.endpoint, binding, deadline(endpoint).into_std()),
+        };
         if let Some(keys) = self.keys {
             accepting = accepting.trying_keys(keys);
         }

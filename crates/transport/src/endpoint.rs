@@ -13,6 +13,8 @@ use replink_handshake::{
 use thiserror::Error;
 
 use crate::debug::debug_as_display;
+#[cfg(feature = "config")]
+use crate::gate::EndpointGate;
 use crate::{OutboundLimits, SocketOptions};
 
 /// The identity and link policy of one replica, from which an [`Endpoint`] is built.
@@ -107,6 +109,9 @@ pub struct Endpoint {
     migrating: bool,
     source: Option<IpAddr>,
     socket_options: SocketOptions,
+    /// Set if the endpoint comes from `Config::endpoint`.
+    #[cfg(feature = "config")]
+    gate: Option<Arc<EndpointGate>>,
 }
 
 /// The two handshake roles of an endpoint that has keys.
@@ -191,7 +196,28 @@ impl Endpoint {
             ),
         });
         let learned = Roster::default();
-        Ok(Self { local, roster, learned, keyed, outbound_limits: limits, migrating, source, socket_options })
+        Ok(Self {
+            local,
+            roster,
+            learned,
+            keyed,
+            outbound_limits: limits,
+            migrating,
+            source,
+            socket_options,
+            #[cfg(feature = "config")]
+            gate: None,
+        })
+    }
+
+    #[cfg(feature = "config")]
+    pub(crate) fn with_gate(self, gate: EndpointGate) -> Self {
+        Self { gate: Some(Arc::new(gate)), ..self }
+    }
+
+    #[cfg(feature = "config")]
+    pub(crate) fn gate(&self) -> Option<&EndpointGate> {
+        self.gate.as_deref()
     }
 
     /// Makes the endpoint answer introductions (I-1), and accept links from the `learned` members.

@@ -71,7 +71,7 @@ async fn run_acceptor(
     gate: &RefCell<Gate>,
     slot: &Slot,
 ) -> Result<Authenticated<TcpStream>, Failure> {
-    let mut accepting = Accepting::new(stream, endpoint, ChannelBinding::None, slot.deadline());
+    let mut accepting = Accepting::admitted(stream, endpoint, ChannelBinding::None, slot);
     drive(&mut accepting).await;
     if matches!(accepting.want(), Want::Answer) {
         // Without random bytes there can be no answer, and `finish` reports a failure.

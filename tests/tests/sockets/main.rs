@@ -10,3 +10,4 @@ mod hand_off;
 mod hand_off_attacks;
 mod mismatched_settings;
 mod protection;
+mod safeguards;

@@ -51,6 +51,8 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
 
 /// Runs the checks that a starting replica runs. The incarnation does not affect them.
 fn check_start(config: &Config, replica: Option<ReplicaId>) -> Result<(), String> {
+    // An endpoint logs the warnings that the report has too.
+    let _silence = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
     match replica {
         _ if is_for_joiner(config, replica) => {
             Joiner::endpoint_of(config, 1).map(drop).map_err(|error| error.to_string())

@@ -5,6 +5,7 @@ mod cluster;
 mod deadlines;
 mod framed_link;
 mod messenger;
+mod safeguards;
 mod shard;
 mod streams;
 mod support;

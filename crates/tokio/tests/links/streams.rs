@@ -235,9 +235,9 @@ fn weaker_link_than_configured_fails_or_warns() {
             (off, "sealed = \"required\"\n", None, 0),
             ("", "forward_secrecy = \"off\"\n", Some(true), 1),
         ] {
+            let (dialer, acceptor) = (endpoint(0, AUTH, ours), endpoint(ACCEPTOR, AUTH, theirs));
             let logged = Warnings::default();
             let guard = tracing::subscriber::set_default(logged.clone());
-            let (dialer, acceptor) = (endpoint(0, AUTH, ours), endpoint(ACCEPTOR, AUTH, theirs));
             let (dialed, accepted) = outcome(&dialer, &acceptor).await;
             drop(guard);
             let logged = logged.all();

@@ -101,6 +101,10 @@ fn finish_dial(
 
 /// Runs the acceptor's side of the handshake on an accepted connection, before `deadline`.
 ///
+/// An endpoint from `Config::endpoint` also applies the limits of `[cluster.auth]`. A connection is closed unread if
+/// it is outside `allow`, or if the concurrent calls exceed `max_pending` or `max_pending_per_address`. The handshake
+/// ends after `handshake_timeout`, even if `deadline` is later.
+///
 /// The caller decides which lanes are valid. A link on [`PROBE_LANE`](crate::mesh::PROBE_LANE) is a probe:
 /// answer its ping, and do not let it replace another link.
 ///
@@ -113,8 +117,7 @@ pub fn accept(
     availability: Availability,
     deadline: Instant,
 ) -> Result<Authenticated<Link>, AcceptFailure> {
-    prepare(&link, endpoint)?;
-    run_acceptor(endpoint, Accepting::new(link, endpoint, ChannelBinding::None, deadline), availability)
+    admit_and_accept(link, endpoint, availability, None, deadline)
 }
 
 /// Like [`accept`], but supports key rotation with version 1 peers. Use it for connections from roster
@@ -133,16 +136,43 @@ pub fn accept_trying_keys(
     keys: &Arc<VersionOneKeys>,
     deadline: Instant,
 ) -> Result<Authenticated<Link>, AcceptFailure> {
-    prepare(&link, endpoint)?;
-    let accepting = Accepting::new(link, endpoint, ChannelBinding::None, deadline).trying_keys(keys);
-    run_acceptor(endpoint, accepting, availability)
+    admit_and_accept(link, endpoint, availability, Some(keys), deadline)
+}
+
+/// Runs the handshake in a slot of the endpoint's gate, if it has one.
+fn admit_and_accept(
+    link: Link,
+    endpoint: &Endpoint,
+    availability: Availability,
+    keys: Option<&Arc<VersionOneKeys>>,
+    deadline: Instant,
+) -> Result<Authenticated<Link>, AcceptFailure> {
+    #[cfg(feature = "config")]
+    if let Some(gate) = endpoint.gate() {
+        let slot =
+            gate.lock().admit(link.peer_address().ip(), Instant::now()).map_err(AcceptFailure::Refused)?;
+        let result = run_acceptor(link, endpoint, availability, keys, deadline.min(slot.deadline()));
+        match &result {
+            Ok(link) => gate.lock().authenticated(slot, link, Instant::now()),
+            Err(_) => gate.lock().release(slot),
+        }
+        return result;
+    }
+    run_acceptor(link, endpoint, availability, keys, deadline)
 }
 
 fn run_acceptor(
+    link: Link,
     endpoint: &Endpoint,
-    mut accepting: Accepting<Link>,
     availability: Availability,
+    keys: Option<&Arc<VersionOneKeys>>,
+    deadline: Instant,
 ) -> Result<Authenticated<Link>, AcceptFailure> {
+    prepare(&link, endpoint)?;
+    let mut accepting = Accepting::begin(link, endpoint, ChannelBinding::None, deadline);
+    if let Some(keys) = keys {
+        accepting = accepting.trying_keys(keys);
+    }
     let mut timeouts = Timeouts::default();
     timeouts.drive(&mut accepting);
     if let Want::Answer = accepting.want() {

@@ -2,35 +2,35 @@
 //!
 //! One deadline covers the whole handshake, so a peer cannot prolong it by sending slowly. The handshake
 //! state lives on the stack: an unauthenticated client causes no allocation except for a 32-byte ephemeral
-//! secret.
+//! secret and its entry among the pending connections.
 //!
 //! A link that comes up with less protection than the endpoint offered is logged as a warning.
 //!
 //! The application must answer pings itself. A peer that gets no answer within its `heartbeat_timeout` closes
 //! the link.
 //!
-//! ```
-//! use std::net::TcpListener;
+#![cfg_attr(feature = "config", doc = "```")]
+#![cfg_attr(not(feature = "config"), doc = "```ignore")]
+//! use std::net::{SocketAddr, TcpListener};
 //! use std::thread;
-//! use std::time::{Duration, Instant};
+//! use std::time::Instant;
 //!
-//! use replink_transport::frame::{Command, GenericHeader, GoodbyeReason, ReplicaId};
-//! use replink_transport::handshake::{Availability, ControlMessage, DialTarget};
-//! use replink_transport::{Link, Received, blocking};
-//! # use replink_transport::{Endpoint, EndpointSettings, handshake as h, incarnation};
-//! # fn endpoint(replica: u8) -> Result<Endpoint, Box<dyn std::error::Error>> {
-//! #     let (app, replica) = (h::App::default(), ReplicaId(replica));
-//! #     let key = h::Key::derive(&app, &h::Secret::new(vec![7; 32])?);
-//! #     let ring = std::sync::Arc::new(h::KeyRing::new(key, []));
-//! #     let local = h::Local::new(app, h::cluster_id("orders"), replica).incarnation(incarnation()?);
-//! #     Ok(Endpoint::new(EndpointSettings::new(local, Some(ring), (0..3).map(ReplicaId).collect()))?)
-//! # }
+//! use replink_transport::codec::Received;
+//! use replink_transport::frame::GoodbyeReason;
+//! use replink_transport::handshake::{Availability, ControlMessage, DialTarget, Secret};
+//! use replink_transport::{Command, Config, GenericHeader, Link, ReplicaId, blocking, incarnation};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let (near, far) = (endpoint(0)?, endpoint(1)?); // from a `Config` or `EndpointSettings`
 //! let listener = TcpListener::bind("127.0.0.1:0")?;
 //! let address = listener.local_addr()?;
-//! let deadline = Instant::now() + Duration::from_secs(5);
+//! let config = Config::builder("orders") // or Config::load("cluster.toml")
+//!     .node(ReplicaId(0), SocketAddr::from(([127, 0, 0, 1], 7400)))
+//!     .node(ReplicaId(1), address)
+//!     .shared_secret(Secret::new(b"in production, use a random key file".to_vec())?)
+//!     .build()?;
+//! let near = config.endpoint(ReplicaId(0), None, incarnation()?)?;
+//! let far = config.endpoint(ReplicaId(1), None, incarnation()?)?;
+//! let deadline = Instant::now() + config.auth.handshake_timeout;
 //!
 //! let acceptor = thread::spawn(move || {
 //!     let link = Link::new(listener.accept().expect("a connection").0).expect("a link");
@@ -72,6 +72,9 @@ pub use receiver::{LinkEnd, Receiver};
 pub use sender::{SendFailure, Sender};
 
 /// Splits an authenticated link into a sender and a receiver, which may be used on different threads.
+///
+/// Each half has its own descriptor of the socket. On a sealed link, every write must go through the sender, which
+/// numbers the records. With `sealed = "off"`, any duplicate may write whole frames, if the writers take turns.
 ///
 /// # Errors
 ///

@@ -316,18 +316,11 @@ impl Config {
         keys.into_iter().filter(|&(_, differs)| differs).map(|(key, _)| key).collect()
     }
 
-    /// Creates the endpoint with which `replica` dials and accepts handshakes.
-    ///
-    /// `release`, if given, overrides [`Config::release`]. `incarnation` is the random number that identifies
-    /// this process.
-    ///
-    /// # Errors
-    ///
-    /// See [`UnusableConfig`].
-    pub fn endpoint(
+    /// Like [`Config::endpoint`], for a caller that has a gate of its own and logs the warnings itself.
+    pub(crate) fn bare_endpoint(
         &self,
         replica: ReplicaId,
-        release: impl Into<Option<u32>>,
+        release: Option<u32>,
         incarnation: u64,
     ) -> Result<Endpoint, UnusableConfig> {
         self.validate()?;
@@ -336,7 +329,7 @@ impl Config {
             return Err(UnusableConfig::NotOurPairSecrets { holder: pairwise.replica, replica });
         }
         let keys = auth.keys.clone().filter(|_| auth.enabled);
-        let release = release.into().unwrap_or(self.release);
+        let release = release.unwrap_or(self.release);
         let local =
             Local::new(auth.app.clone(), self.cluster, replica).release(release).incarnation(incarnation);
         let mut settings = EndpointSettings::new(local, keys, self.roster());
@@ -364,7 +357,7 @@ impl Config {
             unused,
             Role::Standby,
         )])?;
-        alone.endpoint(replica, None, incarnation)
+        alone.bare_endpoint(replica, None, incarnation)
     }
 
     /// Returns the effective number of lanes. Version 1 has only one (H-13), and disabling authentication

@@ -16,6 +16,7 @@ use replink_handshake::{
 use super::frames::{Cause, Incoming, Outgoing, write_then_read};
 use super::{AcceptFailure, Declined, Exchange, Leaving, Step, StreamError, Want};
 use crate::Endpoint;
+use crate::gate::Slot;
 
 /// The handshake on one accepted connection, under a single deadline. An unauthenticated peer costs one
 /// 256-byte buffer in each direction, and no allocation other than an ephemeral secret.
@@ -76,7 +77,30 @@ impl<L> Accepting<L> {
     /// Starts waiting for a Hello on `link`. The whole handshake must finish by `deadline`.
     ///
     /// An endpoint without authentication ([H-12](crate::protocol#h-12)) ignores `binding`.
+    ///
+    /// An exchange does not know its peer's address, so it cannot apply `allow` or the limits on pending
+    /// connections. If the endpoint's configuration sets one of them, the first call logs a warning. Use
+    /// [`Accepting::admitted`] then.
     pub fn new(link: L, endpoint: &Endpoint, binding: ChannelBinding, deadline: Instant) -> Self {
+        #[cfg(feature = "config")]
+        if let Some(gate) = endpoint.gate() {
+            gate.warn_if_bypassed(None);
+        }
+        Self::begin(link, endpoint, binding, deadline)
+    }
+
+    /// Like [`Accepting::new`], for a connection that a [`Gate`](crate::gate::Gate) has admitted to `slot`. The
+    /// whole handshake must finish by the slot's deadline.
+    pub fn admitted(link: L, endpoint: &Endpoint, binding: ChannelBinding, slot: &Slot) -> Self {
+        #[cfg(feature = "config")]
+        if let Some(gate) = endpoint.gate() {
+            gate.warn_if_bypassed(Some(slot));
+        }
+        Self::begin(link, endpoint, binding, slot.deadline())
+    }
+
+    /// Like [`Accepting::new`], for a caller that has applied the endpoint's own limits.
+    pub(crate) fn begin(link: L, endpoint: &Endpoint, binding: ChannelBinding, deadline: Instant) -> Self {
         let waiting = match endpoint.keyed() {
             Some(keyed) => Hello::Authenticated(keyed.acceptor.begin(link, binding)),
             None => Hello::Disabled(disabled::accept(link, endpoint.local(), endpoint.roster())),

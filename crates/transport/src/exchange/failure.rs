@@ -9,6 +9,7 @@ use replink_handshake::{DialError, PeerReject, Rejection, settings_of};
 use thiserror::Error;
 
 use crate::debug::debug_as_display;
+use crate::gate::Refused;
 
 /// The handshake frame that was being sent or received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -129,6 +130,9 @@ pub enum AcceptFailure {
     /// The operating system provided no random bytes.
     #[error(transparent)]
     Entropy(#[from] EntropyError),
+    /// The limits of `[cluster.auth]` do not admit the connection. Nothing was read or sent.
+    #[error(transparent)]
+    Refused(Refused),
 }
 
 debug_as_display!(AcceptFailure);

@@ -19,6 +19,8 @@
 //! quarters of the shared slots are in use, an unknown source (neither on the roster nor recently
 //! authenticated) that has a slot is rejected with `busy`.
 
+#[cfg(feature = "config")]
+mod endpoint;
 mod quota;
 mod terms;
 #[cfg(test)]
@@ -32,6 +34,8 @@ use replink_frame::Status;
 use replink_handshake::{Authenticated, Authentication, Availability};
 use thiserror::Error;
 
+#[cfg(feature = "config")]
+pub(crate) use self::endpoint::EndpointGate;
 pub(crate) use self::quota::Source;
 pub use self::quota::{KEPT_BACK_PER_ADDRESS, NETWORKS, PROVEN_FOR, PROVEN_MAX};
 use self::quota::{Networks, RecentPeers, Shares};

@@ -16,6 +16,7 @@ use super::{CommittedRoster, Member};
 use crate::config::{Address, Config};
 use crate::debug::debug_as_display;
 use crate::exchange::DialFailure;
+use crate::security::SecurityStatus;
 use crate::{Backoff, DURATION_MAX, Endpoint};
 
 /// The id in the Hello of a joiner that has none yet, and that it expects of a member that it does not know (I-2).
@@ -127,6 +128,9 @@ impl Joiner {
             return unusable(format!("the data has {} bytes, and the limit is {JOIN_DATA_MAX}", data.len()));
         }
         let endpoint = Self::endpoint_of(config, incarnation)?;
+        for warning in SecurityStatus::of(config, None).warnings() {
+            tracing::warn!("{warning}");
+        }
         let replica = member_id.unwrap_or(NO_ID);
         if endpoint.key_count(replica) == 0 {
             return unusable(match member_id {

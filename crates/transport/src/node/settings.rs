@@ -77,7 +77,7 @@ impl Settings {
         incarnation: u64,
         commands: CommandPolicy,
     ) -> Result<Self, UnusableConfig> {
-        let endpoint = config.endpoint(replica, release, incarnation)?;
+        let endpoint = config.bare_endpoint(replica, release, incarnation)?;
         let config = Config { release: release.unwrap_or(config.release), ..config };
         let mesh = config.mesh_settings(commands);
         Ok(Self {

@@ -1,5 +1,6 @@
 //! Finds settings that are valid but insecure or likely to keep replicas apart, and reports them as warnings.
 
+mod endpoint;
 mod warning;
 
 use std::net::{IpAddr, SocketAddr};
@@ -96,7 +97,6 @@ impl SecurityStatus {
     }
 
     /// Logs the warnings, so that operators see them even if the embedder never asks for them.
-    #[cfg(feature = "node")]
     pub(crate) fn log(&self, replica: ReplicaId) {
         for warning in &self.warnings {
             tracing::warn!(%replica, "{warning}");

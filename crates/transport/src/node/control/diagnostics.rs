@@ -342,6 +342,7 @@ impl Diagnostics {
                     tracing::warn!(%address, "connection did not authenticate: {error}");
                 }
             }
+            AcceptFailure::Refused(refused) => self.closed_unread(origin, address, refused, now),
             AcceptFailure::Entropy(error) => tracing::error!(%address, "connection closed: {error}"),
         }
     }

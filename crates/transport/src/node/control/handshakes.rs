@@ -235,7 +235,7 @@ impl<S: Socket> Handshakes<S> {
                 return Err(error);
             }
         };
-        let mut exchange = Accepting::new(socket, endpoint, ChannelBinding::None, slot.deadline());
+        let mut exchange = Accepting::admitted(socket, endpoint, ChannelBinding::None, &slot);
         if self.gate.knows(address.ip()) {
             exchange = exchange.trying_keys(&self.version_one_keys);
         }

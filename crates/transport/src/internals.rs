@@ -12,6 +12,10 @@ use replink_frame::{ClusterId, Command, GenericHeader, ReplicaId};
 use crate::SendCause;
 use crate::mesh::{LinkId, Role};
 
+// For `replink rotate` and the file watcher of `replink-ops`.
+#[cfg(feature = "node")]
+pub use crate::config::mounts::is_mount_point;
+
 /// The node beneath a message layer.
 pub trait Host: Send + Sync {
     /// Returns this node's replica ID.

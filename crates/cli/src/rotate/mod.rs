@@ -397,7 +397,9 @@ impl Rotation {
                  passes credentials only at startup."
             }
             (_, false) => {
-                "Run this command on its machine too, or edit its configuration and reload it (SIGHUP or a restart)."
+                "Run this command on its machine too, or edit its configuration and reload it (SIGHUP or a restart). \
+                 If its configuration is mounted as a single file, it cannot see the edit: restart its container, \
+                 and mount the directory instead."
             }
         }
     }

@@ -15,6 +15,8 @@ mod membership;
 mod metrics;
 mod migration;
 #[cfg(target_os = "linux")]
+mod mounted_files;
+#[cfg(target_os = "linux")]
 mod outputs;
 mod pairwise;
 mod policy;

@@ -18,6 +18,8 @@ mod host_name;
 mod keys;
 mod link;
 mod loader;
+#[cfg(feature = "node")]
+pub(crate) mod mounts;
 mod nodes;
 mod origin;
 mod overrides;

@@ -22,6 +22,7 @@ use super::settings::{ReloadError, Settings};
 use super::shared::Shared;
 use super::stats::{LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats};
 use super::wait::{self, WaitError, WaiterId};
+use crate::config::mounts::warn_of_stale_mounts;
 use crate::config::{Config, NodeConfig};
 use crate::driver::Socket;
 use crate::membership::{CommittedRoster, Findings, Standing};
@@ -334,6 +335,7 @@ impl<S: Socket> Handle<S> {
     ///
     /// [`Event::Reloaded`]: super::Event::Reloaded
     pub fn reload(&self, config: Config) -> Result<(), ReloadError> {
+        warn_of_stale_mounts(&self.shared.settings.accepted().config, &config);
         self.reload_with(|accepted| accepted.reloaded(config))
     }
 

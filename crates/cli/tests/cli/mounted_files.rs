@@ -1,0 +1,121 @@
+//! Tests that a file that is mounted by itself, as in a container, is named as the cause when a change has no effect.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use replink_tests::alone::in_own_network;
+use replink_tests::children::Guard;
+use replink_tests::fixtures::OTHER_SECRET;
+use replink_tests::free_addresses::free_addresses;
+
+use crate::support::cluster::Cluster;
+use crate::support::process::{Running, finish, replink};
+
+const CAUSE: &str = "mounted as a single file";
+
+/// A file of a cluster that is a mount point until this is dropped.
+struct Mount {
+    /// The file as the container's host sees it.
+    source: PathBuf,
+    target: PathBuf,
+}
+
+impl Mount {
+    fn new(cluster: &Cluster, name: &str) -> Self {
+        let source = cluster.path(&format!("host-{name}"));
+        let target = cluster.path(name);
+        fs::copy(&target, &source).unwrap();
+        let status = Command::new("mount").arg("--bind").arg(&source).arg(&target).status_guarded();
+        assert!(status.unwrap().success());
+        Self { source, target }
+    }
+
+    /// Renames a new file over the source, as `sed -i` and most editors do.
+    fn replace_source(&self) {
+        let next = self.source.with_extension("next");
+        fs::copy(&self.source, &next).unwrap();
+        fs::rename(&next, &self.source).unwrap();
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg(&self.target).status_guarded();
+    }
+}
+
+/// Returns the log of a replica that reloads after `change`.
+fn log_of_reload(cluster: &Cluster, change: impl FnOnce()) -> String {
+    let mut serve = Running::serve(&cluster.config(), 0, &[]);
+    change();
+    serve.signal("HUP");
+    serve.event("reloaded");
+    serve.signal("TERM");
+    serve.finish().stderr
+}
+
+/// Changes a setting without replacing the file.
+fn edit_in_place(cluster: &Cluster) {
+    let auth = "shared_secret_file = 'cluster.key'\nmax_pending = 99";
+    fs::write(cluster.config(), cluster.toml("orders", auth, "")).unwrap();
+}
+
+#[test]
+fn a_reload_names_a_mounted_file_that_was_replaced() {
+    in_own_network(|| {
+        let cluster = Cluster::new("", "");
+        assert!(!log_of_reload(&cluster, || ()).contains(CAUSE));
+
+        let mount = Mount::new(&cluster, "cluster.toml");
+        assert!(!log_of_reload(&cluster, || edit_in_place(&cluster)).contains(CAUSE));
+        let log = log_of_reload(&cluster, || mount.replace_source());
+        assert!(log.contains(&format!("cluster.toml is {CAUSE}")), "{log}");
+    });
+}
+
+#[test]
+fn a_reload_that_changes_other_settings_names_a_replaced_key_file() {
+    in_own_network(|| {
+        let cluster = Cluster::new("", "");
+        let mount = Mount::new(&cluster, "cluster.key");
+        let log = log_of_reload(&cluster, || {
+            mount.replace_source();
+            edit_in_place(&cluster);
+        });
+        assert!(log.contains(&format!("cluster.key is {CAUSE}")), "{log}");
+    });
+}
+
+#[test]
+fn watching_a_mounted_file_causes_a_warning() {
+    in_own_network(|| {
+        let cluster = Cluster::new("", "");
+        let _mount = Mount::new(&cluster, "cluster.toml");
+        let serve = Running::serve(&cluster.config(), 0, &["--watch"]);
+        serve.signal("TERM");
+        let log = serve.finish().stderr;
+        assert!(log.contains(&format!("cluster.toml is {CAUSE}")), "{log}");
+    });
+}
+
+#[test]
+fn rotate_names_the_mount_inside_and_outside_the_container() {
+    in_own_network(|| {
+        let cluster = Cluster::new("", "");
+        cluster.write_secret("new.key", OTHER_SECRET);
+        let mount = Mount::new(&cluster, "cluster.toml");
+        let metrics = free_addresses(1)[0].to_string();
+        let _serve = Running::serve(&mount.target, 0, &["--metrics", &metrics]);
+        let rotate = |config: &Path| {
+            let mut command = replink();
+            command.args(["rotate", "--wait", "1", "--metrics", &metrics]);
+            finish(command.arg("--config").arg(config).arg("--new-key").arg(cluster.path("new.key")))
+        };
+        for config in [&mount.target, &mount.source] {
+            let finished = rotate(config);
+            assert_eq!(finished.status.code(), Some(4), "{}", finished.stderr);
+            assert!(finished.stderr.contains(CAUSE), "{}", finished.stderr);
+        }
+    });
+}

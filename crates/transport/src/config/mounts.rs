@@ -1,0 +1,44 @@
+//! Warns of files that are mounted by themselves, as with `docker run -v ./cluster.toml:/cluster.toml`.
+//!
+//! Such a mount refers to an inode. An editor that renames a new file over the source leaves the mount with the old
+//! one, so a reload succeeds and reads the old content.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::Config;
+use super::text::path_text;
+
+/// The settings that the embedder can override, so that they differ from an unchanged file.
+const OVERRIDABLE: [&str; 2] = ["cluster.nodes", "cluster.release"];
+
+/// Warns of each file from which `config`, which is to replace `active`, may have read old content.
+pub(crate) fn warn_of_stale_mounts(active: &Config, config: &Config) {
+    let has_changed = active.changed(config).iter().any(|key| !OVERRIDABLE.contains(key));
+    for path in config.path.iter().chain(&config.auth.key_files).filter(|path| is_mount_point(path)) {
+        // An editor may keep the old file as a backup. Then the only sign is a reload without an effect.
+        let is_replaced = fs::metadata(path).is_ok_and(|metadata| metadata.nlink() == 0);
+        if is_replaced || !has_changed {
+            tracing::warn!(
+                "{} is mounted as a single file, so a reload does not see a file that has replaced it on the \
+                 host; restart the container to load such a change, and mount the directory instead",
+                path_text(path)
+            );
+        }
+    }
+}
+
+/// Returns whether `path` is a mount point, or `false` before Linux 5.8.
+#[cfg(target_os = "linux")]
+pub fn is_mount_point(path: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+    statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+        .is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+/// Returns `false`, because only Linux is checked.
+#[cfg(not(target_os = "linux"))]
+pub fn is_mount_point(_path: &Path) -> bool {
+    false
+}

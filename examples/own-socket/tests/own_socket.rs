@@ -1,0 +1,68 @@
+//! Runs the example, and checks what the README says about duplicates of a socket.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use std::io::Write;
+use std::process::Command;
+use std::thread;
+
+use own_socket::serve;
+use replink_tests::children::Guard;
+use replink_tests::links::{AUTH, endpoint_with, open_link, receive};
+use replink_tests::nodes::{ClusterFixture, Replica, poll_until, prepare};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
+use replink_transport::blocking::LinkEnd;
+use replink_transport::config::SECRET_VARIABLE;
+use replink_transport::{NodeOptions, OwnedFrame, ReplicaId};
+
+#[test]
+fn the_program_rejects_an_impostor_and_acknowledges_three_entries() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_own-socket"));
+    let output = command.env_remove(SECRET_VARIABLE).output_guarded().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(printed.contains("unknown_key"), "{printed}");
+    assert_eq!(printed.matches("client: received PrepareOk").count(), 3, "{printed}");
+}
+
+#[test]
+fn the_server_answers_the_frames_pings_and_goodbye_of_a_node() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let listener = fixture.listener(1);
+        let endpoint = fixture.endpoint(1, 7);
+        let server = thread::spawn(move || serve(listener.accept().unwrap().0, &endpoint, test_deadline()));
+        let mut node =
+            [Replica::start(&fixture, fixture.config(AUTH, ""), NodeOptions::new(ReplicaId(0)), 1)];
+        let handle = node[0].handle();
+        poll_until(&mut node, "a ping is answered", |_| {
+            handle.stats().links.iter().any(|link| link.round_trip.is_some())
+        });
+        for view in 0..500 {
+            handle.queue(ReplicaId(1), &prepare(view, 5), "entry").unwrap();
+        }
+        handle.shutdown();
+        poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());
+        assert_eq!(node[0].frames().count(), 500);
+        server.join().unwrap().unwrap();
+    });
+}
+
+/// Writes a frame to a duplicate of a link's socket, and returns what the peer receives.
+fn write_to_a_duplicate(link: &str) -> Result<OwnedFrame, LinkEnd> {
+    let [(sender, _), (_, mut receiver)] =
+        open_link(&endpoint_with(0, AUTH, link), &endpoint_with(1, AUTH, link));
+    let mut duplicate = sender.link().stream().try_clone().unwrap();
+    duplicate.write_all(&[prepare(1, 5).bytes(), &b"entry"[..]].concat()).unwrap();
+    Ok(receive(&mut receiver)?.frame())
+}
+
+#[test]
+fn a_duplicate_may_write_only_to_a_plaintext_link() {
+    with_watchdog(|| {
+        assert_eq!(
+            write_to_a_duplicate("sealed = 'off'").unwrap(),
+            OwnedFrame::new(prepare(1, 5), "entry".into())
+        );
+        assert!(matches!(write_to_a_duplicate(""), Err(LinkEnd::Violation(_))));
+    });
+}

@@ -194,7 +194,7 @@ pub unsafe extern "C" fn replink_shard_handle(shard: *const ReplinkShard) -> *mu
 /// lost and the node stops; the other shards then deliver `STOPPED`.
 ///
 /// Call this on the thread that polled the shard. Another thread cannot wait for I/O that the kernel still
-/// has in flight, so a body that is being sent would never be released.
+/// has in flight, so the shard's receive buffers would leak.
 ///
 /// Returns `BUSY` and frees nothing if called from the shard's callback.
 #[unsafe(no_mangle)]

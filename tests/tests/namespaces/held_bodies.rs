@@ -75,7 +75,7 @@ fn bodies_return_when_the_link_to_a_hung_peer_goes_down() {
     in_own_network(|| {
         let Backlog { mut node, body, peer: _hung } = Backlog::new(SHORT_TIMEOUT);
         poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
-        poll_until(&mut node, "the bodies are back", |_| body.is_unique());
+        assert!(body.is_unique());
     });
 }
 
@@ -85,7 +85,6 @@ fn bodies_return_after_a_shutdown_that_a_hung_peer_ignores() {
         let Backlog { mut node, body, peer: _hung } = Backlog::new(SHORT_TIMEOUT);
         node[0].handle().shutdown();
         poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());
-        drop(node);
         assert!(body.is_unique());
     });
 }

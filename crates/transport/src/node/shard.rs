@@ -532,7 +532,7 @@ impl<D: Driver> Shard<D> {
             }
             ShardCommand::Down { link, end } => self.emit_final_event(&link, end),
             ShardCommand::Deliver(link) => self.start_delivering(link),
-            ShardCommand::Close(link) => drop(self.remove(link.id())),
+            ShardCommand::Close(link) => drop(self.remove_ended(link.id())),
             ShardCommand::Move { link, to } => self.schedule_move(link, to),
             ShardCommand::Export { link, pending } => self.export(link, pending),
             ShardCommand::Stop => self.stop(),
@@ -860,6 +860,18 @@ impl<D: Driver> Shard<D> {
         Some(link)
     }
 
+    /// Like [`Self::remove`], for a link that writes nothing more. Frees the bodies of a blocked send at once, because
+    /// the driver would keep them until the next poll, and a stopped shard gets none.
+    fn remove_ended(&mut self, id: LinkId) -> Option<OwnedLink<D::Socket>> {
+        let mut link = self.remove(id)?;
+        if link.shared.outbound.is_lent()
+            && let Some(registration) = link.registration.take()
+        {
+            drop(self.driver.release(registration));
+        }
+        Some(link)
+    }
+
     /// Releases a held link, because all older links of its peer and lane have finished (C-3).
     fn start_delivering(&mut self, link: Arc<SharedLink<D::Socket>>) {
         let Some(index) = self.links.index_of(link.id()) else { return }; // Its connection ended first.
@@ -982,7 +994,7 @@ impl<D: Driver> Shard<D> {
 
     /// Drops a link whose connection has ended or failed.
     fn disconnect(&mut self, id: LinkId, reason: DownReason) {
-        let link = self.remove(id).expect("the caller has just used the link");
+        let link = self.remove_ended(id).expect("the caller has just used the link");
         self.report_disconnected(&link, reason);
     }
 
@@ -1014,7 +1026,7 @@ impl<D: Driver> Shard<D> {
         let mut ids: Vec<_> = self.links.iter().map(|link| link.shared.id()).collect();
         ids.sort_unstable();
         for id in ids {
-            let link = self.remove(id).expect("the link was just listed");
+            let link = self.remove_ended(id).expect("the link was just listed");
             link.shared.abort();
             self.shared.routes.remove(&link.shared);
             if link.state.may_deliver() {

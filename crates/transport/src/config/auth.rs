@@ -161,14 +161,12 @@ pub(super) fn read(
     let was_enabled =
         || auth.entry_without_override("enabled").and_then(|entry| entry.as_boolean()).unwrap_or(true);
     let count = |key| auth.entry(key).and_then(|entry| entry.integer(&integer_hint(1, u32::MAX)));
-    let app = read_app(auth);
-    let enabled = auth.protected("enabled", Entry::boolean, |&new, old| !new && old.unwrap_or(true));
     AuthDraft {
-        app,
-        enabled,
+        app: read_app(auth),
+        enabled: auth.protected("enabled", Entry::boolean, |&new, old| !new && old.unwrap_or(true)),
         migrating: auth
             .protected("migrating", Entry::boolean, |&new, old| new && old != Some(true) && was_enabled()),
-        secrets: secrets::read(auth, enabled.unwrap_or(true), config_file, sources),
+        secrets: secrets::read(auth, was_enabled(), config_file, sources),
         min_version: version("min_version"),
         version: version("version"),
         allow: auth.protected("allow", read_allow, |new, old| old.is_some_and(|old| !covers(&old, new))),

@@ -102,10 +102,11 @@ const PATH_HINT: &str = "must be a path without control characters";
 /// Reads the secret settings from `[cluster.auth]` and the environment. An invalid value is reported and
 /// treated as absent.
 ///
-/// Unless a secret `is_required`, an empty source counts as absent, because that is how many servers write "unset".
+/// Unless authentication `is_enabled` in the file, an empty source counts as absent, because that is how many servers
+/// write "unset".
 pub(super) fn read(
     auth: &Table<'_>,
-    is_required: bool,
+    is_enabled: bool,
     config_file: Option<&ConfigFile<'_>>,
     sources: &dyn Sources,
 ) -> SecretsDraft {
@@ -113,16 +114,16 @@ pub(super) fn read(
     if let Some(config_file) = config_file {
         check_config_file(auth, config_file, sources, &remarks);
     }
-    let is_set = |entry: &Entry<'_>| is_required || !entry.is_empty_string();
-    let variable = sources.environment(SECRET_VARIABLE).filter(|bytes| is_required || !bytes.is_empty());
+    let is_set = |entry: &Entry<'_>| is_enabled || !entry.is_empty_string();
+    let variable = sources.environment(SECRET_VARIABLE).filter(|bytes| is_enabled || !bytes.is_empty());
     let path = |key, hint| {
+        let variable = auth.variable_entry(key).filter(is_set);
+        let written = auth.entry_without_override(key).filter(is_set);
         // Unlike other keys, a source of the secret is never overridden.
-        if let Some(variable) = auth.variable_entry(key)
-            && let Some(written) = auth.entry_without_override(key).filter(is_set)
-        {
+        if let (Some(variable), Some(written)) = (&variable, &written) {
             written.report(second_source(&format!("the {}", variable.key())), SECOND_SOURCE_HINT);
         }
-        Some(PathBuf::from(auth.entry(key).filter(is_set)?.string(hint)?))
+        Some(PathBuf::from(variable.or(written)?.string(hint)?))
     };
     let list = |key, hint: &str| auth.entry(key).and_then(|entry| entry.list(hint)).unwrap_or_default();
     let secrets = list("accept_secrets", "must be an array of secrets");

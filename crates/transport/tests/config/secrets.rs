@@ -430,3 +430,14 @@ fn an_empty_secret_counts_as_unset_only_while_authentication_is_disabled() {
     let short = text("", "enabled = false\nshared_secret = 'short'", "", "");
     assert!(Fake::default().parse(&short).is_err());
 }
+
+#[test]
+fn the_environment_can_enable_a_file_with_an_empty_secret() {
+    let text = text("", "enabled = false\nshared_secret = ''", "", "");
+    let overrides = [("REPLINK_CLUSTER_AUTH_ENABLED".to_owned(), b"true".to_vec())];
+    let fake = Fake { overrides: Some(overrides.into()), ..Fake::default() };
+    assert!(fake.parse(&text).unwrap_err().to_string().contains("has no secret"));
+    let config = fake.variable(SECRET.as_bytes()).parse(&text).unwrap();
+    assert!(config.auth.enabled);
+    assert_eq!(config.auth.secret_source, Some(SecretSource::Environment));
+}

@@ -128,9 +128,6 @@ impl Joiner {
             return unusable(format!("the data has {} bytes, and the limit is {JOIN_DATA_MAX}", data.len()));
         }
         let endpoint = Self::endpoint_of(config, incarnation)?;
-        for warning in SecurityStatus::of(config, None).warnings() {
-            tracing::warn!("{warning}");
-        }
         let replica = member_id.unwrap_or(NO_ID);
         if endpoint.key_count(replica) == 0 {
             return unusable(match member_id {
@@ -154,7 +151,8 @@ impl Joiner {
         })
     }
 
-    /// Returns the endpoint of a client that holds the keys of `config` and need not be in its roster.
+    /// Returns the endpoint of a client that holds the keys of `config` and need not be in its roster. Logs the
+    /// configuration's warnings.
     ///
     /// # Errors
     ///
@@ -162,6 +160,9 @@ impl Joiner {
     pub fn endpoint_of(config: &Config, incarnation: u64) -> Result<Endpoint, JoinError> {
         if !config.auth.enabled {
             return Err(JoinError::Unusable("introductions need a key, and cluster.auth is disabled".into()));
+        }
+        for warning in SecurityStatus::of(config, None).warnings() {
+            tracing::warn!("{warning}");
         }
         let replica = config.auth.pairwise.as_ref().map_or(NO_ID, |pairwise| pairwise.replica);
         config.endpoint_alone(replica, incarnation).map_err(|error| JoinError::Unusable(error.to_string()))

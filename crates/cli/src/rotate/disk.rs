@@ -7,7 +7,6 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use replink_transport::config::{CONFIG_FILE_BYTES_MAX, open_file};
-use replink_transport::internals::is_mount_point;
 use zeroize::Zeroizing;
 
 /// The widest mode that a hint suggests for a key: the owner reads and writes, and the group reads.
@@ -52,11 +51,6 @@ pub(super) fn check_single_link(path: &Path) -> io::Result<()> {
 pub(super) fn replace(path: &Path, before: &str, after: &str) -> io::Result<()> {
     // Replace the target of a symlink, not the link.
     let path = fs::canonicalize(path)?;
-    if is_mount_point(&path) {
-        return Err(io::Error::other(
-            "it is mounted as a single file, which cannot be replaced; mount its directory instead",
-        ));
-    }
     let directory = path.parent().ok_or(io::ErrorKind::NotFound)?;
     let (metadata, private) = (fs::metadata(&path)?, Permissions::from_mode(0o600));
     let next = tempfile::Builder::new().prefix(".cluster-").permissions(private).tempfile_in(directory)?;

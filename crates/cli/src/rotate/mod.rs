@@ -26,6 +26,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use replink_transport::frame::{KeyId, ReplicaId};
+use replink_transport::internals::is_mount_point;
 
 use self::config_file::{ConfigFile, Stage};
 use self::replica::{Blocker, Replica};
@@ -274,7 +275,11 @@ impl Rotation {
     }
 
     fn edit(&mut self, file: usize, stage: Stage) -> Result<(), Blocker> {
-        let hint = Text::line("Fix that. This command needs write access to the file and to its directory.");
+        let hint = Text::line(if is_mount_point(&self.files[file].path) {
+            "The file is mounted as a single file, which cannot be replaced. Mount its directory instead."
+        } else {
+            "Fix that. This command needs write access to the file and to its directory."
+        });
         if self.files[file].advance_to(stage).map_err(|problem| Blocker { problem, hint })? {
             self.print(format!("  {}: changed", self.files[file].path.display()));
         }

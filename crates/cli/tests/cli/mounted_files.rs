@@ -1,4 +1,4 @@
-//! Tests that a file that is mounted by itself, as in a container, is named as the cause when a change has no effect.
+//! Tests that the mount of a single file, as in a container, is named as the cause when a change has no effect.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -79,6 +79,7 @@ fn a_reload_that_changes_other_settings_names_a_replaced_key_file() {
     in_own_network(|| {
         let cluster = Cluster::new("", "");
         let mount = Mount::new(&cluster, "cluster.key");
+        assert!(!log_of_reload(&cluster, || ()).contains(CAUSE));
         let log = log_of_reload(&cluster, || {
             mount.replace_source();
             edit_in_place(&cluster);

@@ -156,14 +156,15 @@ impl Reloader {
             let problem = "the configuration came from no file; name one with Reloader::with_file";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         }
-        if self.is_watching {
-            for path in file.iter().chain(&config.auth.key_files).filter(|path| is_mount_point(path)) {
-                tracing::warn!(
-                    "{} is mounted as a single file, so replacing it on the host causes no reload; mount the \
-                     directory instead",
-                    printable_line(&path.to_string_lossy())
-                );
-            }
+        if self.is_watching
+            && let Some(path) = &file
+            && is_mount_point(path)
+        {
+            tracing::warn!(
+                "{} is mounted as a single file, so replacing it on the host causes no reload; mount the directory \
+                 instead",
+                printable_line(&path.to_string_lossy())
+            );
         }
         let (trigger, requests) = self.channel.map_or_else(trigger::pair, Ok)?;
         let is_from_settings = config.origins.values().any(|origin| *origin == Origin::Settings);

@@ -1,4 +1,4 @@
-//! Warns of files that are mounted by themselves, as with `docker run -v ./cluster.toml:/cluster.toml`.
+//! Warns of files that are mounted without their directory, as with `docker run -v ./cluster.toml:/cluster.toml`.
 //!
 //! Such a mount refers to an inode. An editor that renames a new file over the source leaves the mount with the old
 //! one, so a reload succeeds and reads the old content.
@@ -17,9 +17,11 @@ const OVERRIDABLE: [&str; 2] = ["cluster.nodes", "cluster.release"];
 pub(crate) fn warn_of_stale_mounts(active: &Config, config: &Config) {
     let has_changed = active.changed(config).iter().any(|key| !OVERRIDABLE.contains(key));
     for path in config.path.iter().chain(&config.auth.key_files).filter(|path| is_mount_point(path)) {
-        // An editor may keep the old file as a backup. Then the only sign is a reload without an effect.
         let is_replaced = fs::metadata(path).is_ok_and(|metadata| metadata.nlink() == 0);
-        if is_replaced || !has_changed {
+        // An editor may keep the old file as a backup. Then the only sign is a reload without an effect. That sign
+        // is too weak for a key, which container engines mount as a single file by default.
+        let may_be_replaced = !has_changed && config.path.as_ref() == Some(path);
+        if is_replaced || may_be_replaced {
             tracing::warn!(
                 "{} is mounted as a single file, so a reload does not see a file that has replaced it on the \
                  host; restart the container to load such a change, and mount the directory instead",

@@ -16,7 +16,7 @@ use std::{io, ptr};
 pub(super) const RING_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// A sleep is *short* if a completion ends it within this time.
-const SHORT_SLEEP_MAX: Duration = Duration::from_millis(1);
+const SHORT_SLEEP_MAX: Duration = Duration::from_micros(250);
 
 /// The number of short sleeps that make a ring busy. A round of heartbeats in a small cluster causes fewer.
 const BUSY_SCORE: u8 = 16;

@@ -1,36 +1,40 @@
 //! A server that accepts its sockets itself, authenticates each, and shares it between two threads.
 #![expect(clippy::missing_errors_doc, reason = "the README quotes this file")]
 
-use std::net::TcpStream;
-use std::{error::Error, path::Path, sync::mpsc, thread, time::Instant};
+use std::time::{Duration, Instant};
+use std::{error::Error, net::TcpStream, path::Path, sync::mpsc, thread};
 
+use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::handshake::{Availability, ControlMessage};
-use replink_transport::{Command, Config, Endpoint, GenericHeader, Link, ReplicaId, blocking, incarnation};
+use replink_transport::{Command, Config, Endpoint, GenericHeader, Link, ReplicaId, incarnation};
 use replink_transport::{codec::Received, frame::GoodbyeReason};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// Loads `[cluster.auth]`. Call this once, at startup.
 pub fn load(cluster_toml: &Path, replica: ReplicaId) -> Result<Endpoint, Failure> {
-    Ok(Config::load(cluster_toml)?.endpoint(replica, None, incarnation()?)?)
+    let config = Config::load(cluster_toml)?;
+    Ok(config.endpoint(replica, config.release, incarnation()?)?)
 }
 
-/// Authenticates a socket that you have accepted, and acknowledges each frame on it.
-pub fn serve(socket: TcpStream, endpoint: &Endpoint, deadline: Instant) -> Result<(), Failure> {
+/// Authenticates an accepted socket by `deadline`, and then acknowledges each frame until the link ends.
+pub fn serve(socket: TcpStream, endpoint: &Endpoint, deadline: Instant) -> Result<LinkEnd, Failure> {
     let link = blocking::accept(Link::new(socket)?, endpoint, Availability::Open, deadline)?;
-    // This duplicates the socket, so that each half has a descriptor of its own.
+    // This duplicates the socket, so that the second thread has a descriptor of its own.
     let (mut sender, mut receiver) = blocking::open(link, endpoint.outbound_limits())?;
 
     let (replies, queue) = mpsc::sync_channel(64);
     let stored = GenericHeader::new(endpoint.local().cluster, Command::PREPARE_OK, 0);
     let writer = thread::spawn(move || {
-        for reply in queue {
-            match reply {
-                Reply::Stored => sender.send(&stored, "")?,
-                Reply::Pong(counter) => sender.pong(counter)?,
+        loop {
+            match queue.recv_timeout(Duration::from_secs(1)) {
+                Ok(Reply::Stored) => sender.send(&stored, "")?,
+                Ok(Reply::Pong(counter)) => sender.pong(counter)?,
+                // The peer must hear from us while its own pings wait behind a large frame.
+                Err(mpsc::RecvTimeoutError::Timeout) => _ = sender.ping()?,
+                Err(mpsc::RecvTimeoutError::Disconnected) => return Ok::<_, Failure>(sender),
             }
         }
-        Ok::<_, Failure>(sender)
     });
     let end = loop {
         let reply = match receiver.receive() {
@@ -39,15 +43,12 @@ pub fn serve(socket: TcpStream, endpoint: &Endpoint, deadline: Instant) -> Resul
             Ok(_) => continue,
             Err(end) => break end,
         };
-        replies.send(reply)?;
+        replies.send(reply).ok(); // if a write has failed, the stream ends and `join` has the error
     };
     drop(replies);
     let sender = writer.join().map_err(|_| "the writer panicked")??;
-    let goodbye = sender.goodbye(end.owed().unwrap_or(GoodbyeReason::SHUTDOWN));
-    match end {
-        blocking::LinkEnd::Left(_) => Ok(goodbye?),
-        lost => Err(lost.into()),
-    }
+    sender.goodbye(end.owed().unwrap_or(GoodbyeReason::SHUTDOWN)).ok(); // the peer may be gone
+    Ok(end)
 }
 
 enum Reply {

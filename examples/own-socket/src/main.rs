@@ -71,8 +71,9 @@ fn accept_loop(listener: &TcpListener, endpoint: &Endpoint) {
         };
         let endpoint = endpoint.clone();
         let spawned = thread::Builder::new().spawn(move || {
-            if let Err(failure) = serve(socket, &endpoint, Instant::now() + HANDSHAKE_TIMEOUT) {
-                println!("server: {from}: {failure}");
+            match serve(socket, &endpoint, Instant::now() + HANDSHAKE_TIMEOUT) {
+                Ok(end) => println!("server: {from}: {end}"),
+                Err(failure) => println!("server: {from}: {failure}"),
             }
         });
         if let Err(error) = spawned {

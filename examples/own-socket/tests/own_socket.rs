@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::io::Write;
+use std::net::Shutdown;
 use std::process::Command;
 use std::thread;
 
@@ -12,6 +13,7 @@ use replink_tests::nodes::{ClusterFixture, Replica, poll_until, prepare};
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::LinkEnd;
 use replink_transport::config::SECRET_VARIABLE;
+use replink_transport::handshake::ControlMessage;
 use replink_transport::{NodeOptions, OwnedFrame, ReplicaId};
 
 #[test]
@@ -43,7 +45,22 @@ fn the_server_answers_the_frames_pings_and_goodbye_of_a_node() {
         handle.shutdown();
         poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());
         assert_eq!(node[0].frames().count(), 500);
-        server.join().unwrap().unwrap();
+        assert!(matches!(server.join().unwrap(), Ok(LinkEnd::Left(_))));
+    });
+}
+
+#[test]
+fn the_server_sends_pings_while_a_frame_is_incomplete() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let listener = fixture.listener(1);
+        let endpoint = fixture.endpoint(1, 7);
+        let server = thread::spawn(move || serve(listener.accept().unwrap().0, &endpoint, test_deadline()));
+        let (sender, mut receiver) = fixture.dial(&fixture.endpoint(0, 8), 1, 1).unwrap();
+        sender.link().stream().write_all(&[1]).unwrap();
+        assert!(matches!(receive(&mut receiver).unwrap().control(), ControlMessage::Ping { .. }));
+        sender.link().stream().shutdown(Shutdown::Write).unwrap();
+        assert!(matches!(server.join().unwrap(), Ok(LinkEnd::Truncated)));
     });
 }
 

@@ -76,6 +76,8 @@ pub use sender::{SendFailure, Sender};
 /// Each half has its own descriptor of the socket. On a sealed link, every write must go through the sender, which
 /// numbers the records. With `sealed = "off"`, any duplicate may write whole frames, if the writers take turns.
 ///
+/// The socket becomes blocking, with read and write timeouts of five seconds. All duplicates share those settings.
+///
 /// # Errors
 ///
 /// Fails if the descriptor cannot be duplicated (each half has its own) or a socket option cannot be set.

@@ -1,6 +1,6 @@
 //! Tests that secrets never appear in output, and that suspicious secrets raise warnings.
 
-use crate::support::{Fake, FakeFile, SECRET, text, warnings};
+use crate::support::{FILE, Fake, FakeFile, SECRET, text, warnings};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use replink_transport::config::{Config, ConfigErrors, SecretSource};
@@ -436,8 +436,10 @@ fn the_environment_can_enable_a_file_with_an_empty_secret() {
     let text = text("", "enabled = false\nshared_secret = ''", "", "");
     let overrides = [("REPLINK_CLUSTER_AUTH_ENABLED".to_owned(), b"true".to_vec())];
     let fake = Fake { overrides: Some(overrides.into()), ..Fake::default() };
-    assert!(fake.parse(&text).unwrap_err().to_string().contains("has no secret"));
-    let config = fake.variable(SECRET.as_bytes()).parse(&text).unwrap();
+    let parse =
+        |fake: &Fake| Config::loader().sources(fake).environment_overrides().parse(&text, FILE.as_ref());
+    assert!(parse(&fake).unwrap_err().to_string().contains("has no secret"));
+    let config = parse(&fake.variable(SECRET.as_bytes())).unwrap();
     assert!(config.auth.enabled);
     assert_eq!(config.auth.secret_source, Some(SecretSource::Environment));
 }

@@ -307,7 +307,8 @@ fn bytes_of(field: &Value) -> Vec<u8> {
     unhex(field.as_str().expect("hexadecimal text"))
 }
 
-/// Writes each seed to a file named by its hash, as libFuzzer does.
+/// Writes each seed to a file named by its hash, as libFuzzer does. Git ignores these files, and
+/// `fuzz/campaign minimize` adds the useful ones to the committed corpus.
 fn write(root: &Path, target: &str, seeds: Vec<Vec<u8>>) {
     let folder = root.join("../corpus").join(target);
     fs::create_dir_all(&folder).expect("a folder for the seeds");

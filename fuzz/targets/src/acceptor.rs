@@ -5,11 +5,12 @@
 
 use arbitrary::Unstructured;
 use replink_frame::{GenericHeader, Version};
-use replink_handshake::{Authentication, Availability, AwaitFinish, Peer, Side, disabled};
+use replink_handshake::{Acceptor, Authentication, Availability, AwaitFinish, Peer, Side, disabled};
 
 use crate::mac::Keys;
 use crate::node::{Knobs, Randomness, Refusal, Role, availability};
 use crate::patch::{self, byte};
+use crate::sweep::Sweep;
 use crate::wire::{self, Frame, HandshakeFields};
 
 const STEPS: u8 = 16;
@@ -24,17 +25,75 @@ pub struct Reached {
     pub late_rejects: usize,
     pub hints: usize,
     pub unauthenticated_links: usize,
+    /// The frames that the attacker tried, if the input is a [`Sweep`].
+    pub swept: usize,
 }
 
-struct Waiting {
-    state: AwaitFinish<()>,
-    hello: Frame,
-    challenge: Frame,
-    key: Keys,
-    randomness: Randomness,
+/// A handshake in which the acceptor under test has sent its challenge.
+pub(crate) struct Waiting {
+    pub state: AwaitFinish<()>,
+    pub hello: Frame,
+    pub challenge: Frame,
+    pub key: Keys,
+    pub randomness: Randomness,
+}
+
+impl Waiting {
+    /// Passes `frame` to the acceptor as a Hello, and checks the reply. Returns the reply, and the handshake
+    /// unless the reply is a reject.
+    pub fn begin(
+        knobs: &Knobs,
+        acceptor: &Acceptor,
+        frame: &Frame,
+        available: Availability,
+        randomness: Randomness,
+        reached: &mut Reached,
+    ) -> (Frame, Option<Self>) {
+        let expected = knobs.expected_for_hello(frame, available);
+        match acceptor.begin((), knobs.channel_binding()).receive(frame, available, randomness.fresh()) {
+            Ok((state, challenge)) => {
+                let key = expected.unwrap_or_else(|status| panic!("expected a reject with status {status}"));
+                let challenge = *challenge.bytes();
+                assert_eq!(challenge, knobs.challenge(frame, &key, &randomness));
+                assert_eq!(state.claimed().0, frame[wire::REPLICA]);
+                reached.challenges += 1;
+                reached.introductions += usize::from(knobs.is_introduction(frame));
+                (challenge, Some(Self { state, hello: *frame, challenge, key, randomness }))
+            }
+            Err(rejected) => {
+                let status = expected.err().expect("a valid Hello was rejected");
+                let refusal = Refusal::of_hello(status, available);
+                let fault = knobs.hello_fault(frame);
+                let key = knobs.key(&frame[wire::KEY_ID], frame[wire::REPLICA]);
+                reached.rejects += 1;
+                reached.reflections += usize::from(status == 11);
+                (knobs.check_rejected(rejected, frame, fault, refusal, key, randomness.nonce), None)
+            }
+        }
+    }
+
+    /// Checks that the acceptor refuses the attacker's `frame` as a Finish. Returns the acceptor's late reject,
+    /// or `None` if `frame` is itself a reject.
+    pub fn refuse(self, knobs: &Knobs, frame: &Frame) -> Option<Frame> {
+        let Self { state, hello, challenge, key, randomness } = self;
+        let failed = state.receive(frame).expect_err("the attacker authenticated without the key");
+        let fault = knobs
+            .expected_for_finish(&hello, &challenge, frame, &key, &randomness)
+            .expect_err("the attacker forged a MAC");
+        match knobs.check_accept_failed(failed, &hello, fault, key, randomness.nonce) {
+            Ok(reject) => Some(reject),
+            Err(reject) => {
+                assert!(!reject.authenticated, "the attacker forged a MAC");
+                None
+            }
+        }
+    }
 }
 
 pub fn run(data: &[u8]) -> Reached {
+    if let Some(sweep) = Sweep::parse(data) {
+        return Reached { swept: sweep.attack_acceptor(), ..Reached::default() };
+    }
     let input = &mut Unstructured::new(data);
     let knobs = Knobs::read(input);
     let mut pool = recorded_frames(&knobs);
@@ -51,7 +110,7 @@ pub fn run(data: &[u8]) -> Reached {
     }
 
     let acceptor = knobs.acceptor();
-    let mut waiting = Vec::new();
+    let mut waiting: Vec<Waiting> = Vec::new();
     for step in 0..STEPS {
         if input.is_empty() {
             break;
@@ -61,46 +120,18 @@ pub fn run(data: &[u8]) -> Reached {
             let available = availability(input);
             let frame = patch::frame(input, &pool);
             let randomness = Randomness::new(Role::Acceptor, step);
-            let expected = knobs.expected_for_hello(&frame, available);
-            match acceptor.begin((), knobs.channel_binding()).receive(&frame, available, randomness.fresh()) {
-                Ok((state, challenge)) => {
-                    let key =
-                        expected.unwrap_or_else(|status| panic!("expected a reject with status {status}"));
-                    let challenge = *challenge.bytes();
-                    assert_eq!(challenge, knobs.challenge(&frame, &key, &randomness));
-                    assert_eq!(state.claimed().0, frame[wire::REPLICA]);
-                    pool.push(challenge);
-                    waiting.push(Waiting { state, hello: frame, challenge, key, randomness });
-                    reached.challenges += 1;
-                    reached.introductions += usize::from(knobs.is_introduction(&frame));
-                }
-                Err(rejected) => {
-                    let status = expected.err().expect("a valid Hello was rejected");
-                    let refusal = Refusal::of_hello(status, available);
-                    let fault = knobs.hello_fault(&frame);
-                    let key = knobs.key(&frame[wire::KEY_ID], frame[wire::REPLICA]);
-                    pool.push(knobs.check_rejected(rejected, &frame, fault, refusal, key, randomness.nonce));
-                    reached.rejects += 1;
-                    reached.reflections += usize::from(status == 11);
-                }
-            }
+            let (reply, challenged) =
+                Waiting::begin(&knobs, &acceptor, &frame, available, randomness, &mut reached);
+            pool.push(reply);
+            waiting.extend(challenged);
         } else {
-            let Waiting { state, hello, challenge, key, randomness } =
-                waiting.swap_remove(usize::from(choice / 2) % waiting.len());
+            let challenged = waiting.swap_remove(usize::from(choice / 2) % waiting.len());
             let frame = patch::frame(input, &pool);
-            let failed = state.receive(&frame).expect_err("the attacker authenticated without the key");
-            let fault = knobs
-                .expected_for_finish(&hello, &challenge, &frame, &key, &randomness)
-                .expect_err("the attacker forged a MAC");
-            match knobs.check_accept_failed(failed, &hello, fault, key, randomness.nonce) {
-                Ok(reject) => {
-                    pool.push(reject);
-                    reached.late_rejects += 1;
-                }
-                Err(reject) => {
-                    assert!(!reject.authenticated, "the attacker forged a MAC");
-                    reached.hints += 1;
-                }
+            if let Some(reject) = challenged.refuse(&knobs, &frame) {
+                pool.push(reject);
+                reached.late_rejects += 1;
+            } else {
+                reached.hints += 1;
             }
         }
     }

@@ -11,6 +11,7 @@ use crate::dialing::{DialFault, Dialing, Target};
 use crate::link::{self, Dialed, End};
 use crate::node::{Knobs, Randomness, Refusal, Role};
 use crate::patch::{self, byte};
+use crate::sweep::Sweep;
 use crate::wire::{self, Frame};
 
 const STEPS: u8 = 16;
@@ -25,6 +26,8 @@ pub struct Reached {
     pub controls: usize,
     pub late_rejects: usize,
     pub unauthenticated_links: usize,
+    /// The frames that the attacker tried, if the input is a [`Sweep`].
+    pub swept: usize,
 }
 
 /// A link with the genuine acceptor, and the frames that this acceptor sent on it.
@@ -35,6 +38,9 @@ struct Link {
 }
 
 pub fn run(data: &[u8]) -> Reached {
+    if let Some(sweep) = Sweep::parse(data) {
+        return Reached { swept: sweep.attack_dialer(), ..Reached::default() };
+    }
     let input = &mut Unstructured::new(data);
     let knobs = Knobs::read(input);
     let target = Target::read(input);

@@ -29,6 +29,7 @@ pub mod records;
 pub mod remac;
 pub mod sealed;
 pub mod session;
+pub mod sweep;
 pub mod ticket;
 pub mod wire;
 pub mod writer;

@@ -4,3 +4,4 @@
 mod corpus;
 mod records;
 mod support;
+mod sweeps;

@@ -28,7 +28,8 @@ jobs:
       - run: rustup toolchain install # Installs the version in rust-toolchain.toml.
       - run: .ci/run
 
-  # Builds what `cargo test` builds, and runs the tests that need nothing from Linux. `.ci/platforms` reads these commands.
+  # Builds the store and what `cargo test` builds, and runs the frame, handshake and codec tests.
+  # `.ci/platforms` reads these commands.
   macos:
     runs-on: macos-15
     timeout-minutes: 30
@@ -38,6 +39,7 @@ jobs:
           persist-credentials: false
       - run: rustup toolchain install
       - run: cargo build --locked
+      - run: cargo build --locked -p replicated-kv
       - run: cargo test --locked --no-run
       - run: cargo test --locked -p replink-frame -p replink-handshake -p replink-tests --lib --test handshake --test codecs
 

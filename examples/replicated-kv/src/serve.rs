@@ -34,7 +34,7 @@ pub use crate::settings::{SNAPSHOT_ENTRIES, ServeArguments, ServeOptions};
 use crate::storage::{self, Medium};
 use crate::store::Store;
 use crate::types::Raft;
-use crate::upgrade::{self, UPGRADE_TIMEOUT, UpgradeListener, retry_until_released, retry_while_connected};
+use crate::upgrade::{self, UpgradeListener, retry_until_released, retry_while_connected};
 
 /// The leader's heartbeat interval, in milliseconds.
 const HEARTBEAT_INTERVAL_MS: u64 = 100;
@@ -93,6 +93,9 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let (mut signals, reloader) = (Signals::new(arguments.until_stdin_ends)?, Reloader::new().on_sighup()?);
     // Validate first, before `storage::open` recreates missing files and before the running process is asked
     // to stop.
+    if arguments.take_over {
+        upgrade::check_supported()?;
+    }
     let file = cluster_file::read(&arguments.config)?;
     let settings = Settings::load(&arguments, &file)?;
     let metrics_address = settings.metrics.as_ref().map(MetricsAddress::resolve).transpose()?;
@@ -188,7 +191,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
         http_task.abort();
     }
     if is_upgrade {
-        peers.pause(RPC_DRAIN_TIMEOUT).await;
+        upgrade::pause(&peers, RPC_DRAIN_TIMEOUT).await;
     }
     raft.shutdown().await?;
     // Cancel snapshots only after Raft has stopped, or it would treat the cancellation as a disk failure.
@@ -231,7 +234,7 @@ async fn start_cluster(
     let hook = observer.clone();
     let mut options = options.on_event(move |event| hook.observe(event));
     if let Some(stream) = predecessor {
-        options = options.take_over(stream, UPGRADE_TIMEOUT);
+        options = upgrade::take_over(options, stream);
     }
     let (peers, incoming) = Peers::start(config, options).await?;
     let handle = peers.handle().ok_or("the node is not on real sockets")?.clone();

@@ -52,7 +52,7 @@ pub struct ServeArguments {
     /// Never found a cluster: with an empty directory, wait for the existing one. Recommended after the first start.
     #[arg(long)]
     pub no_founding: bool,
-    /// Take over the data and links of the process that is running this replica (hot upgrade).
+    /// Take over the data and links of the process that is running this replica (hot upgrade, Linux only).
     #[arg(long)]
     pub take_over: bool,
     /// Stop when standard input is closed.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::mem::MaybeUninit;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,12 +11,10 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::testing::{blank_ent, membership_ent};
 use openraft::{EntryPayload, Membership, RaftLogReader, RaftSnapshotBuilder, StorageHelper};
 use replink_transport::frame::ReplicaId;
-use rustix::fs::inotify;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::disk::TEMP_PREFIX;
 use super::snapshot::SnapshotReader;
 use super::{LOG, LogStore, Medium, STATE, StateMachine, claim, is_claimed, open};
 use crate::types::{Entry, LogId, Snapshot, StorageError, TypeConfig, Vote, Write};
@@ -46,7 +43,14 @@ async fn openraft_suite_passes_in_memory() {
 
 /// A partly written database cannot be opened, and a crash or a full disk can interrupt its creation.
 #[test]
+#[cfg(target_os = "linux")]
 fn interrupted_first_start_does_not_block_the_next() {
+    use std::mem::MaybeUninit;
+
+    use rustix::fs::inotify;
+
+    use super::disk::TEMP_PREFIX;
+
     let directory = TempDir::new().unwrap();
     let half = directory.path().join(format!("{TEMP_PREFIX}half"));
     fs::write(&half, [0; 4096]).unwrap();

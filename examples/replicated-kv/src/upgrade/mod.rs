@@ -7,6 +7,11 @@
 //!
 //! A connection alone stops the replica, so the socket has mode 0600 and both ends check the other's user first.
 
+#[cfg(target_os = "linux")]
+mod links;
+#[cfg(not(target_os = "linux"))]
+mod unsupported;
+
 use std::fs::{self, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -14,16 +19,17 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use replink_ops::Systemd;
-use replink_transport::node::HandOverError;
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixSocket};
 use tokio::time::{sleep, timeout};
 
-use crate::peers::Peers;
+#[cfg(target_os = "linux")]
+pub(crate) use self::links::{hand_over, pause, take_over};
+#[cfg(not(target_os = "linux"))]
+pub(crate) use self::unsupported::{hand_over, pause, take_over};
 
 /// The timeout for each step of an upgrade.
-pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(20);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often the successor retries a resource that the predecessor still holds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -36,7 +42,7 @@ const BACKLOG: u32 = 16;
 
 /// The socket on which the running process waits for a successor.
 pub(crate) struct UpgradeListener {
-    /// `None` if the socket could not be bound.
+    /// `None` if this system has no hot upgrade, or the socket could not be bound.
     listener: Option<UnixListener>,
     /// The only user ID that may take over.
     user: u32,
@@ -45,13 +51,17 @@ pub(crate) struct UpgradeListener {
 impl UpgradeListener {
     /// Listens in `directory`. The caller holds the database locks there, so any existing socket is stale.
     pub(crate) fn listen(directory: &Path) -> Self {
+        let user = geteuid().as_raw();
+        if check_supported().is_err() {
+            return Self { listener: None, user };
+        }
         let path = socket_path(directory);
         let _ = fs::remove_file(&path);
         let listener = bind_private(&path);
         if let Err(error) = &listener {
             tracing::warn!("hot upgrade is unavailable: cannot listen on {}: {error}", path.display());
         }
-        Self { listener: listener.ok(), user: geteuid().as_raw() }
+        Self { listener: listener.ok(), user }
     }
 
     /// Waits for a successor to connect. Connections from other users are closed.
@@ -75,6 +85,16 @@ impl UpgradeListener {
             }
         }
     }
+}
+
+/// Fails on a system that has no hot upgrade.
+pub(crate) fn check_supported() -> io::Result<()> {
+    if cfg!(target_os = "linux") {
+        return Ok(());
+    }
+    let problem =
+        "a hot upgrade needs Linux; stop the running replica, and start this one without --take-over";
+    Err(io::Error::new(io::ErrorKind::Unsupported, problem))
 }
 
 fn socket_path(directory: &Path) -> PathBuf {
@@ -183,39 +203,8 @@ async fn retry_while<T>(
     }
 }
 
-/// Waits until the successor has opened the databases and requests the links, and then hands them over.
-pub(crate) async fn hand_over(
-    successor: tokio::net::UnixStream,
-    peers: &Peers,
-    systemd: &Systemd,
-) -> io::Result<()> {
-    timeout(UPGRADE_TIMEOUT, successor.readable()).await.map_err(|_| io::ErrorKind::TimedOut)??;
-    let process = successor.peer_cred()?.pid().and_then(|pid| u32::try_from(pid).ok());
-    let successor = successor.into_std()?;
-    successor.set_nonblocking(false)?;
-    let handed = peers.hand_over(successor, UPGRADE_TIMEOUT).await.map_err(cause_of)?;
-    // The successor reports this too, but systemd would end the unit if this process exited first.
-    if let Some(process) = process {
-        systemd.set_main_process(process);
-    }
-    for lost in &handed.lost {
-        tracing::warn!("a link was lost during the hand-off: {lost}");
-    }
-    tracing::info!("handed {} links to the new process", handed.links);
-    Ok(())
-}
-
-/// Returns the cause of a failed hand-off, without the node's claim that the process keeps running. The node could,
-/// but Raft has stopped, so the store exits.
-fn cause_of(error: HandOverError) -> io::Error {
-    match error {
-        HandOverError::NotBegun(cause) => io::Error::other(cause),
-        HandOverError::Listener(cause) => cause,
-        other => io::Error::other(other),
-    }
-}
-
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use tempfile::TempDir;
     use tokio::io::AsyncReadExt;

@@ -192,6 +192,7 @@ fn body_is_not_copied_for_a_full_queue() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc to limit its memory")]
 fn failure_to_allocate_a_body_is_an_error() {
     run_limits_case("no_memory");
 }
@@ -202,11 +203,13 @@ fn oversized_configuration_is_refused_unread() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc to limit its memory")]
 fn overlong_path_is_refused() {
     run_limits_case("long_path");
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc to limit its memory")]
 fn too_many_shards_for_the_memory_is_an_error() {
     run_limits_case("many_shards");
 }

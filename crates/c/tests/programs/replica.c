@@ -1,19 +1,18 @@
 /*
- * A test replica in C with its own epoll loop.
+ * A test replica in C with its own event loop.
  *
  *   replica CONFIG ID lead COUNT    sends COUNT Prepares to replica 1 - ID, and waits until each is acknowledged
  *   replica CONFIG ID follow        acknowledges Prepares until the peer disconnects
  *
- * The loop also waits on an eventfd that another thread signals, which stands in for a server's other work.
+ * The loop also waits on a pipe that another thread signals, which stands in for a server's other work.
  */
 #include <errno.h>
+#include <poll.h>
 #include <pthread.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
-#include <sys/eventfd.h>
 #include <unistd.h>
 
 #include "replink.h"
@@ -169,9 +168,9 @@ static void count_link(void *user, const struct ReplinkLink *link) {
     ++*(int *)user;
 }
 
-/* Signals the eventfd five times, as a server's clients would. */
-static void *signal_eventfd(void *user) {
-    uint64_t one = 1;
+/* Signals the pipe five times, as a server's clients would. */
+static void *signal_pipe(void *user) {
+    char one = 1;
     for (int signals = 0; signals < 5; signals++) {
         usleep(1000);
         if (write(*(int *)user, &one, sizeof one) != sizeof one) {
@@ -205,24 +204,22 @@ int main(int argc, char **argv) {
     printf("listening %s\n", address);
     fflush(stdout);
 
-    int loop = epoll_create1(EPOLL_CLOEXEC), wakeup_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    struct epoll_event shard_event = { .events = EPOLLIN, .data.fd = replink_shard_fd(shard) };
-    struct epoll_event wakeup_event = { .events = EPOLLIN, .data.fd = wakeup_fd };
-    require(epoll_ctl(loop, EPOLL_CTL_ADD, shard_event.data.fd, &shard_event) == 0, "epoll accepts the shard");
-    require(epoll_ctl(loop, EPOLL_CTL_ADD, wakeup_fd, &wakeup_event) == 0, "epoll accepts the eventfd");
+    int wakeup_pipe[2];
+    require(pipe(wakeup_pipe) == 0, "the pipe opens");
     pthread_t thread;
-    require(pthread_create(&thread, NULL, signal_eventfd, &wakeup_fd) == 0, "the thread starts");
+    require(pthread_create(&thread, NULL, signal_pipe, &wakeup_pipe[1]) == 0, "the thread starts");
 
     uint64_t signals = 0;
     while (!replink_shard_is_stopped(shard)) {
-        struct epoll_event ready[4];
-        int count = epoll_wait(loop, ready, 4, replink_shard_timeout(shard));
-        require(count >= 0 || errno == EINTR, "epoll_wait succeeds");
-        for (int i = 0; i < count; i++) {
-            uint64_t more = 0;
-            if (ready[i].data.fd == wakeup_fd && read(wakeup_fd, &more, sizeof more) == sizeof more) {
-                signals += more;
-            }
+        struct pollfd watched[] = {
+            { .fd = replink_shard_fd(shard), .events = POLLIN },
+            { .fd = wakeup_pipe[0], .events = POLLIN },
+        };
+        require(poll(watched, 2, replink_shard_timeout(shard)) >= 0 || errno == EINTR, "poll succeeds");
+        require(!(watched[0].revents & POLLNVAL), "poll accepts the shard");
+        char byte;
+        if ((watched[1].revents & POLLIN) && read(wakeup_pipe[0], &byte, 1) == 1) {
+            signals++;
         }
         check(replink_shard_poll(shard, 0, on_event, &replica), "poll");
         bool is_done = replica.leads ? replica.acknowledged == replica.count && signals == 5 : replica.has_left;
@@ -248,8 +245,8 @@ int main(int argc, char **argv) {
     enum ReplinkStatus gone = replink_queue(replica.handle, replica.peer, 0, &header, NULL, 0, NULL, NULL);
     require(gone == REPLINK_STATUS_NOT_CONNECTED && replink_last_error()[0] != '\0', "a stopped node refuses frames");
     replink_handle_free(replica.handle);
-    close(wakeup_fd);
-    close(loop);
+    close(wakeup_pipe[0]);
+    close(wakeup_pipe[1]);
     printf("done: %u acknowledged, %u answered, %u lent, %u times full\n", replica.acknowledged, replica.answered,
            replica.lent, replica.full);
     return 0;

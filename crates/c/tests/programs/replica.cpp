@@ -1,8 +1,8 @@
-// A test replica in C++ with its own epoll loop. It takes the same command line as replica.c, and polls two shards.
-#include <sys/epoll.h>
-#include <unistd.h>
+// A test replica in C++ with its own event loop. It takes the same command line as replica.c, and polls two shards.
+#include <poll.h>
 
 #include <array>
+#include <cstdint>
 #include <cstdio>
 #include <cstdlib>
 #include <memory>
@@ -65,12 +65,9 @@ public:
     }
 
     void run() {
-        int loop = epoll_create1(EPOLL_CLOEXEC);
+        std::vector<pollfd> watched;
         for (const auto &shard : shards) {
-            epoll_event event{};
-            event.events = EPOLLIN;
-            int fd = replink_shard_fd(shard.get());
-            require(epoll_ctl(loop, EPOLL_CTL_ADD, fd, &event) == 0, "epoll accepts the shard");
+            watched.push_back({replink_shard_fd(shard.get()), POLLIN, 0});
         }
         while (!replink_is_stopped(handle.get())) {
             int wait = -1;
@@ -78,8 +75,7 @@ public:
                 int timeout = replink_shard_timeout(shard.get());
                 wait = timeout >= 0 && (wait < 0 || timeout < wait) ? timeout : wait;
             }
-            epoll_event ready[4];
-            epoll_wait(loop, ready, 4, wait);
+            poll(watched.data(), static_cast<nfds_t>(watched.size()), wait);
             for (const auto &shard : shards) {
                 check(replink_shard_poll(shard.get(), 0, &Replica::on_event, this), "poll");
                 // An exception must not escape the callback, so it is rethrown here.
@@ -92,7 +88,6 @@ public:
                 is_leaving = true;
             }
         }
-        close(loop);
     }
 
     void finish() {

@@ -206,6 +206,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Unix datagrams of 4 KiB")]
     fn long_status_is_cut_to_what_systemd_accepts() {
         let (systemd, receive) = manager();
         for start in ["", "a", "ab"] {
@@ -217,6 +218,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Unix datagrams of 4 KiB")]
     fn busy_manager_gets_every_notification_in_order() {
         let (systemd, receive) = manager();
         // More than a socket holds, both in number and in bytes.

@@ -3,5 +3,7 @@
 
 mod documents;
 mod harness;
+#[cfg(not(target_os = "linux"))]
+mod platform;
 mod snippets;
 mod tidy;

@@ -401,13 +401,8 @@ fn cloned_link_shares_the_socket_and_is_close_on_exec() {
         let clone = link.try_clone().unwrap();
         let fd = clone.as_fd().as_raw_fd();
         assert_ne!(fd, link.as_fd().as_raw_fd());
-        let close_on_exec = |fd: i32| {
-            let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{fd}")).unwrap();
-            let flags = info.lines().find_map(|line| line.strip_prefix("flags:")).unwrap();
-            i64::from_str_radix(flags.trim(), 8).unwrap() & 0o2_000_000 != 0
-        };
-        if cfg!(target_os = "linux") {
-            assert!(close_on_exec(fd) && close_on_exec(link.as_fd().as_raw_fd()));
+        for handle in [&link, &clone] {
+            assert!(rustix::io::fcntl_getfd(handle).unwrap().contains(rustix::io::FdFlags::CLOEXEC));
         }
         assert_eq!(link.peer_address(), clone.peer_address());
         drop(link);

@@ -8,11 +8,14 @@ use crate::support::process::{finish, replink};
 use replink_tests::children::Guard;
 use replink_tests::skip::skipped;
 
+/// A UTF-8 locale that the system has. A shell warns about one that is missing.
+const LOCALE: &str = if cfg!(target_os = "macos") { "en_US.UTF-8" } else { "C.UTF-8" };
+
 /// Runs `program` on `file`. Reports a skip and returns `None` if it is not installed.
 fn run(program: &str, arguments: &[&str], file: &Path) -> Option<Output> {
     let mut command = Command::new(program);
     let output =
-        command.args(arguments).arg(file).env("LC_ALL", "C.UTF-8").stdin(Stdio::null()).output_guarded();
+        command.args(arguments).arg(file).env("LC_ALL", LOCALE).stdin(Stdio::null()).output_guarded();
     if output.is_err() {
         skipped(format_args!("{program} is not installed"));
     }
@@ -75,6 +78,10 @@ fn manual_pages_render_without_warnings() {
             ("groff", &["-man", "-Tutf8", "-ww"]),
             ("mandoc", &["-Tutf8", "-Wunsupp"]),
         ] {
+            if program == "man" && !cfg!(target_os = "linux") {
+                skipped("only the man of Linux has --warnings");
+                continue;
+            }
             let Some(rendered) = run(program, arguments, page) else { continue };
             assert!(rendered.status.success() && rendered.stderr.is_empty(), "{program}: {rendered:?}");
             let text = String::from_utf8(rendered.stdout).unwrap();

@@ -1,49 +1,72 @@
 //! Finds free listen addresses for processes that a test is about to start.
+//!
+//! All addresses are on 127.0.0.1, the only IPv4 loopback address of macOS, so concurrent test processes must divide its
+//! ports. A process claims a block of TCP ports by binding the UDP port with the block's first number. That lock works
+//! between users, and the kernel releases it however the process ends.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
 use std::process;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::Mutex;
 
-/// The first port to try. It is below the ephemeral range, so outgoing connections do not take it.
-const FIRST_PORT: u16 = 7400;
+/// The ports of all blocks. They are below the ephemeral range, so outgoing connections do not take them.
+const PORTS: Range<u16> = 10_000..32_000;
 
-/// The number of ports that each call on a reused IP address has to itself.
-const PORTS_PER_CALL: u16 = 100;
+/// The number of ports in a block. Each claimed block costs one descriptor.
+const BLOCK_LEN: u16 = 100;
 
 /// Returns `count` addresses that are free and will stay free until the caller uses them.
 ///
-/// The calls of a process take turns on 64 loopback IP addresses, with ports outside the ephemeral range. Each turn
-/// has its own ports, because an earlier caller may still be restarting a process on its addresses.
+/// No address is given out again while this process lives, because its caller may be restarting a process on it.
 ///
 /// # Panics
 ///
 /// If too few ports are free.
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    static CALLS: AtomicU16 = AtomicU16::new(0);
-    let call = CALLS.fetch_add(1, Ordering::Relaxed);
-    free_ports(own_loopback_address(call % 64), FIRST_PORT + call / 64 % 200 * PORTS_PER_CALL, count)
+    static CLAIMED: Mutex<ClaimedPorts> = Mutex::new(ClaimedPorts::new());
+    let mut claimed = CLAIMED.lock().unwrap();
+    (0..count).map(|_| claimed.next_free()).collect()
 }
 
-/// Like [`free_addresses`], on an IP address that the caller has to itself.
-///
-/// # Panics
-///
-/// If too few ports are free.
-pub fn free_addresses_at(address: Ipv4Addr, count: usize) -> Vec<SocketAddr> {
-    free_ports(address, FIRST_PORT, count)
+/// The blocks of ports that one process has to itself.
+struct ClaimedPorts {
+    locks: Vec<UdpSocket>,
+    /// The ports of the newest block that have not been given out.
+    unused: Range<u16>,
 }
 
-fn free_ports(address: Ipv4Addr, first: u16, count: usize) -> Vec<SocketAddr> {
-    let all = (first..).map(|port| SocketAddr::from((address, port)));
-    let free: Vec<_> = all.filter(|address| TcpListener::bind(address).is_ok()).take(count).collect();
-    assert_eq!(free.len(), count, "no port is free");
-    free
-}
+impl ClaimedPorts {
+    const fn new() -> Self {
+        Self { locks: Vec::new(), unused: 0..0 }
+    }
 
-/// Returns an address in 127.64.0.0/10, made of 16 bits of the process id and the 6 bits of `index`. The
-/// addresses that tests hard-code are below this range.
-fn own_loopback_address(index: u16) -> Ipv4Addr {
-    Ipv4Addr::from_bits(0x7f40_0000 | (process::id() & 0xffff) << 6 | u32::from(index))
+    fn next_free(&mut self) -> SocketAddr {
+        loop {
+            for port in &mut self.unused {
+                let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+                // Programs other than tests know nothing of the locks.
+                if TcpListener::bind(address).is_ok() {
+                    return address;
+                }
+            }
+            self.claim_block();
+        }
+    }
+
+    fn claim_block(&mut self) {
+        let mut first_ports: Vec<_> = PORTS.step_by(BLOCK_LEN.into()).collect();
+        // Vary the first choice, because the children of a killed test process outlive its locks for a moment.
+        let first_choice = process::id() as usize % first_ports.len();
+        first_ports.rotate_left(first_choice);
+        for first in first_ports {
+            if let Ok(lock) = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)) {
+                self.locks.push(lock);
+                self.unused = first..first + BLOCK_LEN;
+                return;
+            }
+        }
+        panic!("cannot claim a block of the ports {PORTS:?} on 127.0.0.1");
+    }
 }
 
 #[cfg(test)]
@@ -56,5 +79,13 @@ mod tests {
     fn no_address_is_given_twice() {
         let given: BTreeSet<_> = (0..200).flat_map(|_| free_addresses(2)).collect();
         assert_eq!(given.len(), 400);
+    }
+
+    /// Each `ClaimedPorts` stands in for a process.
+    #[test]
+    fn processes_with_the_same_first_choice_get_different_addresses() {
+        let mut processes = [ClaimedPorts::new(), ClaimedPorts::new()];
+        let given: BTreeSet<_> = (0..300).map(|turn| processes[turn % 2].next_free()).collect();
+        assert_eq!(given.len(), 300);
     }
 }

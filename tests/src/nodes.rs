@@ -333,6 +333,8 @@ pub fn poll_while<T: Send>(replicas: &mut [Replica], work: impl FnOnce() -> T + 
 }
 
 /// Connects from the loopback address 127.0.0.`from`, with read and write timeouts.
+///
+/// Unless `from` is 1, the test must first ask [`skip`](crate::skip) whether the machine has that address.
 pub fn connect_from(from: u8, to: SocketAddr) -> TcpStream {
     connect_from_address(Ipv4Addr::new(127, 0, 0, from).into(), to)
 }

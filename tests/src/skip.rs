@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::io::{Write, stderr};
+use std::io::{ErrorKind, Write, stderr};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::Mutex;
 use std::{env, thread};
 
@@ -29,6 +30,27 @@ pub fn has_programs(programs: &[&str]) -> bool {
         skipped(format_args!("{program} is not installed"));
     }
     missing.is_none()
+}
+
+/// Returns whether all of 127.0.0.0/24 is local, as on Linux. If not, reports the current test as skipped.
+pub fn has_other_loopback_addresses() -> bool {
+    let has_all = (2..=254).all(is_local);
+    if !has_all {
+        skipped("needs loopback addresses other than 127.0.0.1");
+    }
+    has_all
+}
+
+/// Returns `host` if 127.0.0.`host` is local, and otherwise 1. This is for a test that checks more with another source
+/// address, but need not be skipped without one.
+pub fn local_host_or_1(host: u8) -> u8 {
+    if is_local(host) { host } else { 1 }
+}
+
+/// Returns whether this machine has the address 127.0.0.`host`. macOS has only 127.0.0.1 by default.
+fn is_local(host: u8) -> bool {
+    let bound = UdpSocket::bind((Ipv4Addr::new(127, 0, 0, host), 0));
+    !bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
 /// Prints each line of `log` that reports a skipped test, once. Also used for the output of child test

@@ -13,6 +13,7 @@ use crate::links::{AUTH, receive};
 use crate::nodes::{ClusterFixture, Replica, poll_until, poll_while};
 use crate::process;
 use crate::raw_peer::{RawLink, RawPeer};
+use crate::skip::local_host_or_1;
 use crate::watchdog::test_deadline;
 
 /// `[cluster.link]` settings that redial almost at once.
@@ -129,12 +130,12 @@ fn dial_acceptor(fixture: &ClusterFixture, peer: &Endpoint, cycle: u64, links: &
         }
         1 => drop(fixture.raw(2, 1)),
         3 => {
-            let mut link = fixture.raw(2, 2);
+            let mut link = fixture.raw(2, local_host_or_1(2));
             link.send(&[0xa5; 600]);
             let _ = link.try_read();
         }
         _ => {
-            let mut link = fixture.raw(2, 3);
+            let mut link = fixture.raw(2, local_host_or_1(3));
             link.send(&hello[..100]);
             link.reset();
         }

@@ -311,7 +311,7 @@ fn answering_pings_retains_no_memory() {
     let options = NodeOptions::new(ReplicaId(1));
     let mut replicas = [Replica::start(&fixture, fixture.config(AUTH, &silent), options, 1)];
     let endpoint = fixture.endpoint(0, 9);
-    let (mut sender, _receiver) = poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 5).unwrap());
+    let (mut sender, _receiver) = poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 1).unwrap());
     poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() == 1);
     let (before, mut held) = (HELD.get(), Vec::new());
     for _ in 0..3 {
@@ -336,7 +336,7 @@ fn messages_for_a_busy_shard_do_not_accumulate() {
         let options = NodeOptions::new(ReplicaId(1)).placement(Placement::Function(Arc::new(|_| 1)));
         let mut replicas = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 2)];
         let endpoint = fixture.endpoint(0, 9);
-        let (mut sender, _receiver) = poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 5).unwrap());
+        let (mut sender, _receiver) = poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 1).unwrap());
         poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() == 1);
         let handle = replicas[0].handle();
         let (before, deadline) = (HELD.get(), Instant::now() + TEST_TIME_MAX);
@@ -361,7 +361,7 @@ fn new_links_reuse_the_memory_of_closed_links() {
         let mut connect_and_close = |times: Range<usize>| {
             for before in times {
                 thread::scope(|scope| {
-                    let dialing = scope.spawn(|| fixture.dial(&fixture.endpoint(0, 9), 1, 5));
+                    let dialing = scope.spawn(|| fixture.dial(&fixture.endpoint(0, 9), 1, 1));
                     poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() > before);
                     drop(dialing.join().unwrap().unwrap());
                     poll_until(&mut replicas, "the link is down", |all| all[0].downs().count() > before);

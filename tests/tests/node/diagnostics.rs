@@ -8,6 +8,7 @@ use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, Replica, Seen, poll_until, poll_while, prepare};
 use replink_tests::raw_peer::{RawLink, RawPeer};
+use replink_tests::skip::{has_other_loopback_addresses, local_host_or_1};
 use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Config;
@@ -106,15 +107,18 @@ fn empty_connections_are_counted_but_not_reported() {
     with_watchdog(|| {
         let (fixture, mut node) = acceptor("");
         let logged = Warnings::of(|| {
-            poll_while(&mut node, || {
-                for count in 0..50_u8 {
-                    let link = fixture.raw(1, 1 + count % 5);
-                    if count % 2 == 0 {
-                        link.reset();
-                    }
+            for count in 0..50_u8 {
+                let link = fixture.raw(1, local_host_or_1(1 + count % 5));
+                if count % 2 == 0 {
+                    link.reset();
+                } else {
+                    drop(link);
                 }
-            });
-            poll_until(&mut node, "all are counted", |node| node[0].handle().stats().broken == 50);
+                // Wait for each, because a burst from one address would exceed its limit and be reported.
+                poll_until(&mut node, "the connection is counted", |node| {
+                    node[0].handle().stats().broken == u64::from(count) + 1
+                });
+            }
         });
         assert_eq!((node[0].seen.len(), logged), (0, vec![]), "{:?}", node[0].seen);
     });
@@ -124,6 +128,9 @@ fn empty_connections_are_counted_but_not_reported() {
 /// sources are rate-limited.
 #[test]
 fn a_flood_hides_no_attempt_from_a_replicas_address() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     with_watchdog(|| {
         let (fixture, mut node) = acceptor("");
         let hello = RawPeer::new(0, OTHER_SECRET).hello();

@@ -10,6 +10,7 @@ use replink_tests::watchdog::with_watchdog;
 use replink_transport::node::{NodeOptions, Warning};
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs a failed accept to leave its connection queued")]
 fn a_node_without_file_descriptors_waits_and_recovers() {
     alone(Some(128), || {
         with_watchdog(|| {
@@ -23,7 +24,7 @@ fn a_node_without_file_descriptors_waits_and_recovers() {
             let mut filling: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
             assert!(!filling.is_empty());
             filling.pop();
-            let _waiting = connect_from(2, fixture.address(1));
+            let _waiting = connect_from(1, fixture.address(1));
 
             let errors = |node: &Replica| node.handle().stats().accept_errors;
             let mut polls = 0;

@@ -11,6 +11,7 @@ use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, start_all,
 };
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
+use replink_tests::skip::{has_other_loopback_addresses, local_host_or_1};
 use replink_tests::watchdog::{with_growing_times, with_watchdog};
 use replink_transport::exchange::DialFailure;
 use replink_transport::mesh::{DownReason, Loss};
@@ -44,8 +45,8 @@ fn is_over(node: &mut [Replica], link: &mut RawLink) -> bool {
 #[test]
 fn an_address_that_is_not_allowed_is_closed_unread() {
     with_watchdog(|| {
-        let (fixture, mut node) = start_acceptor("allow = [\"127.0.0.1/32\"]");
-        let mut client = fixture.raw(2, 9);
+        let (fixture, mut node) = start_acceptor("allow = [\"127.0.0.2/32\"]");
+        let mut client = fixture.raw(2, 1);
         client.send(&RawPeer::new(0, SECRET).hello());
         assert!(is_over(&mut node, &mut client), "the node sent a reply");
         let stats = node[0].handle().stats();
@@ -55,12 +56,20 @@ fn an_address_that_is_not_allowed_is_closed_unread() {
         assert_eq!((refusal.peer, refusal.status), (None, Status::NOT_ALLOWED));
         assert_eq!(refusal.address, client.0.local_addr().unwrap());
         assert!(refusal.explanation.contains("cluster.auth.allow"), "{}", refusal.explanation);
+        let allowing = fixture.config(&format!("{AUTH}\nallow = [\"127.0.0.1/32\"]"), FAST_RECONNECT);
+        node[0].handle().reload(allowing).unwrap();
+        poll_until(&mut node, "the reload is applied", |node| {
+            node[0].count(|seen| matches!(seen, Seen::Reloaded)) == 1
+        });
         assert_serves(&fixture, &mut node);
     });
 }
 
 #[test]
 fn replica_connects_while_unknown_sources_fill_the_shared_slots() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     with_watchdog(|| {
         // Of the 8 slots, 2 are reserved for the roster address 127.0.0.1 and 6 are shared. Each address may
         // use 2.
@@ -120,15 +129,15 @@ fn silent_partial_and_slow_handshakes_time_out() {
     with_growing_times(|scale| {
         let (fixture, mut node) = start_acceptor(&format!("handshake_timeout = \"{scale}s\""));
         let hello = RawPeer::new(0, SECRET).hello();
-        let mut silent = fixture.raw(2, 2);
-        let mut half = fixture.raw(2, 3);
+        let mut silent = fixture.raw(2, local_host_or_1(2));
+        let mut half = fixture.raw(2, local_host_or_1(3));
         half.send(&hello[..128]);
-        let mut dripping = fixture.raw(2, 4);
+        let mut dripping = fixture.raw(2, local_host_or_1(4));
         let dripped = poll_while(&mut node, || dripping.drip(&hello, Duration::from_millis(100) * scale));
         assert!(dripped < hello.len(), "the timeout must cover the whole handshake");
         assert!(is_over(&mut node, &mut silent) && is_over(&mut node, &mut half));
         // A client that stalls after the Challenge.
-        let mut challenged = fixture.raw(2, 5);
+        let mut challenged = fixture.raw(2, local_host_or_1(5));
         challenged.send(&hello);
         let challenge = poll_while(&mut node, || challenged.read());
         assert_eq!(challenge[at::STATUS], 0);
@@ -160,11 +169,11 @@ fn node_still_serves_after_each_bad_dialer() {
             ("empty", Vec::new(), None),
             ("truncated", vec![0; 100], None),
         ];
-        // Use a different address each time, because a repeated reject from one address is reported only once
-        // a minute.
+        // Use a different address each time, because a repeated reject from one address outside the roster is
+        // reported only once a minute.
         for (from, (what, bytes, status)) in (2..).zip(attacks) {
             let before = node[0].refusals().count();
-            let mut bad = fixture.raw(2, from);
+            let mut bad = fixture.raw(2, local_host_or_1(from));
             bad.send(&bytes);
             bad.stop_sending();
             assert!(
@@ -179,7 +188,7 @@ fn node_still_serves_after_each_bad_dialer() {
             assert_serves(&fixture, &mut node);
         }
         // A forged Finish.
-        let mut bad = fixture.raw(2, 2);
+        let mut bad = fixture.raw(2, local_host_or_1(2));
         let hello = insider.hello();
         bad.send(&hello);
         let challenge = poll_while(&mut node, || bad.read());
@@ -189,7 +198,7 @@ fn node_still_serves_after_each_bad_dialer() {
         assert_ne!(reject[at::STATUS], 0);
         assert_serves(&fixture, &mut node);
         // A valid handshake followed by an invalid frame.
-        let mut bad = fixture.raw(2, 2);
+        let mut bad = fixture.raw(2, local_host_or_1(2));
         bad.send(&hello);
         let challenge = poll_while(&mut node, || bad.read());
         bad.send(&insider.finish(&hello, &challenge));
@@ -216,6 +225,9 @@ fn node_still_serves_after_each_bad_dialer() {
 
 #[test]
 fn flood_leaves_no_pending_handshakes_and_is_fully_counted() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     with_growing_times(|scale| {
         let (fixture, mut node) =
             start_acceptor(&format!("max_pending = 32\nhandshake_timeout = \"{scale}s\""));
@@ -300,13 +312,14 @@ fn all_lanes_come_up_without_a_refusal() {
 /// Accepting in batches lets established links make progress in between, and bounds the descriptors held.
 #[test]
 fn one_poll_accepts_at_most_64_connections() {
-    with_descriptors(400, || {
+    with_descriptors(190, || {
         with_watchdog(|| {
             for driver in ["poll", "auto"] {
                 let fixture = ClusterFixture::new(3, "");
                 let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}driver = \"{driver}\"\n"));
                 let mut node = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(2)), 1)];
-                let clients: Vec<_> = (0..300).map(|_| fixture.raw(2, 9)).collect();
+                // They all wait in the listen backlog, which macOS limits to 128.
+                let clients: Vec<_> = (0..120).map(|_| fixture.raw(2, local_host_or_1(9))).collect();
                 let (mut before, mut polls) = (0, 0);
                 while before < clients.len() as u64 {
                     node[0].poll(Duration::from_millis(10));
@@ -315,7 +328,7 @@ fn one_poll_accepts_at_most_64_connections() {
                     polls += usize::from(accepted > before);
                     before = accepted;
                 }
-                assert!(polls > 300 / 64);
+                assert!(polls > clients.len() / 64);
             }
         });
     });

@@ -356,18 +356,21 @@ fn reload_applies_the_allow_list_and_limits() {
             NodeOptions::new(ReplicaId(1)),
             1,
         )];
-        let endpoint = fixture.endpoint(0, 3);
-        let link = poll_while(&mut node, || fixture.dial(&endpoint, 1, 7).unwrap());
-        poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
-        reload(&fixture, &mut node, &format!("{AUTH}\nallow = [\"127.0.0.1/32\"]"));
-        assert_eq!(node[0].links(), 1, "a link that is up stays");
-        let mut refused = fixture.raw(1, 7);
+        // The limit comes first, because a successful handshake exempts its address from it.
+        reload(&fixture, &mut node, &format!("{AUTH}\nmax_pending = 2\nmax_pending_per_address = 1"));
+        let silent = fixture.raw(1, 1);
+        poll_until(&mut node, "one handshake is pending", |node| node[0].handle().stats().pending == 1);
+        let mut refused = fixture.raw(1, 1);
         assert!(poll_while(&mut node, || refused.is_over()));
         assert_eq!(node[0].handle().stats().closed_unread, 1);
-        reload(&fixture, &mut node, &format!("{AUTH}\nmax_pending = 2\nmax_pending_per_address = 1"));
-        let _silent = fixture.raw(1, 8);
-        poll_until(&mut node, "one handshake is pending", |node| node[0].handle().stats().pending == 1);
-        let mut refused = fixture.raw(1, 8);
+        drop(silent);
+        poll_until(&mut node, "no handshake is pending", |node| node[0].handle().stats().pending == 0);
+        let endpoint = fixture.endpoint(0, 3);
+        let link = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
+        poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
+        reload(&fixture, &mut node, &format!("{AUTH}\nallow = [\"127.0.0.2/32\"]"));
+        assert_eq!(node[0].links(), 1, "a link that is up stays");
+        let mut refused = fixture.raw(1, 1);
         assert!(poll_while(&mut node, || refused.is_over()));
         assert_eq!(node[0].handle().stats().closed_unread, 2);
         // A new frame size limit applies only to new links.

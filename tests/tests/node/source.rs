@@ -7,6 +7,7 @@ use replink_frame::ReplicaId;
 use replink_handshake::DialTarget;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while};
+use replink_tests::skip::has_other_loopback_addresses;
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking;
 use replink_transport::config::Config;
@@ -24,6 +25,9 @@ fn config(fixture: &ClusterFixture, source: Option<IpAddr>) -> Config {
 
 #[test]
 fn node_dials_from_the_source_address_set_by_a_reload() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
         let start = |id, source| {
@@ -44,6 +48,9 @@ fn node_dials_from_the_source_address_set_by_a_reload() {
 
 #[test]
 fn blocking_driver_dials_from_the_source_address() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
         let options = NodeOptions::new(ReplicaId(1));

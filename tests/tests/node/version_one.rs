@@ -7,6 +7,7 @@ use replink_frame::{ReplicaId, Version};
 use replink_handshake::Availability;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while, prepare};
+use replink_tests::skip::has_other_loopback_addresses;
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::node::NodeOptions;
 use replink_transport::{Link, SendCause, blocking};
@@ -54,6 +55,9 @@ fn a_cluster_with_links_of_version_1_can_rotate() {
 /// D-6: otherwise an attacker could make a replica's handshakes fail during a rotation just by connecting.
 #[test]
 fn only_failures_from_roster_addresses_advance_the_next_key() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     const OTHER: &str = "shared_secret = \"somebody else's secret, which is long enough\"";
     with_watchdog(|| {
         for (from, advances_key) in [(9, false), (1, true)] {

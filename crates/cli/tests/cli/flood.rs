@@ -17,7 +17,7 @@ use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::nodes::connect_from;
 use replink_tests::raw_peer::RawPeer;
-use replink_tests::skip::skipped;
+use replink_tests::skip::{has_other_loopback_addresses, skipped};
 
 /// The minimum duration of the flood.
 const FLOOD: Duration = Duration::from_secs(4);
@@ -50,6 +50,9 @@ fn resource_usage(process: u32) -> Option<(usize, usize)> {
 
 #[test]
 fn flood_does_not_disrupt_links_metrics_or_logs() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     with_descriptors(2 * OPEN_PER_FLOODER_MAX + 32, flood_a_replica);
 }
 

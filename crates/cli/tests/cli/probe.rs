@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
 use replink_tests::children::Guard;
-use replink_tests::skip::skipped;
+use replink_tests::skip::{has_other_loopback_addresses, skipped};
 use replink_tests::watchdog::with_growing_times;
 use serde_json::Value;
 
@@ -101,14 +101,17 @@ fn probe_explains_that_a_migrating_replica_would_fall_back() {
 /// Runs the probe in a private mount namespace, with its own `/etc/resolv.conf`.
 #[test]
 fn dns_delay_does_not_count_towards_the_handshake() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     with_growing_times(|scale| {
         // The server of an earlier attempt keeps its address.
         let ip = Ipv4Addr::new(127, 0, 26, scale.try_into().unwrap());
         let Ok(server) = UdpSocket::bind((ip, 53)) else {
             return skipped("cannot bind port 53 on loopback");
         };
-        let cluster = Cluster::at(ip, &format!("handshake_timeout = \"{scale}s\""), "");
-        slow_name_server(server, ip.octets(), ANSWERS_AFTER * scale);
+        let cluster = Cluster::new(&format!("handshake_timeout = \"{scale}s\""), "");
+        slow_name_server(server, Ipv4Addr::LOCALHOST.octets(), ANSWERS_AFTER * scale);
         let _serve = Running::serve(&cluster.config(), 1, &[]);
         let named = fs::read_to_string(cluster.config()).unwrap();
         let port = cluster.addresses[1].port();

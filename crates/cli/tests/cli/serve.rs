@@ -9,7 +9,6 @@ use crate::support::cluster::Cluster;
 use crate::support::peer::{self, Peer, connect, read_frame, replica};
 use crate::support::process::{Running, finish, replink, serve_command};
 use replink_tests::fixtures::OTHER_SECRET;
-use replink_tests::nodes::connect_from;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command};
 use replink_tests::watchdog::with_growing_times;
 use replink_transport::frame::{Command, GenericHeader, GoodbyeReason, ReplicaId, Status};
@@ -217,10 +216,10 @@ fn a_silent_peer_is_dropped_by_the_heartbeat() {
 
 #[test]
 fn client_beyond_the_slots_of_its_address_is_closed_unread() {
-    let cluster = Cluster::new("handshake_timeout = \"1h\"\nmax_pending_per_address = 2", "");
+    let cluster = Cluster::new("handshake_timeout = \"1h\"\nmax_pending_per_address = 1", "");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
-    // Use an address outside the roster. A roster address gets slots for each replica that shares it.
-    let [_silent, mut slow, mut third] = [(); 3].map(|()| connect_from(9, cluster.addresses[1]));
+    // The address gets one slot for each of the two peers that share it.
+    let [_silent, mut slow, mut third] = [(); 3].map(|()| connect(cluster.addresses[1]));
     slow.write_all(&replica(0, 2).hello()[..254]).unwrap();
     assert_eq!(third.read(&mut [0]).unwrap(), 0);
     assert_eq!(serve.event("rejected")["status"], "busy");
@@ -231,7 +230,7 @@ fn slow_or_silent_client_is_closed_at_the_handshake_deadline() {
     with_growing_times(|scale| {
         let cluster = Cluster::new(&format!("handshake_timeout = \"{}s\"", 2 * scale), "");
         let _serve = Running::serve(&cluster.config(), 1, &[]);
-        let [mut silent, mut dripping] = [(); 2].map(|()| RawLink(connect_from(9, cluster.addresses[1])));
+        let [mut silent, mut dripping] = [(); 2].map(|()| RawLink(connect(cluster.addresses[1])));
         // Further bytes do not extend the deadline. Sending all of them would take twelve timeouts.
         let hello = replica(0, 2).hello();
         assert!(dripping.drip(&hello, Duration::from_millis(100) * scale) < hello.len());

@@ -38,7 +38,7 @@ fn each_lane_has_its_link_on_its_shard() {
 
 #[test]
 fn replicas_find_each_other_by_name() {
-    let cluster = Cluster::at([127, 0, 0, 1].into(), "", "");
+    let cluster = Cluster::new("", "");
     let named = |id: usize| format!("localhost:{}", cluster.addresses[id].port());
     let mut toml = std::fs::read_to_string(cluster.config()).unwrap();
     for id in 0..3 {

@@ -2,12 +2,12 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use replink_tests::fixtures::SECRET;
-use replink_tests::free_addresses::{free_addresses, free_addresses_at};
+use replink_tests::free_addresses::free_addresses;
 
 /// The configuration files and replica addresses of a test cluster named `orders`.
 pub struct Cluster {
@@ -19,16 +19,7 @@ impl Cluster {
     /// Creates three replicas on free loopback ports, with the secret in `cluster.key`. `auth` and `link` are
     /// extra lines for `[cluster.auth]` and `[cluster.link]`.
     pub fn new(auth: &str, link: &str) -> Self {
-        Self::with(free_addresses(3), auth, link)
-    }
-
-    /// Like [`Self::new`], on the given loopback address.
-    pub fn at(address: Ipv4Addr, auth: &str, link: &str) -> Self {
-        Self::with(free_addresses_at(address, 3), auth, link)
-    }
-
-    fn with(addresses: Vec<SocketAddr>, auth: &str, link: &str) -> Self {
-        let cluster = Self::of(addresses);
+        let cluster = Self::of(free_addresses(3));
         cluster.write_config(&format!("shared_secret_file = \"cluster.key\"\n{auth}"), link);
         cluster
     }

@@ -5,8 +5,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::process::finish;
 use replink_tests::children::Guard;
-use replink_tests::free_addresses::free_addresses;
-use replink_tests::skip::skipped;
+use replink_tests::skip::{has_other_loopback_addresses, skipped};
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop");
 
@@ -15,6 +14,9 @@ const RECENT: &str = "import sys; sys.exit(sys.version_info < (3, 8))";
 
 #[test]
 fn independent_python_client_interoperates() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     if !Command::new("python3")
         .args(["-c", RECENT])
         .output_guarded()
@@ -22,7 +24,9 @@ fn independent_python_client_interoperates() {
     {
         return skipped("needs Python 3.8 or later");
     }
-    let loopback = free_addresses(1)[0].ip().to_string();
+    // The client chooses its own ports, so it gets an address that concurrent tests do not use.
+    let [.., high, low] = std::process::id().to_be_bytes();
+    let loopback = format!("127.{}.{low}.1", high | 0x80);
     let mut client = Command::new("python3");
     client.args([CLIENT, env!("CARGO_BIN_EXE_replink"), "--loopback", &loopback]).stdin(Stdio::null());
     let ran = finish(&mut client);

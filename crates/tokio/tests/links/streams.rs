@@ -10,6 +10,7 @@ use crate::support::{PLAIN, SILENT, arrived, endpoint, frame, run, run_paused};
 use bytes::Bytes;
 use replink_tests::links::{ACCEPTOR, AUTH, Got, receive, receive_control};
 use replink_tests::nodes::{ClusterFixture, Replica, Seen, poll_while, start_all};
+use replink_tests::skip::local_host_or_1;
 use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_tokio::{Acceptor, LinkEnd, StreamEndpoint, accept, connect, connect_tcp, dial};
@@ -382,10 +383,13 @@ fn handshake_timeout_covers_stream_setup() {
 fn connect_tcp_binds_the_configured_source() {
     run(|| async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = with_source([127, 0, 0, 2]);
+        let source = [127, 0, 0, local_host_or_1(2)];
+        let endpoint = with_source(source);
         let connected = connect_tcp(&endpoint, listener.local_addr().unwrap()).await.unwrap();
         assert!(connected.nodelay().unwrap());
-        assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 2]));
+        assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from(source));
+        let foreign = with_source([192, 0, 2, 1]);
+        assert!(connect_tcp(&foreign, listener.local_addr().unwrap()).await.is_err());
     });
 }
 
@@ -429,8 +433,9 @@ fn ipv4_source_works_with_an_ipv4_mapped_address() {
         if std::net::TcpListener::bind("[::1]:0").is_err() {
             return replink_tests::skip::skipped("there is no IPv6 here");
         }
-        let _connected = connect_tcp(&with_source([127, 0, 0, 2]), mapped.into()).await.unwrap();
-        assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 2]));
+        let source = [127, 0, 0, local_host_or_1(2)];
+        let _connected = connect_tcp(&with_source(source), mapped.into()).await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from(source));
     });
 }
 

@@ -1,7 +1,7 @@
 //! Runs the same scenarios over loopback sockets on every variant of the system drivers.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, AsRawFd};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,6 +17,7 @@ use super::{Completion, Driver, Registration, SystemDriver, Table, Token};
 use crate::Link;
 use crate::descriptors::with_descriptors;
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
+use crate::skip::local_host_or_1;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 use crate::skip::{pass_on, skipped};
 use crate::watchdog::with_watchdog;
@@ -268,7 +269,8 @@ fn connects_from_the_given_source_address() {
         let _listening = rig.driver.listen(LISTENER, &listener).unwrap();
         rig.driver.accept(LISTENER, 10);
         let dialing = rig.token();
-        let (to, source) = (listener.local_addr().unwrap(), "127.0.0.2".parse().unwrap());
+        let to = listener.local_addr().unwrap();
+        let source = IpAddr::from([127, 0, 0, local_host_or_1(2)]);
         let _registration = rig.driver.connect(dialing, to, Some(source)).unwrap();
         let (mut from, mut dialed) = (None, None);
         rig.wait_for(|_, completion| {
@@ -371,18 +373,20 @@ fn accept_respects_its_quota() {
 /// Clients connect while the shard is busy. The driver must hold only a bounded number of them.
 #[test]
 fn connection_flood_holds_few_descriptors_while_the_shard_is_stalled() {
-    on_every_driver_with_sockets(600, |mut rig| {
+    /// They all wait in the listen backlog, which macOS limits to 128.
+    const CLIENTS: usize = 120;
+    on_every_driver_with_sockets(2 * CLIENTS, |mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let _listening = rig.driver.listen(LISTENER, &listener).unwrap();
         rig.driver.accept(LISTENER, 1000);
         rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
         let peers: Vec<_> =
-            (0..300).map(|_| TcpStream::connect(listener.local_addr().unwrap()).unwrap()).collect();
+            (0..CLIENTS).map(|_| TcpStream::connect(listener.local_addr().unwrap()).unwrap()).collect();
         rig.driver.wait(Some(DEADLINE), &mut rig.arrived).unwrap();
         let held = rig.driver.pending_accepts();
         assert!(held <= 32, "the driver holds {held} unreported connections");
         let accepted: Vec<_> = peers.iter().map(|_| rig.accepted()).collect();
-        assert_eq!(accepted.len(), 300);
+        assert_eq!(accepted.len(), CLIENTS);
     });
 }
 

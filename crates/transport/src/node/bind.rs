@@ -121,10 +121,10 @@ mod tests {
     #[test]
     fn a_port_in_use_is_not_bypassed_with_another_address() {
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = held.local_addr().unwrap().port();
-        let [foreign, ours, other] =
-            [[192, 0, 2, 1], [127, 0, 0, 1], [127, 0, 0, 2]].map(|ip| (ip, port).into());
+        let ours = held.local_addr().unwrap();
+        let foreign = SocketAddr::from(([192, 0, 2, 1], ours.port()));
+        let other = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         assert_eq!(bind_first(&[ours, other]).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-        assert_eq!(bind_first(&[foreign, other]).unwrap().local_addr().unwrap(), other);
+        assert_eq!(bind_first(&[foreign, other]).unwrap().local_addr().unwrap().ip(), other.ip());
     }
 }

@@ -22,6 +22,7 @@ use super::event::{Event, Warning};
 use super::limits::LOOKUP_THREADS_MAX;
 use super::{Node, NodeOptions};
 use crate::config::{Address, Config, SecretFileError, Sources};
+use crate::skip::has_other_loopback_addresses;
 use crate::watchdog::{with_growing_times, with_watchdog};
 use crate::{Link, blocking};
 
@@ -256,6 +257,9 @@ fn a_node_waits_for_its_port() {
 /// new address, so its refused connection must trigger the lookup.
 #[test]
 fn a_replica_that_moves_during_a_flood_is_admitted() {
+    if !has_other_loopback_addresses() {
+        return;
+    }
     with_watchdog(|| {
         let text = "[cluster]\nname = \"orders\"\n\
                 [cluster.auth]\nshared_secret = \"a secret for tests, 32 bytes or more\"\nhandshake_timeout = \"1h\"\n\

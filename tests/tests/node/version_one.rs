@@ -55,10 +55,10 @@ fn a_cluster_with_links_of_version_1_can_rotate() {
 /// D-6: otherwise an attacker could make a replica's handshakes fail during a rotation just by connecting.
 #[test]
 fn only_failures_from_roster_addresses_advance_the_next_key() {
+    const OTHER: &str = "shared_secret = \"somebody else's secret, which is long enough\"";
     if !has_other_loopback_addresses() {
         return;
     }
-    const OTHER: &str = "shared_secret = \"somebody else's secret, which is long enough\"";
     with_watchdog(|| {
         for (from, advances_key) in [(9, false), (1, true)] {
             let fixture = ClusterFixture::new(2, "");

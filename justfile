@@ -10,9 +10,9 @@ test:
 lint:
     .ci/run lint
 
-# Check that everything the released commits offered still works.
+# Check that everything the released commits offered still works. `.ci/run` builds only the oldest and the newest.
 compat:
-    .ci/compat
+    .ci/compat --all-releases
 
 # Check one package with only the given features: just feature replink-transport "config node"
 feature package="replink-transport" features="":
@@ -145,7 +145,7 @@ reviewed:
     .ci/reviewed
 
 # Run the checks for a release that `.ci/run` does not include. RELEASING.md has the other steps.
-release-check: reviewed features msrv packages docs-rs
+release-check: reviewed features msrv packages docs-rs compat
     ! grep -n '^repository = "https://example' Cargo.toml
 
 # Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 15 minutes. See --help, or try: just workloads quorum --rounds 5

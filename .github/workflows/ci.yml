@@ -79,6 +79,19 @@ jobs:
       - run: rustup toolchain install
       - run: .ci/run tools aarch64
 
+  # Runs weekly and on request. The job `gate` builds only the oldest and the newest release.
+  releases:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75
+    steps:
+      - uses: actions/checkout@v4.2.2
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      - run: rustup toolchain install
+      - run: .ci/compat --all-releases
+
   # Runs weekly and on request. A crash fails the job, and its input is uploaded.
   fuzz:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

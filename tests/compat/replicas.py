@@ -98,7 +98,8 @@ class Replica(Process):
 
 class ClusterTest(support.TestCase):
     def start_replica(self, program: Path, *arguments: object) -> Replica:
-        replica = Replica(self.directory, program, self.config, *arguments)
+        """Starts `program`. A relative path names a program of `RELEASE`."""
+        replica = Replica(self.directory, self.RELEASE / program, self.config, *arguments)
         self.addCleanup(replica.kill)
         return replica
 

@@ -1,6 +1,6 @@
 """Processes, configurations and comparisons that the compatibility tests share.
 
-`.ci/compat` builds the released binaries and names their directories in the environment. Each release passed these
+`.ci/compat` builds the released binaries and names those releases in the environment. Each release passed these
 tests against the earlier ones.
 """
 
@@ -13,6 +13,7 @@ import re
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 import unittest
@@ -22,12 +23,15 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 FIXTURES = Path(__file__).resolve().parent / "fixtures"
-FIRST = Path(os.environ["FIRST_RELEASE"])
-SECOND = Path(os.environ["SECOND_RELEASE"])
-THIRD = Path(os.environ["THIRD_RELEASE"])
-FOURTH = Path(os.environ["FOURTH_RELEASE"])
 CURRENT = Path(os.environ["CURRENT_BUILD"])
-RELEASES = [FIRST, SECOND, THIRD, FOURTH]
+
+# Each row has a commit, its version, and the capabilities that it added.
+TABLE = [row.split() for row in re.findall(r"(?m)^\w.*", (ROOT / "tests/compat/releases.txt").read_text())]
+COMMITS = [row[0] for row in TABLE]
+ADDED_BY = {capability: row[0] for row in TABLE for capability in row[2:]}
+
+# The directories of the releases that this run has built, oldest first. Each is named after its commit.
+RELEASES = [Path(os.environ["RELEASE_BUILDS"], commit) for commit in os.environ["BUILT_RELEASES"].split()]
 
 # Only a broken build reaches this deadline.
 DEADLINE_SECONDS = 60
@@ -35,6 +39,40 @@ DEADLINE_SECONDS = 60
 # The programs have process groups of their own, which a signal to this one misses. `Process` kills them on exit.
 for signal_number in [signal.SIGTERM, signal.SIGHUP]:
     signal.signal(signal_number, signal.default_int_handler)
+
+
+def releases_since(commit: str) -> list[Path]:
+    return [release for release in RELEASES if COMMITS.index(release.name) >= COMMITS.index(commit)]
+
+
+def releases_with(capability: str) -> list[Path]:
+    return releases_since(ADDED_BY[capability])
+
+
+def for_each_release(capability: str) -> Callable[[type], None]:
+    """Replaces a test class by one subclass for each release with `capability`. Its `RELEASE` is that release."""
+
+    def replace(template: type) -> None:
+        for release in releases_with(capability):
+            attributes = {"RELEASE": release, "__module__": template.__module__}
+            for test in unittest.defaultTestLoader.getTestCaseNames(template):
+                needed = getattr(getattr(template, test), "capability", capability)
+                if release not in releases_with(needed):
+                    attributes[test] = None
+            name = f"{template.__name__}_{release.name}"
+            setattr(sys.modules[template.__module__], name, type(name, (template,), attributes))
+
+    return replace
+
+
+def needs(capability: str) -> Callable[[Any], Any]:
+    """Makes `for_each_release` leave out a test for the releases without `capability`."""
+
+    def mark(test: Any) -> Any:
+        test.capability = capability
+        return test
+
+    return mark
 
 
 def run(*command: object) -> subprocess.CompletedProcess[str]:
@@ -155,6 +193,9 @@ class Process:
 
 class TestCase(unittest.TestCase):
     """A test with a temporary directory. No process outlives it."""
+
+    # `for_each_release` sets this.
+    RELEASE: Path
 
     def setUp(self) -> None:
         temporary = tempfile.TemporaryDirectory()

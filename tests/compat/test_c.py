@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 import support
-from support import CURRENT, FOURTH, ROOT, THIRD, free_addresses, run
+from support import CURRENT, ROOT, for_each_release, free_addresses, run
 
 INCLUDE = ROOT / "crates/c/include"
 
@@ -13,8 +13,11 @@ def without_comments(header: Path) -> str:
     return re.sub(r"/\*.*?\*/|//[^\n]*", "", header.read_text(), flags=re.DOTALL)
 
 
-class ThirdRelease(support.TestCase):
-    RELEASED = THIRD / "source/crates/c"
+@for_each_release("c-api")
+class CApi(support.TestCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.released = self.RELEASE / "source/crates/c"
 
     def compile(self, source: Path, include: Path = INCLUDE) -> Path:
         compiler = ["c++", "-std=c++17"] if source.suffix == ".cpp" else ["cc", "-std=gnu11"]
@@ -25,9 +28,9 @@ class ThirdRelease(support.TestCase):
         return program
 
     def test_the_released_programs_build_and_replicate(self) -> None:
-        readme = (self.RELEASED / "README.md").read_text().split("```c\n")[1].split("```")[0]
+        readme = (self.released / "README.md").read_text().split("```c\n")[1].split("```")[0]
         self.compile(self.write_private("readme.c", readme.encode()))
-        c, cpp = (self.compile(self.RELEASED / "tests/programs" / name) for name in ["replica.c", "replica.cpp"])
+        c, cpp = (self.compile(self.released / "tests/programs" / name) for name in ["replica.c", "replica.cpp"])
         # The released follower exits if its send queue fills, so the queue must hold all the answers.
         config = self.write_config(free_addresses(2), link="send_queue_frames = 128")
         follower = self.start(cpp, config, 1, "follow")
@@ -35,7 +38,7 @@ class ThirdRelease(support.TestCase):
         self.assertEqual(follower.wait(), 0)
 
     def test_every_function_constant_and_field_is_unchanged(self) -> None:
-        header = without_comments(self.RELEASED / "include/replink.h")
+        header = without_comments(self.released / "include/replink.h")
         functions = re.findall(r"^(\w[\w *]*\b(replink_\w+)\([^;]*\);)", header, re.MULTILINE)
         self.assertGreater(len(functions), 20)
         numbers = sorted(set(re.findall(r"\bREPLINK_\w+", header)) - {"REPLINK_H"})
@@ -49,10 +52,6 @@ class ThirdRelease(support.TestCase):
         source += "".join(f"void *address_of_{name} = {name};\n{declaration}\n" for declaration, name in functions)
         prints = "".join(f'printf("{number} = %lld\\n", (long long)({number}));\n' for number in numbers)
         file = self.write_private("abi.c", f"{source}int main(void) {{\n{prints}}}\n".encode())
-        released = run(self.compile(file, self.RELEASED / "include")).stdout
+        released = run(self.compile(file, self.released / "include")).stdout
         current = run(self.compile(file)).stdout
         self.assert_kept(set(released.splitlines()), set(current.splitlines()))
-
-
-class FourthRelease(ThirdRelease):
-    RELEASED = FOURTH / "source/crates/c"

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIRST, FOURTH, RELEASES, ROOT, SECOND, THIRD, fields, free_addresses, request, run
+from support import CURRENT, RELEASES, ROOT, fields, free_addresses, releases_with, request, run
 
 TEST_MODULES = {"tests", "documented", "manual_tests"}
 
@@ -54,7 +54,7 @@ class Builds(support.TestCase):
 class Options(support.TestCase):
     def test_every_subcommand_flag_and_value_is_accepted(self) -> None:
         # The help of a later release omits deprecated flags, so every release counts.
-        stores = [release / "replicated-kv" for release in [SECOND, THIRD, FOURTH]]
+        stores = [release / "replicated-kv" for release in releases_with("store")]
         for program in [release / "replink" for release in RELEASES] + stores:
             lines = list(documented_options(program))
             self.assertGreater(len(lines), 10)
@@ -66,7 +66,7 @@ class Options(support.TestCase):
 
     def test_every_documented_word_is_still_in_the_source(self) -> None:
         """Covers the events, reasons, statuses and warning kinds that are too rare for the scenario below."""
-        for released in [SECOND / "source", THIRD / "source", FOURTH / "source"]:
+        for released in (release / "source" for release in releases_with("manual")):
             manual = "".join(page.read_text() for page in (released / "docs").glob("*.md"))
             words = string_literals(released, "crates/*/src/**/*.rs") & set(re.findall(r"`\"?(\w+)\"?`", manual))
             self.assertGreater(len(words), 100)
@@ -132,7 +132,8 @@ class Scenario(support.TestCase):
         return seen
 
     def test_exit_codes_json_fields_events_and_metrics_are_kept(self) -> None:
-        self.assert_kept(self.observe(THIRD) | self.observe(FOURTH), self.observe(CURRENT))
+        released = {item for release in releases_with("operations") for item in self.observe(release)}
+        self.assert_kept(released, self.observe(CURRENT))
 
 
 class Links(support.TestCase):
@@ -147,10 +148,10 @@ class Links(support.TestCase):
         return [up["sealed"] for up in ups]
 
     def test_the_later_releases_form_a_sealed_link_in_both_roles(self) -> None:
-        for release in [SECOND, THIRD, FOURTH]:
+        for release in releases_with("sealing"):
             for builds in [(release, CURRENT), (CURRENT, release)]:
                 self.assertEqual(self.link(builds, "required"), [True, True])
 
     def test_the_first_release_forms_an_unsealed_link_in_both_roles(self) -> None:
-        for builds in [(FIRST, CURRENT), (CURRENT, FIRST)]:
+        for builds in [(RELEASES[0], CURRENT), (CURRENT, RELEASES[0])]:
             self.assertEqual(self.link(builds, "optional"), [False, False])

@@ -7,10 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from replicas import BURST, PAYLOAD_MAX, SCRIPTED, SIZES, URGENT_TRAFFIC, ClusterTest, Pair, Replica, items
-from support import DEADLINE_SECONDS, FOURTH, THIRD
+from support import DEADLINE_SECONDS, for_each_release, needs
 
-THIRD_REPLICA = THIRD / "compat-replica"
-FOURTH_REPLICA = FOURTH / "compat-replica"
+OLD = Path("compat-replica")
 NEW = SCRIPTED / "compat-replica"
 
 ORDERED_TRAFFIC = ["broadcast:20"] * 10 + ["message:5000", "request:100", "message:30"]
@@ -142,10 +141,7 @@ class Exchanges(Pair):
         self.assert_delivered([b], [a])
         self.assert_never_down(a, b)
 
-
-class ExtendedExchanges(Exchanges):
-    """Adds the tests of the extension of rule M-9, which the fourth release introduced."""
-
+    @needs("extensions")
     def test_a_pushed_body_arrives_whole(self) -> None:
         a, b = self.pair()
         # The parts need many grants of credit.
@@ -155,6 +151,7 @@ class ExtendedExchanges(Exchanges):
         self.assertEqual(b.lines("received-part"), a.lines("sent-part"))
         self.assert_never_down(a, b)
 
+    @needs("extensions")
     def test_an_abandoned_body_does_not_look_complete(self) -> None:
         a, b = self.pair()
         a.run("push", 1000, "drop", 100, 100_000)
@@ -162,6 +159,7 @@ class ExtendedExchanges(Exchanges):
         self.assertEqual(b.lines("received-part"), a.lines("sent-part"))
         self.assert_never_down(a, b)
 
+    @needs("extensions")
     def test_a_responder_stops_a_body(self) -> None:
         a, b = self.pair()
         a.run("push", 20, "never", 100, 100_000, expected="StreamClosed")
@@ -170,6 +168,7 @@ class ExtendedExchanges(Exchanges):
         b.wait_for_lines("answered")
         self.assert_never_down(a, b)
 
+    @needs("extensions")
     def test_urgent_items_keep_their_class(self) -> None:
         a, b = self.pair()
         # Until the peer's first status has arrived, urgent items travel as ordered ones.
@@ -179,6 +178,7 @@ class ExtendedExchanges(Exchanges):
         self.assertIn("urgent on lane 0", b.lines("frame"))
         self.assert_never_down(a, b)
 
+    @needs("extensions")
     def test_a_request_carries_its_remaining_time(self) -> None:
         a, b = self.pair()
         a.run("send", "message:8", "request:8")
@@ -187,42 +187,29 @@ class ExtendedExchanges(Exchanges):
         self.assertAlmostEqual(int(b.lines("seconds-left")[0]), 3600, delta=DEADLINE_SECONDS)
 
 
-class ThirdDialsOnOneLane(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = THIRD_REPLICA, NEW, True, 1
+@for_each_release("cluster")
+class OldDialsOnOneLane(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = OLD, NEW, True, 1
 
 
-class ThirdAcceptsOnTwoLanes(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = THIRD_REPLICA, NEW, False, 2
+@for_each_release("cluster")
+class OldAcceptsOnTwoLanes(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = OLD, NEW, False, 2
 
 
-class NewDialsThirdOnOneLane(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = NEW, THIRD_REPLICA, True, 1
+@for_each_release("cluster")
+class NewDialsOnOneLane(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = NEW, OLD, True, 1
 
 
-class NewAcceptsThirdOnTwoLanes(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = NEW, THIRD_REPLICA, False, 2
+@for_each_release("cluster")
+class NewAcceptsOnTwoLanes(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = NEW, OLD, False, 2
 
 
-class FourthDialsOnOneLane(ExtendedExchanges, ClusterTest):
-    A, B, A_DIALS, LANES = FOURTH_REPLICA, NEW, True, 1
-
-
-class FourthAcceptsOnTwoLanes(ExtendedExchanges, ClusterTest):
-    A, B, A_DIALS, LANES = FOURTH_REPLICA, NEW, False, 2
-
-
-class NewDialsFourthOnOneLane(ExtendedExchanges, ClusterTest):
-    A, B, A_DIALS, LANES = NEW, FOURTH_REPLICA, True, 1
-
-
-class NewAcceptsFourthOnTwoLanes(ExtendedExchanges, ClusterTest):
-    A, B, A_DIALS, LANES = NEW, FOURTH_REPLICA, False, 2
-
-
-class HandOffs:
+@for_each_release("cluster")
+class HandOffs(ClusterTest):
     """One replica hands off from the old program to the new one and back. Its peer must not notice."""
-
-    OLD: Path
 
     def hand_off(
         self, predecessor: Replica, program: Path, replica_id: int, while_paused: Callable[[], None]
@@ -242,10 +229,10 @@ class HandOffs:
         return successor
 
     def check_under_traffic(self, peer_program: Path, replica_id: int, lanes: int) -> None:
-        replicas = self.link(*([self.OLD, peer_program] if replica_id == 0 else [peer_program, self.OLD]), lanes)
+        replicas = self.link(*([OLD, peer_program] if replica_id == 0 else [peer_program, OLD]), lanes)
         chain, peer = [replicas[replica_id]], replicas[1 - replica_id]
         flows = [peer.begin("repeat", *flow) for flow in FLOWS]
-        for program in [NEW, self.OLD, None]:
+        for program in [NEW, OLD, None]:
             chain[-1].run("send", *ORDERED_TRAFFIC * 5, *BULK_TRAFFIC * 3)
             chain[-1].run("read-stream", 1000, "stream", *[30_000] * 20)
             # Every process must answer a whole round of each of the peer's flows.
@@ -261,7 +248,7 @@ class HandOffs:
         self.assert_never_down(peer, chain[-1])
 
     def check_items_sent_during_the_pause(self, peer_program: Path) -> None:
-        first, peer = self.link(self.OLD, peer_program, lanes=1)
+        first, peer = self.link(OLD, peer_program, lanes=1)
         chain, requests = [first], []
 
         def send() -> None:
@@ -269,7 +256,7 @@ class HandOffs:
             peer.run("send", *BURST)
             chain[-1].run("unstall")
 
-        for program in [NEW, self.OLD]:
+        for program in [NEW, OLD]:
             chain[-1].run("send", "request:8")
             # The pause finds the peer with packs that wait for credit.
             chain[-1].run("stall")
@@ -282,10 +269,10 @@ class HandOffs:
         self.assert_never_down(peer, chain[-1])
 
     def test_hand_off_of_a_dialer_with_an_old_peer(self) -> None:
-        self.check_under_traffic(self.OLD, replica_id=0, lanes=1)
+        self.check_under_traffic(OLD, replica_id=0, lanes=1)
 
     def test_hand_off_of_an_acceptor_with_an_old_peer(self) -> None:
-        self.check_under_traffic(self.OLD, replica_id=1, lanes=2)
+        self.check_under_traffic(OLD, replica_id=1, lanes=2)
 
     def test_hand_off_of_a_dialer_with_a_new_peer(self) -> None:
         self.check_under_traffic(NEW, replica_id=0, lanes=2)
@@ -294,15 +281,7 @@ class HandOffs:
         self.check_under_traffic(NEW, replica_id=1, lanes=1)
 
     def test_hand_off_keeps_what_an_old_peer_sends_during_the_pause(self) -> None:
-        self.check_items_sent_during_the_pause(self.OLD)
+        self.check_items_sent_during_the_pause(OLD)
 
     def test_hand_off_keeps_what_a_new_peer_sends_during_the_pause(self) -> None:
         self.check_items_sent_during_the_pause(NEW)
-
-
-class HandOffsWithThird(HandOffs, ClusterTest):
-    OLD = THIRD_REPLICA
-
-
-class HandOffsWithFourth(HandOffs, ClusterTest):
-    OLD = FOURTH_REPLICA

@@ -7,16 +7,18 @@ have the other build.
 from pathlib import Path
 
 from replicas import SCRIPTED, ClusterTest, Replica
-from support import FOURTH, free_addresses
+from support import for_each_release, free_addresses, needs
 
-OLD = FOURTH / "compat-member"
+OLD = Path("compat-member")
 NEW = SCRIPTED / "compat-member"
 
 # Its bytes differ, so that a change of their order or number shows.
 VERSION = 0x0102_0304_0506_0708
+HISTORY = "1112131415161718"
+OTHER_HISTORY = "2122232425262728"
 
 
-def roster(version: int, *members: str) -> str:
+def roster(version: int | str, *members: str) -> str:
     return " ".join([str(version), *members])
 
 
@@ -97,10 +99,31 @@ class Introductions:
         removed = self.start_member(self.SINGLE, 1, roster(VERSION, self.member(0), self.member(1)))
         self.assertEqual(removed.wait_for_lines("removed"), [str(VERSION + 1)])
 
+    @needs("histories")
+    def test_a_joiner_gets_the_history(self) -> None:
+        leader = self.start_member(self.MEMBERS, 0, roster(f"{VERSION}@{HISTORY}", self.member(0)))
+        joiner = self.start_replica(self.SINGLE)
+        join = joiner.begin("join", self.addresses[1], self.addresses[0], "some-data")
+        leader.run("accept")
+        grown = roster(f"{VERSION + 1}@{HISTORY}", self.member(0), self.member(1, "standby", VERSION + 1))
+        leader.run("set-roster", grown)
+        joiner.finish(join)
+        self.assertEqual(joiner.lines("joined"), [f"as 1 in {grown}"])
 
+    @needs("histories")
+    def test_a_roster_of_another_history_removes_nobody(self) -> None:
+        foreign = roster(f"{VERSION + 1}@{OTHER_HISTORY}", self.member(0))
+        self.start_member(self.MEMBERS, 0, foreign)
+        replica = self.start_member(self.SINGLE, 1, roster(f"{VERSION}@{HISTORY}", self.member(0), self.member(1)))
+        self.assertEqual(replica.wait_for_lines("other-history")[0], foreign)
+        self.assertEqual(replica.lines("removed"), [])
+
+
+@for_each_release("joining")
 class OldAmongNew(Introductions, ClusterTest):
     SINGLE, MEMBERS = OLD, NEW
 
 
+@for_each_release("joining")
 class NewAmongOld(Introductions, ClusterTest):
     SINGLE, MEMBERS = NEW, OLD

@@ -3,10 +3,14 @@
 The messengers run `replica/messenger.rs`, and the clusters `replica/main.rs`.
 """
 
-from replicas import BURST, SCRIPTED, SIZES, URGENT_TRAFFIC, ClusterTest, Pair, items
-from support import FOURTH, THIRD
+from pathlib import Path
 
-OLD_MESSENGER = FOURTH / "compat-messenger"
+from replicas import BURST, SCRIPTED, SIZES, URGENT_TRAFFIC, ClusterTest, Pair, items
+from support import for_each_release, needs
+
+OLD_CLUSTER = Path("compat-replica")
+NEW_CLUSTER = SCRIPTED / "compat-replica"
+OLD_MESSENGER = Path("compat-messenger")
 NEW_MESSENGER = SCRIPTED / "compat-messenger"
 
 
@@ -42,10 +46,7 @@ class Exchanges(Pair):
         self.assert_delivered([a], [b])
         self.assertEqual(b.wait_for_lines("peer", 2), ["up", "down"])
 
-
-class ExtendedExchanges(Exchanges):
-    """Adds the tests for a `b` that has the extension of rule M-9."""
-
+    @needs("extensions")
     def test_urgent_items_arrive_in_both_directions(self) -> None:
         a, b = self.pair()
         for sender in [a, b]:
@@ -56,28 +57,33 @@ class ExtendedExchanges(Exchanges):
         self.assert_never_down(a, b)
 
 
-class ExchangesWithCluster(ExtendedExchanges):
+class ExchangesWithCluster(Exchanges):
     def test_a_messenger_has_no_streams(self) -> None:
         a, b = self.pair()
         b.run("push", 1000, "finish", 100, expected="BadRequest")
         self.assert_never_down(a, b)
 
 
-class OldDialsNewMessenger(ExtendedExchanges, ClusterTest):
+@for_each_release("messenger")
+class OldDialsNewMessenger(Exchanges, ClusterTest):
     A, B, A_DIALS, LANES = OLD_MESSENGER, NEW_MESSENGER, True, 1
 
 
-class NewDialsOldMessenger(ExtendedExchanges, ClusterTest):
+@for_each_release("messenger")
+class NewDialsOldMessenger(Exchanges, ClusterTest):
     A, B, A_DIALS, LANES = NEW_MESSENGER, OLD_MESSENGER, True, 2
 
 
+@for_each_release("messenger")
 class OldAcceptsNewCluster(ExchangesWithCluster, ClusterTest):
-    A, B, A_DIALS, LANES = OLD_MESSENGER, SCRIPTED / "compat-replica", False, 2
+    A, B, A_DIALS, LANES = OLD_MESSENGER, NEW_CLUSTER, False, 2
 
 
-class NewAcceptsFourthCluster(ExchangesWithCluster, ClusterTest):
-    A, B, A_DIALS, LANES = NEW_MESSENGER, FOURTH / "compat-replica", False, 1
+@for_each_release("extensions")
+class NewAcceptsOldCluster(ExchangesWithCluster, ClusterTest):
+    A, B, A_DIALS, LANES = NEW_MESSENGER, OLD_CLUSTER, False, 1
 
 
-class NewDialsThirdCluster(Exchanges, ClusterTest):
-    A, B, A_DIALS, LANES = NEW_MESSENGER, THIRD / "compat-replica", True, 1
+@for_each_release("cluster")
+class NewDialsOldCluster(Exchanges, ClusterTest):
+    A, B, A_DIALS, LANES = NEW_MESSENGER, OLD_CLUSTER, True, 1

@@ -6,15 +6,16 @@ The store cannot show this, because it falls back to its older RPCs if a peer do
 from pathlib import Path
 
 from replicas import SCRIPTED, ClusterTest, Replica
-from support import FOURTH, free_addresses
+from support import for_each_release, free_addresses
 
-OLD = FOURTH / "compat-raft"
+OLD = Path("compat-raft")
 NEW = SCRIPTED / "compat-raft"
 
 # A joiner's node ID is not its slot, and need not fit into one.
 JOINER = 1000
 
 
+@for_each_release("openraft")
 class MixedCluster(ClusterTest):
     def assert_replicated(self, count: int, *nodes: Replica) -> None:
         """Waits until each node has `count` lines, and checks that they have the same."""

@@ -6,7 +6,18 @@ from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIXTURES, FOURTH, SECOND, THIRD, Process, fields, free_addresses, request, run, wait_for
+from support import (
+    CURRENT,
+    FIXTURES,
+    Process,
+    fields,
+    for_each_release,
+    free_addresses,
+    releases_with,
+    request,
+    run,
+    wait_for,
+)
 
 # The contents of the data directory in the fixtures. Its README says how it was written.
 STORED = {f"key/{number}": f"value {number} ".encode() * number for number in range(1, 181) if number % 10}
@@ -63,7 +74,8 @@ class Store(StoreTest):
         return {*routes, *fields(json.loads(request(http, "GET", "/cluster")[1])), *exported}
 
     def test_every_route_json_field_and_metric_is_kept(self) -> None:
-        self.assert_kept(self.observe(THIRD) | self.observe(FOURTH), self.observe(CURRENT))
+        released = {item for release in releases_with("operations") for item in self.observe(release)}
+        self.assert_kept(released, self.observe(CURRENT))
 
     def test_the_data_directory_of_the_second_release_opens_whole(self) -> None:
         run("tar", "-xzf", FIXTURES / "343b9b0e/store.tar.gz", "-C", self.directory).check_returncode()
@@ -79,19 +91,16 @@ class Store(StoreTest):
         wait_for(lambda: request(http, "POST", "/cluster/replicas", body)[0] == 204, "the new replica")
         self.assertEqual(self.contents(new_http), STORED)
 
-    def test_the_data_directory_and_settings_of_the_third_release_work_after_a_crash(self) -> None:
-        self.check_data_directory_and_settings(THIRD)
 
-    def test_the_data_directory_and_settings_of_the_fourth_release_work_after_a_crash(self) -> None:
-        self.check_data_directory_and_settings(FOURTH)
-
-    def check_data_directory_and_settings(self, release: Path) -> None:
+@for_each_release("operations")
+class Settings(StoreTest):
+    def test_the_released_data_directory_and_settings_work_after_a_crash(self) -> None:
         address, http, metrics = free_addresses(3)
         settings = f'http = "{http}"\ndir = "data"\nmetrics = "{metrics}"\nsnapshot_entries = 42\nwatch = true\n'
         config = self.write_config([address])
         config.write_text(f"{config.read_text()}[store]\n{settings}")
         arguments = ["serve", "--config", config, "--replica-id", 0]
-        released = self.start(release / "replicated-kv", *arguments)
+        released = self.start(self.RELEASE / "replicated-kv", *arguments)
         for key, value in STORED.items():
             self.put(http, key, value)
         wait_for((self.directory / "data/snapshot").exists, "a snapshot")
@@ -101,11 +110,8 @@ class Store(StoreTest):
         self.assertEqual(request(metrics, "GET", "/healthz")[0], 200)
 
 
-class BesideTheSecondRelease(StoreTest):
-    """That store speaks only plain requests and replies."""
-
-    RELEASE = SECOND
-
+@for_each_release("store")
+class MixedStores(StoreTest):
     def check_mixed_cluster(self, founder: Path, joiner: Path, lanes: int) -> None:
         addresses, link = free_addresses(4), f"lanes = {lanes}"
         https = addresses[2:]
@@ -176,11 +182,8 @@ class BesideTheSecondRelease(StoreTest):
                 self.assertIsNone(successor.child.poll(), successor.stderr.read_text())
 
 
-class BesideTheThirdRelease(BesideTheSecondRelease):
-    """That store runs on a `Cluster`."""
-
-    RELEASE = THIRD
-
+@for_each_release("cluster")
+class ChangedMembers(StoreTest):
     def test_todays_store_finds_released_members_that_only_its_file_names(self) -> None:
         addresses = free_addresses(10)
         config, https = self.write_config(addresses[:3]), addresses[5:]
@@ -205,11 +208,8 @@ class BesideTheThirdRelease(BesideTheSecondRelease):
         self.assertEqual(self.contents(https[0]), {"key": b"new"})
 
 
-class BesideTheFourthRelease(BesideTheThirdRelease):
-    """That store runs on `replink-openraft`, and has `--join`."""
-
-    RELEASE = FOURTH
-
+@for_each_release("joining")
+class Joins(StoreTest):
     def check_join(self, founder: Path, joiner: Path, successor: Path) -> None:
         """A replica joins with the build `joiner`. After crashes it runs `successor`, and then `joiner` again."""
         member, advertised, founder_http, http = free_addresses(4)
@@ -244,7 +244,77 @@ class BesideTheFourthRelease(BesideTheThirdRelease):
         return next((view["state"] for view in self.status(http)["replicas"] if view["id"] == replica), None)
 
     def test_the_released_store_asks_todays_to_join_and_is_upgraded_and_rolled_back(self) -> None:
-        self.check_join(founder=CURRENT, joiner=FOURTH, successor=CURRENT)
+        self.check_join(founder=CURRENT, joiner=self.RELEASE, successor=CURRENT)
 
     def test_todays_store_asks_the_released_one_to_join_and_is_rolled_back_and_upgraded(self) -> None:
-        self.check_join(founder=FOURTH, joiner=CURRENT, successor=FOURTH)
+        self.check_join(founder=self.RELEASE, joiner=CURRENT, successor=self.RELEASE)
+
+
+@for_each_release("histories")
+class Histories(StoreTest):
+    def history(self, http: str) -> str:
+        return wait_for(lambda: self.status(http).get("history"), f"the history of {http}")
+
+    def check_history(self, founder: Path, other: Path) -> None:
+        """The builds take turns on one directory. Then `other` restores that directory, and `founder` opens the result."""
+        address, http = free_addresses(2)
+        config = self.write_config([address])
+        written = {}
+        histories = set()
+        for turn, build in enumerate([founder, other, founder]):
+            running = self.store(build, config, 0, http, "--snapshot-entries", "5")
+            histories.add(self.history(http))
+            # These writes push the entry that names the history out of the log.
+            for number in range(40):
+                key = f"key-{turn}-{number}"
+                written[key] = key.encode()
+                self.put(http, key, written[key])
+            self.assertEqual(self.contents(http), written)
+            running.kill()
+        self.assertEqual(len(histories), 1, histories)
+
+        directories = ["--from", self.directory / "cluster-0", "--to", self.directory / "output"]
+        result = run(other / "replicated-kv", "restore", "--config", config, *directories)
+        self.assertEqual(result.returncode, 0, result.stderr)
+        (self.directory / "output/replica-0").rename(self.directory / "restored-0")
+        self.store(founder, self.write_config([address], name="restored"), 0, http)
+        self.assertEqual(self.contents(http), written)
+        self.assertIn(self.history(http), result.stdout)
+        self.assertNotIn(self.history(http), histories)
+
+    def test_the_released_history_survives_an_upgrade_and_its_backup_is_restored(self) -> None:
+        self.check_history(self.RELEASE, CURRENT)
+
+    def test_todays_history_survives_a_rollback_and_its_backup_is_restored(self) -> None:
+        self.check_history(CURRENT, self.RELEASE)
+
+
+@for_each_release("probation")
+class Probation(StoreTest):
+    def check_probation(self, first: Path, second: Path) -> None:
+        """`first` begins a probation, `second` continues it, and `first` ends it."""
+        address, http = free_addresses(2)
+        config = self.write_config([address])
+        config.write_text(f"{config.read_text()}[store]\nfounding = false\n")
+        marker = self.directory / "cluster-0/probation"
+        running = self.store(first, config, 0, http)
+        wait_for(lambda: self.status(http), "the store to start")
+        running.kill()
+        self.assertTrue(marker.exists())
+
+        # The log now has its first entry, so only the file keeps this sole voter from electing itself.
+        running = self.store(second, config, 0, http)
+        wait_for(lambda: "founding is turned off" in running.stderr.read_text(), "the warning about the probation")
+        self.assertIsNone(self.status(http)["leader"])
+        running.kill()
+        self.assertTrue(marker.exists())
+
+        self.store(first, self.write_config([address]), 0, http)
+        self.put(http, "key", b"value")
+        self.assertFalse(marker.exists())
+
+    def test_a_probation_lasts_through_an_upgrade(self) -> None:
+        self.check_probation(self.RELEASE, CURRENT)
+
+    def test_a_probation_lasts_through_a_rollback(self) -> None:
+        self.check_probation(CURRENT, self.RELEASE)

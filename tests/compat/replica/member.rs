@@ -1,11 +1,12 @@
-//! A member or a joiner, driven by `test_cluster_joining.py`. It may use only the API of commit bf38dc8a.
+//! A member or a joiner, driven by `test_cluster_joining.py`. It may use only the API of commit bf38dc8a, or
+//! with the feature `histories` that of 12a4b97d.
 //!
 //! ```text
 //! compat-member CONFIG
 //! ```
 //!
 //! The test acts as the replica's log: it supplies each roster, and decides each join. A member is written as
-//! `ID,ADDRESS,ROLE,JOINED`, and a roster as its version and then its members.
+//! `ID,ADDRESS,ROLE,JOINED`, and a roster as `VERSION` or `VERSION@HISTORY` and then its members.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -43,7 +44,13 @@ fn parse_member(text: &str) -> Member {
 }
 
 fn parse_roster(words: &[&str]) -> CommittedRoster {
-    CommittedRoster::new(words[0].parse().unwrap(), words[1..].iter().copied().map(parse_member))
+    let members = words[1..].iter().copied().map(parse_member);
+    #[cfg(feature = "histories")]
+    if let Some((version, history)) = words[0].split_once('@') {
+        let history: replink_tokio::HistoryId = history.parse().unwrap();
+        return CommittedRoster::new(version.parse().unwrap(), members).with_history(Some(history));
+    }
+    CommittedRoster::new(words[0].parse().unwrap(), members)
 }
 
 fn format_member(member: &Member) -> String {
@@ -53,6 +60,10 @@ fn format_member(member: &Member) -> String {
 
 fn format_roster(roster: &CommittedRoster) -> String {
     let members: Vec<String> = roster.members().iter().map(format_member).collect();
+    #[cfg(feature = "histories")]
+    if let Some(history) = roster.history() {
+        return format!("{}@{history} {}", roster.version(), members.join(" "));
+    }
     format!("{} {}", roster.version(), members.join(" "))
 }
 
@@ -74,10 +85,34 @@ fn report_join(result: Result<Joined, JoinError>) {
     }
 }
 
-fn report_learned_roster(event: &Event<'_>) {
+fn report_roster(event: &Event<'_>) {
     if let Event::Membership(MembershipEvent::Learned { roster, .. }) = event {
         println!("learned {}", format_roster(roster));
     }
+    #[cfg(feature = "histories")]
+    if let Event::Membership(MembershipEvent::OtherHistory { roster, .. }) = event {
+        println!("other-history {}", format_roster(roster));
+    }
+}
+
+/// Loads a `Joined` from the file `from`, reports it, and stores it in the file `to`.
+///
+/// The extension selects JSON, which depends on the names of the fields, or postcard, which depends on their order and types.
+#[cfg(feature = "histories")]
+fn copy_joined(from: &std::path::Path, to: &std::path::Path) {
+    let input = std::fs::read(from).unwrap();
+    let joined: Joined = if from.extension().unwrap() == "json" {
+        serde_json::from_slice(&input).unwrap()
+    } else {
+        postcard::from_bytes(&input).unwrap()
+    };
+    println!("loaded {} in {}", format_member(&joined.member), format_roster(&joined.roster));
+    let output = if to.extension().unwrap() == "json" {
+        serde_json::to_vec(&joined).unwrap()
+    } else {
+        postcard::to_stdvec(&joined).unwrap()
+    };
+    std::fs::write(to, output).unwrap();
 }
 
 async fn receive(mut incoming: Incoming, joins: mpsc::UnboundedSender<JoinRequest>) {
@@ -113,7 +148,7 @@ async fn main() {
                 let id = parse_id(arguments[0]);
                 let roster = parse_roster(&arguments[1..]);
                 let joined = roster.get(id).unwrap().joined;
-                let options = ClusterOptions::new(id).joined_at(joined).on_event(report_learned_roster);
+                let options = ClusterOptions::new(id).joined_at(joined).on_event(report_roster);
                 let config = config.clone().with_nodes(roster.nodes()).unwrap();
                 let (cluster, incoming) = Cluster::start(config, options).await.unwrap();
                 cluster.set_roster(roster.nodes(), roster).unwrap();
@@ -129,6 +164,8 @@ async fn main() {
             "redirect" => joins.recv().await.unwrap().redirect(parse_id(arguments[0])),
             "refuse" => joins.recv().await.unwrap().refuse(&arguments.join(" ")),
             "drop" => drop(joins.recv().await),
+            #[cfg(feature = "histories")]
+            "copy-joined" => copy_joined(arguments[0].as_ref(), arguments[1].as_ref()),
             name => panic!("unknown command {name}"),
         }
         command.finish("ok");

@@ -10,12 +10,10 @@ use std::process::Command;
 
 use replink_tests::packages::{root, run};
 
-/// The releases whose listings are compared. The first one passed this check against the release before it.
-const RELEASES: [&str; 2] = ["268c8e3b", "bf38dc8a"];
-
 /// Hidden methods through which our crates reach each other's internals. A listing does not say what is hidden, so the
 /// internal types in their signatures would otherwise count as offered.
-const BRIDGES: [&str; 3] = ["Handle<S>::attach_layer(", "SimSocket::end(", "SimSocket::share("];
+const BRIDGES: [&str; 4] =
+    ["Handle<S>::attach_layer(", "Shard<D>::attach_layer(", "SimSocket::end(", "SimSocket::share("];
 
 /// The old and new names of renamed types. The old name must still be exported.
 const RENAMED: [(&str, &str); 13] = [
@@ -58,14 +56,23 @@ fn is_auto_trait_of_hidden_type(line: &str) -> bool {
 /// The listing of each package, by the package's name.
 pub(crate) type Listings = BTreeMap<String, String>;
 
-/// Panics if `current` breaks a program written against one of the [`RELEASES`].
+/// Panics if `current` breaks a program written against one of the [`releases`].
 pub(crate) fn check(current: &Listings) {
     let mut found = Vec::new();
-    for release in RELEASES {
+    for release in releases() {
         let breaks = all_breaks(&released_listings(release), current);
         found.extend(breaks.iter().map(|line| format!("{release}: {line}")));
     }
     assert!(found.is_empty(), "the released API is broken:\n{}", found.join("\n"));
+}
+
+/// Returns the commits whose listings are compared. The first one passed this check against the release before it.
+fn releases() -> Vec<&'static str> {
+    let rows = include_str!("../../compat/releases.txt").lines().filter(|line| !line.starts_with('#'));
+    let stable = rows.skip_while(|row| !row.contains("stable-api"));
+    let commits: Vec<&str> = stable.filter_map(|row| row.split_whitespace().next()).collect();
+    assert!(!commits.is_empty(), "no release has the capability `stable-api`");
+    commits
 }
 
 fn released_listings(release: &str) -> Listings {
@@ -354,10 +361,10 @@ fn an_internal_type_is_not_mistaken_for_an_offered_one_of_the_same_name() {
 
 #[test]
 fn the_releases_offer_class_and_sim_socket_but_no_other_internal_type() {
-    for release in RELEASES {
+    for release in releases() {
         let offered: String = without_internals(&released_listings(release)).into_values().collect();
         assert_eq!(offered.lines().find(|line| own_paths(line).any(is_internal)), None);
         assert!(offered.contains("pub fn replink_sim::SimSocket::peer_address("));
-        assert!(release == RELEASES[0] || offered.contains("pub replink_requests::Class::Urgent"));
+        assert!(release == releases()[0] || offered.contains("pub replink_requests::Class::Urgent"));
     }
 }

@@ -77,7 +77,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
-      - run: .ci/run tools aarch64
+      - run: .ci/run aarch64
 
   # Runs weekly and on request. The job `gate` builds only the oldest and the newest release.
   releases:

@@ -184,12 +184,20 @@ class MixedStores(StoreTest):
 
 @for_each_release("cluster")
 class ChangedMembers(StoreTest):
+    def wait_until_voting(self, config: Path, replica: int, http: str) -> None:
+        """Waits for the end of any probation. That needs a leader, so it must come before the other voters are lost."""
+        wait_for(lambda: request(http, "GET", "/cluster")[0] == 200, f"the start of replica {replica}")
+        marker = self.directory / f"{config.stem}-{replica}/probation"
+        wait_for(lambda: not marker.exists(), f"the end of the probation of replica {replica}")
+
     def test_todays_store_finds_released_members_that_only_its_file_names(self) -> None:
         addresses = free_addresses(10)
         config, https = self.write_config(addresses[:3]), addresses[5:]
         builds = [CURRENT, self.RELEASE, self.RELEASE]
         founders = [self.store(build, config, id_, https[id_]) for id_, build in enumerate(builds)]
         self.put(https[0], "key", b"old")
+        for survivor in [1, 2]:
+            self.wait_until_voting(config, survivor, https[survivor])
         founders[0].kill()
 
         for new in [3, 4]:
@@ -198,6 +206,7 @@ class ChangedMembers(StoreTest):
             self.store(self.RELEASE, joining, new, https[new])
             body = json.dumps({"id": new, "address": addresses[new]}).encode()
             wait_for(lambda body=body: request(https[1], "POST", "/cluster/replicas", body)[0] == 204, f"replica {new}")
+            self.wait_until_voting(joining, new, https[new])
         for old in [2, 1]:
             path = f"/cluster/replicas/{old}"
             wait_for(lambda path=path: request(https[3], "DELETE", path)[0] in (204, 404), f"the removal of {old}")

@@ -1,18 +1,13 @@
 //! The adapter with real `Raft`s and real nodes, on turmoil's network and clock. Only `real_sockets` runs outside turmoil.
-//!
-//! `cluster`, `membership` and `turmoil_driver` test `replink-tokio` without Raft. They share this binary, so that a plain
-//! `cargo test` does not build turmoil.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "this is a test")]
 
 mod calls;
-mod cluster;
 mod empty_log;
 mod entries;
 mod groups;
 mod history;
 mod joins;
 mod logs;
-mod membership;
 mod node;
 mod other_history;
 #[cfg(target_os = "linux")]
@@ -20,7 +15,6 @@ mod real_sockets;
 mod seeds;
 #[path = "../../../../examples/raft-log/src/storage.rs"]
 mod storage;
-mod turmoil_driver;
 
 use openraft::TokioRuntime;
 use openraft_rt::deterministic_rng::DeterministicRng;

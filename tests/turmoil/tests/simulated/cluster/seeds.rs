@@ -16,10 +16,10 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use turmoil::Sim;
 
+use super::hosts::{SECOND, config, host};
 use super::ledger::{Ledger, SharedLedger};
 use super::receiver::{STALL_MAX, receive};
 use super::sender::Sender;
-use crate::node::{SECOND, config, host};
 
 const SEEDS: u64 = 8;
 

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::node::{LATENCY, SECOND, address, config, host};
+use super::hosts::{LATENCY, SECOND, address, config, host};
 
 const A: ReplicaId = ReplicaId(0);
 const B: ReplicaId = ReplicaId(1);

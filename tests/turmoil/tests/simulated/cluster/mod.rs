@@ -1,5 +1,6 @@
 //! Tests of `Cluster` itself that need virtual time.
 
+mod hosts;
 mod ledger;
 mod receiver;
 mod scripted;

@@ -11,7 +11,7 @@ use replink_transport::membership::internals::{CallError, Joiner, Reply};
 use replink_transport::membership::{Join, JoinError, Joined};
 use replink_transport::{Endpoint, EntropyError, fresh, incarnation};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::{sleep, timeout_at};
 
 use crate::exchange::{drive, now};
@@ -37,6 +37,8 @@ pub(crate) trait Environment {
 
     async fn look_up(&self, address: &Address) -> io::Result<Vec<SocketAddr>>;
     async fn connect(&self, endpoint: &Endpoint, address: SocketAddr) -> io::Result<Self::Stream>;
+    /// Opens a listener, and closes it again.
+    async fn try_listen(&self, address: &Address) -> io::Result<()>;
     /// Returns a nonzero random number.
     fn random(&mut self) -> Result<u64, EntropyError>;
     fn fresh(&mut self) -> Result<Fresh, EntropyError>;
@@ -49,6 +51,9 @@ pub(crate) async fn run(
 ) -> Result<Joined, JoinError> {
     let unusable = |error: EntropyError| JoinError::Unusable(error.to_string());
     let mut joiner = Joiner::new(config, join, environment.random().map_err(unusable)?, now())?;
+    if let Some(address) = joiner.address_to_check() {
+        environment.try_listen(address).await.map_err(|error| Joiner::cannot_listen(address, &error))?;
+    }
     loop {
         let result = attempt(&mut environment, &joiner).await;
         match joiner.handle(result, now(), environment.random().map_err(unusable)?) {
@@ -91,6 +96,10 @@ impl Environment for System {
 
     async fn connect(&self, endpoint: &Endpoint, address: SocketAddr) -> io::Result<TcpStream> {
         crate::tcp::connect(endpoint, address).await
+    }
+
+    async fn try_listen(&self, address: &Address) -> io::Result<()> {
+        TcpListener::bind(address.to_string()).await.map(drop)
     }
 
     fn random(&mut self) -> Result<u64, EntropyError> {

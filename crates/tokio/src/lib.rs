@@ -69,7 +69,8 @@ pub use replink_transport::Config;
 #[cfg(feature = "cluster")]
 #[doc(no_inline)]
 pub use replink_transport::membership::{
-    CommittedRoster, HistoryId, Join, JoinError, JoinRequest, Joined, Member, Standing,
+    CommittedRoster, HistoryId, Identity, IdentityError, Join, JoinError, JoinRequest, Joined, LogRosters,
+    Member, NotServing, Standing,
 };
 #[cfg(feature = "cluster")]
 #[doc(no_inline)]

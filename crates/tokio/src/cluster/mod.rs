@@ -43,7 +43,7 @@ use replink_requests::internals::{COMMAND, Layer, Phase};
 use replink_transport::config::{Config, NodeConfig};
 use replink_transport::driver::Driver;
 use replink_transport::frame::ReplicaId;
-use replink_transport::membership::{CommittedRoster, Standing};
+use replink_transport::membership::{CommittedRoster, LogRosters, NotServing, Standing};
 use replink_transport::mesh::Role;
 use replink_transport::node::{BindError, Handle, NodeStats};
 #[cfg(target_os = "linux")]
@@ -351,7 +351,7 @@ impl<C: Codec> Cluster<C> {
 
     /// Replaces the configuration, for example to rotate a key. See [`Handle::reload`].
     ///
-    /// The members from [`set_roster`](Self::set_roster) or [`set_members`](Self::set_members) replace the roster of
+    /// The members from [`follow_log`](Self::follow_log) or [`set_members`](Self::set_members) replace the roster of
     /// `config`.
     ///
     /// # Errors
@@ -361,13 +361,34 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.reload(config).inspect(|()| self.shared.with_time(Layer::refresh))
     }
 
-    /// Sets the members to link with and the last committed roster, for a server whose log defines the membership. Pass
-    /// the first ones to [`ClusterOptions::roster`], and call this whenever either has changed. [`Handle::set_roster`] describes the arguments.
+    /// Makes the links follow the membership in the server's log. Pass the first rosters to [`ClusterOptions::follow_log`],
+    /// and call this whenever either has changed. See [`Handle::follow_log`].
     ///
     /// From the first call on, replicas can [join](crate::join()) through this one, and it finds the members that its
     /// roster lacks. Such a learned member comes up and exchanges messages like any other, but is not in
     /// [`peers`](Self::peers), broadcasts or majorities. A removed member gets the grace period of
     /// [`set_members`](Self::set_members).
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason, and keeps the old rosters.
+    pub fn follow_log(&self, rosters: LogRosters) -> Result<Standing, ReconfigureError> {
+        let standing = self.shared.node.follow_log(rosters)?;
+        self.shared.with_time(Layer::refresh);
+        Ok(standing)
+    }
+
+    /// Checks that nothing in the membership forbids this replica to serve clients. See [`Handle::may_serve`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason.
+    pub fn may_serve(&self) -> Result<(), NotServing> {
+        self.shared.node.may_serve()
+    }
+
+    /// Like [`follow_log`](Self::follow_log), for a server that works out the members to link with itself. Pass the first
+    /// arguments to [`ClusterOptions::roster`]. [`Handle::set_roster`] describes them.
     ///
     /// # Errors
     ///
@@ -382,7 +403,7 @@ impl<C: Codec> Cluster<C> {
     }
 
     /// Replaces the roster, which must have this replica. New members are dialed. The roster stays in force across
-    /// [reloads](Self::reload). Unlike [`set_roster`](Self::set_roster), this lets no replica join, and a replica that
+    /// [reloads](Self::reload). Unlike [`follow_log`](Self::follow_log), this lets no replica join, and a replica that
     /// has missed a change may not find the others.
     ///
     /// A removed member still gets what was accepted for it, and the replies to its open requests, for up to

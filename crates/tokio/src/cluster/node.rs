@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use replink_transport::config::{Config, NodeConfig, UnusableConfig};
 use replink_transport::driver::Socket;
-use replink_transport::membership::{CommittedRoster, Standing};
+use replink_transport::membership::{CommittedRoster, LogRosters, NotServing, Standing};
 use replink_transport::node::{Handle, NodeStats, ReloadError};
 
 use super::ReconfigureError;
@@ -29,6 +29,8 @@ pub(super) trait AnyNode: Send + Sync {
         linked: Vec<NodeConfig>,
         committed: CommittedRoster,
     ) -> Result<Standing, ReconfigureError>;
+    fn follow_log(&self, rosters: LogRosters) -> Result<Standing, ReconfigureError>;
+    fn may_serve(&self) -> Result<(), NotServing>;
     fn shutdown(&self);
 }
 
@@ -77,6 +79,17 @@ impl<S: Socket> AnyNode for ClusterNode<S> {
         let standing = self.handle.set_roster(linked, committed).map_err(roster_error)?;
         *members = None; // The node keeps this roster across reloads.
         Ok(standing)
+    }
+
+    fn follow_log(&self, rosters: LogRosters) -> Result<Standing, ReconfigureError> {
+        let mut members = lock(&self.members);
+        let standing = self.handle.follow_log(rosters).map_err(roster_error)?;
+        *members = None; // The node keeps these rosters across reloads.
+        Ok(standing)
+    }
+
+    fn may_serve(&self) -> Result<(), NotServing> {
+        self.handle.may_serve()
     }
 
     fn shutdown(&self) {

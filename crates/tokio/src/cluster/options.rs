@@ -7,9 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use replink_requests::internals::Options;
-use replink_transport::config::NodeConfig;
+use replink_transport::config::{Address, NodeConfig};
 use replink_transport::frame::ReplicaId;
-use replink_transport::membership::CommittedRoster;
+use replink_transport::membership::{CommittedRoster, Identity, LogRosters};
 use replink_transport::{Event, NodeOptions};
 
 use super::origin::Origin;
@@ -38,6 +38,18 @@ impl ClusterOptions {
     /// Creates the default options for `replica`.
     pub fn new(replica: ReplicaId) -> Self {
         NodeOptions::new(replica).into()
+    }
+
+    /// Creates the default options for the replica that has `identity`, and that peers now dial at `address`. See
+    /// [`NodeOptions::from_identity`].
+    pub fn from_identity(identity: &Identity, address: impl Into<Address>) -> Self {
+        NodeOptions::from_identity(identity, address).into()
+    }
+
+    /// Makes the first call of [`Cluster::follow_log`](super::Cluster::follow_log) before the cluster accepts, dials or takes
+    /// over any link.
+    pub fn follow_log(self, rosters: LogRosters) -> Self {
+        Self { node: self.node.follow_log(rosters), ..self }
     }
 
     /// Returns whether the options need a real socket or thread.

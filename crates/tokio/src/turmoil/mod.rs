@@ -73,6 +73,7 @@ use replink_transport::config::{Address, Config, UnusableConfig};
 use replink_transport::frame::ReplicaId;
 use replink_transport::handshake::Fresh;
 use replink_transport::membership::{Join, JoinError, Joined};
+use replink_transport::node::internals::with_own_entry;
 use replink_transport::node::{BindError, NodeOptions, Resolver, with_drivers};
 use replink_transport::{Endpoint, EndpointError, EntropyError};
 use rustc_hash::FxHasher;
@@ -157,6 +158,10 @@ impl Environment for Simulated {
         TcpStream::connect(address).await
     }
 
+    async fn try_listen(&self, address: &Address) -> io::Result<()> {
+        bind(address, address.port()).await.map(drop)
+    }
+
     fn random(&mut self) -> Result<u64, EntropyError> {
         Ok(self.0.next_u64().max(1))
     }
@@ -166,12 +171,23 @@ impl Environment for Simulated {
     }
 }
 
+/// Listens at `port` of the host that has the address `own`.
+async fn bind(own: &Address, port: u16) -> io::Result<TcpListener> {
+    // Turmoil can only bind the wildcard address, and only that of its own IP version.
+    let wildcard = match resolve(own)? {
+        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    };
+    TcpListener::bind((wildcard, port)).await
+}
+
 /// Starts a node. Returns its shard, and a random number for the layer above it.
 async fn start(
     config: Config,
     options: NodeOptions,
     seed: u64,
 ) -> Result<(AsyncShard<TurmoilDriver>, u64), BindError> {
+    let config = with_own_entry(config, &options);
     let replica = options.replica;
     let (Some(node), Some(listen)) = (config.node(replica), config.listen_address(replica)) else {
         return Err(UnusableConfig::from(EndpointError::UnknownReplica(replica)).into());
@@ -182,12 +198,7 @@ async fn start(
             "not in a turmoil simulation; start the node in `Sim::host` or `Sim::client`",
         ))
     })?;
-    // Turmoil can only bind the wildcard address, and only that of its own IP version.
-    let wildcard = match resolve(&node.address).map_err(failed)? {
-        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    };
-    let listener = Arc::new(TcpListener::bind((wildcard, listen.port())).await.map_err(failed)?);
+    let listener = Arc::new(bind(&node.address, listen.port()).await.map_err(failed)?);
 
     let mut random = generator(seed, replica, started);
     let incarnation = random.next_u64().max(1); // 0 means "no incarnation"

@@ -158,6 +158,15 @@ impl Announcer {
         }
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert!(self.calls.len() <= CALLS_MAX, "too many announcements are in flight");
+        for (index, Schedule { contact, .. }) in self.schedules.iter().enumerate() {
+            let is_repeated =
+                self.schedules[..index].iter().any(|other| other.contact.address == contact.address);
+            assert!(!is_repeated, "{} has two schedules", contact.address);
+        }
+    }
+
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         self.schedules
             .iter()

@@ -1,6 +1,6 @@
 //! Runs introductions over blocking sockets.
 
-use std::net::ToSocketAddrs;
+use std::net::{TcpListener, ToSocketAddrs};
 use std::ops::ControlFlow;
 use std::thread;
 use std::time::Instant;
@@ -25,6 +25,9 @@ use crate::{Config, Endpoint, Link, fresh, incarnation};
 pub fn join(config: &Config, join: Join) -> Result<Joined, JoinError> {
     let random = || incarnation().map_err(|error| JoinError::Unusable(error.to_string()));
     let mut joiner = Joiner::new(config, join, random()?, Instant::now())?;
+    if let Some(address) = joiner.address_to_check() {
+        TcpListener::bind(address).map_err(|error| Joiner::cannot_listen(address, &error))?;
+    }
     loop {
         let result = match joiner.address().to_socket_addrs() {
             Ok(addresses) => call(joiner.endpoint(), joiner.call(addresses.collect(), Instant::now())),

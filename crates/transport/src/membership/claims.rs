@@ -1,4 +1,4 @@
-//! [`Claims`]: the newer rosters that a replica has received, while it waits for the verdict of its own voters (I-10).
+//! [`Claims`]: the newer rosters that a replica has received, while it waits for the verdict of its own voters (I-16).
 //!
 //! ```text
 //!          a claim            a majority confirms our roster
@@ -46,6 +46,8 @@ pub(super) struct Claims {
     /// A roster that does not.
     removal: Option<Claim>,
     state: State,
+    /// When the voters first refuted a roster that adds no member, since the committed roster has last changed.
+    hidden_since: Option<Instant>,
     verdicts: VecDeque<Verdict>,
 }
 
@@ -98,6 +100,7 @@ impl Claims {
 
     /// Starts again after the committed roster has changed, because the answers were about the previous one.
     pub(super) fn restart(&mut self, view: View<'_>) {
+        self.hidden_since = None;
         let refuted = match mem::take(&mut self.state) {
             State::Refuted { refuted, .. } => refuted,
             State::Idle | State::Asking(_) => Vec::new(),
@@ -110,24 +113,32 @@ impl Claims {
         }
     }
 
-    /// Runs the timers, and returns the next verdict.
-    pub(super) fn poll(&mut self, view: View<'_>, now: Instant) -> Option<Verdict> {
+    /// Runs the timers, and returns the next verdict. `own` is this replica's present answer to an inquiry.
+    pub(super) fn poll(&mut self, own: Answer, view: View<'_>, now: Instant) -> Option<Verdict> {
         if self.verdicts.is_empty() {
-            self.advance(view, now);
+            self.advance(own, view, now);
         }
         self.verdicts.pop_front()
     }
 
-    fn advance(&mut self, view: View<'_>, now: Instant) {
+    fn advance(&mut self, own: Answer, view: View<'_>, now: Instant) {
         if let State::Refuted { refuted, until } = &mut self.state
             && *until <= now
         {
-            self.verdicts.extend(refuted.drain(..).map(Verdict::Foreign));
+            for claim in mem::take(refuted) {
+                self.conclude_refuted(claim, view, now);
+            }
             self.state = State::Idle;
+        }
+        // This replica may have caught up during the inquiry.
+        if let State::Asking(inquiry) = &mut self.state
+            && own == Answer::Confirms
+        {
+            inquiry.record(view.local(), own);
         }
         match &mut self.state {
             State::Idle if self.successor.is_some() || self.removal.is_some() => {
-                self.state = State::Asking(Inquiry::new(view, now));
+                self.state = State::Asking(Inquiry::new(own, view, now));
                 self.verdicts.push_back(Verdict::AskVoters);
             }
             State::Asking(inquiry) if inquiry.is_confirmed(view) => {
@@ -148,6 +159,31 @@ impl Claims {
                 self.verdicts.extend(credible.map(Verdict::Believed));
             }
             State::Idle | State::Refuted { .. } => {}
+        }
+    }
+
+    /// Reports a refuted claim as foreign, unless the voters may have stored its roster without showing it.
+    ///
+    /// I-13: the arguments of `set_roster` can hide a pending removal. Such voters confirm the old roster until they learn
+    /// of the commit, which may take an election. The claim's sender repeats it meanwhile.
+    fn conclude_refuted(&mut self, claim: Claim, view: View<'_>, now: Instant) {
+        if view.rosters.adds_no_member(&claim.roster) {
+            let since = *self.hidden_since.get_or_insert(now);
+            if now < since + view.lifetime() {
+                return;
+            }
+        }
+        self.verdicts.push_back(Verdict::Foreign(claim));
+    }
+
+    pub(super) fn check_invariants(&self, view: View<'_>) {
+        let refuted = if let State::Refuted { refuted, .. } = &self.state { refuted.as_slice() } else { &[] };
+        assert!(refuted.len() <= 2, "an inquiry examines one claim of each kind");
+        for claim in self.successor.iter().chain(&self.removal).chain(refuted) {
+            assert!(
+                claim.roster.version() > view.rosters.committed.version(),
+                "the log has passed {claim:?}"
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! [`Foreigners`]: the peers that have lately announced a roster of another history (I-9).
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use replink_frame::ReplicaId;
 
@@ -24,8 +24,9 @@ struct Foreigner {
 }
 
 impl Foreigners {
-    /// Remembers the sender of a foreign `claim` for `lifetime`. Returns whether it is new.
-    pub(super) fn add(&mut self, claim: &Claim, view: View<'_>, now: Instant, lifetime: Duration) -> bool {
+    /// Remembers the sender of a foreign `claim` for the lifetime of a roster. Returns whether it is new.
+    pub(super) fn add(&mut self, claim: &Claim, view: View<'_>, now: Instant) -> bool {
+        let lifetime = view.lifetime();
         let Claim { from, roster, is_vouched } = claim;
         let previous = self.0.remove(&from.replica);
         let own_address = view.config.node(view.local()).map(|own| own.address.canonical());
@@ -54,7 +55,7 @@ impl Foreigners {
     pub(super) fn reconfigure(&mut self, view: View<'_>) {
         let committed = &view.rosters.committed;
         self.0.retain(|_, foreigner| match (committed.history(), foreigner.history) {
-            (Some(own), Some(other)) => own != other,
+            (Some(own), Some(other)) if own != other => true,
             _ => foreigner.version > committed.version(),
         });
     }

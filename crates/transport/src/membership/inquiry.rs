@@ -1,4 +1,4 @@
-//! [`Inquiry`]: asks a replica's own voters whether its committed roster is still the latest (I-10).
+//! [`Inquiry`]: asks a replica's own voters whether its committed roster is still the latest (I-10, I-16).
 //!
 //! A majority of a roster's voters stores each successor before it commits. So if a majority has this roster and no
 //! change pending, there is no successor, and a peer that claims one belongs to another history.
@@ -20,7 +20,7 @@ pub(super) enum Answer {
     Confirms,
     /// The voter has committed a newer roster.
     IsAhead,
-    /// The voter has not answered, is behind, has a change pending, or runs a release that cannot confirm.
+    /// The voter has not answered, is behind or catching up, has a change pending, or runs 0.1.1, which cannot confirm.
     Inconclusive,
 }
 
@@ -35,8 +35,8 @@ pub(super) struct Inquiry {
 }
 
 impl Inquiry {
-    pub(super) fn new(view: View<'_>, now: Instant) -> Self {
-        let own = if view.rosters.is_settled() { Answer::Confirms } else { Answer::Inconclusive };
+    /// Begins an inquiry in which this replica's answer is `own`.
+    pub(super) fn new(own: Answer, view: View<'_>, now: Instant) -> Self {
         let patient_until = now + Self::patience(view);
         Self {
             answers: BTreeMap::from([(view.local(), own)]),

@@ -1,5 +1,6 @@
 //! The joiner's side of a join: whom to ask, when to ask again, and when to give up (I-8).
 
+use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -33,13 +34,21 @@ pub struct Join {
     member_id: Option<ReplicaId>,
     data: Bytes,
     timeout: Duration,
+    checks_address: bool,
 }
 
 impl Join {
     /// Creates the request of the replica that will listen at `address`. `member` is the address of any member.
     pub fn new(address: impl Into<Address>, member: impl Into<Address>) -> Self {
         let (data, timeout) = (Bytes::new(), Duration::from_secs(30));
-        Self { address: address.into(), member: member.into(), member_id: None, data, timeout }
+        Self {
+            address: address.into(),
+            member: member.into(),
+            member_id: None,
+            data,
+            timeout,
+            checks_address: false,
+        }
     }
 
     /// Names the member at that address. Only pair secrets need it.
@@ -52,20 +61,26 @@ impl Join {
         Self { data: data.into(), ..self }
     }
 
+    /// Makes the join fail before it asks, if this replica cannot listen at `cluster.listen` or else at its address. The log
+    /// then gets no entry for a replica that cannot start. Leave this out if the listener is open already.
+    pub fn check_address(self) -> Self {
+        Self { checks_address: true, ..self }
+    }
+
     /// Sets how long to keep trying. The default is 30 seconds.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 }
 
-/// The result of a [`Join`]. Store it before the replica starts, for example with the `serde` feature.
+/// The result of a [`Join`]. Turn it into an `Identity`, and store that before the replica starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Joined {
     /// The new replica's entry.
     pub member: Member,
-    /// A committed roster that has it. Pass it to `joined_in` at every start.
+    /// A committed roster that has it. The replica needs it at every start.
     pub roster: CommittedRoster,
 }
 
@@ -94,6 +109,8 @@ debug_as_display!(JoinError);
 pub struct Joiner {
     endpoint: Endpoint,
     address: Address,
+    /// Where the driver must try to listen before the first attempt.
+    listen: Option<Address>,
     request: Request,
     /// The member that the embedder named, and the one to ask next.
     first: Contact,
@@ -114,7 +131,7 @@ impl Joiner {
     ///
     /// Returns [`JoinError::Unusable`].
     pub fn new(config: &Config, join: Join, incarnation: u64, now: Instant) -> Result<Self, JoinError> {
-        let Join { address, member, member_id, data, timeout } = join;
+        let Join { address, member, member_id, data, timeout, checks_address } = join;
         let unusable = |reason: String| Err(JoinError::Unusable(reason));
         if let Some(address) = [&address, &member].into_iter().find(|address| !address.is_dialable()) {
             return unusable(format!("{address} has a wildcard address or port 0, which cannot be dialed"));
@@ -138,6 +155,7 @@ impl Joiner {
         let first = Contact { replica, address: member };
         Ok(Self {
             endpoint,
+            listen: checks_address.then(|| config.listen.as_ref().unwrap_or(&address).clone()),
             request: Request::Join { address: address.clone(), data },
             address,
             next: first.clone(),
@@ -149,6 +167,16 @@ impl Joiner {
             notices: Vec::new(),
             notices_taken: 0,
         })
+    }
+
+    /// Returns where the driver must try to listen before the first attempt.
+    pub fn address_to_check(&self) -> Option<&Address> {
+        self.listen.as_ref()
+    }
+
+    /// Returns the error for a replica that has failed to listen at `address`.
+    pub fn cannot_listen(address: &Address, error: &io::Error) -> JoinError {
+        JoinError::Unusable(format!("this replica can't listen at {address}: {error}"))
     }
 
     /// Returns the endpoint of a client that holds the keys of `config` and need not be in its roster. Logs the

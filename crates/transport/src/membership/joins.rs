@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
 
+use super::request::lost_disk;
 use super::wire::Reply;
-use super::{CommittedRoster, Decision, Member, View};
+use super::{CommittedRoster, Decision, Member, Proposal, Sender, View};
 use crate::config::Address;
 use crate::mesh::Role;
 
@@ -28,6 +29,9 @@ pub(super) struct Joins {
 
 struct OpenJoin {
     address: Address,
+    from: Sender,
+    /// The member that had the joiner's address when it asked.
+    known: Option<ReplicaId>,
     /// The joiner's id, if it has authenticated with a pair secret.
     id: Option<ReplicaId>,
     /// Why this node's roster rules the join out. That roster may be stale and a refusal is final, so the joiner is told
@@ -37,14 +41,14 @@ struct OpenJoin {
 }
 
 impl Joins {
-    /// Opens a join. Returns the member to show the embedder, and whether it exists. Otherwise returns the reply.
+    /// Opens a join. Returns what to show the embedder, or else the reply.
     pub(super) fn open(
         &mut self,
         token: u64,
-        (address, id): (&Address, Option<ReplicaId>),
+        (address, from): (&Address, Sender),
         (view, learned): (View<'_>, Option<&CommittedRoster>),
         now: Instant,
-    ) -> Result<(Member, bool), Reply> {
+    ) -> Result<Proposal, Reply> {
         if self.open.len() >= OPEN_MAX {
             return Err(Reply::Retry);
         }
@@ -52,6 +56,7 @@ impl Joins {
         if view.config.node(view.local()).is_some_and(|own| is_same(&own.address, address)) {
             return Err(Reply::refused(&format!("{address} is the address of replica {}", view.local())));
         }
+        let id = view.has_pair_secrets().then_some(from.replica); // I-2
         let joined = view.rosters.committed.version().saturating_add(1);
         let linked = view.config.nodes.iter().map(|node| Member { joined, ..node.clone().into() });
         let members: Vec<_> = view.rosters.committed.members().iter().cloned().chain(linked).collect();
@@ -65,15 +70,25 @@ impl Joins {
             None if member.id != view.local() => None,
             _ => Some(format!("{address} is the address of replica {}", member.id)),
         });
-        let proposal = if let Some(member) = known {
-            (member.clone(), true)
+        let member = if let Some(member) = known {
+            member.clone()
         } else {
             let is_learned = |id| learned.is_some_and(|roster| roster.get(id).is_some());
             let is_taken = |id| is_learned(id) || members.iter().any(|member| member.id == id);
             let id = id.map_or_else(|| self.reserve_id(address, is_taken, now), Ok)?;
-            (Member::new(id, address.clone(), Role::Standby, joined), false)
+            Member::new(id, address.clone(), Role::Standby, joined)
         };
-        self.open.insert(token, OpenJoin { address: address.clone(), id, conflict, is_accepted: false });
+        let proposal = Proposal {
+            member,
+            is_known: known.is_some(),
+            is_voter: conflict.is_none() && view.has_voter_at(address),
+            acceptor: view.local(),
+        };
+        let known = at_address.map(|member| member.id);
+        self.open.insert(
+            token,
+            OpenJoin { address: address.clone(), from, known, id, conflict, is_accepted: false },
+        );
         Ok(proposal)
     }
 
@@ -104,11 +119,18 @@ impl Joins {
         &mut self,
         token: u64,
         decision: Decision,
+        view: View<'_>,
         address_of: impl Fn(ReplicaId) -> Option<Address>,
     ) -> Option<(Address, Reply)> {
         let join = self.open.get_mut(&token)?;
         let reply = match decision {
-            Decision::Accept => {
+            // The log may have stored the member's promotion while the request waited for the embedder.
+            Decision::AcceptUnlessVoter
+                if join.known.is_some() && join.conflict.is_none() && view.has_voter_at(&join.address) =>
+            {
+                Reply::refused(&lost_disk(join.known?))
+            }
+            Decision::Accept | Decision::AcceptUnlessVoter => {
                 join.is_accepted = true;
                 Reply::refused(join.conflict.as_ref()?)
             }
@@ -142,10 +164,31 @@ impl Joins {
         self.open.remove(&token);
     }
 
-    pub(super) fn reconfigure(&mut self, view: View<'_>) {
+    /// Applies a new roster or configuration. Closes the joins whose keys no longer suffice, and returns their tokens.
+    pub(super) fn reconfigure(&mut self, view: View<'_>) -> Vec<u64> {
         let committed = view.rosters.committed.members().iter().map(|member| member.id);
         self.highest_id =
             view.config.nodes.iter().map(|node| node.id).chain(committed).chain(self.highest_id).max();
+
+        let retired = self.open.iter().filter(|(_, join)| !join.has_valid_key(view));
+        let tokens: Vec<_> = retired.map(|(&token, _)| token).collect();
+        self.open.retain(|token, _| !tokens.contains(token));
+        tokens
+    }
+
+    pub(super) fn check_invariants(&self, view: View<'_>) {
+        assert!(self.open.len() <= OPEN_MAX, "too many joins wait");
+        for join in self.open.values() {
+            assert!(join.has_valid_key(view), "the join of {} has outlived its key", join.address);
+            assert!(!join.is_accepted || join.conflict.is_none(), "a conflicting join was accepted");
+        }
+    }
+}
+
+impl OpenJoin {
+    /// I-3, I-8: whether a new join with the same key would reach the embedder.
+    fn has_valid_key(&self, view: View<'_>) -> bool {
+        if view.has_pair_secrets() { view.has_proved_id(self.from) } else { view.is_accepted(self.from) }
     }
 }
 

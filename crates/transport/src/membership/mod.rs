@@ -1,7 +1,8 @@
 //! Membership that changes: replicas join, and find each other after the roster has changed
 //! ([section 9](crate::protocol#9-introductions)).
 //!
-//! The embedder's log is the authority. It passes each roster to [`Handle::set_roster`](crate::node::Handle::set_roster).
+//! The embedder's log is the authority. A replica starts from its [`Identity`], and passes each roster to
+//! [`Handle::follow_log`](crate::node::Handle::follow_log).
 //! From then on the node takes part in *introductions*: short authenticated connections that either id may dial, and
 //! that carry one request and one reply.
 //!
@@ -25,13 +26,21 @@ mod event;
 mod foreigners;
 mod history;
 #[cfg(feature = "node")]
+mod identity;
+#[cfg(feature = "node")]
 mod inquiry;
 mod joiner;
 #[cfg(feature = "node")]
 mod joins;
 #[cfg(feature = "node")]
+mod log_rosters;
+#[cfg(feature = "node")]
+mod not_serving;
+#[cfg(feature = "node")]
 mod request;
 mod roster;
+#[cfg(feature = "node")]
+mod rosters;
 #[cfg(feature = "serde")]
 mod stored;
 #[cfg(all(test, feature = "node"))]
@@ -47,7 +56,13 @@ pub use blocking::join;
 #[cfg(feature = "node")]
 pub use event::MembershipEvent;
 pub use history::{HistoryId, InvalidHistoryId};
+#[cfg(feature = "node")]
+pub use identity::{Identity, IdentityError};
 pub use joiner::{Join, JoinError, Joined};
+#[cfg(feature = "node")]
+pub use log_rosters::LogRosters;
+#[cfg(feature = "node")]
+pub use not_serving::NotServing;
 #[cfg(feature = "node")]
 pub use request::JoinRequest;
 pub use roster::{CommittedRoster, Member, Standing};
@@ -67,7 +82,8 @@ pub mod internals {
 #[cfg(feature = "node")]
 pub(crate) use {
     conversation::Conversation,
-    request::Decision,
+    request::{Decision, Proposal},
+    rosters::Rosters,
     tracker::{Action, Findings, Tracker},
-    view::{Rosters, Sender, View},
+    view::{Sender, View},
 };

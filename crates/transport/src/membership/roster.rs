@@ -16,8 +16,8 @@ pub struct Member {
     pub address: Address,
     /// Whether the member votes.
     pub role: Role,
-    /// The version at which the member joined, or 0 for a founder. It lets a removed replica see that its id now
-    /// belongs to another.
+    /// The version at which the member joined, which may be 0 for a founder. It lets a removed replica see that its
+    /// id now belongs to another.
     ///
     /// It must be above the version of every roster in which the id belonged to another member, and at most the
     /// version of the first roster that has this member.

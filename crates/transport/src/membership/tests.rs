@@ -47,6 +47,16 @@ impl Bench {
         self.tracker.reconfigure(View { config: &self.config, rosters: &self.rosters });
     }
 
+    fn replace_key(&mut self) {
+        let rotated = Config::builder("orders").shared_secret(Secret::new(vec![8; 32]).unwrap());
+        self.config.auth = rotated.node(ReplicaId(0), address(1)).build().unwrap().auth;
+        self.tracker.reconfigure(View { config: &self.config, rosters: &self.rosters });
+    }
+
+    fn decide(&mut self, token: u64, decision: Decision) {
+        self.tracker.handle_decision(token, decision, View { config: &self.config, rosters: &self.rosters });
+    }
+
     /// Lets `seconds` pass, in which each announcement gets `answer` for its replica, or fails. Returns the other actions.
     fn run(&mut self, seconds: u64, answer: impl Fn(u8) -> Option<Reply>) -> Vec<Action> {
         let mut actions = Vec::new();
@@ -78,7 +88,7 @@ impl Bench {
     /// Returns the id that is proposed for the joiner at `port`, or the reply. The join's token is its port.
     fn join(&mut self, port: u16) -> Result<u8, Reply> {
         match self.request(port.into(), Request::Join { address: address(port), data: Bytes::new() }).pop() {
-            Some(Action::Ask { proposal: (member, _), .. }) => Ok(member.id.0),
+            Some(Action::Ask { proposal, .. }) => Ok(proposal.member.id.0),
             Some(Action::Reply(_, reply)) => Err(reply),
             other => panic!("a join causes {other:?}"),
         }
@@ -94,6 +104,7 @@ impl Bench {
             self.now,
             0,
         );
+        self.tracker.check_invariants(View { config: &self.config, rosters: &self.rosters });
         iter::from_fn(|| self.tracker.next_action()).collect()
     }
 
@@ -242,7 +253,16 @@ fn a_majority_refutes_a_removal_by_one_voter() {
     let answer = |id| {
         Some(if id == 1 { Reply::Confirmed(roster(1, [0, 1, 2])) } else { Reply::Roster(roster(9, [2])) })
     };
-    assert_eq!(kinds(&Bench::new([0, 1, 2]).run(10, answer)), ["other_history"]);
+    let mut bench = Bench::new([0, 1, 2]);
+    for _ in 0..5 {
+        bench.request(1, Request::Roster(roster(9, [2])));
+        assert_eq!(bench.run(10, answer), [], "the voters may not know of the commit yet");
+    }
+    assert_eq!(bench.run(5, answer), []);
+    bench.now += Duration::from_secs(10);
+    bench.request(1, Request::Roster(roster(9, [2])));
+    assert!(kinds(&bench.run(10, answer)).iter().all(|&kind| kind == "other_history"));
+    assert!(bench.tracker.findings().foreign.contains(&ReplicaId(2)));
 }
 
 #[test]
@@ -317,8 +337,45 @@ fn few_learned_addresses_are_dialed_and_none_outside_the_allow_list() {
 fn a_learned_roster_ends_with_the_key_of_its_source() {
     let mut bench = Bench::new([0, 1]);
     assert_eq!(kinds(&bench.run(1, |_| Some(Reply::Roster(roster(2, [0, 1, 2]))))), ["learned"]);
-    let rotated = Config::builder("orders").shared_secret(Secret::new(vec![8; 32]).unwrap());
-    bench.config.auth = rotated.node(ReplicaId(0), address(1)).build().unwrap().auth;
-    bench.commit(&roster(1, [0, 1]), roster(1, [0, 1]));
+    bench.replace_key();
     assert_eq!(bench.run(1, silence), [Action::Learn(None)]);
+}
+
+#[test]
+fn a_waiting_join_ends_with_its_key() {
+    for is_accepted_first in [true, false] {
+        let mut bench = Bench::new([0]);
+        assert_eq!(bench.join(1_001), Ok(1));
+        if is_accepted_first {
+            bench.decide(1_001, Decision::Accept);
+        }
+        bench.replace_key();
+        bench.commit(&roster(2, [0, 1]), roster(2, [0, 1]));
+        bench.decide(1_001, Decision::Accept);
+        assert_eq!(bench.run(1, silence), [Action::Reply(1_001, Reply::Retry)]);
+    }
+}
+
+#[test]
+fn a_standby_that_is_promoted_while_its_join_waits_is_refused() {
+    let mut bench = Bench::new([0]);
+    let standby = Member::new(ReplicaId(1), address(1_001), Role::Standby, 0);
+    let before = CommittedRoster::new(2, [roster(1, [0]).members()[0].clone(), standby]);
+    bench.commit(&before, before.clone());
+    assert_eq!(bench.join(1_001), Ok(1));
+    bench.commit(&roster(3, [0, 1]), roster(3, [0, 1]));
+    bench.decide(1_001, Decision::AcceptUnlessVoter);
+    assert_eq!(kinds(&bench.run(1, silence)), ["join_refused"]);
+}
+
+#[test]
+fn a_reload_does_not_end_a_contest_with_a_plain_copy() {
+    let own = roster(1, [0]).with_history(HistoryId::new(1));
+    let mut bench = Bench::new([0]);
+    bench.commit(&own, own.clone());
+    bench.request(1, Request::Roster(roster(9, [0, 1, 2]).with_history(own.history())));
+    bench.run(10, silence);
+    bench.commit(&own, own.clone());
+    bench.run(1, silence);
+    assert!(bench.tracker.findings().is_contested);
 }

@@ -4,7 +4,7 @@
 //! doubtful rosters to [`Claims`], and the record of other histories to [`Foreigners`].
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
@@ -16,13 +16,11 @@ use super::conversation::CallError;
 use super::foreigners::Foreigners;
 use super::inquiry::Answer;
 use super::joins::Joins;
+use super::rosters::Progress;
 use super::wire::{Reply, Request};
-use super::{CommittedRoster, Decision, Member, MembershipEvent, Sender, View};
+use super::{CommittedRoster, Decision, MembershipEvent, Proposal, Sender, View};
 use crate::config::Address;
 use crate::mesh::Jitter;
-
-/// The shortest time for which a peer's roster counts unless a peer repeats it.
-const LIFETIME_MIN: Duration = Duration::from_secs(60);
 
 /// What the node must do for a [`Tracker`]. A `u64` is the token of an incoming introduction.
 #[derive(PartialEq, Eq, Debug)]
@@ -33,7 +31,7 @@ pub(crate) enum Action {
     /// Ask the embedder about a joiner, and report the answer with [`Tracker::handle_decision`].
     Ask {
         token: u64,
-        proposal: (Member, bool),
+        proposal: Proposal,
         data: Bytes,
     },
     /// Link with the members of this roster too, in place of the one learned before.
@@ -74,6 +72,8 @@ struct Learned {
     /// When to ask the members whether it still holds.
     confirm_at: Option<Instant>,
     expires: Instant,
+    /// Whether the replica has had a learned roster ever since its log was empty.
+    predates_log: bool,
 }
 
 impl Tracker {
@@ -88,7 +88,9 @@ impl Tracker {
             self.claims.restart(view);
         }
         self.foreigners.reconfigure(view);
-        self.joins.reconfigure(view);
+        for token in self.joins.reconfigure(view) {
+            self.actions.push_back(Action::Reply(token, Reply::Retry)); // I-3
+        }
         match self.learned.as_ref().map(|learned| &learned.claim) {
             Some(claim) if !view.rosters.is_newer(&claim.roster) => self.unlearn(view), // I-6
             // I-6: trust ends with the role or the key of its source. Another peer may still vouch for the roster.
@@ -114,7 +116,7 @@ impl Tracker {
                 let own = view.rosters.committed.clone();
                 let confirms = roster.version() == own.version()
                     && view.rosters.is_settled()
-                    && !view.rosters.is_foreign(&roster); // I-10
+                    && !view.rosters.is_foreign(&roster); // I-12
                 let reply = if confirms { Reply::Confirmed(own) } else { Reply::Roster(own) };
                 self.actions.push_back(Action::Reply(token, reply));
                 self.handle_claim(Claim { from, roster, is_vouched: false }, view, now);
@@ -125,9 +127,8 @@ impl Tracker {
                 self.reply_to_joiner(token, address, Reply::refused(reason));
             }
             Request::Join { address, data } => {
-                let id = view.has_pair_secrets().then_some(from.replica); // I-2
                 let learned = self.learned.as_ref().map(|learned| &learned.claim.roster);
-                match self.joins.open(token, (&address, id), (view, learned), now) {
+                match self.joins.open(token, (&address, from), (view, learned), now) {
                     Ok(proposal) => self.actions.push_back(Action::Ask { token, proposal, data }),
                     Err(reply) => self.reply_to_joiner(token, address, reply),
                 }
@@ -147,7 +148,7 @@ impl Tracker {
             let linked = || view.config.node(id).map(|node| node.address.clone());
             learned.map(|member| member.address.clone()).or_else(linked)
         };
-        if let Some((address, reply)) = self.joins.decide(token, decision, address_of) {
+        if let Some((address, reply)) = self.joins.decide(token, decision, view, address_of) {
             self.reply_to_joiner(token, address, reply);
         }
     }
@@ -182,7 +183,7 @@ impl Tracker {
         let is_confirmation = matches!(result, Ok((_, Reply::Confirmed(_))));
         let mut answer = Answer::Inconclusive;
         if let Ok((from, Reply::Roster(roster) | Reply::Confirmed(roster))) = result {
-            // I-10: only a reply is sure to come from the voter's own address, and to carry its own roster.
+            // I-15: only a reply is sure to come from the voter's own address, and to carry its own roster.
             let is_vouched = is_voter && from.replica == contact.replica && view.is_credible(from);
             if is_vouched && !view.rosters.is_foreign(&roster) {
                 let own_version = view.rosters.committed.version();
@@ -243,6 +244,8 @@ impl Tracker {
 
     /// I-6: links with the members of a roster that has this replica, or extends that roster's life.
     fn learn(&mut self, mut claim: Claim, view: View<'_>, now: Instant) {
+        let predates_log = view.rosters.committed.version() == 0
+            || self.learned.as_ref().is_some_and(|previous| previous.predates_log);
         match self.learned.take() {
             Some(previous) if previous.claim.roster == claim.roster => {
                 claim.is_vouched |= previous.claim.is_vouched;
@@ -259,8 +262,13 @@ impl Tracker {
             self.claims.forget_up_to(claim.roster.version());
         }
         self.announcer.ask(|contact| view.is_replaced(contact, &claim.roster));
-        let lifetime = lifetime(view);
-        self.learned = Some(Learned { claim, confirm_at: Some(now + lifetime / 2), expires: now + lifetime });
+        let lifetime = view.lifetime();
+        self.learned = Some(Learned {
+            claim,
+            confirm_at: Some(now + lifetime / 2),
+            expires: now + lifetime,
+            predates_log,
+        });
     }
 
     fn unlearn(&mut self, view: View<'_>) {
@@ -270,7 +278,7 @@ impl Tracker {
     }
 
     fn report_foreign(&mut self, claim: Claim, view: View<'_>, now: Instant) {
-        if self.foreigners.add(&claim, view, now, lifetime(view)) {
+        if self.foreigners.add(&claim, view, now) {
             self.actions.push_back(Action::Report(MembershipEvent::OtherHistory {
                 from: claim.from.replica,
                 roster: claim.roster,
@@ -285,7 +293,7 @@ impl Tracker {
         (!claim.is_vouched && view.rosters.is_established()).then_some(claim)
     }
 
-    /// I-10: acts on the inquiry's progress.
+    /// I-16: acts on the inquiry's progress.
     fn handle_verdict(&mut self, verdict: Verdict, view: View<'_>, now: Instant) {
         match verdict {
             Verdict::AskVoters => self.announcer.ask_soon(|contact| view.is_voter_contact(contact)),
@@ -351,13 +359,41 @@ impl Tracker {
     }
 
     fn poll_verdict(&mut self, view: View<'_>, now: Instant) -> Option<Verdict> {
-        // I-10: the voters may return at any time, so a hint stays under examination for as long as it is believed.
+        // I-16: the voters may return at any time, so a hint stays under examination for as long as it is believed.
         if self.claims.is_idle()
             && let Some(hint) = self.learned_hint(view)
         {
             self.claims.add(hint.clone(), view);
         }
-        self.claims.poll(view, now)
+        self.claims.poll(self.own_answer(view), view, now)
+    }
+
+    /// I-12: returns this replica's answer to its own inquiry.
+    fn own_answer(&self, view: View<'_>) -> Answer {
+        // A caller of `set_roster` cannot say that it is replaying its cluster's log. But if it knew of that cluster before
+        // it had a roster, it has not founded one. Its word alone must then not cut it off from the leader.
+        let seems_to_replay = view.rosters.progress == Progress::Unstated
+            && self.learned.as_ref().is_some_and(|learned| learned.predates_log)
+            && view.own_voters().len() == 1;
+        if view.rosters.is_settled() && !seems_to_replay { Answer::Confirms } else { Answer::Inconclusive }
+    }
+
+    /// Panics unless the state agrees with `view`, which must be that of the last [`Tracker::reconfigure`].
+    pub(crate) fn check_invariants(&self, view: View<'_>) {
+        view.rosters.check_invariants();
+        self.announcer.check_invariants();
+        self.claims.check_invariants(view);
+        self.joins.check_invariants(view);
+        assert_eq!(self.committed_version, view.rosters.committed.version(), "a roster was missed");
+        if let Some(Learned { claim, confirm_at, expires, .. }) = &self.learned {
+            assert!(view.rosters.is_newer(&claim.roster), "{claim:?} is outdated or foreign, but learned");
+            assert!(view.is_credible(claim.from), "{claim:?} has outlived the trust in its source");
+            assert!(*confirm_at < Some(*expires), "a learned roster must be confirmed before it expires");
+        }
+        if let Some(announced) = &self.findings.announced {
+            assert!(announced.version() > self.committed_version, "the log has passed {announced:?}");
+        }
+        assert!(!self.findings.is_contested || !self.findings.foreign.is_empty(), "contested by nobody");
     }
 
     pub(crate) fn next_action(&mut self) -> Option<Action> {
@@ -380,9 +416,4 @@ impl Tracker {
     pub(crate) fn findings(&self) -> &Findings {
         &self.findings
     }
-}
-
-/// Returns how long a peer's roster counts unless a peer repeats it (I-6).
-fn lifetime(view: View<'_>) -> Duration {
-    LIFETIME_MIN.max(view.config.link.reconnect_max * 16)
 }

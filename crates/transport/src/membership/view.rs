@@ -1,100 +1,20 @@
-//! What the embedder has said about the membership, and what follows from it.
+//! [`View`]: what follows from a node's configuration and its rosters together.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use replink_frame::{KeyId, ReplicaId};
 
 use super::caller::Contact;
-use super::{CommittedRoster, Member, Standing};
+use super::{CommittedRoster, Member, Rosters};
 use crate::config::{Address, Config, NodeConfig};
 use crate::mesh::Role;
 
 /// The most addresses that a node takes from a learned roster (I-6). It dials each of them repeatedly.
 const LEARNED_ADDRESSES_MAX: usize = 16;
 
-/// What a node keeps of `set_roster`, besides the members to link with.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Rosters {
-    local: ReplicaId,
-    pub(crate) committed: CommittedRoster,
-    /// The highest version of a roster that is known to have this replica.
-    member_at: Option<u64>,
-    /// The `cluster.nodes` of the last configuration.
-    pub(crate) file: Vec<NodeConfig>,
-    /// Set while the embedder replays rosters from before this replica joined: the members that the node had before.
-    pub(crate) before_replay: Option<Vec<NodeConfig>>,
-    /// Whether the members to link with differ from the committed ones.
-    has_pending_change: bool,
-}
-
-impl Rosters {
-    pub(crate) fn new(local: ReplicaId, joined_at: Option<u64>, file: Vec<NodeConfig>) -> Self {
-        Self {
-            local,
-            committed: CommittedRoster::default(),
-            member_at: joined_at,
-            file,
-            before_replay: None,
-            has_pending_change: false,
-        }
-    }
-
-    /// Adopts the arguments of `set_roster`.
-    pub(crate) fn commit(&mut self, linked: &[NodeConfig], roster: CommittedRoster) {
-        if self.has_local(&roster) {
-            self.member_at = self.member_at.max(Some(roster.version()));
-        }
-        let committed = roster.nodes();
-        let is_unchanged =
-            linked.len() == committed.len() && linked.iter().all(|node| committed.contains(node));
-        // An empty log has no roster to change. The founders' roster has successors, even if its version is 0.
-        self.has_pending_change = !is_unchanged && !committed.is_empty();
-        self.committed = roster;
-    }
-
-    /// Whether `roster` has this replica's id, and has not given it to a later member.
-    pub(super) fn has_local(&self, roster: &CommittedRoster) -> bool {
-        roster.get(self.local).is_some_and(|entry| self.member_at.is_none_or(|at| entry.joined <= at))
-    }
-
-    pub(crate) fn standing(&self) -> Standing {
-        if self.has_local(&self.committed) { Standing::Member } else { Standing::Absent }
-    }
-
-    /// I-9: whether `roster` and the committed one both name their history, and differ in it.
-    pub(super) fn is_foreign(&self, roster: &CommittedRoster) -> bool {
-        self.committed.history().zip(roster.history()).is_some_and(|(own, other)| own != other)
-    }
-
-    /// Whether `roster` tells this replica something new (I-6).
-    pub(crate) fn is_newer(&self, roster: &CommittedRoster) -> bool {
-        roster.version() > self.committed.version()
-            && self.member_at <= Some(roster.version())
-            && !self.is_foreign(roster)
-    }
-
-    /// Whether a newer `roster` shows that this replica was removed (I-7).
-    pub(super) fn is_removal(&self, roster: &CommittedRoster) -> bool {
-        self.member_at.is_some() && !self.has_local(roster)
-    }
-
-    /// I-10: whether this replica knows of no successor to its committed roster.
-    pub(super) fn is_settled(&self) -> bool {
-        !self.has_pending_change && self.before_replay.is_none()
-    }
-
-    /// Whether the committed roster describes a cluster that this replica has been part of. The empty roster does not,
-    /// and nor does one from before its join.
-    pub(super) fn is_established(&self) -> bool {
-        self.committed.version() > 0 && self.member_at <= Some(self.committed.version())
-    }
-
-    /// Returns the voters of the committed roster, or none unless it [is established](Self::is_established).
-    pub(crate) fn committed_voters(&self) -> impl Iterator<Item = ReplicaId> {
-        let members = if self.is_established() { self.committed.members() } else { &[] };
-        members.iter().filter(|member| member.role == Role::Voter).map(|member| member.id)
-    }
-}
+/// The shortest time for which a peer's roster counts unless a peer repeats it.
+const LIFETIME_MIN: Duration = Duration::from_secs(60);
 
 /// The authenticated peer of an introduction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -115,6 +35,11 @@ pub(crate) struct View<'a> {
 impl View<'_> {
     pub(super) fn local(&self) -> ReplicaId {
         self.rosters.local
+    }
+
+    /// I-6: returns how long a peer's roster counts unless a peer repeats it.
+    pub(super) fn lifetime(&self) -> Duration {
+        LIFETIME_MIN.max(self.config.link.reconnect_max * 16)
     }
 
     /// I-10: returns the voters of which a majority must have stored any successor of the committed roster.
@@ -167,12 +92,24 @@ impl View<'_> {
         rings.any(|ring| ring.ids_of_pair(self.local(), sender.replica).any(|key| key == sender.key))
     }
 
-    /// I-6: whether this replica may believe a roster from `sender`.
+    /// I-15: whether this replica may believe a roster from `sender`.
     pub(super) fn is_credible(&self, sender: Sender) -> bool {
         if self.has_pair_secrets() {
             return self.has_proved_id(sender) && self.is_voter(sender.replica);
         }
+        self.is_accepted(sender)
+    }
+
+    /// Whether the key that `sender` has used is still accepted.
+    pub(super) fn is_accepted(&self, sender: Sender) -> bool {
         self.config.auth.keys.iter().any(|ring| ring.ids().any(|key| key == sender.key))
+    }
+
+    /// Whether the member at `address` votes in the latest roster or in the committed one.
+    pub(super) fn has_voter_at(&self, address: &Address) -> bool {
+        let committed = self.rosters.committed.nodes();
+        let mut nodes = self.config.nodes.iter().chain(&committed);
+        nodes.any(|node| node.role == Role::Voter && node.address.canonical() == address.canonical())
     }
 
     /// I-6: returns the entries of the `learned` roster that add an address, as far as this node may dial them.

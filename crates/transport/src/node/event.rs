@@ -99,7 +99,7 @@ pub enum Event<'a> {
     /// A new configuration is in force.
     Reloaded(Reloaded),
     /// A holder of the key asks to join. Only a node that has called
-    /// [`Handle::set_roster`](super::Handle::set_roster) emits this and [`Event::Membership`].
+    /// [`Handle::follow_log`](super::Handle::follow_log) or `set_roster` emits this and [`Event::Membership`].
     Join(JoinRequest),
     /// A replica has joined or was refused, or a peer has a newer roster.
     Membership(MembershipEvent),

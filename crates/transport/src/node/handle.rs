@@ -25,7 +25,7 @@ use super::wait::{self, WaitError, WaiterId};
 use crate::config::mounts::warn_of_stale_mounts;
 use crate::config::{Config, NodeConfig};
 use crate::driver::Socket;
-use crate::membership::{CommittedRoster, Findings, Standing};
+use crate::membership::{CommittedRoster, Findings, LogRosters, NotServing, Standing};
 use crate::mesh::LinkId;
 use crate::outbound::FollowUp;
 use crate::security::{KeyStats, SecurityStatus};
@@ -321,7 +321,7 @@ impl<S: Socket> Handle<S> {
     /// Replaces the configuration: secrets, accepted keys, allow list, roster and limits.
     ///
     /// Nothing is kept from the old configuration. An embedder that stores the roster in its log must add it
-    /// to every reloaded file with [`Config::with_nodes`], or use [`Handle::set_roster`].
+    /// to every reloaded file with [`Config::with_nodes`], or use [`Handle::follow_log`].
     ///
     /// Links whose key is no longer accepted close with `key_retired` and reconnect, spread over
     /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD). A first or larger `receive_buffer_size`
@@ -352,20 +352,18 @@ impl<S: Socket> Handle<S> {
         self.reload_with(|accepted| accepted.with_nodes(nodes))
     }
 
-    /// Sets the members to link with and the last committed roster, for an embedder whose log defines the membership.
-    /// Pass the first ones to [`NodeOptions::roster`], and call this whenever either has changed. Both stay in force across reloads, until
+    /// Makes the links follow the membership in the embedder's log ([I-14](crate::protocol#i-14)). Pass the first rosters to
+    /// [`NodeOptions::follow_log`], and call this whenever either has changed. They stay in force across reloads, until
     /// [`Handle::set_nodes`] is called.
+    ///
+    /// The node links with the members of both rosters. It ignores a roster that is older than its committed one, so the
+    /// log may replay its entries. A committed roster that names no history keeps that of the previous one. Either roster may
+    /// lack this replica, which keeps running at the address that it has started with. A member without a pair secret gets
+    /// no link, and causes a warning.
     ///
     /// The first call makes the node take part in [introductions](crate::membership). It then finds members that its
     /// roster lacks or that have moved, and emits [`Event::Join`] and [`Event::Membership`]. Without a majority, it also
     /// asks at the addresses in the `nodes` of its configuration.
-    ///
-    /// `linked` is the latest roster that the log has stored, committed or not. Add each member that it has dropped, as a
-    /// standby, until that change commits. The difference between the arguments is how the node knows that a change is
-    /// pending. Until the log has a committed roster, pass the default one.
-    ///
-    /// Either argument may lack this replica, which keeps running and keeps the address that it has started with. A replica
-    /// that has joined must set [`NodeOptions::joined_in`]. A member without a pair secret gets no link, and causes a warning.
     ///
     /// # Errors
     ///
@@ -373,6 +371,48 @@ impl<S: Socket> Handle<S> {
     ///
     /// [`Event::Join`]: super::Event::Join
     /// [`Event::Membership`]: super::Event::Membership
+    /// [`NodeOptions::follow_log`]: super::NodeOptions::follow_log
+    pub fn follow_log(&self, rosters: LogRosters) -> Result<Standing, ReloadError> {
+        Ok(self.shared.reload(|accepted| accepted.with_log(rosters))?.standing())
+    }
+
+    /// Checks that nothing in the membership forbids this replica to serve clients. Call it for each request of a client.
+    ///
+    /// It does not check for a leader or a majority, which the embedder's consensus does.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason. A node that was never given a roster has none.
+    pub fn may_serve(&self) -> Result<(), NotServing> {
+        let settings = self.shared.settings.accepted();
+        let Some(rosters) = &settings.rosters else { return Ok(()) };
+        let findings = self.shared.counters.findings();
+        if findings.removed_at.is_some() {
+            Err(NotServing::Removed)
+        } else if findings.is_contested {
+            Err(NotServing::Contested)
+        } else if rosters.is_catching_up() {
+            Err(NotServing::CatchingUp)
+        } else if rosters.has_committed_removal() {
+            Err(NotServing::Removed)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Like [`Handle::follow_log`], for an embedder that works out the members to link with itself. Pass the first arguments
+    /// to [`NodeOptions::roster`]. Prefer `follow_log`, which also knows when the log is incomplete.
+    ///
+    /// `linked` is the latest roster that the log has stored, committed or not. Add each member that it has dropped, as a
+    /// standby, until that change commits. The difference between the arguments is how the node knows that a change is
+    /// pending. Until the log has a committed roster, pass the default one.
+    ///
+    /// A replica that has joined must set [`NodeOptions::joined_in`].
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ReloadError`] and keeps the old rosters.
+    ///
     /// [`NodeOptions::roster`]: super::NodeOptions::roster()
     /// [`NodeOptions::joined_in`]: super::NodeOptions::joined_in()
     pub fn set_roster(

@@ -129,6 +129,12 @@ pub use stats::{
 };
 pub use wait::WaitError;
 
+/// For the other crates of this workspace. It may change in any release.
+#[doc(hidden)]
+pub mod internals {
+    pub use super::options::with_own_entry;
+}
+
 #[doc(hidden)]
 #[deprecated(note = "renamed to `WhenDrained`")]
 pub type WhenRoom<S = Link> = WhenDrained<S>;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use replink_frame::ReplicaId;
 use replink_handshake::Peer;
 
-use crate::config::NodeConfig;
-use crate::membership::CommittedRoster;
+use crate::config::{Address, Config, NodeConfig};
+use crate::membership::{CommittedRoster, Identity, LogRosters};
 use crate::memory::FrameMemory;
 use crate::mesh::CommandPolicy;
 
@@ -51,6 +51,21 @@ pub struct NodeOptions {
     pub(super) joined_in: Option<CommittedRoster>,
     /// See [`NodeOptions::roster`].
     pub(super) roster: Option<(Vec<NodeConfig>, CommittedRoster)>,
+    /// See [`NodeOptions::follow_log`].
+    pub(super) log: Option<LogRosters>,
+    /// This replica's entry from [`NodeOptions::from_identity`].
+    own: Option<NodeConfig>,
+}
+
+/// Returns `config` with the entry of the identity in `options`, if there is one.
+///
+/// The file may lack this replica, or give its id or its address to a former member.
+pub fn with_own_entry(mut config: Config, options: &NodeOptions) -> Config {
+    if let Some(own) = &options.own {
+        config.nodes.retain(|node| node.id != own.id && node.address.canonical() != own.address.canonical());
+        config.nodes.push(own.clone());
+    }
+    config
 }
 
 /// The default of [`NodeOptions::busy_max`].
@@ -70,7 +85,25 @@ impl NodeOptions {
             joined_at: None,
             joined_in: None,
             roster: None,
+            log: None,
+            own: None,
         }
+    }
+
+    /// Creates the default options for the replica that has `identity`, and that peers now dial at `address`.
+    ///
+    /// The configuration need not list this replica, or any other. The node starts with the identity's roster, as with
+    /// [`joined_in`](Self::joined_in). Add [`follow_log`](Self::follow_log) for what the log has stored since.
+    pub fn from_identity(identity: &Identity, address: impl Into<Address>) -> Self {
+        let member = identity.member();
+        let own = NodeConfig::new(member.id, address, member.role);
+        Self { own: Some(own), ..Self::new(member.id) }.joined_in(identity.roster().clone())
+    }
+
+    /// Makes the first call of [`Handle::follow_log`](super::Handle::follow_log) before the node accepts, dials or takes
+    /// over any link.
+    pub fn follow_log(self, rosters: LogRosters) -> Self {
+        Self { log: Some(rosters), ..self }
     }
 
     /// Sets the software release, overriding the configuration.

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use replink_frame::ReplicaId;
 use thiserror::Error;
 
-use super::NodeOptions;
+use super::options::{NodeOptions, with_own_entry};
 use crate::Endpoint;
 use crate::config::{Address, Config, NodeConfig, UnusableConfig, check_roster};
 use crate::debug::debug_as_display;
-use crate::membership::{CommittedRoster, Rosters, Standing, View};
+use crate::membership::{CommittedRoster, LogRosters, Rosters, Standing, View};
 use crate::mesh::{CommandPolicy, MeshSettings, Role};
 
 /// A configuration with the values derived from it. A reload replaces it as a whole.
@@ -26,8 +26,8 @@ pub(super) struct Settings {
     pub(super) has_external_listener: bool,
     /// See [`NodeOptions::joined_at`].
     joined_at: Option<u64>,
-    /// `None` until the embedder calls `set_roster`.
-    rosters: Option<Rosters>,
+    /// `None` until the embedder calls `follow_log` or `set_roster`.
+    pub(super) rosters: Option<Rosters>,
     /// A peer's roster that is newer than the embedder's. `endpoint` and `mesh` include its members.
     pub(super) learned: Option<CommittedRoster>,
     /// Whether these settings come from a reload, and not from a change of the rosters alone.
@@ -57,17 +57,24 @@ impl Settings {
         options: &NodeOptions,
         incarnation: u64,
     ) -> Result<Self, UnusableConfig> {
+        let config = with_own_entry(config, options);
         let settings = Self::build(config, options.replica, options.release, incarnation, options.commands)?;
-        let mut settings = Self { joined_at: options.joined_at, ..settings };
+        let settings = Self { joined_at: options.joined_at, ..settings };
+        settings.with_first_rosters(options).map_err(|error| match error {
+            ReloadError::Config(error) => error,
+            error => unreachable!("a roster changes no fixed setting, but: {error}"),
+        })
+    }
+
+    fn with_first_rosters(mut self, options: &NodeOptions) -> Result<Self, ReloadError> {
         let joined = options.joined_in.clone().map(|roster| (roster.nodes(), roster));
         for (linked, committed) in joined.into_iter().chain(options.roster.clone()) {
-            match settings.with_roster(linked, committed) {
-                Ok(changed) => settings = changed.unwrap_or(settings),
-                Err(ReloadError::Config(error)) => return Err(error),
-                Err(error) => unreachable!("a roster changes no fixed setting, but: {error}"),
-            }
+            self = self.with_roster(linked, committed)?.unwrap_or(self);
         }
-        Ok(settings)
+        if let Some(log) = options.log.clone() {
+            self = self.with_log(log)?.unwrap_or(self);
+        }
+        Ok(self)
     }
 
     fn build(
@@ -136,11 +143,7 @@ impl Settings {
     ) -> Result<Option<Self>, ReloadError> {
         check_roster(&linked, committed.version(), []).map_err(UnusableConfig::from)?;
         committed.check().map_err(UnusableConfig::from)?;
-        let local = self.endpoint.local().replica;
-        let mut rosters = self
-            .rosters
-            .clone()
-            .unwrap_or_else(|| Rosters::new(local, self.joined_at, self.config.nodes.clone()));
+        let mut rosters = self.rosters_or_empty();
         let precedes_join = |roster: &CommittedRoster| self.joined_at.is_some_and(|at| roster.version() < at);
         let nodes = if precedes_join(&committed) {
             let kept = rosters.before_replay.get_or_insert_with(|| self.config.nodes.clone());
@@ -155,7 +158,25 @@ impl Settings {
             rosters.commit(&linked, committed);
             linked
         };
-        let nodes = self.with_own_entry(nodes);
+        self.with_linked(nodes, rosters)
+    }
+
+    /// Returns the settings after `follow_log`, or `None` if it changes nothing.
+    pub(super) fn with_log(&self, log: LogRosters) -> Result<Option<Self>, ReloadError> {
+        log.check().map_err(UnusableConfig::from)?;
+        let mut rosters = self.rosters_or_empty();
+        let linked = rosters.follow(log).unwrap_or_else(|| self.config.nodes.clone());
+        self.with_linked(linked, rosters)
+    }
+
+    fn rosters_or_empty(&self) -> Rosters {
+        let local = self.endpoint.local().replica;
+        self.rosters.clone().unwrap_or_else(|| Rosters::new(local, self.joined_at, self.config.nodes.clone()))
+    }
+
+    /// Returns the settings with these members to link with and these rosters, or `None` if they have both already.
+    fn with_linked(&self, linked: Vec<NodeConfig>, rosters: Rosters) -> Result<Option<Self>, ReloadError> {
+        let nodes = self.with_own_entry(linked);
         if self.rosters.as_ref() == Some(&rosters) && nodes == self.config.nodes {
             return Ok(None);
         }

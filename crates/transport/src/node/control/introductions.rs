@@ -20,7 +20,8 @@ use crate::node::shared::Shared;
 /// The most authenticated incoming introductions at a time (I-3).
 const INCOMING_MAX: usize = 16;
 
-/// With pair secrets, the most of them from one replica. A removed one must not keep the members from healing.
+/// With pair secrets, the most incoming introductions from one replica. A removed replica that used up [`INCOMING_MAX`] would
+/// keep the members from finding each other.
 const INCOMING_PER_REPLICA_MAX: usize = 4;
 
 /// Feeds the membership [`Tracker`] with what arrives under an accepted key, and carries out its actions.
@@ -134,6 +135,12 @@ impl<S: Socket> Introductions<S> {
         if let Some(view) = settings.membership() {
             self.tracker.poll(view, is_up, now, random);
             self.shared.counters.set_findings(self.tracker.findings());
+        }
+    }
+
+    pub(super) fn check_invariants(&self, settings: &Settings) {
+        if let Some(view) = settings.membership() {
+            self.tracker.check_invariants(view);
         }
     }
 

@@ -339,6 +339,7 @@ impl<D: Driver> Control<D> {
         }
         self.handshakes.check_invariants();
         self.links.check_invariants();
+        self.introductions.check_invariants(&self.settings);
         let is_up = |id| self.links.up().any(|link| link.id() == id);
         for (id, _) in self.mesh.links() {
             assert!(is_up(id), "{id} is up in the mesh, but not in the link table");

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use replink_tokio::{ReplicaId, Role};
+use replink_tokio::{NotServing, ReplicaId, Role};
 
-use super::log::Disk;
+use super::log::{Disk, Log};
+use super::recipe::{found, restore};
 use super::simulation::{AN_INQUIRY, Simulation, address, keys_only, voter};
 use super::world::{World, promote};
 
@@ -18,6 +19,27 @@ fn a_wiped_founder_founds_nothing() {
         let error = world.await_outcome("c").unwrap_err();
         assert!(error.contains("the disk is empty"), "{error}");
     });
+}
+
+#[test]
+fn founding_needs_an_empty_disk_and_restoring_needs_a_complete_one() {
+    let founder = Log::default();
+    assert!(restore(&founder, ReplicaId(1), address("a")).is_err());
+    found(&founder, ReplicaId(1), address("a")).unwrap();
+    let identity = founder.load_identity().unwrap();
+    let without_entries = Log::default();
+    without_entries.save_identity(&identity);
+
+    for log in [&founder, &without_entries] {
+        let error = found(log, ReplicaId(1), address("a")).unwrap_err().to_string();
+        assert!(error.contains("belongs to one already"), "{error}");
+    }
+    let error = restore(&without_entries, ReplicaId(1), address("a")).unwrap_err().to_string();
+    assert!(error.contains("ends at entry 0"), "{error}");
+
+    restore(&founder, ReplicaId(5), address("b")).unwrap();
+    assert_eq!(founder.committed_roster().members(), [voter(5, "b", 2)]);
+    assert_ne!(founder.committed_roster().history(), identity.roster().history());
 }
 
 #[test]
@@ -55,6 +77,7 @@ fn a_wiped_founder_that_is_made_to_found_again_is_contested() {
         world.found(1, "a", Disk::default());
         world.run_for(AN_INQUIRY);
         assert!(world.stats("a").is_contested);
+        assert_eq!(world.log("a").cluster().unwrap().may_serve(), Err(NotServing::Contested));
         for host in ["b", "c"] {
             assert_eq!(world.outcome(host), None);
             assert_eq!(world.log(host).committed_roster(), roster);

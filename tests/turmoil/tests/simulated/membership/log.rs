@@ -10,7 +10,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use replink_tokio::transport::config::{Address, NodeConfig};
-use replink_tokio::{Bytes, Cluster, CommittedRoster, HistoryId, Member, Raw, Received, ReplicaId, Role};
+use replink_tokio::{
+    Bytes, Cluster, CommittedRoster, HistoryId, Identity, LogRosters, Member, Raw, Received, ReplicaId, Role,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -60,8 +62,25 @@ struct Process {
     has_changed: bool,
 }
 
-/// The methods that the recipe calls.
+/// The methods that the recipes call.
 impl Log {
+    pub(crate) fn load_identity(&self) -> Option<Identity> {
+        self.identity().map(|stored| serde_json::from_slice(&stored).unwrap())
+    }
+
+    pub(crate) fn save_identity(&self, identity: &Identity) {
+        self.store_identity(serde_json::to_vec(identity).unwrap());
+    }
+
+    pub(crate) fn begin_history(&self, identity: &Identity) {
+        self.commit_with_identity(identity.roster().clone(), serde_json::to_vec(identity).unwrap());
+    }
+
+    pub(crate) fn rosters(&self) -> LogRosters {
+        let latest = CommittedRoster::new(self.last_index(), self.latest_members());
+        LogRosters::new(latest, self.committed_roster())
+    }
+
     pub(crate) fn identity(&self) -> Option<Vec<u8>> {
         self.0.borrow().disk.identity.clone()
     }

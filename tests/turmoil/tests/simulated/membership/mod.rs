@@ -7,6 +7,8 @@ mod hints;
 mod joining;
 mod log;
 mod recipe;
+mod released_recipe;
+mod replay;
 mod simulation;
 mod site;
 mod stored;

@@ -26,11 +26,16 @@ thread_local!(static SEED: Cell<u64> = const { Cell::new(0) });
 /// Runs `test` on a new network for each of several seeds.
 pub(crate) fn with_seeds(test: impl Fn(Sim<'static>)) {
     for seed in 0..2 {
-        SEED.set(seed);
-        let mut builder = turmoil::Builder::new();
-        builder.rng_seed(seed).tick_duration(Duration::from_millis(20)).simulation_duration(Duration::MAX);
-        test(builder.max_message_latency(Duration::from_millis(20)).build());
+        test(network(seed));
     }
+}
+
+/// Returns a new network. The nodes that start from now on use `seed` too.
+pub(crate) fn network(seed: u64) -> Sim<'static> {
+    SEED.set(seed);
+    let mut builder = turmoil::Builder::new();
+    builder.rng_seed(seed).tick_duration(Duration::from_millis(20)).simulation_duration(Duration::MAX);
+    builder.max_message_latency(Duration::from_millis(20)).build()
 }
 
 /// Hosts on a simulated network.

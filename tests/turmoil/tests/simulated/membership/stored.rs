@@ -1,7 +1,8 @@
-//! The stored form of a join's result.
+//! The stored form of a join's result, and of an identity.
 
-use replink_tokio::{CommittedRoster, HistoryId, Joined, Member, ReplicaId, Role};
+use replink_tokio::{CommittedRoster, HistoryId, Identity, Joined, Member, ReplicaId, Role};
 
+use super::released_recipe;
 use super::simulation::voter;
 
 /// Replicas have this text on their disks. Never change it.
@@ -53,5 +54,19 @@ fn a_damaged_join_is_an_error() {
     ] {
         let error = serde_json::from_str::<Joined>(&STORED.replace(intact, damaged)).unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn an_identity_is_stored_like_that_of_the_released_recipe() {
+    let joined: Joined = serde_json::from_str(STORED).unwrap();
+    let founder =
+        released_recipe::Identity::Founder { member: joined.member.clone(), roster: joined.roster.clone() };
+    for released in [founder, released_recipe::Identity::Joiner(joined.clone())] {
+        let bytes = postcard::to_stdvec(&released).unwrap();
+        let identity: Identity = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!((identity.member(), identity.roster()), (&joined.member, &joined.roster));
+        assert_eq!(postcard::to_stdvec(&identity).unwrap(), bytes);
+        assert_eq!(serde_json::to_string(&identity).unwrap(), serde_json::to_string(&released).unwrap());
     }
 }

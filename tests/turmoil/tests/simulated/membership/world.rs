@@ -1,6 +1,6 @@
 //! A simulated cluster whose replicas run the recipe.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,13 +11,23 @@ use replink_tokio::{CommittedRoster, Config, HistoryId, Member, ReplicaId, Role}
 use turmoil::Sim;
 
 use super::log::{Disk, Log};
-use super::recipe::{Identity, found, run};
-use super::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter, with_seeds};
+use super::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, network, voter};
+use super::{recipe, released_recipe};
 
 pub(crate) struct World {
     pub(crate) sim: Sim<'static>,
     hosts: BTreeMap<&'static str, Host>,
     leader: &'static str,
+    recipes: Recipes,
+}
+
+/// Which recipe the hosts run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Recipes {
+    Current,
+    Released,
+    /// The hosts differ, and each restart is an upgrade or a rollback on the same disk.
+    Mixed,
 }
 
 struct Host {
@@ -53,10 +63,11 @@ impl Simulation for World {
 }
 
 impl World {
-    /// Runs `test` with several seeds, on a cluster whose first roster has these voters. The first one leads.
+    /// Runs `test` with each choice of recipes, on a cluster whose first roster has these voters. The first one leads.
     pub(crate) fn test(founders: &[(u8, &'static str)], test: impl Fn(&mut Self)) {
-        with_seeds(|sim| {
-            let mut world = Self { sim, hosts: BTreeMap::new(), leader: founders[0].1 };
+        for (seed, recipes) in [(0, Recipes::Current), (1, Recipes::Released), (2, Recipes::Mixed)] {
+            let sim = network(seed);
+            let mut world = Self { sim, hosts: BTreeMap::new(), leader: founders[0].1, recipes };
             let members = founders.iter().map(|&(id, host)| voter(id, host, 0));
             let roster = CommittedRoster::new(1, members).with_history(HistoryId::new(1));
             for &(id, host) in founders {
@@ -66,7 +77,7 @@ impl World {
             }
             world.run_for(Duration::from_secs(1));
             test(&mut world);
-        });
+        }
     }
 
     /// Starts the recipe on a new host, or in place of the host's process and disk.
@@ -84,7 +95,14 @@ impl World {
             let service = Rc::new(RefCell::new(service));
             self.hosts
                 .insert(host, Host { log: log.clone(), service: Rc::clone(&service), is_leftover: false });
-            self.sim.host(host, move || serve(log.clone(), Rc::clone(&service), address(host)));
+            let recipes = self.recipes;
+            let turn = Cell::new(self.hosts.len());
+            self.sim.host(host, move || {
+                turn.set(turn.get() + 1);
+                let is_released =
+                    recipes == Recipes::Released || recipes == Recipes::Mixed && turn.get().is_multiple_of(2);
+                serve(log.clone(), Rc::clone(&service), address(host), is_released)
+            });
         }
         self.lead(self.leader);
     }
@@ -108,7 +126,12 @@ impl World {
         }
         let log = Log::default();
         log.replace_disk(disk);
-        found(&log, ReplicaId(id), address(host)).unwrap();
+        let command = match self.recipes {
+            Recipes::Released => released_recipe::found,
+            _ if log.last_index() == 0 => recipe::found,
+            _ => recipe::restore,
+        };
+        command(&log, ReplicaId(id), address(host)).unwrap();
         self.leader = host;
         self.start(host, log.disk(), keys_only(), None);
     }
@@ -159,10 +182,7 @@ impl World {
 
     /// Returns the id on the host's disk.
     pub(crate) fn id(&self, host: &str) -> Option<ReplicaId> {
-        match serde_json::from_slice(&self.log(host).identity()?).unwrap() {
-            Identity::Founder { member, .. } => Some(member.id),
-            Identity::Joiner(joined) => Some(joined.member.id),
-        }
+        Some(self.log(host).load_identity()?.member().id)
     }
 
     /// Returns the leader's committed roster.
@@ -210,15 +230,24 @@ pub(crate) fn promote(members: &mut [Member], host: &str) {
 
 fn identity(id: u8, roster: &CommittedRoster) -> Vec<u8> {
     let member = roster.get(ReplicaId(id)).unwrap().clone();
-    serde_json::to_vec(&Identity::Founder { member, roster: roster.clone() }).unwrap()
+    serde_json::to_vec(&released_recipe::Identity::Founder { member, roster: roster.clone() }).unwrap()
 }
 
 /// Runs the recipe, and records how it has ended.
-async fn serve(log: Log, service: Rc<RefCell<Service>>, address: Address) -> turmoil::Result {
+async fn serve(
+    log: Log,
+    service: Rc<RefCell<Service>>,
+    address: Address,
+    is_released: bool,
+) -> turmoil::Result {
     service.borrow_mut().outcome = None;
     let config = service.borrow().config.clone();
     let contact = service.borrow().contact.clone();
-    let outcome = run(&log, config, address, contact).await;
+    let outcome = if is_released {
+        released_recipe::run(&log, config, address, contact).await
+    } else {
+        recipe::run(&log, config, address, contact).await
+    };
     service.borrow_mut().outcome = Some(outcome.map_err(|error| error.to_string()));
     Ok(())
 }

@@ -8,13 +8,14 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt;
 use openraft::{Raft, RaftNetworkFactory, RaftTypeConfig};
 use serde::Serialize;
+use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::directory::{Directory, InRecord};
-use crate::empty_log::{Check, Discovery, EmptyLogError};
 use crate::entry::{self, EntryError};
+use crate::local::Local;
+use crate::membership::{Check, Discovery, EmptyLogError, Overrides, RosterDriver};
 use crate::queue::Queue;
-use crate::roster::{RosterDriver, WAITING_JOINS_MAX};
 use crate::router::Router;
 use crate::server::Server;
 use crate::snapshot::{InMemory, SnapshotBytes};
@@ -106,7 +107,10 @@ impl<D, S> Group<D, S> {
     /// leader restarts after removing itself, its cluster shuts down at once, without `Received::Removed`.
     ///
     /// While the log is empty, the cluster keeps the links of its configuration, and finds members that have joined since.
-    /// A simulated cluster does the latter only if it was started with `ClusterOptions::roster` or `joined_in`.
+    ///
+    /// A voter that gets the log again passes through old memberships, in which it may be a majority by itself. Until it
+    /// has an entry of its leader's term, the task turns its elections off with `Raft::runtime_config`, and
+    /// `Cluster::may_serve` fails. So call this directly after [`serve`](Self::serve).
     ///
     /// Only one group can drive the roster, and it must contain every replica of the other groups. The task ends
     /// when `raft` shuts down, the cluster stops, or another group takes over.
@@ -116,10 +120,19 @@ impl<D, S> Group<D, S> {
         SM: RaftStateMachine<C>,
         D: Directory<C>,
     {
-        let (joins, waiting) = tokio::sync::mpsc::channel(WAITING_JOINS_MAX);
-        self.router.set_roster_driver(joins);
-        let driver = RosterDriver::new(raft.clone(), self.router.clone(), Arc::clone(&self.directory));
-        drop(C::spawn(driver.run(waiting)));
+        drop(C::spawn(RosterDriver::new(Local::new(raft, &self.directory), self.router.clone(), None).run()));
+    }
+
+    /// Like [`drive_roster`](Self::drive_roster), with `overrides`. This is not part of the public API.
+    #[doc(hidden)]
+    pub fn drive_roster_with<C, SM>(&self, raft: &Raft<C, SM>, overrides: watch::Receiver<Overrides>)
+    where
+        C: RaftTypeConfig,
+        SM: RaftStateMachine<C>,
+        D: Directory<C>,
+    {
+        let local = Local::new(raft, &self.directory);
+        drop(C::spawn(RosterDriver::new(local, self.router.clone(), Some(overrides)).run()));
     }
 
     /// Checks that an entry with `data` can be replicated. Call it before `Raft::client_write`.

@@ -8,18 +8,17 @@
 //!
 //! [`Network::handle`] only puts a request into its group's bounded queue, so a stalled group delays no other.
 
-mod admission;
 mod client;
 mod directory;
-mod empty_log;
 mod entry;
 mod error;
 mod group;
-mod members;
+mod history;
+mod local;
+mod membership;
 mod network;
 mod pipeline;
 mod queue;
-mod roster;
 mod router;
 mod server;
 mod shutdown;
@@ -29,12 +28,18 @@ mod time_limit;
 mod warnings;
 mod wire;
 
-pub use admission::join_as;
 pub use client::Client;
 pub use directory::{Directory, IdAsSlot, InRecord, Replica};
-pub use empty_log::{Discovery, EmptyLogError};
 pub use entry::EntryError;
 pub use group::Group;
+pub use membership::{Discovery, EmptyLogError, join_as};
 pub use network::Network;
 pub use snapshot::{InFile, InMemory, SnapshotBytes};
 pub use wire::Encoding;
+
+/// What `replicated-kv` needs to stay compatible with its releases. This is not part of the public API.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::local::roster;
+    pub use crate::membership::{Founding, Overrides, PeerLog, Verdict, linkable};
+}

@@ -35,8 +35,12 @@ impl Network {
 
     /// Names the history to which this replica's logs belong, for all groups and clones of this network.
     ///
-    /// Draw a [`HistoryId`] when you found a cluster, commit it to the log, and draw another when you restore the
-    /// cluster from a backup. Set it before `Raft::new` if the disk has one, and otherwise when it is applied.
+    /// Draw a [`HistoryId`] when you found a cluster, and commit it to the log. Set it before `Raft::new` if the disk has
+    /// one, and otherwise when it is applied. A restore writes a new one to every disk before any node starts: a node
+    /// that had to get it from the log would be refused first.
+    ///
+    /// While the group that drives the roster applies entries of earlier terms, a history that differs from its leader's
+    /// does not take effect. Replaying an old entry therefore does not lock the node out.
     ///
     /// Replicas of different histories refuse each other's RPCs, and both log that. A replica with `None`, which is the
     /// default, works with any other. [`Group::drive_roster`] puts the history into the cluster's roster.

@@ -1,14 +1,14 @@
 //! [`Router`]: passes each request to its group, and holds the state that a network shares with its groups.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::FutureExt;
 use replink_tokio::{Bytes, Cluster, HistoryId, JoinRequest, ReplicaId, Responder};
 use tokio::sync::mpsc::Sender;
-use tokio::sync::watch;
 
+use crate::history::History;
 use crate::queue::Queue;
 use crate::warnings::{Topic, Warnings};
 use crate::wire::{Encoding, Header, Refusal};
@@ -29,7 +29,9 @@ struct Shared {
     /// The queue of the task that drives the roster.
     joins: Mutex<Option<Sender<JoinRequest>>>,
     streams: AtomicU64,
-    history: watch::Sender<Option<HistoryId>>,
+    history: History,
+    /// Whether a leader has admitted this node with an empty log, and no task drives the roster yet.
+    is_refilling: AtomicBool,
     warnings: Warnings,
 }
 
@@ -43,7 +45,7 @@ impl Router {
     }
 
     pub(crate) fn set_history(&self, history: Option<HistoryId>) {
-        self.shared.history.send_if_modified(|current| std::mem::replace(current, history) != history);
+        self.shared.history.set(history);
     }
 
     /// Puts a request into the queue of its group, or refuses it.
@@ -61,7 +63,7 @@ impl Router {
     }
 
     fn check_history(&self, header: Header, peer: ReplicaId) -> Result<(), Refusal> {
-        let Some(own) = self.history().filter(|&own| header.is_foreign(own)) else { return Ok(()) };
+        let Err(own) = self.shared.history.admit(header) else { return Ok(()) };
         // An append has only a hash of the history. The same leader's heartbeats cause the warning.
         if let Some(other) = header.history() {
             let message = format!(
@@ -85,11 +87,19 @@ impl Router {
     }
 
     pub(crate) fn history(&self) -> Option<HistoryId> {
-        *self.shared.history.borrow()
+        self.shared.history.get()
     }
 
-    pub(crate) fn watch_history(&self) -> watch::Receiver<Option<HistoryId>> {
-        self.shared.history.subscribe()
+    pub(crate) fn histories(&self) -> &History {
+        &self.shared.history
+    }
+
+    pub(crate) fn set_refilling(&self) {
+        self.shared.is_refilling.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_refilling(&self) -> bool {
+        self.shared.is_refilling.swap(false, Ordering::Relaxed)
     }
 
     /// Logs a warning about `replica`, at a limited rate.

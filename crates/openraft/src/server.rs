@@ -21,7 +21,7 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use crate::empty_log::answer_empty_log;
+use crate::local::answer_empty_log;
 use crate::queue::{Reply, Request};
 use crate::shutdown::stopped;
 use crate::snapshot::SnapshotBytes;

@@ -167,7 +167,7 @@ pub(crate) enum Kind {
     /// The RPC is the leader's vote and the snapshot's metadata. The snapshot is the request's pushed body.
     Snapshot = 6,
     /// The question of a node with an empty log. It has the sender's node ID in place of the target's, and no RPC. The
-    /// response is an [`Answer`](crate::empty_log::Answer).
+    /// response is an [`Answer`](crate::membership::Answer).
     EmptyLog = 7,
 }
 

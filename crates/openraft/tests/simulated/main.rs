@@ -12,6 +12,7 @@ mod node;
 mod other_history;
 #[cfg(target_os = "linux")]
 mod real_sockets;
+mod recovery;
 mod seeds;
 #[path = "../../../../examples/raft-log/src/storage.rs"]
 mod storage;

@@ -9,18 +9,15 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::async_runtime::WatchReceiver;
-use openraft::errors::Fatal;
-use openraft::storage::RaftStateMachine;
-use openraft::{Raft, RaftTypeConfig, ReadPolicy};
-use replink_tokio::{Bytes, CodecError, CommittedRoster, ReplicaId, Role};
+use replink_tokio::{Bytes, CodecError, CommittedRoster, LogRosters, ReplicaId, Role};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 
+use super::founding::{Founding, PeerLog, Verdict};
+use super::local_raft::Progress;
 use crate::queue::{Queue, Request};
-use crate::roster::keep_configured_links;
 use crate::router::Router;
 use crate::warnings::Topic;
 use crate::wire::{Encoding, Header, Kind, Refusal};
@@ -81,32 +78,27 @@ pub(crate) enum Answer {
     NotMember,
 }
 
-/// Answers the question of the node `id`.
-pub(crate) async fn answer_empty_log<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
-    raft: Raft<C, SM>,
-    id: C::NodeId,
-) -> Result<Answer, Fatal<C>> {
-    // This goes through openraft's task, so the metrics are no longer those from before it has read the log.
-    raft.is_initialized().await?;
-    let acknowledged = || {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.replication.as_ref().map(|nodes| nodes.get(&id).map(Option::is_some))
-    };
-    // A loss needs no confirmation, which a leader that depends on the asker could never get.
-    if acknowledged() == Some(Some(true)) {
-        return Ok(Answer::LostLog);
+impl Answer {
+    /// Finds the answer for an asker with this `progress`. `confirm` returns whether a majority confirms this node as
+    /// its leader.
+    pub(crate) async fn find(
+        progress: impl Fn() -> Progress,
+        confirm: impl Future<Output = bool>,
+        own_log: impl FnOnce() -> PeerLog,
+    ) -> Self {
+        // A loss needs no confirmation, which a leader that depends on the asker could never get.
+        if progress() == Progress::Entries {
+            return Self::LostLog;
+        }
+        let is_confirmed = confirm.await;
+        match progress() {
+            Progress::Entries => Self::LostLog,
+            Progress::Nothing if is_confirmed => Self::Admitted,
+            Progress::NotMember if is_confirmed => Self::NotMember,
+            _ if own_log() == PeerLog::Written => Self::HasLog,
+            _ => Self::Empty,
+        }
     }
-    let is_confirmed = raft.is_leader() && raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok();
-    // `initialize` writes the entry 0 without a leader.
-    let has_log = raft.metrics().borrow_watched().last_log_index > Some(0);
-    Ok(match acknowledged() {
-        Some(Some(true)) => Answer::LostLog,
-        Some(Some(false)) if is_confirmed => Answer::Admitted,
-        Some(None) if is_confirmed => Answer::NotMember,
-        _ if has_log => Answer::HasLog,
-        _ => Answer::Empty,
-    })
 }
 
 /// Answers the requests of a group that has no `Raft` yet, because its log is empty.
@@ -122,8 +114,6 @@ pub(crate) struct Check<'a> {
     router: &'a Router,
     group: u64,
     question: Bytes,
-    /// Whether any peer has shown that the cluster exists.
-    has_seen_cluster: bool,
 }
 
 impl<'a> Check<'a> {
@@ -131,12 +121,17 @@ impl<'a> Check<'a> {
         let header = Header { encoding: Encoding::Cbor, kind: Kind::EmptyLog, group, stream: 0 };
         let mut question = header.write(Header::SIZE);
         header.encoding.write(&mut question, id).map_err(EmptyLogError::Encode)?;
-        Ok(Self { router, group, question: question.into(), has_seen_cluster: false })
+        Ok(Self { router, group, question: question.into() })
     }
 
-    pub(crate) async fn run(mut self, listen: Duration) -> Result<Discovery, EmptyLogError> {
+    pub(crate) async fn run(self, listen: Duration) -> Result<Discovery, EmptyLogError> {
         let router = self.router;
-        keep_configured_links(router);
+        // A cluster exchanges rosters only once it follows a log. Without that, the node could neither find a leader
+        // that its configuration lacks, nor learn of its own removal.
+        let empty = CommittedRoster::default().with_history(router.history());
+        if let Err(error) = router.cluster.follow_log(LogRosters::new(empty.clone(), empty)) {
+            tracing::error!("this node has an empty log, and cannot look for newer members: {error}");
+        }
         // Founders that start together must be able to answer each other.
         let (queue, requests) = Queue::new();
         router.add_group(self.group, queue);
@@ -152,50 +147,52 @@ impl<'a> Check<'a> {
         }
     }
 
-    async fn ask_until_decided(&mut self, listen: Duration) -> Result<Discovery, EmptyLogError> {
+    async fn ask_until_decided(&self, listen: Duration) -> Result<Discovery, EmptyLogError> {
         let start = Instant::now();
+        let own = self.router.cluster.replica();
+        let mut founding = Founding::default();
         loop {
             let has_listened = start.elapsed() >= listen;
-            let answers = self.ask_peers().await;
-            for answer in answers.values().flatten() {
-                match answer {
-                    Answer::Empty => {}
-                    Answer::HasLog => self.has_seen_cluster = true,
-                    Answer::Admitted => return Ok(Discovery::Leader),
-                    Answer::LostLog => return Err(EmptyLogError::LostLog),
-                    Answer::NotMember => return Err(EmptyLogError::NotMember),
-                }
+            let mut logs = BTreeMap::new();
+            for (peer, answer) in self.ask_peers().await {
+                let log = match answer {
+                    None => PeerLog::Unknown,
+                    Some(Answer::Empty) => PeerLog::Empty,
+                    Some(Answer::HasLog) => PeerLog::Written,
+                    Some(Answer::Admitted) => {
+                        self.router.set_refilling();
+                        return Ok(Discovery::Leader);
+                    }
+                    Some(Answer::LostLog) => return Err(EmptyLogError::LostLog),
+                    Some(Answer::NotMember) => return Err(EmptyLogError::NotMember),
+                };
+                logs.insert(peer, log);
             }
-            if let Some(roster) = self.announced() {
-                self.has_seen_cluster = true;
+            let announced = self.announced();
+            let verdict = founding.judge(&self.other_founders(), &logs, announced.is_some());
+            if has_listened {
                 // No member links with a replica that the roster lacks, so no leader could answer.
-                let is_founder = roster.get(self.router.cluster.replica()).is_some_and(|own| own.joined == 0);
-                if has_listened && !is_founder {
+                if announced.is_some_and(|roster| roster.get(own).is_none_or(|member| member.joined > 0)) {
                     return Err(EmptyLogError::NotMember);
                 }
-            }
-            if has_listened {
-                let Some(reason) = self.reason_to_wait(&answers) else { return Ok(Discovery::NoCluster) };
+                let reason = match verdict {
+                    Verdict::NoCluster => return Ok(Discovery::NoCluster),
+                    Verdict::Exists => {
+                        "a leader of the existing cluster; start the other voters with their logs"
+                    }
+                    Verdict::SilentPeer => "a linked replica that has not started its Raft yet",
+                    Verdict::NoMajority => "a majority of the founders; start them",
+                };
                 let message = format!("this node's log is empty, so it waits for {reason}");
-                self.router.warn(Topic::EmptyLog, self.router.cluster.replica(), &message);
+                self.router.warn(Topic::EmptyLog, own, &message);
             }
             sleep(ROUND_INTERVAL).await;
         }
     }
 
-    /// Returns what the node still needs to hear, or `None` if it may found the cluster.
-    fn reason_to_wait(&self, answers: &BTreeMap<ReplicaId, Option<Answer>>) -> Option<&'static str> {
-        if self.has_seen_cluster {
-            return Some("a leader of the existing cluster; start the other voters with their logs");
-        }
-        if answers.values().any(Option::is_none) {
-            return Some("a linked replica that has not started its Raft yet");
-        }
-        let mut voters = self.router.cluster.peers();
-        voters.retain(|peer| peer.role == Role::Voter);
-        let answered = voters.iter().filter(|peer| answers.contains_key(&peer.id)).count();
-        // Together with this node, half of the other voters are a majority.
-        (2 * answered < voters.len()).then_some("a majority of the founders; start them")
+    fn other_founders(&self) -> BTreeSet<ReplicaId> {
+        let peers = self.router.cluster.peers();
+        peers.iter().filter(|peer| peer.role == Role::Voter).map(|peer| peer.id).collect()
     }
 
     fn announced(&self) -> Option<CommittedRoster> {

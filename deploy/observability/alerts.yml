@@ -43,7 +43,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is not connected to a majority of the voters, or another history claims it"
+          summary: "{{ $labels.instance }} is not connected to a majority of the voters, or may not serve; its /readyz says why"
 
       # Only a server that keeps its membership in a log has this series.
       - alert: ReplinkOtherHistory

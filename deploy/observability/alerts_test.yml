@@ -79,7 +79,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
-              summary: a is not connected to a majority of the voters, or another history claims it
+              summary: a is not connected to a majority of the voters, or may not serve; its /readyz says why
       - alertname: ReplinkStuck
         eval_time: 1m
         exp_alerts:

@@ -280,7 +280,7 @@ pub(crate) struct StatusOptions {
 pub(crate) enum Expected {
     /// No shard is stalled
     Healthy,
-    /// Healthy, and linked to a majority of the voters
+    /// Healthy, linked to a majority of the voters, and able to serve
     Ready,
 }
 

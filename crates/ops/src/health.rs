@@ -24,7 +24,7 @@ pub struct Unhealthy {
     pub stalled_for: Duration,
 }
 
-/// The error of [`ready`]: too few voters are reachable, or another history claims this replica.
+/// The error of [`ready`]: a shard is stalled, too few voters are reachable, or the replica may not serve.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct NotReady {
@@ -34,10 +34,14 @@ pub struct NotReady {
     pub voters: usize,
     /// Whether a cluster with the same name and key but another history counts this replica as a member.
     pub is_contested: bool,
+    stall: Option<Unhealthy>,
 }
 
 impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(stall) = self.stall {
+            return stall.fmt(f);
+        }
         if self.is_contested {
             return f.write_str(
                 "another history of this cluster counts this replica as a member; if this replica has lost its disk, stop it, \
@@ -58,11 +62,11 @@ pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
     Criteria::new(&handle.config(), handle.replica()).healthy(&handle.stats())
 }
 
-/// Checks that the linked voters, plus this replica if it votes, are a majority of all voters.
+/// Checks that the node is [`healthy`], and that the linked voters, plus this replica if it votes, are a majority of all voters.
 ///
 /// # Errors
 ///
-/// Fails if they are not, or if another history [contests](NotReady::is_contested) this replica. Restarting this replica does not help.
+/// Fails if either does not hold, or if another history [contests](NotReady::is_contested) this replica.
 pub fn ready(handle: &Handle) -> Result<(), NotReady> {
     Criteria::new(&handle.config(), handle.replica()).ready(&handle.stats())
 }
@@ -100,10 +104,12 @@ impl Criteria {
         let linked = peers.values().filter(|&&up| up).count();
         let (reachable, voters) = (own + linked, own + peers.len());
         let is_contested = stats.membership.as_ref().is_some_and(|membership| membership.is_contested);
-        if 2 * reachable > voters && !is_contested {
+        // A stalled shard does not notice that its links have closed, so `reachable` may be too high.
+        let stall = self.healthy(stats).err();
+        if 2 * reachable > voters && !is_contested && stall.is_none() {
             Ok(())
         } else {
-            Err(NotReady { reachable, voters, is_contested })
+            Err(NotReady { reachable, voters, is_contested, stall })
         }
     }
 }

@@ -16,6 +16,9 @@ use crate::{Family, Observer};
 /// Reads a counter that the embedder keeps.
 type CountFn = Arc<dyn Fn() -> u64 + Send + Sync>;
 
+/// The embedder's own condition for readiness.
+type ReadinessFn = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+
 /// The metrics of one node, under the names that `replink status`, `replink rotate` and the shipped alert
 /// rules expect.
 ///
@@ -45,6 +48,7 @@ pub struct Monitor {
     has_process_metrics: bool,
     dropped_events: Option<CountFn>,
     dropped_log_lines: Option<CountFn>,
+    readiness: Option<ReadinessFn>,
 }
 
 #[derive(Clone)]
@@ -76,6 +80,7 @@ impl Monitor {
             has_process_metrics: true,
             dropped_events: None,
             dropped_log_lines: None,
+            readiness: None,
         }
     }
 
@@ -101,6 +106,18 @@ impl Monitor {
     /// Supplies `replink_log_lines_dropped_total`, for a server whose log can drop lines. It is otherwise 0.
     pub fn with_dropped_log_lines(self, count: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self { dropped_log_lines: Some(Arc::new(count)), ..self }
+    }
+
+    /// Adds the server's own condition to `/readyz` and `replink_ready`, which then need both `check` and
+    /// [`ready`](crate::ready) to pass. An error becomes the body of the 503 response.
+    ///
+    /// `check` runs on the thread that answers the probe, so it must not wait for the server or its disk. It has no effect
+    /// on `/healthz` or on systemd. A second call replaces the first check.
+    pub fn with_readiness<E: fmt::Display>(
+        self,
+        check: impl Fn() -> Result<(), E> + Send + Sync + 'static,
+    ) -> Self {
+        Self { readiness: Some(Arc::new(move || check().map_err(|error| error.to_string()))), ..self }
     }
 
     /// Returns the node's handle.
@@ -146,6 +163,12 @@ impl Monitor {
         (reloads.sighup_file, reloads.identity) = (file, identity);
     }
 
+    /// Returns the result of `/readyz`.
+    pub(crate) fn ready(&self) -> Result<(), String> {
+        crate::ready(&self.handle).map_err(|error| error.to_string())?;
+        self.readiness.as_ref().map_or(Ok(()), |check| check())
+    }
+
     pub(crate) fn families(&self) -> Vec<Family> {
         let reloads = self.reloads().clone();
         let (stats, config, replica) = (self.handle.stats(), self.handle.config(), self.handle.replica());
@@ -153,6 +176,7 @@ impl Monitor {
         let count = |count: &Option<CountFn>| count.as_ref().map_or(0, |count| count());
         let snapshot = Snapshot {
             replica,
+            is_ready: self.ready().is_ok(),
             active: ActiveConfig {
                 file: reloads.sighup_file,
                 identity: reloads.identity,

@@ -185,11 +185,14 @@ fn summary(metrics: &ReplicaMetrics) -> (String, Option<Color>) {
     let mut states = vec![format!("{up} of {all} links up")];
     match metrics.ready {
         Some(true) => states.push("linked with a majority".to_owned()),
-        // The page does not say which of the two applies.
+        // The metrics do not say why a replica is not ready.
         Some(false) if metrics.membership.other_history_peers > Some(0) => {
-            states.push("NOT ready: no majority, or another history claims this replica".to_owned());
+            states.push("NOT ready, and another history may claim this replica: see /readyz".to_owned());
         }
-        Some(false) => states.push("NOT linked with a majority of the voters".to_owned()),
+        Some(false) if up == all && all > 0 => states.push("NOT ready: see /readyz".to_owned()),
+        Some(false) => {
+            states.push("NOT linked with a majority of the voters, or not serving: see /readyz".to_owned())
+        }
         None => {}
     }
     if metrics.healthy == Some(false) {

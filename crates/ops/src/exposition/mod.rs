@@ -22,6 +22,7 @@ use crate::process;
 pub(crate) struct Snapshot {
     pub(crate) stats: NodeStats,
     pub(crate) replica: ReplicaId,
+    pub(crate) is_ready: bool,
     pub(crate) active: ActiveConfig,
     pub(crate) failures: Failures,
     pub(crate) now: Instant,
@@ -62,8 +63,8 @@ impl Snapshot {
         );
         page.gauge(
             "replink_ready",
-            "1 if a majority of the voters is reachable and no other history claims this replica, as reported by /readyz.",
-            single(u32::from(active.criteria.ready(stats).is_ok())),
+            "1 if a majority of the voters is reachable and this replica may serve, as reported by /readyz.",
+            single(u32::from(self.is_ready)),
         );
         let shards = stats.shards.iter().enumerate();
         page.gauge(

@@ -82,6 +82,7 @@ fn snapshot(stats: NodeStats) -> Snapshot {
     Snapshot {
         stats,
         replica: ReplicaId(1),
+        is_ready: true,
         failures: failures(began),
         now: began + Duration::from_millis(2500),
         active: ActiveConfig {

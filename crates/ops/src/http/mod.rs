@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
-use replink_transport::node::Handle;
 use replink_transport::security::is_public;
 use tokio::sync::oneshot;
 
@@ -101,7 +100,7 @@ impl MetricsServer {
         let Self { server, address, mut registry } = self;
         tracing::info!(%address, "serving metrics");
         monitor.register(&mut registry);
-        let pages = Arc::new(NodePages { handle: monitor.handle().clone(), registry });
+        let pages = Arc::new(NodePages { monitor: monitor.clone(), registry });
         let (stop, stopped) = oneshot::channel();
         let serve = move || server.serve(pages, stopped);
         let thread = thread::Builder::new().name("metrics".to_owned()).spawn(serve)?;
@@ -151,7 +150,7 @@ fn exposure_warning(address: SocketAddr) -> Option<String> {
 
 /// The sources of a node's metrics and health checks.
 struct NodePages {
-    handle: Handle,
+    monitor: Monitor,
     registry: Registry,
 }
 
@@ -162,11 +161,11 @@ impl Pages for NodePages {
     }
 
     fn healthy(&self) -> Result<(), String> {
-        crate::healthy(&self.handle).map_err(|error| error.to_string())
+        crate::healthy(self.monitor.handle()).map_err(|error| error.to_string())
     }
 
     fn ready(&self) -> Result<(), String> {
-        crate::ready(&self.handle).map_err(|error| error.to_string())
+        self.monitor.ready()
     }
 }
 
@@ -232,6 +231,8 @@ mod tests {
                 thread::sleep(Duration::from_millis(20));
             };
             assert!(stuck.contains("shard 0 has been stalled for "), "{stuck}");
+            let readiness = get(address, "/readyz");
+            assert!(readiness.starts_with("HTTP/1.1 503") && readiness.contains("stalled"), "{readiness}");
             // The metrics must show the current stall, not the last completed iteration.
             let metrics = get(address, "/metrics");
             let last_turn = metrics.lines().find(|line| line.starts_with("replink_shard_last_turn_seconds{"));

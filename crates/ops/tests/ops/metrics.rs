@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -88,6 +89,25 @@ fn readiness_and_failures_follow_the_links_and_the_roster() {
     alone.nodes.truncate(1);
     handle.reload(alone).unwrap();
     wait_until("the removed peer is forgotten", || last_down().is_none() && ready(handle).is_ok());
+}
+
+#[test]
+fn own_condition_fails_readiness_but_not_health() {
+    let cluster = Cluster::new(1);
+    let server = cluster.start(0);
+    let condition = Arc::new(Mutex::new(Err("still loading")));
+    let shared = Arc::clone(&condition);
+    let monitor = server.monitor.clone().with_readiness(move || *shared.lock().unwrap());
+    let running = MetricsServer::bind("127.0.0.1:0").unwrap().start(&monitor).unwrap();
+    let page = |path| get(running.local_address(), path);
+    wait_until("the reason is shown", || page("/readyz").ends_with("still loading\n"));
+    assert!(page("/readyz").starts_with("HTTP/1.1 503"));
+    assert!(page("/metrics").contains("\nreplink_ready 0\n"));
+    wait_until("the replica is healthy", || page("/healthz").starts_with("HTTP/1.1 200"));
+
+    *condition.lock().unwrap() = Ok(());
+    wait_until("the replica is ready", || page("/readyz").starts_with("HTTP/1.1 200"));
+    wait_until("the metric agrees", || page("/metrics").contains("\nreplink_ready 1\n"));
 }
 
 #[test]

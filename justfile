@@ -55,7 +55,7 @@ simulate seeds="5000":
 networks:
     cargo test --test system -- --include-ignored network_faults:: machine_faults::
 
-# Test reloads and hot upgrades under a real systemd, in a container. Needs root and debootstrap: just systemd bookworm
+# Test reloads, hot upgrades and recoveries under a real systemd, in a container. Needs root and debootstrap: just systemd bookworm
 systemd release="stable":
     cargo build -p replink -p replicated-kv
     tests/systemd/run "${CARGO_TARGET_DIR:-target}/debug" "${CARGO_TARGET_DIR:-target}/systemd/{{release}}" {{release}}

@@ -12,13 +12,16 @@
 //! | `store` | Client operations on any replica, forwarded to the leader where needed |
 //! | `http`, `status` | The HTTP API and the status page |
 //! | `settings`, `cluster_file` | The flags of `serve`, and the `[store]` and `[cluster]` tables |
+//! | `readiness` | Whether the replica may serve clients |
 //! | `operations` | Metrics, health checks, reloads and systemd notification |
 //! | `upgrade` | Hot upgrade: hands the links to a new process |
 //! | `compat` | What a cluster with earlier releases of the store needs |
-//! | [`serve`], [`local`], [`restore`] | The `serve`, `local` and `restore` commands |
+//! | [`serve`], [`local`] | The `serve` and `local` commands |
+//! | [`backup`], [`restore`], `staging` | The `backup` and `restore` commands |
 //! | [`bench`](mod@bench) | The `bench` command, which compares replink with other transports |
 
 mod address;
+pub mod backup;
 pub mod bench;
 mod cluster_file;
 mod compat;
@@ -33,10 +36,12 @@ mod network;
 mod operations;
 mod peers;
 mod probation;
+mod readiness;
 pub mod restore;
 mod roster;
 pub mod serve;
 mod settings;
+mod staging;
 mod status;
 pub mod storage;
 mod store;

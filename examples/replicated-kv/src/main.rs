@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use replicated_kv::backup::{BackupArguments, backup};
 use replicated_kv::bench::bench;
 use replicated_kv::local::{LOG_VARIABLE, local};
 use replicated_kv::restore::{RestoreArguments, restore};
@@ -38,6 +39,8 @@ enum Command {
     },
     /// Runs one replica of a cluster.
     Serve(ServeArguments),
+    /// Writes a backup of a stopped replica, reads it back, and prints what it holds.
+    Backup(BackupArguments),
     /// Makes the data directories of a new cluster from a backup of one replica.
     Restore(RestoreArguments),
 }
@@ -47,11 +50,13 @@ fn main() -> ExitCode {
     // The benchmark kills replicas on purpose, so their errors would be noise.
     let default_filter = if matches!(command, Command::Bench { .. }) { "off" } else { "warn,openraft=off" };
     let filter = EnvFilter::try_from_env(LOG_VARIABLE).unwrap_or_else(|_| EnvFilter::new(default_filter));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+    // Another package of the same build can turn colours on, and they would end up in files and in the journal.
+    tracing_subscriber::fmt().with_ansi(false).with_env_filter(filter).with_writer(std::io::stderr).init();
     let result = match command {
         Command::Local { dir } => local(dir.as_deref()),
         Command::Bench { rounds, seconds } => bench(rounds, seconds),
         Command::Serve(arguments) => serve_with(arguments),
+        Command::Backup(arguments) => backup(&arguments),
         Command::Restore(arguments) => restore(&arguments),
     };
     match result {

@@ -5,77 +5,130 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs::{self, File};
+use std::mem;
 use std::path::{Path, PathBuf};
 
 use openraft::BasicNode;
-use replink_tokio::HistoryId;
-use tempfile::TempDir;
+use replink_tokio::{Config, HistoryId};
 use tokio::runtime::Builder;
 
-use crate::cluster_file;
 use crate::serve::print_line;
-use crate::storage::Restored;
+use crate::staging::Staging;
+use crate::storage::{Restored, WorkingCopy, nested_copies};
+
+type Failure = Box<dyn Error + Send + Sync>;
 
 /// The command line of `restore`.
 #[derive(Clone, Debug, clap::Args)]
 #[non_exhaustive]
 pub struct RestoreArguments {
-    /// Path of the new cluster's file. Its roster becomes the membership.
+    /// Path of the new cluster's file. Its roster becomes the membership. Its keys are not read.
     #[arg(long)]
     pub config: PathBuf,
-    /// The data directory of a stopped replica, or a copy of one. It is only read.
+    /// A backup, the data directory of a stopped replica, or a copy of one. It is only read.
     #[arg(long, value_name = "DIR")]
     pub from: PathBuf,
+    /// Further sources of the same store, as in --from A B C. The newest of all is restored.
+    #[arg(value_name = "DIR")]
+    pub alternatives: Vec<PathBuf>,
     /// The directory to create. It gets a data directory named replica-ID for each member.
     #[arg(long, value_name = "DIR")]
     pub to: PathBuf,
 }
 
-/// Writes a data directory for each replica in the file, and prints their paths.
+/// Writes a data directory for each replica in the file. Prints their paths, and what each source holds.
 ///
 /// # Errors
 ///
-/// Fails if the file lists no replicas, the backup is in use or unreadable, or the target exists or cannot be written.
-pub fn restore(arguments: &RestoreArguments) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let RestoreArguments { config, from, to } = arguments;
-    let file = cluster_file::read(config)?;
-    if file.nodes.is_empty() {
-        return Err(
-            format!("{} has no cluster.nodes; list the new cluster's replicas", config.display()).into()
+/// Fails if the file lists no replicas, a source is in use or damaged, the sources have different histories, or the
+/// target exists or cannot be written.
+pub fn restore(arguments: &RestoreArguments) -> Result<(), Failure> {
+    Builder::new_current_thread().build()?.block_on(run(arguments))
+}
+
+async fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
+    let RestoreArguments { config, from, alternatives, to } = arguments;
+    // An outline needs no key. Under systemd, the key's path exists only inside the unit.
+    let file =
+        Config::loader().environment_overrides().outline(config).map_err(|errors| errors.to_string())?;
+    let staging = Staging::new(to)?;
+    let (copy, summaries) = newest(from, alternatives, &staging).await?;
+    for source in alternatives.iter().chain([from]) {
+        refuse_newer_nested_copy(source, &copy, &staging).await?;
+    }
+    let source = copy.source.clone();
+    if copy.is_incomplete() {
+        tracing::warn!(
+            "the replica of {} was on probation, so it may lack acknowledged writes",
+            source.display()
         );
     }
-    if to.try_exists()? {
-        return Err(format!("{} exists; give --to a new directory", to.display()).into());
-    }
+
     let members: BTreeMap<u64, BasicNode> =
         file.nodes.iter().map(|node| (node.id.0.into(), BasicNode::new(&node.address))).collect();
     let history = HistoryId::random()?;
+    let restored = Restored::new(copy, members, history)?;
     let name = |id| format!("replica-{id}");
-
-    // Work beside the target and rename, so that a failure leaves no partial result.
-    let parent = to.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-    let temporary = TempDir::with_prefix_in("restore-", parent)
-        .map_err(|error| format!("cannot write in {}: {error}", parent.display()))?;
-    let output = temporary.path().join("output");
-    Builder::new_current_thread().build()?.block_on(async {
-        let restored = Restored::new(from, &temporary.path().join("work"), members, history).await?;
-        for node in &file.nodes {
-            restored.write(&output.join(name(node.id)), &file.name, node.id).await?;
-        }
-        File::open(&output)?.sync_all()
-    })?;
-    fs::rename(&output, to)?;
-    File::open(parent)?.sync_all()?;
-
-    print_line(&format!("restored {} as the history {history}", from.display()))?;
     for node in &file.nodes {
-        print_line(&format!(
-            "replica {} at {}: {}",
-            node.id,
-            node.address,
-            to.join(name(node.id)).display()
-        ))?;
+        restored.write(&staging.output().join(name(node.id)), &file.name, node.id).await?;
+    }
+    staging.publish()?;
+
+    print_line(&format!("restored {} as the history {history}", source.display()))?;
+    for node in &file.nodes {
+        let directory = to.join(name(node.id));
+        print_line(&format!("replica {} at {}: {}", node.id, node.address, directory.display()))?;
+    }
+    Ok(print_line(&summaries.join("\n"))?)
+}
+
+/// Returns a copy of the source whose log would win an election, and a line about each source.
+async fn newest(
+    first: &Path,
+    others: &[PathBuf],
+    staging: &Staging,
+) -> Result<(WorkingCopy, Vec<String>), Failure> {
+    let describe = |copy: &WorkingCopy| format!("{}: {}", copy.source.display(), copy.summary);
+    let mut newest = WorkingCopy::new(first, &staging.scratch()?).await?;
+    let mut summaries = vec![describe(&newest)];
+    let mut history = newest.summary.history;
+    for source in others {
+        let mut other = WorkingCopy::new(source, &staging.scratch()?).await?;
+        summaries.push(describe(&other));
+        history = history.or(other.summary.history);
+        if other.summary.history.is_some() && other.summary.history != history {
+            let problem =
+                "the sources have different histories, so none is the newest; name those of one history";
+            return Err(format!("{problem}\n{}", summaries.join("\n")).into());
+        }
+        if other.summary.last > newest.summary.last {
+            mem::swap(&mut newest, &mut other);
+        }
+        other.delete()?;
+    }
+    Ok((newest, summaries))
+}
+
+/// Fails if a directory inside `source` is newer than `chosen`. Running `cp -a DATA SOURCE` twice has that result.
+async fn refuse_newer_nested_copy(
+    source: &Path,
+    chosen: &WorkingCopy,
+    staging: &Staging,
+) -> Result<(), Failure> {
+    for path in nested_copies(source) {
+        match WorkingCopy::new(&path, &staging.scratch()?).await {
+            Ok(nested) if nested.summary.last > chosen.summary.last => {
+                return Err(format!(
+                    "{} has a newer copy inside it, with {}; pass --from {}, or move that directory away",
+                    source.display(),
+                    nested.summary,
+                    path.display()
+                )
+                .into());
+            }
+            Ok(older) => older.delete()?,
+            Err(error) => tracing::warn!("a copy inside {} may be newer: {error}", source.display()),
+        }
     }
     Ok(())
 }

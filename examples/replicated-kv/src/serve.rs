@@ -10,7 +10,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorageExt;
 use replink_ops::{Monitor, Observer, Reloader, Systemd};
 use replink_tokio::{ClusterOptions, Config, Incoming, ReplicaId};
-use tokio::net::{TcpListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -28,13 +28,14 @@ use crate::network::{self, Services};
 use crate::operations::{ConfigFile, MetricsAddress, Operations};
 use crate::peers::Peers;
 use crate::probation::{Probation, Trusted, listening_time};
+use crate::readiness::Readiness;
 use crate::roster::follow;
 use crate::settings::Settings;
 pub use crate::settings::{SNAPSHOT_ENTRIES, ServeArguments, ServeOptions};
 use crate::storage::{self, Medium};
 use crate::store::Store;
 use crate::types::Raft;
-use crate::upgrade::{self, UpgradeListener, retry_until_released, retry_while_connected};
+use crate::upgrade::{self, UpgradeListener, retry_while_connected};
 
 /// The leader's heartbeat interval, in milliseconds.
 const HEARTBEAT_INTERVAL_MS: u64 = 100;
@@ -102,8 +103,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let (directory, is_successor) = (settings.directory.clone(), arguments.take_over);
     let replica = known_replica(&arguments, &settings, &file.name)?;
     if is_successor {
-        upgrade::check_bind(TcpListener::bind(settings.http).await)
-            .map_err(|error| format!("cannot serve HTTP on {}: {error}", settings.http))?;
+        upgrade::check_http(settings.http, &directory).await?;
         metrics_address.as_ref().map(MetricsAddress::check).transpose()?;
     }
 
@@ -117,12 +117,11 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let name = config.name.clone();
     let listening_time = settings.may_found.then(|| listening_time(&config));
     let options = roster.start(options, &stored, &state.applied()?.1, state.reader().history());
+    let listener = upgrade::bind_http(settings.http, is_successor).await?;
     let (peers, incoming, monitor) = start_cluster(config, options, predecessor).await?;
     // Claim the directory only once the node has started, so that a mistyped ID or name can still be
     // corrected.
     storage::claim(&directory, &name, replica)?;
-    let listen = async || TcpListener::bind(settings.http).await;
-    let listener = if is_successor { retry_until_released(listen).await? } else { listen().await? };
     let address = listener.local_addr()?;
     let metrics = match metrics_address {
         Some(address) if is_successor => address.take_over().await,
@@ -141,6 +140,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     }
     let config = raft_config(name, settings.snapshot_entries, is_successor, is_on_probation)?;
     let progress = log.progress();
+    let databases = [log.pending_io(), state.pending_io()];
     let cluster = (peers.clone(), incoming);
     let Services { raft, leader, observer } =
         network::start(cluster, config, (log, state), &directory, address.to_string(), trusted.subscribe())
@@ -154,6 +154,9 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
         tokio::spawn(become_voter(store.clone()));
     }
     tokio::spawn(history::establish(store.clone(), started_empty));
+    let trust = trusted.subscribe();
+    let readiness =
+        Readiness::start(monitor.handle(), &raft, databases, move || *trust.borrow() != Trusted::Everybody);
     let probation = is_on_probation.then(|| Probation {
         store: store.clone(),
         log: progress,
@@ -163,12 +166,14 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     });
     let (stop_http, http_stop) = oneshot::channel::<()>();
     let http_stop = async { drop(http_stop.await) };
-    let mut http_task = tokio::spawn(http::run(listener, Http { store, observer }, http_stop));
+    let http = Http { store, observer, readiness: Arc::clone(&readiness) };
+    let mut http_task = tokio::spawn(http::run(listener, http, http_stop));
 
     let systemd = Systemd::from_environment();
     let file = ConfigFile { arguments, settings, reloads };
+    let monitor = monitor.with_readiness(move || readiness.may_serve());
     let operations = Operations::start(&monitor, &systemd, metrics, reloader, file)?;
-    let upgrades = UpgradeListener::listen(&directory);
+    let upgrades = UpgradeListener::listen(&directory, address);
     print_line(&format!("replica {replica}: http://{address}/"))?;
     if is_successor { systemd.take_over(monitor.handle()) } else { systemd.start(monitor.handle()) }?;
 
@@ -205,6 +210,7 @@ fn known_replica(
     settings: &Settings,
     cluster: &str,
 ) -> Result<Option<ReplicaId>, Failure> {
+    storage::refuse_backup(&settings.directory)?;
     let replica = settings.replica.or_else(|| storage::owner_id(&settings.directory));
     match replica {
         Some(replica) => drop(storage::is_claimed(&settings.directory, cluster, replica)?),

@@ -1,4 +1,4 @@
-//! Parses the procedures in `docs/operating.md`, so that tests can run them as written.
+//! Parses the procedures in `docs/operating.md` and `docs/pair-secrets.md`, so that tests can run them as written.
 //!
 //! A step is a numbered item that starts with the machines to run it on, such as `1. **On replica 0**`.
 //! Its actions take three forms:
@@ -35,12 +35,13 @@ pub enum Edit {
     Remove,
 }
 
-/// The text of `docs/operating.md`.
+/// The text of both pages.
 pub struct Procedures(String);
 
 impl Procedures {
     pub fn read() -> Self {
-        Self(fs::read_to_string(root().join("docs/operating.md")).unwrap())
+        let pages = ["docs/operating.md", "docs/pair-secrets.md"];
+        Self(pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat())
     }
 
     /// Returns the script that every shell runs before its first step.
@@ -98,12 +99,10 @@ impl Procedures {
         steps
     }
 
-    /// Returns the text between this third-level heading and the next heading.
+    /// Returns the text between this heading and the next heading.
     fn section(&self, heading: &str) -> &str {
-        let (_, rest) = self
-            .0
-            .split_once(&format!("\n### {heading}\n"))
-            .unwrap_or_else(|| panic!("no heading {heading}"));
+        let (_, rest) =
+            self.0.split_once(&format!("## {heading}\n")).unwrap_or_else(|| panic!("no heading {heading}"));
         // A shell comment starts with a single `#`, so it does not end the section.
         rest.split("\n##").next().unwrap()
     }

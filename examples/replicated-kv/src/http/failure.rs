@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use crate::peers::OperationError;
+use crate::readiness::Unavailable;
 
 /// A failed request: its status code and message.
 pub(super) struct Failure(StatusCode, String);
@@ -36,6 +37,12 @@ impl From<OperationError> for Failure {
             }
         };
         Self(status, error.to_string())
+    }
+}
+
+impl From<Unavailable> for Failure {
+    fn from(cause: Unavailable) -> Self {
+        Self(StatusCode::SERVICE_UNAVAILABLE, cause.to_string())
     }
 }
 

@@ -10,6 +10,7 @@ use axum::response::IntoResponse;
 use super::Http;
 use super::body::LimitedBody;
 use super::failure::Failure;
+use crate::leader::check;
 use crate::types::Write;
 
 type Key = Result<Path<String>, PathRejection>;
@@ -19,12 +20,12 @@ fn key(path: Key) -> Result<String, Failure> {
 }
 
 pub(super) async fn list(State(http): State<Http>) -> Result<impl IntoResponse, Failure> {
-    Ok(Json(http.store.keys().await?))
+    Ok(Json(http.serving_store().await?.keys().await?))
 }
 
 pub(super) async fn get(State(http): State<Http>, path: Key) -> Result<impl IntoResponse, Failure> {
     let key = key(path)?;
-    match http.store.get(&key).await? {
+    match http.serving_store().await?.get(&key).await? {
         Some(value) => Ok(([(CONTENT_TYPE, "application/octet-stream")], value)),
         None => Err(Failure::not_found("no such key")),
     }
@@ -36,13 +37,18 @@ pub(super) async fn put(
     LimitedBody(value): LimitedBody,
 ) -> Result<StatusCode, Failure> {
     let key = key(path)?;
-    http.store.write(Write::Put { key, value }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    commit(&http, Write::Put { key, value }).await
 }
 
 pub(super) async fn delete(State(http): State<Http>, path: Key) -> Result<StatusCode, Failure> {
     let key = key(path)?;
-    http.store.write(Write::Delete { key }).await?;
+    commit(&http, Write::Delete { key }).await
+}
+
+async fn commit(http: &Http, write: Write) -> Result<StatusCode, Failure> {
+    // An invalid write gets its 400 in any state, because a 503 would invite the client to repeat it.
+    check(&write).map_err(Failure::bad_request)?;
+    http.serving_store().await?.write(write).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -8,6 +8,7 @@ mod host;
 mod keys;
 
 use std::io;
+use std::sync::Arc;
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
 use axum::response::{Html, IntoResponse};
@@ -16,6 +17,7 @@ use axum::{Router, middleware};
 use tokio::net::TcpListener;
 
 use self::connections::Limits;
+use crate::readiness::{Readiness, Unavailable};
 use crate::status::StatusObserver;
 use crate::store::Store;
 
@@ -31,6 +33,16 @@ const PAGE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script
 pub(crate) struct Http {
     pub(crate) store: Store,
     pub(crate) observer: StatusObserver,
+    pub(crate) readiness: Arc<Readiness>,
+}
+
+impl Http {
+    /// Returns the store if this replica may serve clients. The `/cluster` routes do not ask, because an operator needs
+    /// them to repair a cluster.
+    async fn serving_store(&self) -> Result<&Store, Unavailable> {
+        self.readiness.admit_request().await?;
+        Ok(&self.store)
+    }
 }
 
 /// Serves clients until `stop` completes, then finishes the requests in flight.

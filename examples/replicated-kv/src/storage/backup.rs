@@ -1,86 +1,90 @@
-//! Turns a backup of one data directory into the data directories of a new cluster.
+//! The files that tell a backup from a data directory.
+//!
+//! A backup has the same two databases as a data directory, so the `restore` of 0.1.2 can read it too. It adds their
+//! checksums, and its `owner` file matches no replica, so the `serve` of every version refuses it.
 
-use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, TryLockError};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use openraft::storage::RaftLogStorage;
-use openraft::vote::leader_id_adv::LeaderId;
-use openraft::{BasicNode, LogIdOptionExt, RaftLogReader};
-use replink_tokio::{HistoryId, ReplicaId};
+use replink_tokio::ReplicaId;
+use replink_transport::config::open_file;
 
-use super::{LOG, Medium, STATE, claim, open};
-use crate::types::data::{LogId, StoredMembership, Vote};
+use super::{LOG, OWNER, OWNER_SLACK_BYTES, STATE, read_owner};
 
-/// The state machine with which every replica of the new cluster starts.
-pub(crate) struct Restored {
-    directory: PathBuf,
-    /// The ID of the entry that stands for the restore. It is later than any in the backup.
-    last: LogId,
+/// The BLAKE3 hashes of the databases, in the format of `b3sum`.
+const CHECKSUMS: &str = "checksums";
+
+/// What follows the replica's ID in the `owner` file of a backup. This text is a stored format and must not change.
+const OWNER_SUFFIX: &str = "as a backup, which needs replicated-kv restore\n";
+
+/// Makes a backup of the closed databases in `directory`, which came from `replica`.
+pub(super) fn seal(directory: &Path, replica: ReplicaId) -> io::Result<()> {
+    let owner = format!("replica {replica} {OWNER_SUFFIX}");
+    for (name, text) in [(CHECKSUMS, checksums(directory)?), (OWNER, owner)] {
+        let mut file = File::create_new(directory.join(name))?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+    }
+    Ok(())
 }
 
-impl Restored {
-    /// Copies `backup` to `directory`, applies the rest of its log, and replaces its membership and its history.
-    ///
-    /// A replica learns late that an entry has committed, so this applies every entry. One that was never committed
-    /// belongs to a write whose client was told that the outcome is unknown.
-    pub(crate) async fn new(
-        backup: &Path,
-        directory: &Path,
-        members: BTreeMap<u64, BasicNode>,
-        history: HistoryId,
-    ) -> io::Result<Self> {
-        copy_databases(backup, directory, &[STATE, LOG])?;
-        let (mut log, state) = open(directory, Medium::Disk)?;
-        let unusable =
-            |problem| io::Error::other(format!("{} {problem}; use another backup", backup.display()));
-        let mut applied = state.applied()?.0;
-        let end = log.get_log_state().await?.last_log_id.next_index();
-        while applied.next_index() < end {
-            let entries = log.limited_get_log_entries(applied.next_index(), end).await?;
-            if entries.first().is_none_or(|first| first.log_id.index != applied.next_index()) {
-                return Err(unusable("has a gap between its state and its log"));
-            }
-            state.replay(&entries)?;
-            applied = entries.last().map(|entry| entry.log_id);
-        }
-        let applied = applied.filter(|applied| applied.index > 0).ok_or_else(|| unusable("holds no data"))?;
-        let last = LogId::new(LeaderId { term: applied.leader_id.term + 1, node_id: 0 }, applied.index + 1);
-        state.begin_history(history, &StoredMembership::new(Some(last), members.into()))?;
-        Ok(Self { directory: directory.to_owned(), last })
-    }
-
-    /// Creates the data directory of `replica`. Its log is empty, and begins after the restored state.
-    pub(crate) async fn write(&self, directory: &Path, cluster: &str, replica: ReplicaId) -> io::Result<()> {
-        copy_databases(&self.directory, directory, &[STATE])?;
-        let (mut log, _state) = open(directory, Medium::Disk)?;
-        log.purge(self.last).await?;
-        // The first leader's entries must have a later term than the restored state.
-        log.save_vote(&Vote::new(self.last.leader_id.term, 0)).await?;
-        claim(directory, cluster, replica)
+/// Returns whether the `backup` command wrote `directory`.
+pub(super) fn is_backup(directory: &Path) -> bool {
+    match read_owner(directory, OWNER_SLACK_BYTES) {
+        Ok(owner) => owner.ends_with(OWNER_SUFFIX),
+        Err(_) => directory.join(CHECKSUMS).exists(),
     }
 }
 
-/// Creates the directory `to`, and copies the databases `names` into it. Fails if a replica has them open.
-fn copy_databases(from: &Path, to: &Path, names: &[&str]) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
-    // Each lock is held to the end, so that no replica starts between two copies.
-    let mut locked = Vec::new();
-    for name in names {
-        let path = from.join(name);
-        let mut source = File::open(&path).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
-        })?;
-        // A file system that has no locks may still hold a backup.
-        if matches!(source.try_lock_shared(), Err(TryLockError::WouldBlock)) {
-            return Err(io::Error::other(format!("{} is in use; stop its replica first", path.display())));
-        }
-        let mut target = File::create_new(to.join(name))?;
-        io::copy(&mut source, &mut target)?;
-        target.sync_all()?;
-        locked.push(source);
+/// Fails unless the databases in `copy` have the checksums that `backup` records.
+pub(super) fn verify(backup: &Path, copy: &Path) -> io::Result<()> {
+    let actual = checksums(copy)?;
+    let mut recorded = Vec::new();
+    open_file(&backup.join(CHECKSUMS))
+        .and_then(|file| file.take(actual.len() as u64 + 1).read_to_end(&mut recorded))
+        .map_err(|error| io::Error::other(format!("cannot read its checksums: {error}")))?;
+    if recorded != actual.as_bytes() {
+        return Err(io::Error::other("its databases do not match its checksums"));
+    }
+    Ok(())
+}
+
+fn checksums(directory: &Path) -> io::Result<String> {
+    let line = |name| {
+        let hash = blake3::Hasher::new().update_reader(File::open(directory.join(name))?)?.finalize();
+        Ok(format!("{hash}  {name}\n"))
+    };
+    [LOG, STATE].into_iter().map(line).collect()
+}
+
+/// Returns whether `directory` is a data directory, a copy of one, or a backup.
+pub(crate) fn holds_data(directory: &Path) -> bool {
+    directory.join(LOG).exists()
+}
+
+/// Returns the copies directly inside `directory`. `cp` and `mv` put one there if their target exists.
+pub(crate) fn nested_copies(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    // The caller reports an unreadable directory when it opens the databases.
+    let entries = fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok);
+    entries.map(|entry| entry.path()).filter(|path| holds_data(path))
+}
+
+/// Fails if `directory` is a backup. A replica that started from one would have forgotten its later votes and entries.
+pub(crate) fn refuse_backup(directory: &Path) -> io::Result<()> {
+    if is_backup(directory) {
+        return Err(io::Error::other(format!(
+            "{} is a backup, and no replica may start from it; to replace one disk, start with an empty directory; to \
+             restore the whole store, run replicated-kv restore",
+            directory.display()
+        )));
+    }
+    for nested in nested_copies(directory) {
+        tracing::warn!(
+            "this replica ignores the data in {}; if restore wrote those files, they belong directly in {}",
+            nested.display(),
+            directory.display()
+        );
     }
     Ok(())
 }

@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
+use super::pending_io::PendingIo;
+
 /// The I/O error that made redb give up on a file. Clones share it.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Cause(Arc<Mutex<Option<String>>>);
@@ -39,17 +41,27 @@ pub(super) struct DatabaseFile {
     backend: FileBackend,
     name: &'static str,
     cause: Cause,
+    pending: PendingIo,
 }
 
 impl DatabaseFile {
     /// Opens the existing database `name` in `directory`.
-    pub(super) fn open(directory: &Path, name: &'static str, cause: Cause) -> Result<Self, DatabaseError> {
+    pub(super) fn open(
+        directory: &Path,
+        name: &'static str,
+        cause: Cause,
+        pending: PendingIo,
+    ) -> Result<Self, DatabaseError> {
         let file = File::options().read(true).write(true).open(directory.join(name))?;
         // redb would start a new database in an empty file, and a replica that lost its vote could vote twice.
         if file.metadata()?.len() == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty").into());
         }
-        Ok(Self { backend: FileBackend::new(file)?, name, cause })
+        Ok(Self { backend: FileBackend::new(file)?, name, cause, pending })
+    }
+
+    fn call<T>(&self, action: &str, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.pending.track(call).map_err(|error| self.failed(action, &error))
     }
 
     fn failed(&self, action: &str, error: &io::Error) -> io::Error {
@@ -61,23 +73,23 @@ impl DatabaseFile {
 
 impl StorageBackend for DatabaseFile {
     fn len(&self) -> io::Result<u64> {
-        self.backend.len().map_err(|error| self.failed("get the size of", &error))
+        self.call("get the size of", || self.backend.len())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.backend.read(offset, out).map_err(|error| self.failed("read", &error))
+        self.call("read", || self.backend.read(offset, out))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.backend.set_len(len).map_err(|error| self.failed("resize", &error))
+        self.call("resize", || self.backend.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.backend.sync_data().map_err(|error| self.failed("sync", &error))
+        self.call("sync", || self.backend.sync_data())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.backend.write(offset, data).map_err(|error| self.failed("write", &error))
+        self.call("write", || self.backend.write(offset, data))
     }
 
     fn close(&self) -> io::Result<()> {

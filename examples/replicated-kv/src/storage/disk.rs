@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::panic::catch_unwind;
 use std::path::Path;
 
 use redb::backends::InMemoryBackend;
@@ -13,6 +14,7 @@ use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
 
 use super::database_file::{Cause, DatabaseFile};
+use super::pending_io::PendingIo;
 use super::{decoded, encoded};
 
 /// A table of named single values, such as the vote. Both databases have one.
@@ -38,6 +40,7 @@ pub enum Medium {
 pub(super) struct Database {
     redb: redb::Database,
     cause: Cause,
+    pending: PendingIo,
 }
 
 impl Database {
@@ -45,20 +48,27 @@ impl Database {
     pub(super) fn open(directory: &Path, name: &'static str, medium: Medium) -> io::Result<Self> {
         let path = directory.join(name);
         let cause = Cause::default();
+        let pending = PendingIo::default();
         let mut builder = redb::Database::builder();
         builder.set_cache_size(CACHE_BYTES);
-        let open_file = || builder.create_with_backend(DatabaseFile::open(directory, name, cause.clone())?);
+        let open_file = || {
+            builder.create_with_backend(DatabaseFile::open(directory, name, cause.clone(), pending.clone())?)
+        };
         let opened = match medium {
             Medium::Disk if path.try_exists()? => open_file(),
             Medium::Disk => create(directory, &path).and_then(|()| open_file()),
             Medium::Memory => builder.create_with_backend(InMemoryBackend::new()),
         };
         match opened {
-            Ok(redb) => Ok(Self { redb, cause }),
+            Ok(redb) => Ok(Self { redb, cause, pending }),
             Err(error) => {
                 Err(io::Error::other(format!("{}: {}", path.display(), cause.explain(db_error(error)))))
             }
         }
+    }
+
+    pub(super) fn pending_io(&self) -> PendingIo {
+        self.pending.clone()
     }
 
     /// Begins a read transaction, which does not keep the database open.
@@ -91,6 +101,19 @@ impl Reading {
     /// Runs `work` in the transaction.
     pub(super) fn run<T>(self, work: impl FnOnce(&ReadTransaction) -> io::Result<T>) -> io::Result<T> {
         work(&self.transaction).map_err(|error| self.cause.explain(error))
+    }
+}
+
+/// Verifies the checksum of every page of a closed database. An ordinary read does not.
+pub(super) fn check_integrity(directory: &Path, name: &str) -> io::Result<()> {
+    let check = || {
+        redb::Database::builder().set_cache_size(CACHE_BYTES).open(directory.join(name))?.check_integrity()
+    };
+    match catch_unwind(check) {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(io::Error::other(format!("{name} fails its integrity check: {error}"))),
+        // redb panics on some damaged pages.
+        Err(_) => Err(io::Error::other(format!("{name} fails its integrity check"))),
     }
 }
 

@@ -15,6 +15,7 @@ use super::deferred_jobs::DeferredJobs;
 use super::disk::{Database, METADATA, Medium, db_error, get_meta};
 use super::log_job::Job;
 use super::log_writer::{COMMITTED, LogWriter, PURGED, VOTE};
+use super::pending_io::PendingIo;
 use super::shared_log::{ENTRIES, LogCache, Shared, bytes_of};
 use super::state::DurableState;
 use super::{LOG, decoded, encoded};
@@ -119,6 +120,10 @@ impl LogStore {
         let cache = self.shared.cache();
         let leader = cache.vote.filter(|vote| vote.committed)?.leader_id;
         (leader.node_id == id).then_some((leader.term, cache.last?.index))
+    }
+
+    pub(crate) fn pending_io(&self) -> PendingIo {
+        self.shared.database().pending_io()
     }
 
     pub(crate) fn progress(&self) -> LogProgress {

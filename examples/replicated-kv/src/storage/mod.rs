@@ -14,11 +14,14 @@ mod ending;
 mod log;
 mod log_job;
 mod log_writer;
+mod pending_io;
+mod restored;
 mod shared_log;
 mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
+mod working_copy;
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
@@ -31,12 +34,15 @@ use replink_transport::frame::ReplicaId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::backup::Restored;
+pub(crate) use self::backup::{holds_data, nested_copies, refuse_backup};
 pub use self::disk::Medium;
 pub use self::ending::Ending;
 pub(crate) use self::log::LogProgress;
 pub use self::log::{LogStore, Votes};
+pub(crate) use self::pending_io::PendingIo;
+pub(crate) use self::restored::Restored;
 pub use self::state::{StateMachine, StateReader};
+pub(crate) use self::working_copy::WorkingCopy;
 
 /// The file that names the cluster and the replica that own the directory.
 const OWNER: &str = "owner";

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, WriteTransaction};
 use replink_tokio::HistoryId;
 use tempfile::NamedTempFile;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
@@ -21,6 +21,7 @@ use tokio::task::spawn_blocking;
 use super::disk::{Database, METADATA, Medium, db_error, get_meta, remove, remove_temp_files, set_meta};
 use super::disk_full::retry_while_disk_full;
 use super::ending::{Ending, shutdown_error};
+use super::pending_io::PendingIo;
 use super::snapshot::{SnapshotReader, SnapshotWriter};
 use super::{STATE, descriptors};
 use crate::compat::written_history;
@@ -106,6 +107,10 @@ impl StateMachine {
         }
     }
 
+    pub(crate) fn pending_io(&self) -> PendingIo {
+        self.files.database.pending_io()
+    }
+
     /// Returns the flag that cancels snapshot work at shutdown.
     pub fn ending(&self) -> Ending {
         self.files.ending.clone()
@@ -129,6 +134,11 @@ impl StateMachine {
     /// Applies `entries` while Raft is not running.
     pub(super) fn replay(&self, entries: &[Entry]) -> io::Result<()> {
         self.files.apply(entries)
+    }
+
+    /// Makes the replayed entries durable.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        make_durable(&self.files.database)
     }
 
     /// Makes the present keys and values the start of `history`, with `membership` as its last applied entry.
@@ -220,6 +230,10 @@ impl StateReader {
     /// Returns the ID of every replica that has been a member.
     pub(crate) fn used_ids(&self) -> io::Result<BTreeSet<u64>> {
         self.read(|transaction| used_ids(&transaction.open_table(METADATA).map_err(db_error)?))
+    }
+
+    pub(super) fn key_count(&self) -> io::Result<u64> {
+        self.read(|transaction| transaction.open_table(PAIRS).map_err(db_error)?.len().map_err(db_error))
     }
 
     /// Returns all keys in sorted order.

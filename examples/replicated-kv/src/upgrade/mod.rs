@@ -7,6 +7,7 @@
 //!
 //! A connection alone stops the replica, so the socket has mode 0600 and both ends check the other's user first.
 
+mod http_port;
 #[cfg(target_os = "linux")]
 mod links;
 #[cfg(not(target_os = "linux"))]
@@ -14,6 +15,7 @@ mod unsupported;
 
 use std::fs::{self, Permissions};
 use std::io::{self, Read};
+use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -23,6 +25,7 @@ use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixSocket};
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::http_port::{bind_http, check_http};
 #[cfg(target_os = "linux")]
 pub(crate) use self::links::{hand_over, pause, take_over};
 #[cfg(not(target_os = "linux"))]
@@ -50,7 +53,9 @@ pub(crate) struct UpgradeListener {
 
 impl UpgradeListener {
     /// Listens in `directory`. The caller holds the database locks there, so any existing socket is stale.
-    pub(crate) fn listen(directory: &Path) -> Self {
+    ///
+    /// `http` is the address that this process will release for a successor.
+    pub(crate) fn listen(directory: &Path, http: SocketAddr) -> Self {
         let user = geteuid().as_raw();
         if check_supported().is_err() {
             return Self { listener: None, user };
@@ -60,6 +65,11 @@ impl UpgradeListener {
         let listener = bind_private(&path);
         if let Err(error) = &listener {
             tracing::warn!("hot upgrade is unavailable: cannot listen on {}: {error}", path.display());
+        } else if let Err(error) = http_port::record(directory, http) {
+            tracing::warn!(
+                "cannot record the HTTP address for a hot upgrade in {}: {error}",
+                directory.display()
+            );
         }
         Self { listener: listener.ok(), user }
     }
@@ -214,7 +224,7 @@ mod tests {
     #[tokio::test]
     async fn only_the_same_user_can_start_an_upgrade() {
         let directory = TempDir::new().unwrap();
-        let mut listener = UpgradeListener::listen(directory.path());
+        let mut listener = UpgradeListener::listen(directory.path(), ([127, 0, 0, 1], 0).into());
         // Changing the expected user stands in for connecting as another one, which would need root.
         listener.user ^= 1;
         let mut other = tokio::net::UnixStream::connect(socket_path(directory.path())).await.unwrap();

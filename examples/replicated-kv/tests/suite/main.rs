@@ -6,6 +6,7 @@
     reason = "tests fail by panicking, and print their measurements"
 )]
 
+mod backup;
 mod checker_tests;
 mod churn;
 mod client;
@@ -16,11 +17,14 @@ mod joining;
 mod limits;
 mod linearizability;
 mod load;
+mod manual;
 mod membership;
 mod page;
 mod proxy;
+mod readiness;
 mod recovery;
 mod store;
+mod upgrade;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;

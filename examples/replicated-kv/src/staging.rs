@@ -1,0 +1,57 @@
+//! Writes the directory that `--to` names under a temporary name, so that a failure leaves no partial result.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+/// A temporary directory beside the target. Dropping it deletes whatever has not been published.
+pub(crate) struct Staging {
+    temporary: TempDir,
+    parent: PathBuf,
+    target: PathBuf,
+}
+
+impl Staging {
+    /// Fails if `target` exists, even as an empty directory or a dangling link.
+    pub(crate) fn new(target: &Path) -> io::Result<Self> {
+        if target.components().as_path().symlink_metadata().is_ok() {
+            return Err(io::Error::other(format!("{} exists; give --to a new directory", target.display())));
+        }
+        let parent = target.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+        let unwritable = |error| io::Error::other(format!("cannot write in {}: {error}", parent.display()));
+        let parent = parent.canonicalize().map_err(unwritable)?;
+        // The dot keeps the remains of a killed command out of a shell's `*`.
+        let temporary = tempfile::Builder::new()
+            .prefix(".partial-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(&parent)
+            .map_err(unwritable)?;
+        Ok(Self { temporary, parent, target: target.to_owned() })
+    }
+
+    /// Returns the directory that will hold the target, as an absolute path without links.
+    pub(crate) fn parent(&self) -> &Path {
+        &self.parent
+    }
+
+    /// Returns the path at which the caller creates the result.
+    pub(crate) fn output(&self) -> PathBuf {
+        self.temporary.path().join("output")
+    }
+
+    /// Creates an empty directory for files that are no part of the result.
+    pub(crate) fn scratch(&self) -> io::Result<PathBuf> {
+        tempfile::tempdir_in(&self.temporary).map(TempDir::keep)
+    }
+
+    /// Renames the result to the target. That fails if another command has put its own result there meanwhile.
+    pub(crate) fn publish(self) -> io::Result<()> {
+        File::open(self.output())?.sync_all()?;
+        fs::rename(self.output(), &self.target)
+            .map_err(|error| io::Error::other(format!("cannot create {}: {error}", self.target.display())))?;
+        File::open(&self.parent)?.sync_all()
+    }
+}

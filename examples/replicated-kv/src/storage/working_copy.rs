@@ -1,0 +1,144 @@
+//! A checked copy of one replica's databases, from which `backup` and `restore` make their results.
+//!
+//! redb writes to every database that it opens, so neither command opens its source.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use openraft::storage::RaftLogStorage;
+use openraft::{LogIdOptionExt, RaftLogReader};
+use replink_tokio::{HistoryId, ReplicaId};
+use replink_transport::config::open_file;
+
+use super::{LOG, Medium, PROBATION, STATE, backup, disk, open, owner_id};
+use crate::types::data::LogId;
+
+/// What a copy holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Summary {
+    pub(crate) history: Option<HistoryId>,
+    /// The last entry. Within one history, the copy with the greater ID is newer.
+    pub(crate) last: LogId,
+    keys: u64,
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let history = self.history.map_or_else(|| "none".to_owned(), |history| history.to_string());
+        // One term can have several leaders in openraft, so the term and the index alone do not order two logs.
+        let leader = self.last.leader_id;
+        write!(
+            f,
+            "history {history}, term {}, leader {}, index {}, keys {}",
+            leader.term, leader.node_id, self.last.index, self.keys
+        )
+    }
+}
+
+/// Closed databases whose state machine has applied the whole log.
+pub(crate) struct WorkingCopy {
+    pub(crate) source: PathBuf,
+    pub(super) directory: PathBuf,
+    pub(crate) summary: Summary,
+}
+
+impl WorkingCopy {
+    /// Copies `source`, which is a backup or the data of a stopped replica, into `directory`.
+    pub(crate) async fn new(source: &Path, directory: &Path) -> io::Result<Self> {
+        refuse_dangling_link(source)?;
+        copy_databases(source, directory, &[STATE, LOG])?;
+        let unusable = |error| io::Error::other(format!("cannot use {}: {error}", source.display()));
+        if backup::is_backup(source) {
+            backup::verify(source, directory).map_err(unusable)?;
+        }
+        let summary = check_and_replay(directory).await.map_err(unusable)?;
+        Ok(Self { source: source.to_owned(), directory: directory.to_owned(), summary })
+    }
+
+    /// Returns whether the source's replica had started with an empty directory, and had not caught up yet.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.source.join(PROBATION).exists()
+    }
+
+    /// Reads the copy back, and makes a backup of it.
+    pub(crate) async fn into_backup(self) -> io::Result<Summary> {
+        let read = check_and_replay(&self.directory).await?;
+        if read != self.summary {
+            let written = self.summary;
+            return Err(io::Error::other(format!("wrote {written}, but read back {read}; use another disk")));
+        }
+        backup::seal(&self.directory, owner_id(&self.source).unwrap_or(ReplicaId(0)))?;
+        Ok(read)
+    }
+
+    /// Frees the copy's disk space.
+    pub(crate) fn delete(self) -> io::Result<()> {
+        fs::remove_dir_all(self.directory)
+    }
+}
+
+fn refuse_dangling_link(source: &Path) -> io::Result<()> {
+    // A trailing slash would make the system follow the link.
+    match fs::read_link(source.components().as_path()) {
+        Ok(target) if matches!(source.try_exists(), Ok(false)) => Err(io::Error::other(format!(
+            "{} is only a symbolic link to the missing {}, as `cp -a` makes it of a data directory under systemd; use a \
+             replica's data directory, or a backup from replicated-kv backup",
+            source.display(),
+            target.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Verifies every page of the databases in `directory`, and applies the rest of the log.
+///
+/// A replica learns late that an entry has committed, so this applies every entry. One that was never committed
+/// belongs to a write whose client was told that the outcome is unknown.
+async fn check_and_replay(directory: &Path) -> io::Result<Summary> {
+    // This comes first, because a write would give a damaged page a correct checksum.
+    for name in [STATE, LOG] {
+        disk::check_integrity(directory, name)?;
+    }
+    let (mut log, state) = open(directory, Medium::Disk)?;
+    let mut applied = state.applied()?.0;
+    let end = log.get_log_state().await?.last_log_id.next_index();
+    while applied.next_index() < end {
+        let entries = log.limited_get_log_entries(applied.next_index(), end).await?;
+        if entries.first().is_none_or(|first| first.log_id.index != applied.next_index()) {
+            return Err(io::Error::other("it has a gap between its state and its log"));
+        }
+        state.replay(&entries)?;
+        applied = entries.last().map(|entry| entry.log_id);
+    }
+    state.sync()?;
+    let last =
+        applied.filter(|applied| applied.index > 0).ok_or_else(|| io::Error::other("it holds no data"))?;
+    let reader = state.reader();
+    Ok(Summary { history: reader.history(), last, keys: reader.key_count()? })
+}
+
+/// Creates the directory `to`, and copies the databases `names` into it. Fails if a replica has them open.
+pub(super) fn copy_databases(from: &Path, to: &Path, names: &[&str]) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+    // Each lock is held to the end, so that no replica starts between two copies.
+    let mut locked = Vec::new();
+    for name in names {
+        let path = from.join(name);
+        let failed = |action, error: io::Error| {
+            io::Error::new(error.kind(), format!("cannot {action} {}: {error}", path.display()))
+        };
+        let mut source = open_file(&path).map_err(|error| failed("read", error))?;
+        // A file system that has no locks may still hold a backup.
+        if matches!(source.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            return Err(io::Error::other(format!("{} is in use; stop its replica first", path.display())));
+        }
+        let mut target = File::create_new(to.join(name))?;
+        io::copy(&mut source, &mut target)
+            .and_then(|_| target.sync_all())
+            .map_err(|error| failed("copy", error))?;
+        locked.push(source);
+    }
+    Ok(())
+}

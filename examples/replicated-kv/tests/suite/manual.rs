@@ -1,0 +1,48 @@
+//! Runs the store's procedures in `docs/recovery.md` as they are written. `just systemd` runs the same scenarios.
+
+use std::path::Path;
+use std::process::Command;
+use std::{env, iter};
+
+use replink_tests::children::Guard;
+use replink_tests::free_addresses::free_addresses;
+use replink_tests::skip::has_programs;
+use tempfile::TempDir;
+
+use super::exclusive;
+
+fn run(scenario: &str) {
+    if !has_programs(&["bash", "curl"]) {
+        return;
+    }
+    let _exclusive = exclusive();
+    let directory = TempDir::new().unwrap();
+    let binaries = Path::new(env!("CARGO_BIN_EXE_replicated-kv")).parent().unwrap().to_owned();
+    let path = env::var_os("PATH").unwrap();
+    let output = Command::new("bash")
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/manual/without-systemd"))
+        .arg(scenario)
+        .args(free_addresses(12).iter().map(ToString::to_string))
+        .current_dir(&directory)
+        // curl would send its requests to a proxy that the environment names.
+        .env("no_proxy", "*")
+        .env("PATH", env::join_paths(iter::once(binaries).chain(env::split_paths(&path))).unwrap())
+        .output_guarded()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+}
+
+#[test]
+fn each_backup_restores_its_own_day() {
+    run("each_backup_restores_its_own_day");
+}
+
+#[test]
+fn replacing_every_disk_in_turn_keeps_the_data() {
+    run("replacing_every_disk_in_turn_keeps_the_data");
+}
+
+#[test]
+fn move_keeps_a_write_that_one_disk_lacks() {
+    run("move_keeps_a_write_that_one_disk_lacks");
+}

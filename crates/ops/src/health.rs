@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
+use replink_transport::membership::NotServing;
 use replink_transport::mesh::Role;
 use replink_transport::node::{Handle, NodeStats};
 use thiserror::Error;
@@ -35,6 +36,7 @@ pub struct NotReady {
     /// Whether a cluster with the same name and key but another history counts this replica as a member.
     pub is_contested: bool,
     stall: Option<Unhealthy>,
+    not_serving: Option<NotServing>,
 }
 
 impl fmt::Display for NotReady {
@@ -42,11 +44,8 @@ impl fmt::Display for NotReady {
         if let Some(stall) = self.stall {
             return stall.fmt(f);
         }
-        if self.is_contested {
-            return f.write_str(
-                "another history of this cluster counts this replica as a member; if this replica has lost its disk, stop it, \
-                 and otherwise stop the replicas that its log names",
-            );
+        if let Some(not_serving) = self.not_serving {
+            return not_serving.fmt(f);
         }
         write!(f, "no majority: {} of {} voters are reachable", self.reachable, self.voters)
     }
@@ -66,9 +65,9 @@ pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
 ///
 /// # Errors
 ///
-/// Fails if either does not hold, or if another history [contests](NotReady::is_contested) this replica.
+/// Fails if either does not hold, or if [`Handle::may_serve`] fails: the replica is catching up, contested or removed.
 pub fn ready(handle: &Handle) -> Result<(), NotReady> {
-    Criteria::new(&handle.config(), handle.replica()).ready(&handle.stats())
+    Criteria::new(&handle.config(), handle.replica()).ready(&handle.stats(), handle.may_serve().err())
 }
 
 /// The settings that the checks depend on.
@@ -95,7 +94,7 @@ impl Criteria {
         }
     }
 
-    pub(crate) fn ready(self, stats: &NodeStats) -> Result<(), NotReady> {
+    fn ready(self, stats: &NodeStats, not_serving: Option<NotServing>) -> Result<(), NotReady> {
         let mut peers = BTreeMap::new();
         for peer in stats.peers.iter().filter(|peer| peer.role == Role::Voter) {
             *peers.entry(peer.peer).or_insert(false) |= peer.up;
@@ -103,13 +102,13 @@ impl Criteria {
         let own = usize::from(self.is_voter);
         let linked = peers.values().filter(|&&up| up).count();
         let (reachable, voters) = (own + linked, own + peers.len());
-        let is_contested = stats.membership.as_ref().is_some_and(|membership| membership.is_contested);
+        let is_contested = not_serving == Some(NotServing::Contested);
         // A stalled shard does not notice that its links have closed, so `reachable` may be too high.
         let stall = self.healthy(stats).err();
-        if 2 * reachable > voters && !is_contested && stall.is_none() {
+        if 2 * reachable > voters && not_serving.is_none() && stall.is_none() {
             Ok(())
         } else {
-            Err(NotReady { reachable, voters, is_contested, stall })
+            Err(NotReady { reachable, voters, is_contested, stall, not_serving })
         }
     }
 }
@@ -142,6 +141,15 @@ mod tests {
     }
 
     #[test]
+    fn replica_that_may_not_serve_is_not_ready() {
+        for cause in [NotServing::CatchingUp, NotServing::Contested, NotServing::Removed] {
+            let error = criteria(true).ready(&NodeStats::default(), Some(cause)).unwrap_err();
+            assert_eq!(error.to_string(), cause.to_string());
+            assert_eq!(error.is_contested, cause == NotServing::Contested);
+        }
+    }
+
+    #[test]
     fn ready_requires_a_majority_of_voters() {
         // Each case: the peers (role, up per lane), whether this replica votes, and the expected readiness.
         use Role::{Standby, Voter};
@@ -166,7 +174,7 @@ mod tests {
                     stats.peers.push(peer);
                 }
             }
-            let found = criteria(is_voter).ready(&stats);
+            let found = criteria(is_voter).ready(&stats, None);
             assert_eq!(found.is_ok(), expected, "{peers:?} {is_voter}: {found:?}");
         }
     }

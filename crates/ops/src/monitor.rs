@@ -109,7 +109,7 @@ impl Monitor {
     }
 
     /// Adds the server's own condition to `/readyz` and `replink_ready`, which then need both `check` and
-    /// [`ready`](crate::ready) to pass. An error becomes the body of the 503 response.
+    /// [`ready`](crate::ready) to pass. An error appears in the body of the 503 response.
     ///
     /// `check` runs on the thread that answers the probe, so it must not wait for the server or its disk. It has no effect
     /// on `/healthz` or on systemd. A second call replaces the first check.
@@ -163,10 +163,14 @@ impl Monitor {
         (reloads.sighup_file, reloads.identity) = (file, identity);
     }
 
-    /// Returns the result of `/readyz`.
+    /// Returns the result of `/readyz`. The error has a line for each cause.
     pub(crate) fn ready(&self) -> Result<(), String> {
-        crate::ready(&self.handle).map_err(|error| error.to_string())?;
-        self.readiness.as_ref().map_or(Ok(()), |check| check())
+        let node = crate::ready(&self.handle).map_err(|error| error.to_string());
+        let server = self.readiness.as_ref().map_or(Ok(()), |check| check());
+        match (node, server) {
+            (Err(node), Err(server)) if node != server => Err(format!("{node}\n{server}")),
+            (node, server) => node.and(server),
+        }
     }
 
     pub(crate) fn families(&self) -> Vec<Family> {

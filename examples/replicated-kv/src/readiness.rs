@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
+use replink_tokio::NotServing;
 use replink_transport::node::Handle;
 use thiserror::Error;
 use tokio::time::sleep;
@@ -34,10 +35,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 /// Why a replica may not serve.
 #[derive(Error, Debug)]
 pub(crate) enum Unavailable {
-    #[error(
-        "another history of this cluster counts this replica as a member; stop the replicas of the wrong history"
-    )]
-    Contested,
+    #[error(transparent)]
+    Membership(#[from] NotServing),
     #[error(
         "this replica has started with an empty directory and is on probation; its log says what it waits for"
     )]
@@ -80,12 +79,10 @@ impl Readiness {
     }
 
     pub(crate) fn may_serve(&self) -> Result<(), Unavailable> {
-        if self.node.stats().membership.is_some_and(|membership| membership.is_contested) {
-            return Err(Unavailable::Contested);
-        }
         if (self.is_on_probation)() {
             return Err(Unavailable::Probation);
         }
+        self.node.may_serve()?;
         if let Some(wait) =
             self.databases.iter().map(PendingIo::longest_wait).find(|&wait| wait > DISK_WAIT_MAX)
         {
@@ -140,6 +137,6 @@ impl Readiness {
 
 impl Unavailable {
     fn is_worth_waiting(&self) -> bool {
-        !matches!(self, Self::Contested)
+        !matches!(self, Self::Membership(NotServing::Contested | NotServing::Removed))
     }
 }

@@ -4,7 +4,6 @@
 pub mod alone;
 pub mod c_programs;
 pub mod children;
-pub mod descriptors;
 pub mod drivers;
 pub mod fixtures;
 pub mod forge;
@@ -18,11 +17,11 @@ pub mod random;
 pub mod raw_peer;
 pub mod rules;
 pub mod shard_threads;
-pub mod skip;
 pub mod snapshot;
 pub mod soak;
 pub mod streams;
 pub mod tutorial;
 pub mod vectors;
 pub mod warnings;
-pub mod watchdog;
+
+pub use replink_harness::{descriptors, skip, watchdog};

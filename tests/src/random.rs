@@ -1,14 +1,10 @@
 //! A seeded random number generator. A failing test prints the seed that reproduces it.
 
+pub use replink_sim::Random;
+
 /// The environment variable that overrides a test's seeds: one seed to reproduce a failure, or a range
 /// `from..to`.
 pub const SEED_VARIABLE: &str = "REPLINK_TEST_SEED";
-
-// Including the file keeps the simulator out of the build of every other test.
-#[path = "../../crates/sim/src/random.rs"]
-mod generator;
-
-pub use generator::Random;
 
 /// Runs `test` with the seeds `0..count`, or with those in [`SEED_VARIABLE`]. Prints the seed if `test`
 /// panics.

@@ -1,41 +1,10 @@
-//! Authenticated, encrypted TCP links between the replicas of a cluster.
+#![doc = include_str!("../README.md")]
+//!
+//! # Main types
 //!
 //! A [`Node`] keeps a link to every other replica in its [`Config`], and reconnects when one fails. The node
 //! is split into [`Shard`]s, one for each of your event loop threads. Polling a shard yields [`Event`]s, and a
 //! [`Handle`] sends frames from any thread.
-//!
-//! ```no_run
-//! use std::time::Duration;
-//!
-//! use replink_transport::{Command, Config, Event, GenericHeader, Node, NodeOptions, ReplicaId};
-//!
-//! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let node = Node::bind(Config::load("cluster.toml")?, NodeOptions::new(ReplicaId(0)))?;
-//!     let mut shards = node.into_shards(1)?; // one shard per event loop thread
-//!     let shard = &mut shards[0];
-//!     let handle = shard.handle(); // sends from any thread
-//!
-//!     while !shard.is_stopped() {
-//!         let mut events = shard.poll(Some(Duration::from_secs(1)))?;
-//!         while let Some(event) = events.next() {
-//!             match event {
-//!                 Event::Up(up) => {
-//!                     let header = GenericHeader::new(handle.cluster(), Command::PREPARE, 5);
-//!                     match handle.queue((up.peer.replica, up.peer.lane), &header, "hello") {
-//!                         Err(error) if !error.is_gone() => return Err(error.into()),
-//!                         _ => {} // if the link has already failed, the node reconnects
-//!                     }
-//!                 }
-//!                 Event::Frame { peer, frame, .. } => {
-//!                     println!("replica {peer} sent {} bytes", frame.body().len());
-//!                 }
-//!                 _ => {}
-//!             }
-//!         }
-//!     }
-//!     Ok(())
-//! }
-//! ```
 //!
 //! # Terms
 //!
@@ -60,8 +29,7 @@
 //! | `hand_off` | Transfer live links to a new process during an upgrade (Linux only). |
 //!
 //! `exchange`, `codec`, `gate` and `mesh` are sans-I/O: they use no sockets, threads or clock, and need no
-//! Cargo features. The README lists the features that the other modules need. All of those are enabled by
-//! default.
+//! Cargo features.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(any(feature = "sockets", feature = "config")), forbid(unsafe_code))]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
@@ -105,19 +73,6 @@ mod socket_options;
 mod sync;
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
-// `replink-tests` depends on this crate with all its features, so the unit tests include only these files of it.
-#[cfg(test)]
-#[path = "../../../tests/src/descriptors.rs"]
-#[allow(dead_code, unreachable_pub, reason = "the file is also a module of `replink-tests`")]
-mod descriptors;
-#[cfg(test)]
-#[path = "../../../tests/src/skip.rs"]
-#[allow(dead_code, unreachable_pub, reason = "the file is also a module of `replink-tests`")]
-mod skip;
-#[cfg(test)]
-#[path = "../../../tests/src/watchdog.rs"]
-#[allow(dead_code, unreachable_pub, reason = "the file is also a module of `replink-tests`")]
-mod watchdog;
 
 /// The sans-I/O codecs of an established link.
 ///
@@ -183,8 +138,3 @@ pub const READ_AHEAD_SIZE: usize = memory::BLOCK_SIZE;
 
 /// The longest duration that any setting may have. Adding it to the current time cannot overflow.
 pub const DURATION_MAX: std::time::Duration = std::time::Duration::from_secs(24 * 60 * 60);
-
-/// Compiles the README's example as a doctest.
-#[cfg(all(doctest, feature = "node"))]
-#[doc = include_str!("../README.md")]
-struct Readme;

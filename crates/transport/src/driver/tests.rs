@@ -7,6 +7,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use replink_harness::descriptors::with_descriptors;
+use replink_harness::skip::local_host_or_1;
+#[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
+use replink_harness::skip::{pass_on, skipped};
+use replink_harness::watchdog::with_watchdog;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use socket2::SockRef;
 
@@ -15,12 +20,7 @@ use super::io_uring::IoUringDriver;
 use super::poll::PollDriver;
 use super::{Completion, Driver, Registration, SystemDriver, Table, Token};
 use crate::Link;
-use crate::descriptors::with_descriptors;
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
-use crate::skip::local_host_or_1;
-#[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
-use crate::skip::{pass_on, skipped};
-use crate::watchdog::with_watchdog;
 
 /// The timeout after which a test fails. A passing test never waits this long.
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -89,8 +89,9 @@ fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
 
 #[cfg(test)]
 mod tests {
+    use replink_harness::watchdog::with_watchdog;
+
     use super::*;
-    use crate::watchdog::with_watchdog;
 
     #[test]
     fn the_ipv6_wildcard_falls_back_to_ipv4_only_without_ipv6() {

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
 use replink_handshake::{Availability, DialTarget};
+use replink_harness::skip::has_other_loopback_addresses;
+use replink_harness::watchdog::{with_growing_times, with_watchdog};
 use socket2::{Domain, Socket, Type};
 use zeroize::Zeroizing;
 
@@ -22,8 +24,6 @@ use super::event::{Event, Warning};
 use super::limits::LOOKUP_THREADS_MAX;
 use super::{Node, NodeOptions};
 use crate::config::{Address, Config, SecretFileError, Sources};
-use crate::skip::has_other_loopback_addresses;
-use crate::watchdog::{with_growing_times, with_watchdog};
 use crate::{Link, blocking};
 
 /// A timeout or delay that outlasts the test.

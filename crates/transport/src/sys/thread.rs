@@ -30,8 +30,9 @@ pub(crate) fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> 
 mod tests {
     use std::sync::mpsc;
 
+    use replink_harness::watchdog::with_watchdog;
+
     use super::*;
-    use crate::watchdog::with_watchdog;
 
     /// Returns the signal mask of the calling thread.
     fn blocked() -> u64 {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-#[path = "../../examples/seeds.rs"]
+#[path = "../../examples/seeds/main.rs"]
 #[allow(dead_code, reason = "only the example writes the seeds to disk")]
 mod seeds;
 

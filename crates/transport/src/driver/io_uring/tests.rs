@@ -5,10 +5,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, io, thread};
 
+use replink_harness::skip::skipped;
+use replink_harness::watchdog::with_watchdog;
+
 use super::IoUringDriver;
 use crate::driver::Driver;
-use crate::skip::skipped;
-use crate::watchdog::with_watchdog;
 
 const THREADS: usize = 16;
 

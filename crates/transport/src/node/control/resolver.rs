@@ -323,8 +323,9 @@ impl Entry {
 
 #[cfg(test)]
 mod tests {
+    use replink_harness::watchdog::with_watchdog;
+
     use super::*;
-    use crate::watchdog::with_watchdog;
 
     fn entry() -> (Entry, [SocketAddr; 3]) {
         let addresses = [1, 2, 3].map(|last| SocketAddr::from(([10, 0, 0, last], 7401)));

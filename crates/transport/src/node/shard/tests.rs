@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use replink_frame::{Command, GenericHeader, GoodbyeReason, ReplicaId};
 use replink_handshake::{Fresh, cluster_id};
+use replink_harness::watchdog::with_watchdog;
 
 use super::{Events, Shard};
 use crate::codec::NextWrite;
@@ -29,7 +30,6 @@ use crate::node::shared::Shared;
 use crate::node::stats::Tally;
 use crate::node::tests::config;
 use crate::node::wait::WaitError;
-use crate::watchdog::with_watchdog;
 use crate::{EntropyError, GatherWrite, Inbound, Outbound, OutboundLimits, SendCause};
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };

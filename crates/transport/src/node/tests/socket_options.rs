@@ -5,13 +5,13 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
+use replink_harness::watchdog::with_watchdog;
 use socket2::SockRef;
 
 use super::{DEADLINE, config, listen};
 use crate::config::{Config, DriverChoice};
 use crate::driver::{Completion, Driver, SystemDriver, Token};
 use crate::node::{Node, NodeOptions, ReloadError, Shard};
-use crate::watchdog::with_watchdog;
 
 /// The low-water mark, and the sizes of the send and receive buffers. All are below the kernel's default limits.
 type Sizes = [u32; 3];

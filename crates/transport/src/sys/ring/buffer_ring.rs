@@ -144,8 +144,9 @@ impl Drop for ProvidedBlocks {
 
 #[cfg(test)]
 mod tests {
+    use replink_harness::skip::skipped;
+
     use super::*;
-    use crate::skip::skipped;
 
     fn provided() -> Option<(IoUring, ProvidedBlocks)> {
         let ring = IoUring::new(8).ok()?;

@@ -602,9 +602,10 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
     use std::sync::Arc;
 
+    use replink_harness::skip::skipped;
+
     use super::*;
     use crate::memory::ReceiveMemory;
-    use crate::skip::skipped;
 
     /// Returns a ring and an idle connection, or `None` if `io_uring` is unavailable.
     fn ring() -> Option<(Ring, Arc<TcpStream>, TcpStream)> {

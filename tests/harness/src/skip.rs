@@ -55,7 +55,7 @@ fn is_local(host: u8) -> bool {
 
 /// Prints each line of `log` that reports a skipped test, once. Also used for the output of child test
 /// processes.
-pub(crate) fn pass_on(log: &str) {
+pub fn pass_on(log: &str) {
     for line in log.lines().filter(|line| line.starts_with(PREFIX)) {
         if PRINTED.lock().unwrap().insert(line.to_owned()) {
             let _ = stderr().write_all(format!("{line}\n").as_bytes());

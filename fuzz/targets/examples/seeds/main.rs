@@ -9,21 +9,13 @@ use std::path::Path;
 use replink_tests::vectors::unhex;
 use serde_json::Value;
 
-#[path = "seeds/config.rs"]
 mod config;
-#[path = "seeds/exchange.rs"]
 mod exchange;
-#[path = "seeds/inbound.rs"]
 mod inbound;
-#[path = "seeds/introduction.rs"]
 mod introduction;
-#[path = "seeds/pair_file.rs"]
 mod pair_file;
-#[path = "seeds/sealed.rs"]
 mod sealed;
-#[path = "seeds/session.rs"]
 mod session;
-#[path = "seeds/ticket.rs"]
 mod ticket;
 
 /// Flag 16, alone and with the flags for sealing and forward secrecy.

@@ -29,7 +29,7 @@ pub enum Flaw {
     ConfirmsWhilePending,
     /// A voter with an empty disk confirms any roster.
     EmptyDiskConfirms,
-    /// One voter returns to the roster without its successor, from a backup or while it replays the log.
+    /// One voter returns to the roster without its successor, from a backup, and does not know that.
     RollsBack,
     /// One confirmation refutes a hint.
     OneSuffices,

@@ -13,5 +13,6 @@ pub mod histories;
 pub mod migration;
 pub mod owners;
 pub mod records;
+pub mod replays;
 pub mod term;
 pub mod tickets;

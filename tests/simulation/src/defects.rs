@@ -115,6 +115,12 @@ pub enum Defect {
     FirstRosterLate,
     /// A replica announces a learned roster as its committed one.
     LearnedRosterRepeated,
+    /// A wiped replica confirms and refutes rosters while it catches up.
+    ReplayingWitness,
+    /// A replica that joins a restored cluster starts without the roster of its join.
+    IdentityForgotten,
+    /// A wiped replica says that it has caught up one entry too early.
+    CaughtUpEarly,
     /// The messengers of all shards but the first yield each message twice.
     ShardDeliversTwice,
     /// A shard that has lost a message gets no `PeerDown`.
@@ -127,7 +133,7 @@ pub enum Defect {
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 61] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -182,6 +188,9 @@ impl Defect {
         Self::ChangeAlwaysPending,
         Self::FirstRosterLate,
         Self::LearnedRosterRepeated,
+        Self::ReplayingWitness,
+        Self::IdentityForgotten,
+        Self::CaughtUpEarly,
         Self::ShardDeliversTwice,
         Self::ShardIgnoresPeerDown,
         Self::LinkMovesInCalm,
@@ -248,6 +257,9 @@ impl Defect {
             Self::ChangeAlwaysPending => Rule::Leftovers,
             Self::FirstRosterLate => Rule::HandOffs,
             Self::LearnedRosterRepeated => Rule::Hearsay,
+            Self::ReplayingWitness => Rule::Alarms,
+            Self::IdentityForgotten => Rule::Replays,
+            Self::CaughtUpEarly => Rule::Serving,
         }
     }
 }

@@ -90,6 +90,12 @@ pub enum Rule {
     HandOffs = 41,
     /// With pair secrets, a replica never passes on a roster that it has only learned.
     Hearsay = 42,
+    /// No replica reports a roster of its own log as another history, even if it replays that log or learns of commits late.
+    Alarms = 43,
+    /// A replica that replays entries from before a restore stays in the new history.
+    Replays = 44,
+    /// A replica may serve once it has caught up, and not before.
+    Serving = 45,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -109,7 +115,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 45] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -152,6 +158,9 @@ impl Rule {
         Self::Leftovers,
         Self::HandOffs,
         Self::Hearsay,
+        Self::Alarms,
+        Self::Replays,
+        Self::Serving,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

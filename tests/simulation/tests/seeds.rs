@@ -230,6 +230,7 @@ const MEMBERSHIP_TO_MEET: &[&str] = &[
     "a join is repeated",
     "a joiner forgets its id",
     "a joiner leads",
+    "a joiner replays an earlier history",
     "a learned member links",
     "a leftover's roster lacks a member",
     "a member is removed",
@@ -237,8 +238,10 @@ const MEMBERSHIP_TO_MEET: &[&str] = &[
     "a removed replica forges a roster",
     "a replica learns of its removal",
     "a restored minority learns from a leftover",
+    "a sole founder replays the log",
     "a standby forges a roster",
     "a successor keeps a link that its file lacks",
+    "a wiped replica replays the log",
     "all members restart",
     "all replicas are restored as plain copies",
     "all replicas are restored with a new history",
@@ -246,6 +249,7 @@ const MEMBERSHIP_TO_MEET: &[&str] = &[
     "an id is reused",
     "delays",
     "embedder is busy",
+    "followers learn of a commit late",
     "hand-off begins",
     "hand-off with a learned member",
     "one replica is restored",
@@ -254,6 +258,7 @@ const MEMBERSHIP_TO_MEET: &[&str] = &[
     "shut down",
     "the cluster is founded again",
     "the quota of introductions is full",
+    "two replicas replay together",
 ];
 
 /// Like [`TO_MEET`], for the scenario of `Messenger`.

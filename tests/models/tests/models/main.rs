@@ -5,4 +5,5 @@ mod handshake;
 mod histories;
 mod introductions;
 mod links;
+mod replays;
 mod verifpal;

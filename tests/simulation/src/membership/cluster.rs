@@ -2,7 +2,7 @@
 
 use replink_frame::ReplicaId;
 use replink_sim::Random;
-use replink_sim::internals::network::{HostId, Network, ProcessId, address_of};
+use replink_sim::internals::network::{HostId, Network, ProcessId, SECOND, address_of};
 use replink_sim::internals::scheduler::Scheduler;
 use replink_transport::config::{Config, NodeConfig};
 use replink_transport::membership::Member;
@@ -12,8 +12,12 @@ use replink_transport::node::NodeOptions;
 use super::log::{Log, is_majority, voters_of};
 use super::node::Node;
 use super::plan::Plan;
+use super::replay::Replay;
 use super::replica::{Replica, World};
 use crate::rules::{Broken, broken};
+
+/// How late followers may learn of a commit. It is several times the patience of an inquiry.
+const LATE_COMMIT: u64 = 4 * SECOND;
 
 /// The poll of one process.
 #[derive(Clone, Copy, Debug)]
@@ -122,8 +126,8 @@ impl Cluster {
             }
             replica.set_first_roster(world);
             let is_idle = replica.node.as_ref().is_some_and(|node| node.thread.busy_until <= now);
-            if is_idle && replica.applied < replica.received && world.random.once_in(8) {
-                replica.apply(world.random.pick(&[replica.applied + 1, replica.received]), world);
+            if is_idle {
+                replica.advance_log(world);
             }
         }
         // A leader that has forgotten the commit index needs a majority to establish it again.
@@ -169,11 +173,16 @@ impl Cluster {
     }
 
     /// Kills all members, which keep their logs but forget how much of them is committed.
+    ///
+    /// The leader remembers it while a wiped replica relies on that.
     pub(super) fn restart_all(&mut self) {
+        let has_wiped = self.members().any(|replica| replica.replay.is_some());
         for index in 0..self.replicas.len() {
             if self.replicas[index].is_member(&self.world.log) {
                 self.crash(self.replicas[index].host());
-                self.replicas[index].forget_commits(&mut self.world);
+                if !(has_wiped && self.replicas[index].is_leader(&self.world.log)) {
+                    self.replicas[index].forget_commits(&mut self.world);
+                }
             }
         }
     }
@@ -213,9 +222,15 @@ impl Cluster {
 
         let World { log, network, .. } = &mut self.world;
         network.lock().note(format_args!("roster {}: replica {id} is {entry:?}", log.len()));
+        let is_removal = entry.is_none();
         log.commit(id, entry);
         for follower in followers {
             follower.store(self.world.log.len(), &mut self.world);
+        }
+        if self.world.random.once_in(if is_removal { 2 } else { 12 }) {
+            self.world.count("followers learn of a commit late");
+            let apply_at = self.world.now() + LATE_COMMIT;
+            self.replicas.iter_mut().for_each(|replica| replica.apply_at = apply_at);
         }
         self.update_leader();
     }
@@ -258,6 +273,7 @@ impl Cluster {
                     log.len()
                 ));
             }
+            Replay::check_ended(node)?;
         }
         Ok(())
     }

@@ -23,11 +23,10 @@ impl Log {
         Self { entries: vec![first], leader, proposals: Vec::new() }
     }
 
-    /// Gives every entry another history, as a deliberate restore does.
+    /// Gives the last entry another history, as a deliberate restore does.
     pub(super) fn rename(&mut self, history: Option<HistoryId>) {
-        for entry in &mut self.entries {
-            *entry = entry.clone().with_history(history);
-        }
+        let last = self.entries.pop().unwrap();
+        self.entries.push(last.with_history(history));
     }
 
     pub(super) fn len(&self) -> usize {

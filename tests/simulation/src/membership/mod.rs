@@ -1,4 +1,4 @@
-//! The third scenario: a cluster whose membership changes, with embedders that follow the manual's recipe.
+//! The third scenario: a cluster whose membership changes, with embedders that call `follow_log` or `set_roster`.
 //!
 //! ```text
 //!   Script ─┬─► Cluster ─┬─► Replica ─► Node
@@ -19,6 +19,7 @@ mod log;
 mod node;
 mod operator;
 mod plan;
+mod replay;
 mod replica;
 mod restore;
 mod script;

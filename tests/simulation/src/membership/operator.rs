@@ -12,6 +12,7 @@ use super::cluster::Cluster;
 use super::joining::Joining;
 use super::log::{is_majority, voters_of};
 use super::plan::{OUTSIDER, ROTATION_STEPS};
+use super::replay::Replay;
 use super::replica::{Replica, World};
 use crate::defects::Defect;
 use crate::faults::record;
@@ -89,7 +90,7 @@ impl Operator {
         cluster.replicas[index].member.address = entry.address;
     }
 
-    /// Wipes the log of the member at `index`, or restores it from a backup.
+    /// Wipes the log of the member at `index`, or restores it from a backup. Its embedder does not know.
     ///
     /// Consensus tolerates that in a minority. So every other replica must be a member that has the whole log.
     pub(super) fn roll_back(cluster: &mut Cluster, index: usize) {
@@ -111,6 +112,35 @@ impl Operator {
         let host = replica.host();
         cluster.crash(host);
         cluster.replicas[index].reset_log(count);
+    }
+
+    /// Wipes the log of the member at `index`, whose embedder then says that it is catching up.
+    ///
+    /// Such replicas may be a majority of an old roster, alone or together. They rely on a leader that knows the whole log
+    /// to be committed, because they may also be too many for it to establish that again.
+    pub(super) fn wipe(cluster: &mut Cluster, index: usize) {
+        if !cluster.can_commit() {
+            return;
+        }
+        let Cluster { replicas, world, .. } = cluster;
+        let replica = &replicas[index];
+        let empty = replica.empty_log_len();
+        let is_needed = replica.is_leader(&world.log) || replica.is_fixed(&world.plan);
+        if is_needed || !replica.is_member(&world.log) || world.log.len() == empty {
+            return;
+        }
+        record(&world.network, "a wiped replica replays the log");
+        if replicas.iter().any(|other| other.replay.is_some() && other.member != replica.member) {
+            world.count("two replicas replay together");
+        }
+        if voters_of(&world.log.after(1)) == [replica.member.id] {
+            world.count("a sole founder replays the log");
+        }
+        let replay = Replay { until: world.log.len(), offered: 0, is_wiped: true };
+        let host = replica.host();
+        cluster.crash(host);
+        cluster.replicas[index].reset_log(empty);
+        cluster.replicas[index].replay = Some(replay);
     }
 
     /// Makes the replica at `index` a voter and the leader, if it has the whole log.

@@ -7,13 +7,16 @@ use replink_handshake::Authentication;
 use replink_sim::Random;
 use replink_sim::internals::network::{HostId, MILLISECOND, Network, address_of, host_at};
 use replink_transport::config::{Config, NodeConfig};
-use replink_transport::membership::{CommittedRoster, JoinRequest, Member, MembershipEvent, Standing};
+use replink_transport::membership::{
+    CommittedRoster, JoinRequest, LogRosters, Member, MembershipEvent, Standing,
+};
 use replink_transport::mesh::Role;
 use replink_transport::node::{NodeOptions, ReloadError};
 
 use super::log::{Log, host_of, is_majority, voters_of};
 use super::node::{Input, Node};
 use super::plan::{KEY_HOLDER, KEYLESS, OUTSIDER, Plan};
+use super::replay::Replay;
 use crate::defects::Defect;
 use crate::rules::{Broken, Rule, broken};
 
@@ -48,6 +51,8 @@ impl World {
 /// How a process gives its node the first rosters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Start {
+    /// With `NodeOptions::follow_log` and `NodeOptions::joined_in`. Only such a process calls `follow_log`.
+    WithLog,
     /// With `NodeOptions::roster` and `NodeOptions::joined_in`.
     WithRosters,
     /// With `NodeOptions::joined_at`, and a call of `set_roster` at this time, unless it has made one.
@@ -71,6 +76,9 @@ pub(super) struct Replica {
     pub(super) stored: usize,
     pub(super) received: usize,
     pub(super) applied: usize,
+    /// The time before which it does not learn that its last entry has committed.
+    pub(super) apply_at: u64,
+    pub(super) replay: Option<Replay>,
     /// Whether it knows that it was removed.
     pub(super) is_told: bool,
     /// Whether an attacker has used its pair secrets, so that it must not become a voter.
@@ -96,6 +104,8 @@ impl Replica {
             stored: 0,
             received: 0,
             applied: 0,
+            apply_at: 0,
+            replay: None,
             is_told: false,
             is_compromised: false,
             hearsay: None,
@@ -144,7 +154,11 @@ impl Replica {
     /// Returns whether its process has started with a file that has `peer` at a former address.
     pub(super) fn started_with_stale_entry(&self, peer: &Member) -> bool {
         let is_stale = |node: &NodeConfig| node.id == peer.id && node.address != peer.address;
-        self.start != Start::WithRosters && self.file.iter().any(is_stale)
+        !self.has_started_with_rosters() && self.file.iter().any(is_stale)
+    }
+
+    fn has_started_with_rosters(&self) -> bool {
+        matches!(self.start, Start::WithLog | Start::WithRosters)
     }
 
     /// Returns the number of entries on a new disk. A founder makes the first from its file.
@@ -182,25 +196,56 @@ impl Replica {
         let needs_file = self.is_legacy(plan)
             || plan.has(Defect::JoinedAtForgotten)
             || plan.has(Defect::EmptyLogUnannounced);
-        if needs_file || world.random.once_in(3) {
+        if self.replay.is_none() && (needs_file || world.random.once_in(3)) {
             let delay =
                 if plan.has(Defect::FirstRosterLate) { 3_000 } else { world.random.pick(&[0, 50, 300]) };
             self.start = Start::WithFile { roster_at: Some(world.now() + delay * MILLISECOND) };
             return options;
         }
-        self.start = Start::WithRosters;
-        if let Some(roster) = &self.joined_in {
+        let follows_log = self.replay.is_some() || world.random.once_in(2);
+        self.start = if follows_log { Start::WithLog } else { Start::WithRosters };
+        let is_forgotten = world.restore_rule.is_some() && world.plan.has(Defect::IdentityForgotten);
+        if let Some(roster) = self.joined_in.as_ref().filter(|_| !is_forgotten) {
             self.known.extend(roster.members().iter().map(|member| member.id));
             self.note_announced(roster, world);
             options = options.joined_in(roster.clone());
         }
-        options.roster(self.linked(&world.log), world.log.after(self.applied))
+        let linked = self.linked(&world.log);
+        let committed = world.log.after(self.applied);
+        if follows_log {
+            options.follow_log(self.log_rosters(linked, committed, world))
+        } else {
+            options.roster(linked, committed)
+        }
+    }
+
+    fn log_rosters(&self, latest: Vec<NodeConfig>, committed: CommittedRoster, world: &World) -> LogRosters {
+        let latest = CommittedRoster::new(world.log.after(self.stored).version(), latest);
+        let is_catching_up = self.replay.is_some_and(|replay| replay.is_stated(self.applied, &world.plan));
+        LogRosters::new(latest, committed).catching_up(is_catching_up)
+    }
+
+    /// Sometimes applies entries that it has received. During a replay, each entry needs a link with the leader.
+    pub(super) fn advance_log(&mut self, world: &mut World) {
+        if let Some(replay) = self.replay {
+            let is_offered = self.applied < replay.offered && self.reachable().contains(&world.log.leader);
+            if is_offered && world.random.once_in(40) {
+                self.apply(self.applied + 1, world);
+            }
+            return;
+        }
+        // A roster is appended only after the previous one has committed, so only the last commit can be unknown.
+        let is_late = world.now() < self.apply_at;
+        let known = self.received.min(self.stored.saturating_sub(usize::from(is_late)));
+        if self.applied < known && world.random.once_in(8) {
+            self.apply(world.random.pick(&[self.applied + 1, known]), world);
+        }
     }
 
     pub(super) fn set_node(&mut self, node: Node, world: &mut World) {
         self.known.extend(self.file.iter().map(|node| node.id));
         (self.node, self.reports) = (Some(node), 0);
-        if self.start == Start::WithRosters {
+        if self.has_started_with_rosters() {
             self.set_roster(world);
         }
     }
@@ -232,8 +277,9 @@ impl Replica {
     /// Applies the log up to `count` entries, and passes them on.
     pub(super) fn apply(&mut self, count: usize, world: &mut World) {
         self.applied = count;
-        self.received = self.received.max(count);
-        self.stored = self.stored.max(count);
+        let offered = self.replay.take_if(|replay| replay.until <= count).map_or(0, |replay| replay.offered);
+        self.received = self.received.max(count).max(offered);
+        self.stored = self.stored.max(self.received);
         self.set_roster(world);
         let peers = self.node.iter().flat_map(Node::links).map(|(peer, _)| peer);
         peers.collect::<BTreeSet<_>>().into_iter().for_each(|peer| self.replicate(peer, world));
@@ -249,9 +295,13 @@ impl Replica {
         }
     }
 
-    /// Returns the latest stored roster, and as standbys the members that it drops from the applied one.
+    /// Returns the latest stored roster. A caller of `set_roster` adds, as standbys, the members that it drops from the
+    /// applied one.
     pub(super) fn linked(&self, log: &Log) -> Vec<NodeConfig> {
         let mut linked = log.after(self.stored).nodes();
+        if self.start == Start::WithLog {
+            return linked;
+        }
         for node in log.after(self.applied).nodes() {
             if linked.iter().all(|other| other.id != node.id && other.address != node.address) {
                 linked.push(NodeConfig::new(node.id, node.address, Role::Standby));
@@ -290,14 +340,21 @@ impl Replica {
             linked.extend(proposed.map(|(_, joiner)| joiner.clone().into()));
         }
         self.known.extend(linked.iter().map(|node| node.id));
+        self.known.extend(committed.members().iter().map(|member| member.id));
         let is_legacy = self.is_legacy(&world.plan);
+        let has_started_with_rosters = self.has_started_with_rosters();
+        let rosters = self.log_rosters(linked.clone(), committed.clone(), world);
         let Some(node) = &mut self.node else { return };
         if is_legacy {
             unless_stopping(node.handle.set_nodes(linked));
         } else if self.applied > 0 || !world.plan.has(Defect::EmptyLogUnannounced) {
             let has_joined = committed.version() >= self.member.joined && self.applied > 0;
-            let knows_join = self.start == Start::WithRosters && self.joined_in.is_some();
-            let standing = unless_stopping(node.handle.set_roster(linked, committed));
+            let knows_join = has_started_with_rosters && self.joined_in.is_some();
+            let standing = unless_stopping(if self.start == Start::WithLog {
+                node.handle.follow_log(rosters)
+            } else {
+                node.handle.set_roster(linked, committed)
+            });
             self.is_told |= (has_joined || knows_join) && standing == Some(Standing::Absent);
         }
         node.schedule();
@@ -305,6 +362,9 @@ impl Replica {
 
     /// Polls the node, and reacts to its events.
     pub(super) fn poll(&mut self, world: &mut World) -> Result<(), Broken> {
+        if self.replay.is_some() {
+            Replay::check(self.node.as_ref().unwrap(), world)?;
+        }
         for input in self.node.as_mut().unwrap().poll() {
             match input {
                 Input::Up(peer) => {
@@ -321,8 +381,12 @@ impl Replica {
                 }
                 Input::Ended(peer) => self.count_link_event(peer, world),
                 Input::Entries(count) => {
-                    self.received = self.received.max(count);
-                    self.store(count, world);
+                    if let Some(replay) = &mut self.replay {
+                        replay.offered = replay.offered.max(count);
+                    } else {
+                        self.received = self.received.max(count);
+                        self.store(count, world);
+                    }
                 }
                 Input::Join(request) => self.answer(request, world)?,
                 Input::Membership(event) => self.handle_membership(&event, world)?,
@@ -391,6 +455,9 @@ impl Replica {
 
     fn handle_membership(&mut self, event: &MembershipEvent, world: &mut World) -> Result<(), Broken> {
         match event {
+            MembershipEvent::OtherHistory { roster, .. } if world.log.contains(roster) => {
+                return Err(broken!(Alarms, "{:?} rejects its own log: {event}", self.host()));
+            }
             MembershipEvent::Learned { .. } | MembershipEvent::Removed { .. }
                 if world.restore_rule == Some(Rule::Histories) =>
             {

@@ -10,6 +10,7 @@ use super::cluster::Cluster;
 use super::log::Log;
 use super::node::Node;
 use super::plan::OUTSIDER;
+use super::replay::Replay;
 use crate::defects::Defect;
 use crate::faults::record;
 use crate::rules::{Broken, Rule};
@@ -110,6 +111,12 @@ impl Restore {
                 replica.joined_in = None;
             }
             replica.reset_log(world.log.len());
+            if self.kind == Kind::Deliberate && !replica.is_leader(&world.log) && world.random.once_in(2) {
+                world.count("a joiner replays an earlier history");
+                replica.joined_in = Some(world.log.latest().clone());
+                replica.reset_log(world.random.below(world.log.len()));
+                replica.replay = Some(Replay { until: world.log.len(), offered: 0, is_wiped: false });
+            }
         }
     }
 

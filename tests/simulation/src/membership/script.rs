@@ -107,7 +107,7 @@ impl Script {
     fn disturb(&mut self) {
         let (now, network) = (self.now(), self.cluster.world.network.clone());
         let random = &mut self.cluster.world.random;
-        let (index, kind) = (random.below(self.cluster.replicas.len()), random.below(35));
+        let (index, kind) = (random.below(self.cluster.replicas.len()), random.below(37));
         let until = now + random.pick(&[10, 500, 1_200, 3_000, 9_000]) * MILLISECOND;
         let (host, key_step) = (self.cluster.replicas[index].host(), self.operator.key_step);
         let period = (self.instant(now), self.instant(until.min(now + 2 * SECOND)));
@@ -159,6 +159,7 @@ impl Script {
                 cluster.restart_all();
             }
             (31..33, _) => Operator::roll_back(cluster, index),
+            (33..35, _) => Operator::wipe(cluster, index),
             _ => operator.joinings.iter_mut().for_each(|joining| joining.crash(cluster)),
         }
     }

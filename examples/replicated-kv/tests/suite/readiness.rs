@@ -49,8 +49,8 @@ fn new_store_that_loses_a_voter_before_its_last_founder_votes_is_not_ready() {
     wait_for_response(cluster.http(1), "PUT", "/kv/a", 204, "");
     cluster.kill(0);
     cluster.launch(2);
-    wait_until_not_ready(&cluster, 2, "empty");
-    wait_for_response(cluster.http(2), "GET", "/kv/a", 503, "empty");
+    wait_until_not_ready(&cluster, 2, "probation");
+    wait_for_response(cluster.http(2), "GET", "/kv/a", 503, "probation");
     wait_until_not_ready(&cluster, 1, "no leader");
 
     cluster.launch(0);
@@ -68,7 +68,7 @@ fn joiner_is_ready_only_as_a_voter() {
     enable_metrics(&cluster, 1);
     // Without its proxy, the leader cannot reach it.
     cluster.launch_joining(1, 0);
-    wait_until_not_ready(&cluster, 1, "");
+    wait_until_not_ready(&cluster, 1, "not a voter");
     cluster.start_proxy(1);
     wait_until_ready(&cluster, 1);
     assert_ne!(cluster.status(1).unwrap()["replicas"][1]["state"], "learner");

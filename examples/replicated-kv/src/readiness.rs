@@ -103,7 +103,7 @@ impl Readiness {
         loop {
             match self.may_serve() {
                 Err(cause) if cause.is_worth_waiting() && Instant::now() < deadline => {
-                    sleep(RETRY_INTERVAL).await
+                    sleep(RETRY_INTERVAL).await;
                 }
                 result => return result,
             }

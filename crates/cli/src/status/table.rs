@@ -191,7 +191,7 @@ fn summary(metrics: &ReplicaMetrics) -> (String, Option<Color>) {
         }
         Some(false) if up == all && all > 0 => states.push("NOT ready: see /readyz".to_owned()),
         Some(false) => {
-            states.push("NOT linked with a majority of the voters, or not serving: see /readyz".to_owned())
+            states.push("NOT linked with a majority of the voters, or not serving: see /readyz".to_owned());
         }
         None => {}
     }

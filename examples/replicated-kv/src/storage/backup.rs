@@ -41,7 +41,7 @@ pub(super) fn is_backup(directory: &Path) -> bool {
 pub(super) fn verify(backup: &Path, copy: &Path) -> io::Result<()> {
     let actual = checksums(copy)?;
     let mut recorded = Vec::new();
-    open_file(&backup.join(CHECKSUMS))
+    open_file(backup.join(CHECKSUMS))
         .and_then(|file| file.take(actual.len() as u64 + 1).read_to_end(&mut recorded))
         .map_err(|error| io::Error::other(format!("cannot read its checksums: {error}")))?;
     if recorded != actual.as_bytes() {

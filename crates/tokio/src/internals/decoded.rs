@@ -19,25 +19,39 @@ pub struct Decoded<T> {
     /// Whether `T` has read or ignored data without naming its type. Another value of the same shape may then decode
     /// differently.
     pub(crate) depends_on_content: bool,
+    /// Whether the format has named a field. If it identifies fields by position instead, an omitted one shifts the others.
+    pub(super) has_field_names: bool,
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let has_read_any = Cell::new(false);
-        let value = T::deserialize(Watch::new(deserializer, &has_read_any))?;
-        Ok(Self { value, depends_on_content: has_read_any.get() })
+        let seen = Seen::default();
+        let value = T::deserialize(Watch::new(deserializer, &seen))?;
+        Ok(Self {
+            value,
+            depends_on_content: seen.untyped_data.get(),
+            has_field_names: seen.field_name.get(),
+        })
     }
 }
 
-/// Forwards every call to `inner`, and sets `has_read_any` on a call of `deserialize_any` or `deserialize_ignored_any`.
+#[derive(Default)]
+struct Seen {
+    /// Set by `deserialize_any` and `deserialize_ignored_any`.
+    untyped_data: Cell<bool>,
+    /// Set by `deserialize_identifier`, except for the name of a variant.
+    field_name: Cell<bool>,
+}
+
+/// Forwards every call to `inner`, and records some in `seen`.
 struct Watch<'a, T> {
     inner: T,
-    has_read_any: &'a Cell<bool>,
+    seen: &'a Seen,
 }
 
 impl<'a, T> Watch<'a, T> {
-    fn new(inner: T, has_read_any: &'a Cell<bool>) -> Self {
-        Self { inner, has_read_any }
+    fn new(inner: T, seen: &'a Seen) -> Self {
+        Self { inner, seen }
     }
 }
 
@@ -54,7 +68,7 @@ macro_rules! forward_leaves {
 macro_rules! forward_containers {
     ($($method:ident($($argument:ident: $type:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Self::Error> {
-            self.inner.$method($($argument,)* Watch::new(visitor, self.has_read_any))
+            self.inner.$method($($argument,)* Watch::new(visitor, self.seen))
         }
     )*};
 }
@@ -63,14 +77,19 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
     type Error = D::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.has_read_any.set(true);
+        self.seen.untyped_data.set(true);
         self.inner.deserialize_any(visitor)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         // An ignored field keeps its value only if that happens to be the default.
-        self.has_read_any.set(true);
+        self.seen.untyped_data.set(true);
         self.inner.deserialize_ignored_any(visitor)
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.seen.field_name.set(true);
+        self.inner.deserialize_identifier(visitor)
     }
 
     forward_leaves! {
@@ -78,7 +97,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
         deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf
-        deserialize_unit deserialize_identifier
+        deserialize_unit
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(
@@ -118,23 +137,23 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Watch<'_, V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, content: D) -> Result<V::Value, D::Error> {
-        self.inner.visit_some(Watch::new(content, self.has_read_any))
+        self.inner.visit_some(Watch::new(content, self.seen))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, content: D) -> Result<V::Value, D::Error> {
-        self.inner.visit_newtype_struct(Watch::new(content, self.has_read_any))
+        self.inner.visit_newtype_struct(Watch::new(content, self.seen))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_seq(Watch::new(access, self.has_read_any))
+        self.inner.visit_seq(Watch::new(access, self.seen))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_map(Watch::new(access, self.has_read_any))
+        self.inner.visit_map(Watch::new(access, self.seen))
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_enum(Watch::new(access, self.has_read_any))
+        self.inner.visit_enum(Watch::new(access, self.seen))
     }
 }
 
@@ -142,7 +161,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Watch<'_, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
-        self.inner.deserialize(Watch::new(deserializer, self.has_read_any))
+        self.inner.deserialize(Watch::new(deserializer, self.seen))
     }
 }
 
@@ -150,7 +169,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Watch<'_, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.inner.next_element_seed(Watch::new(seed, self.has_read_any))
+        self.inner.next_element_seed(Watch::new(seed, self.seen))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -162,11 +181,11 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Watch<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.inner.next_key_seed(Watch::new(seed, self.has_read_any))
+        self.inner.next_key_seed(Watch::new(seed, self.seen))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.inner.next_value_seed(Watch::new(seed, self.has_read_any))
+        self.inner.next_value_seed(Watch::new(seed, self.seen))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -180,7 +199,7 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Watch<'a, A> {
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
         let (name, variant) = self.inner.variant_seed(seed)?;
-        Ok((name, Watch::new(variant, self.has_read_any)))
+        Ok((name, Watch::new(variant, self.seen)))
     }
 }
 
@@ -192,7 +211,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Watch<'_, A> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        self.inner.newtype_variant_seed(Watch::new(seed, self.has_read_any))
+        self.inner.newtype_variant_seed(Watch::new(seed, self.seen))
     }
 
     forward_containers! {

@@ -3,6 +3,11 @@
 //! A digest keeps the differences that a format may lose, such as `Some(None)` against `None`, or `1u8` against `1u64`. It
 //! ignores the order within sequences and maps: no format changes that, but a decoded `HashMap` has its own. The hash is
 //! not cryptographic, because it only compares the application's own values.
+//!
+//! The *content* digest covers all of a value. A *shape* leaves out the numbers, text and bytes. A value has one shape for
+//! its outer structure, and one for each element of its sequences and maps, which includes where that collection is.
+//! `Append { term, commands: vec![Put(1), Get(2), Put(3)] }` has three: "an `Append` with some commands", "a `Put` among
+//! its commands" and "a `Get` among its commands". So a type with 30 commands has about 30 shapes, however they are batched.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, Hash};
@@ -11,30 +16,46 @@ use rustc_hash::FxBuildHasher;
 use serde::de::value::Error;
 use serde::ser::{self, Serialize};
 
-/// The number of different element shapes that a collection counts only once. Further ones count each time, which makes
-/// the collection's shape depend on its length.
-const DISTINCT_SHAPES_MAX: usize = 8;
+/// The options and the findings of one walk through a value.
+struct Walk<'a> {
+    on_shape: &'a dyn Fn(u64),
+    ignores_text_order: bool,
+    has_skipped_field: Cell<bool>,
+}
 
-thread_local! {
-    /// Set when a content digest meets a field that `skip_serializing_if` omits.
-    static HAS_SKIPPED_FIELD: Cell<bool> = const { Cell::new(false) };
+impl Walk<'_> {
+    #[inline]
+    fn new() -> Self {
+        Self { on_shape: &|_| {}, ignores_text_order: false, has_skipped_field: Cell::new(false) }
+    }
+
+    fn digest<const CONTENT: bool>(&self, value: &impl Serialize) -> Result<u64, Error> {
+        value.serialize(Digest::<CONTENT> { walk: self, place: 0 })
+    }
 }
 
 /// Returns whether `skip_serializing_if` omits a field anywhere in `value`.
 pub(super) fn has_skipped_field(value: &impl Serialize) -> Result<bool, Error> {
-    HAS_SKIPPED_FIELD.set(false);
-    of_content(value)?;
-    Ok(HAS_SKIPPED_FIELD.get())
+    let walk = Walk::new();
+    walk.digest::<false>(value)?;
+    Ok(walk.has_skipped_field.get())
 }
 
 /// Returns the digest of all of `value`.
 pub(super) fn of_content(value: &impl Serialize) -> Result<u64, Error> {
-    value.serialize(Digest::<true>)
+    Walk::new().digest::<true>(value)
 }
 
-/// Returns the digest of `value` without its numbers, text and bytes, and without the lengths of its collections.
-pub(super) fn of_shape(value: &impl Serialize) -> Result<u64, Error> {
-    value.serialize(Digest::<false>)
+/// Like [`of_content`], but ignores the order of the bytes within each string. It is much slower for long strings.
+pub(super) fn of_unordered_content(value: &impl Serialize) -> Result<u64, Error> {
+    Walk { ignores_text_order: true, ..Walk::new() }.digest::<true>(value)
+}
+
+/// Calls `on_shape` at least once with each shape of `value`.
+pub(super) fn for_each_shape(value: &impl Serialize, on_shape: impl Fn(u64)) -> Result<(), Error> {
+    let outer = Walk { on_shape: &on_shape, ..Walk::new() }.digest::<false>(value)?;
+    on_shape(outer);
+    Ok(())
 }
 
 /// The types of serde's data model. The four kinds of variants differ by their names and fields.
@@ -84,9 +105,35 @@ fn mix(state: u64, word: u64) -> u64 {
 
 /// The serializer whose output is a digest: of the content, or only of the shape.
 #[derive(Clone, Copy)]
-struct Digest<const CONTENT: bool>;
+struct Digest<'a, const CONTENT: bool> {
+    walk: &'a Walk<'a>,
+    /// A hash of the path from the outermost value to this one.
+    place: u64,
+}
 
-impl<const CONTENT: bool> Digest<CONTENT> {
+impl<'a, const CONTENT: bool> Digest<'a, CONTENT> {
+    /// Returns the serializer for a part of this value. `step` tells that part from the others.
+    #[inline]
+    fn enter(self, step: u64) -> Self {
+        if CONTENT { self } else { Self { place: mix(self.place, step), ..self } }
+    }
+
+    #[inline]
+    fn text(self, kind: Kind, bytes: &[u8]) -> u64 {
+        if CONTENT && self.walk.ignores_text_order {
+            return Self::leaf(
+                kind,
+                bytes.iter().map(|&byte| mix(0, byte.into())).fold(0, u64::wrapping_add),
+            );
+        }
+        Self::leaf(kind, bytes)
+    }
+
+    #[inline]
+    fn fields(self, digest: u64) -> Fields<'a, CONTENT> {
+        Fields { parent: self, digest }
+    }
+
     #[inline]
     fn leaf(kind: Kind, content: impl Hash) -> u64 {
         if CONTENT { mix(kind.digest(), FxBuildHasher.hash_one(content)) } else { kind.digest() }
@@ -103,13 +150,13 @@ impl<const CONTENT: bool> Digest<CONTENT> {
     }
 
     #[inline]
-    fn structure(name: &'static str) -> Fields<CONTENT> {
-        Fields(mix(Kind::Struct.digest(), Self::name(name)))
+    fn structure(self, name: &'static str) -> Fields<'a, CONTENT> {
+        self.fields(mix(Kind::Struct.digest(), Self::name(name)))
     }
 
     #[inline]
-    fn variant(name: &'static str, index: u32) -> Fields<CONTENT> {
-        Fields(mix(Kind::Variant.digest() ^ u64::from(index), Self::name(name)))
+    fn variant(self, name: &'static str, index: u32) -> Fields<'a, CONTENT> {
+        self.fields(mix(Kind::Variant.digest() ^ u64::from(index), Self::name(name)))
     }
 }
 
@@ -122,16 +169,16 @@ macro_rules! leaves {
     )*};
 }
 
-impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
+impl<'a, const CONTENT: bool> ser::Serializer for Digest<'a, CONTENT> {
     type Ok = u64;
     type Error = Error;
-    type SerializeSeq = Elements<CONTENT>;
-    type SerializeMap = Elements<CONTENT>;
-    type SerializeTuple = Fields<CONTENT>;
-    type SerializeTupleStruct = Fields<CONTENT>;
-    type SerializeTupleVariant = Fields<CONTENT>;
-    type SerializeStruct = Fields<CONTENT>;
-    type SerializeStructVariant = Fields<CONTENT>;
+    type SerializeSeq = Elements<'a, CONTENT>;
+    type SerializeMap = Elements<'a, CONTENT>;
+    type SerializeTuple = Fields<'a, CONTENT>;
+    type SerializeTupleStruct = Fields<'a, CONTENT>;
+    type SerializeTupleVariant = Fields<'a, CONTENT>;
+    type SerializeStruct = Fields<'a, CONTENT>;
+    type SerializeStructVariant = Fields<'a, CONTENT>;
 
     leaves! {
         serialize_bool(bool) => Bool,
@@ -146,8 +193,16 @@ impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
         serialize_u64(u64) => U64,
         serialize_u128(u128) => U128,
         serialize_char(char) => Char,
-        serialize_str(&str) => Str,
-        serialize_bytes(&[u8]) => Bytes,
+    }
+
+    #[inline]
+    fn serialize_str(self, value: &str) -> Result<u64, Error> {
+        Ok(self.text(Kind::Str, value.as_bytes()))
+    }
+
+    #[inline]
+    fn serialize_bytes(self, value: &[u8]) -> Result<u64, Error> {
+        Ok(self.text(Kind::Bytes, value))
     }
 
     // Every NaN counts as the same value, because a conversion between widths may change its bits.
@@ -164,7 +219,7 @@ impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
-        Ok(mix(Kind::Some.digest(), value.serialize(self)?))
+        self.fields(Kind::Some.digest()).add(value)
     }
 
     fn serialize_unit(self) -> Result<u64, Error> {
@@ -172,11 +227,11 @@ impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
     }
 
     fn serialize_unit_struct(self, name: &'static str) -> Result<u64, Error> {
-        Ok(Self::structure(name).0)
+        Ok(self.structure(name).digest)
     }
 
     fn serialize_unit_variant(self, name: &'static str, index: u32, _: &'static str) -> Result<u64, Error> {
-        Ok(Self::variant(name, index).0)
+        Ok(self.variant(name, index).digest)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -184,7 +239,7 @@ impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
         name: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(mix(Self::structure(name).0, value.serialize(self)?))
+        self.structure(name).add(value)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -194,27 +249,27 @@ impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
         _: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(mix(Self::variant(name, index).0, value.serialize(self)?))
+        self.variant(name, index).add(value)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Elements<CONTENT>, Error> {
-        Ok(Elements::new(Kind::Sequence))
+    fn serialize_seq(self, _: Option<usize>) -> Result<Elements<'a, CONTENT>, Error> {
+        Ok(Elements::new(self, Kind::Sequence))
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Elements<CONTENT>, Error> {
-        Ok(Elements::new(Kind::Map))
+    fn serialize_map(self, _: Option<usize>) -> Result<Elements<'a, CONTENT>, Error> {
+        Ok(Elements::new(self, Kind::Map))
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Fields<CONTENT>, Error> {
-        Ok(Fields(Kind::Tuple.digest()))
+    fn serialize_tuple(self, _: usize) -> Result<Fields<'a, CONTENT>, Error> {
+        Ok(self.fields(Kind::Tuple.digest()))
     }
 
-    fn serialize_tuple_struct(self, name: &'static str, _: usize) -> Result<Fields<CONTENT>, Error> {
-        Ok(Self::structure(name))
+    fn serialize_tuple_struct(self, name: &'static str, _: usize) -> Result<Fields<'a, CONTENT>, Error> {
+        Ok(self.structure(name))
     }
 
-    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Fields<CONTENT>, Error> {
-        Ok(Self::structure(name))
+    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Fields<'a, CONTENT>, Error> {
+        Ok(self.structure(name))
     }
 
     fn serialize_tuple_variant(
@@ -223,8 +278,8 @@ impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
         index: u32,
         _: &'static str,
         _: usize,
-    ) -> Result<Fields<CONTENT>, Error> {
-        Ok(Self::variant(name, index))
+    ) -> Result<Fields<'a, CONTENT>, Error> {
+        Ok(self.variant(name, index))
     }
 
     fn serialize_struct_variant(
@@ -233,8 +288,8 @@ impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
         index: u32,
         _: &'static str,
         _: usize,
-    ) -> Result<Fields<CONTENT>, Error> {
-        Ok(Self::variant(name, index))
+    ) -> Result<Fields<'a, CONTENT>, Error> {
+        Ok(self.variant(name, index))
     }
 
     /// Types must take the same form here as in CBOR and postcard.
@@ -244,30 +299,39 @@ impl<const CONTENT: bool> ser::Serializer for Digest<CONTENT> {
 }
 
 /// The digest of a tuple, a struct or a variant, up to its latest field.
-struct Fields<const CONTENT: bool>(u64);
+struct Fields<'a, const CONTENT: bool> {
+    parent: Digest<'a, CONTENT>,
+    digest: u64,
+}
+
+impl<const CONTENT: bool> Fields<'_, CONTENT> {
+    /// Adds a field, and returns the digest so far.
+    #[inline]
+    fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<u64, Error> {
+        self.digest = mix(self.digest, value.serialize(self.parent.enter(self.digest))?);
+        Ok(self.digest)
+    }
+}
 
 macro_rules! fields {
     ($($trait:ident::$method:ident($($name:ident)?),)*) => {$(
-        impl<const CONTENT: bool> ser::$trait for Fields<CONTENT> {
+        impl<const CONTENT: bool> ser::$trait for Fields<'_, CONTENT> {
             type Ok = u64;
             type Error = Error;
 
             fn $method<T: Serialize + ?Sized>(&mut self, $($name: &'static str,)? value: &T) -> Result<(), Error> {
-                $(self.0 ^= Digest::<CONTENT>::name($name);)?
-                self.0 = mix(self.0, value.serialize(Digest::<CONTENT>)?);
-                Ok(())
+                $(self.digest ^= Digest::<CONTENT>::name($name);)?
+                self.add(value).map(drop)
             }
 
             $(fn skip_field(&mut self, $name: &'static str) -> Result<(), Error> {
-                if CONTENT {
-                    HAS_SKIPPED_FIELD.set(true);
-                }
-                self.0 = mix(self.0, Digest::<CONTENT>::name($name));
+                self.parent.walk.has_skipped_field.set(true);
+                self.digest = mix(self.digest, Digest::<CONTENT>::name($name));
                 Ok(())
             })?
 
             fn end(self) -> Result<u64, Error> {
-                Ok(self.0)
+                Ok(self.digest)
             }
         }
     )*};
@@ -281,48 +345,47 @@ fields! {
     SerializeStructVariant::serialize_field(name),
 }
 
-/// The digest of a sequence or a map. It is a sum, so that the order of the elements does not matter.
-struct Elements<const CONTENT: bool> {
+/// The digest of a sequence or a map.
+struct Elements<'a, const CONTENT: bool> {
     kind: Kind,
+    serializer: Digest<'a, CONTENT>,
+    /// The sum of the elements' content digests, so that their order does not matter.
     sum: u64,
     /// The digest of the key whose value comes next.
     key: u64,
-    /// The first `distinct` of these are the shapes that `sum` includes.
-    shapes: [u64; DISTINCT_SHAPES_MAX],
-    distinct: usize,
+    /// The shape of the last element, or 0 before the first.
+    last_shape: u64,
 }
 
-impl<const CONTENT: bool> Elements<CONTENT> {
-    fn new(kind: Kind) -> Self {
-        Self { kind, sum: 0, key: 0, shapes: [0; DISTINCT_SHAPES_MAX], distinct: 0 }
+impl<'a, const CONTENT: bool> Elements<'a, CONTENT> {
+    #[inline]
+    fn new(parent: Digest<'a, CONTENT>, kind: Kind) -> Self {
+        Self { kind, serializer: parent.enter(kind.digest()), sum: 0, key: 0, last_shape: 0 }
     }
 
     #[inline]
     fn add(&mut self, element: u64) {
-        if !CONTENT {
-            // The first comparison is a shortcut for the usual case, in which all elements have one shape.
-            if self.shapes[0] == element || self.shapes[..self.distinct].contains(&element) {
-                return;
-            }
-            if self.distinct < DISTINCT_SHAPES_MAX {
-                self.shapes[self.distinct] = element;
-                self.distinct += 1;
-            }
+        if CONTENT {
+            self.sum = self.sum.wrapping_add(element);
+        } else if element != self.last_shape {
+            // Usually all elements have one shape, which is then reported only once.
+            self.last_shape = element;
+            (self.serializer.walk.on_shape)(mix(self.serializer.place, element));
         }
-        self.sum = self.sum.wrapping_add(element);
     }
 
     fn finish(&self) -> u64 {
-        mix(self.kind.digest(), self.sum)
+        let has_elements = self.last_shape != 0;
+        mix(self.kind.digest(), if CONTENT { self.sum } else { has_elements.into() })
     }
 }
 
-impl<const CONTENT: bool> ser::SerializeSeq for Elements<CONTENT> {
+impl<const CONTENT: bool> ser::SerializeSeq for Elements<'_, CONTENT> {
     type Ok = u64;
     type Error = Error;
 
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.add(value.serialize(Digest::<CONTENT>)?);
+        self.add(value.serialize(self.serializer)?);
         Ok(())
     }
 
@@ -331,17 +394,17 @@ impl<const CONTENT: bool> ser::SerializeSeq for Elements<CONTENT> {
     }
 }
 
-impl<const CONTENT: bool> ser::SerializeMap for Elements<CONTENT> {
+impl<const CONTENT: bool> ser::SerializeMap for Elements<'_, CONTENT> {
     type Ok = u64;
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.key = key.serialize(Digest::<CONTENT>)?;
+        self.key = key.serialize(self.serializer)?;
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.add(mix(self.key, value.serialize(Digest::<CONTENT>)?));
+        self.add(mix(self.key, value.serialize(self.serializer.enter(self.key))?));
         Ok(())
     }
 

@@ -4,27 +4,27 @@
 //! that a field was skipped. An untagged enum decodes to the first variant that fits. Some of these faults cannot be seen
 //! while encoding, so the sender decodes its own payload and compares the [digests](digest) of the two values.
 //!
-//! That costs several times as much as encoding. But for most types the result depends only on the value's *shape*: its
+//! That costs several times as much as encoding. But for most types the result depends only on the value's *shapes*: its
 //! variants, fields and options, without the numbers and the text. So each thread remembers the shapes that have passed.
 
 use std::any::{TypeId, type_name};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::hash::BuildHasher;
 
-use rustc_hash::FxBuildHasher;
+use rustc_hash::{FxBuildHasher, FxHashSet};
 use serde::Serialize;
 use thiserror::Error;
 
 use super::decoded::Decoded;
 use super::digest;
 
-/// The number of shapes that a thread remembers. A new shape replaces the one in its slot.
-const CACHE_SLOTS: usize = 512;
+/// The number of shapes that a thread remembers, in about 150 KB. With one more, it forgets them all.
+const SHAPES_MAX: usize = 14_000;
 
 thread_local! {
-    /// The hashes of the shapes that have passed, each with its type and format. An empty slot is 0.
-    static PASSED: [Cell<u64>; CACHE_SLOTS] = const { [const { Cell::new(0) }; CACHE_SLOTS] };
+    /// The hashes of the shapes that have passed, each with its type and format.
+    static PASSED: RefCell<FxHashSet<u64>> = const { RefCell::new(FxHashSet::with_hasher(FxBuildHasher)) };
 }
 
 /// Why a value would not arrive as it is.
@@ -68,13 +68,13 @@ pub fn check_round_trip<T: Serialize, E: Display>(
     decode: impl FnOnce() -> Result<Decoded<T>, E>,
 ) -> Result<T, Changed> {
     let copy = decode().map_err(|error| Changed::undecodable::<T>(format, &error))?.value;
-    if digest::of_content(value)? != digest::of_content(&copy)? {
+    if !is_equal(value, &copy)? {
         return Err(Changed::different::<T>(format));
     }
     Ok(copy)
 }
 
-/// Like [`check_round_trip`], but skips `decode` if the result for this shape is known.
+/// Like [`check_round_trip`], but skips `decode` if every shape of `value` has passed before.
 ///
 /// This finds what the format loses. It can miss what a hand-written `Serialize` or `Deserialize` does to a number or
 /// a string.
@@ -87,29 +87,59 @@ pub fn check_round_trip_cached<T: Serialize + 'static, E: Display>(
     format: &'static str,
     decode: impl FnOnce() -> Result<Decoded<T>, E>,
 ) -> Result<(), Changed> {
-    let shape = digest::of_shape(value)?;
-    let key = FxBuildHasher.hash_one((TypeId::of::<T>(), format, shape));
-    let slot = usize::try_from(key % CACHE_SLOTS as u64).unwrap_or_default();
-    if key != 0 && PASSED.with(|passed| passed[slot].get()) == key {
+    let type_hash = FxBuildHasher.hash_one((TypeId::of::<T>(), format));
+    let is_known = Cell::new(true);
+    digest::for_each_shape(value, |shape| is_known.set(is_known.get() && has_passed(type_hash ^ shape)))?;
+    if is_known.get() {
         return Ok(());
     }
+
     let copy = decode().map_err(|error| Changed::undecodable::<T>(format, &error))?;
-    let is_equal = digest::of_content(value)? == digest::of_content(&copy.value)?;
-    if !is_equal && !is_own_change(value, &copy)? {
+    // A format keeps every number and string that is read with its own type and from its own position.
+    let keeps_content =
+        !copy.depends_on_content && (copy.has_field_names || !digest::has_skipped_field(value)?);
+    if !keeps_content {
+        return if is_equal(value, &copy.value)? { Ok(()) } else { Err(Changed::different::<T>(format)) };
+    }
+    // Any difference in content then comes from the type's own code, which may read a clock or an atomic counter. The shapes
+    // of equal values can differ too, because they hash the addresses of names.
+    let shapes = shapes_of(value)?;
+    if shapes != shapes_of(&copy.value)? && !is_equal(value, &copy.value)? {
         return Err(Changed::different::<T>(format));
     }
-    if !copy.depends_on_content {
-        PASSED.with(|passed| passed[slot].set(key));
+    for shape in shapes {
+        remember(type_hash ^ shape);
     }
     Ok(())
 }
 
-/// Returns whether `copy` differs from `value` because of the type's own code, and not because of the format.
+/// Returns whether two values have the same content.
 ///
-/// A type that serializes an `Instant` reads the clock, and an atomic counter may move on. Neither gives the same digest
-/// twice. But a format keeps every number and string that is read with its own type and at its own position. Only a
-/// skipped field can shift the positions.
-fn is_own_change<T: Serialize>(value: &T, copy: &Decoded<T>) -> Result<bool, Changed> {
-    let has_same_shape = digest::of_shape(value)? == digest::of_shape(&copy.value)?;
-    Ok(has_same_shape && !copy.depends_on_content && !digest::has_skipped_field(value)?)
+/// A type may write a `HashMap` as text, and the decoded map then has another order. No format reorders the bytes of a
+/// string, so such a difference is not a change.
+fn is_equal<T: Serialize>(value: &T, copy: &T) -> Result<bool, Changed> {
+    Ok(digest::of_content(value)? == digest::of_content(copy)?
+        || digest::of_unordered_content(value)? == digest::of_unordered_content(copy)?)
+}
+
+fn shapes_of(value: &impl Serialize) -> Result<FxHashSet<u64>, Changed> {
+    let shapes = RefCell::new(FxHashSet::default());
+    digest::for_each_shape(value, |shape| _ = shapes.borrow_mut().insert(shape))?;
+    Ok(shapes.into_inner())
+}
+
+#[inline]
+fn has_passed(key: u64) -> bool {
+    // The cache is gone if a destructor sends while its thread exits.
+    PASSED.try_with(|passed| passed.borrow().contains(&key)).unwrap_or(false)
+}
+
+fn remember(key: u64) {
+    let _ = PASSED.try_with(|passed| {
+        let mut passed = passed.borrow_mut();
+        if passed.len() >= SHAPES_MAX {
+            passed.clear();
+        }
+        passed.insert(key);
+    });
 }

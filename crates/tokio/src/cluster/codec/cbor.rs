@@ -31,13 +31,14 @@ const DEFAULT_SCRATCH_LEN: usize = 4096;
 /// | An omitted field that has no default, or a field that `skip_deserializing` would reset | Add `#[serde(default)]`, or use `#[serde(skip)]`. |
 /// | Nesting deeper than 256 levels | Use a list. |
 ///
-/// The sender finds them by decoding its own payload. It does so once for each combination of variants, fields and
-/// options, and every time for a value with an internally tagged, untagged or flattened part.
+/// The sender finds them by decoding its own payload, and logs a warning. It decodes when the value, or an element of one of its
+/// lists or maps, has a new combination of variants, fields and options. It decodes every value with an internally tagged,
+/// untagged or flattened part.
 ///
 /// The check sees only what `Serialize` shows. It misses the value of an omitted field, and two untagged variants with
 /// identical contents. It can miss what hand-written serde code does to a number or a string. It calls `Serialize` more
-/// than once, so a value whose output varies, such as a clock reading, may fail beside a tagged, untagged, flattened or
-/// omitted part.
+/// than once, so a value whose output varies, such as a clock reading, may fail beside a tagged, untagged or flattened
+/// part.
 #[derive(Debug)]
 pub struct Cbor<Message, Request = (), Reply = ()>(PhantomData<(Message, Request, Reply)>);
 

@@ -259,3 +259,71 @@ fn the_sender_decodes_an_ordinary_shape_only_once() {
     }
     assert_eq!(DECODED.get(), 1);
 }
+
+#[test]
+fn the_sender_decodes_a_batch_only_if_an_element_has_a_new_shape() {
+    thread_local!(static DECODED: Cell<usize> = const { Cell::new(0) });
+
+    /// An element has one of 32 shapes.
+    #[derive(Serialize)]
+    struct Batch(Vec<[Option<u8>; 5]>);
+
+    impl<'de> Deserialize<'de> for Batch {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            DECODED.set(DECODED.get() + 1);
+            Vec::deserialize(deserializer).map(Self)
+        }
+    }
+
+    for_each_seed(1, |random| {
+        for length in (1..20).cycle().take(500) {
+            let batch = (0..length).map(|_| [1; 5].map(|number| random.once_in(2).then_some(number)));
+            Cbor::<Batch>::encode_message(&Batch(batch.collect())).unwrap();
+        }
+        assert!(DECODED.get() <= 32, "{}", DECODED.get());
+    });
+}
+
+#[test]
+fn an_element_that_has_passed_in_one_field_is_checked_again_in_another() {
+    #[derive(Serialize, Deserialize)]
+    struct Lists {
+        kept: Vec<Option<u8>>,
+        #[serde(deserialize_with = "without_none")]
+        filtered: Vec<Option<u8>>,
+    }
+
+    fn without_none<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Option<u8>>, D::Error> {
+        let mut list = Vec::deserialize(deserializer)?;
+        list.retain(Option::is_some);
+        Ok(list)
+    }
+
+    Cbor::<Lists>::encode_message(&Lists { kept: vec![None], filtered: vec![Some(1)] }).unwrap();
+    cbor_error(&Lists { kept: vec![None], filtered: vec![Some(1), None] });
+}
+
+#[test]
+fn a_set_that_is_serialized_as_text_is_sent_in_any_order() {
+    #[derive(Serialize, Deserialize, Clone)]
+    #[serde(from = "String", into = "String")]
+    struct Letters(HashSet<char>);
+
+    impl From<String> for Letters {
+        fn from(text: String) -> Self {
+            Self(text.chars().collect())
+        }
+    }
+
+    impl From<Letters> for String {
+        fn from(letters: Letters) -> Self {
+            letters.0.into_iter().collect()
+        }
+    }
+
+    let letters = Letters(('a'..='z').collect());
+    let sparse = Tree::Sparse { with_default: Vec::new(), without_default: "text".to_owned() };
+    for neighbour in [sparse, Tree::Internal(Box::new(Internal::Empty))] {
+        Cbor::<(Letters, Tree)>::encode_message(&(letters.clone(), neighbour)).unwrap();
+    }
+}

@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_transport::driver::Driver;
-use replink_transport::internals::{HandOffStep, ShardHost};
+use replink_transport::internals::{HandOffStep, ShardHost, Unconfirmed};
 use replink_transport::node::{Event, Events, Shard};
 
 use crate::internals::{
@@ -68,6 +69,9 @@ const CATCH_UP_BATCHES: u32 = 64;
 /// A peer is up while it has a main lane. If another shard owns the link instead, sending fails with `PeerDown`, and the
 /// error names that shard and `lanes`. A link that moves between shards counts as a reconnect at both ends.
 ///
+/// Ordered and urgent items arrive only while their sender is up. If they come on another lane while the main lane is down,
+/// they wait for it for 250 ms, and then get a `PeerUp` and a `PeerDown` of their own.
+///
 /// # Another event loop
 ///
 /// Call [`flush`](Self::flush) and then [`Shard::timeout`], and wait for the shard's descriptor for at most the shorter
@@ -83,16 +87,19 @@ const CATCH_UP_BATCHES: u32 = 64;
 /// # Hot upgrade
 ///
 /// Call `Handle::hand_over` on another thread, and keep running each loop until its shard has stopped. Once the
-/// successor has connected, each messenger finishes the requests in flight and waits until its peers have received
-/// everything, for at most half of the time until the deadline. Its shard then yields no more frames, and new messages
-/// and requests fail with `Stopped`. What arrives afterwards goes to the successor, and the peers notice nothing.
+/// successor has connected, each messenger finishes the work that has begun, for at most half of the time until the
+/// deadline. Later traffic does not prolong that, and urgent items keep flowing until the last round trips. Near the
+/// end, bulk fails with `QueueFull`, and then new requests and messages fail with `Stopped`. What arrives afterwards goes
+/// to the successor, and the peers notice nothing.
 ///
 /// Items that [`recv`](Self::recv) still yields belong to this process, so take them before you pass on your state. A
-/// peer that is too slow for the drain sees a reconnect, and `HandedOver::undelivered` counts its items. If the
+/// peer that is too slow for the drain may see a reconnect, and `HandedOver::undelivered` counts its items. If the
 /// hand-off fails and the node keeps running, the messengers continue.
 pub struct Messenger {
     layer: Layer,
     shard: Box<dyn ShardHost>,
+    /// What a hand-off counts as undelivered if this thread is stuck.
+    unconfirmed: Arc<Unconfirmed>,
     /// Whether the shard knows that a flush is due.
     has_requested_flush: bool,
     /// Whether the last flush found a hand-off in progress.
@@ -145,6 +152,7 @@ impl Messenger {
         let now = host.now();
         Self {
             layer: Layer::new(host, options, shard.lane(), shard.random(), now).without_bulk_lane(),
+            unconfirmed: shard_host.unconfirmed(),
             shard: shard_host,
             has_requested_flush: false,
             is_handing_off: false,
@@ -192,8 +200,8 @@ impl Messenger {
 
     /// Takes the next item. A peer can send about one window more than has been taken, and then waits.
     ///
-    /// Once 8 MiB of replies wait for a peer, its next request of the class that caused them is held back, with the
-    /// later items of that class, until half of those replies have been sent.
+    /// Once 8 MiB of replies to one class of a peer's requests are unsent, its next request of that class is held back,
+    /// with the later items of that class, until half of those replies have been sent. The other classes continue.
     #[inline]
     pub fn recv(&mut self) -> Option<Received> {
         self.ready.extend(self.layer.take_ready());
@@ -246,6 +254,9 @@ impl Messenger {
             Some(step) => self.flush_for_hand_off(step, now),
             None => self.layer.flush(now),
         }
+        if self.layer.take_receipts() {
+            self.unconfirmed.set(self.layer.unconfirmed());
+        }
         self.layer.take_unwritten().for_each(|link| link.request_write());
         self.layer.take_deferred().run();
         let count = self.ready.len();
@@ -265,14 +276,15 @@ impl Messenger {
             HandOffStep::Drain(deadline) => deadline,
             HandOffStep::Export => now, // A shard that was stuck may have missed the drain.
         };
-        self.layer.pause(deadline, now);
+        self.layer.pause_for_hand_off(deadline, now);
         self.layer.flush(now);
         // A paused layer reads no more credit, so it could not promise to deliver further items.
         self.layer.begin_hand_off(now);
         let phase = self.layer.phase();
         let has_exported = matches!(phase, Phase::Exporting | Phase::Closing | Phase::Stopped);
         self.shard.set_paused(phase.is_paused() || has_exported);
-        if has_exported || phase.is_paused() && step != HandOffStep::Export && !self.layer.is_writing() {
+        let has_drained = matches!(phase, Phase::HandingOff { .. });
+        if has_exported || has_drained && step != HandOffStep::Export && !self.layer.is_writing() {
             self.shard.finish_step(step);
         }
     }
@@ -315,6 +327,7 @@ impl Messenger {
     #[inline]
     pub fn send(&mut self, peer: ReplicaId, class: Class, message: Bytes) -> Result<(), PeerError> {
         let result = self.layer.try_send(peer, class, message);
+        self.unconfirmed.add(result.is_ok().into());
         self.request_flush();
         result
     }
@@ -324,6 +337,7 @@ impl Messenger {
     /// A peer to which this shard [has no lane](Self#lanes-and-shards) counts as down.
     pub fn broadcast(&mut self, class: Class, message: &Bytes) -> Vec<PeerError> {
         let errors = self.layer.broadcast(class, message);
+        self.unconfirmed.add((self.layer.members().count() - errors.len()) as u64);
         self.request_flush();
         errors
     }
@@ -343,6 +357,7 @@ impl Messenger {
     ) -> Result<RequestId, PeerError> {
         let options = CallOptions { class, mode: Mode::Single, timeout, waits: false, notifies: None };
         let token = self.layer.request(peer, request, &options, self.layer.node_time())?;
+        self.unconfirmed.add(1);
         self.request_flush();
         Ok(RequestId(token.number()))
     }
@@ -357,6 +372,7 @@ impl Messenger {
     #[expect(clippy::needless_pass_by_value, reason = "a request is answered only once")]
     pub fn reply(&mut self, request: OpenRequest, reply: Bytes) -> Result<(), PeerError> {
         let result = self.layer.send_reply(request.0, reply);
+        self.unconfirmed.add(result.is_ok().into());
         self.request_flush();
         result
     }
@@ -370,8 +386,8 @@ impl Messenger {
 
     /// Delivers what the messengers of all shards have accepted, for at most `grace`, and then shuts the node down.
     ///
-    /// One call on any shard is enough. Keep running each loop until its shard has stopped. Do not move a link
-    /// meanwhile: a move counts as a reconnect, and discards what its old shard has not sent.
+    /// One call on any shard is enough. Keep running each loop until its shard has stopped. Links do not move
+    /// between shards meanwhile.
     pub fn shutdown(&mut self, grace: Duration) {
         let now = self.layer.node_time();
         self.layer.shutdown_all(deadline_after(now, grace), now);

@@ -4,6 +4,7 @@
 //! while its caller holds a lock.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -68,6 +69,16 @@ pub trait Host: Send + Sync {
     /// number of accepted items that the hand-off may lose.
     fn restrict_hand_off(&self, links: Vec<LinkId>, undelivered: u64);
 
+    /// Records that `items` more are undelivered if the hand-off fails to transfer `link`. The default suits a host whose
+    /// transfers never fail.
+    fn count_in_flight(&self, _link: LinkId, _items: u64) {}
+
+    /// Records that this layer is ready for the stage of a pause with this number. Returns whether the layers of all
+    /// shards are. If not, the last of them wakes this one. The default suits a host with one shard.
+    fn reach_stage(&self, _stage: u8) -> bool {
+        true
+    }
+
     /// Asks the layers of all shards to shut down by `deadline`, through [`HostSettings::shutdown_by`].
     fn announce_shutdown(&self, deadline: Instant);
 
@@ -94,6 +105,37 @@ pub trait ShardHost: Send + Sync {
 
     /// Sets whether the shard leaves its links' input undecoded, for a successor.
     fn set_paused(&self, is_paused: bool);
+
+    /// Returns the count that the layer must keep up to date.
+    fn unconfirmed(&self) -> Arc<Unconfirmed>;
+}
+
+/// The number of items that one shard's layer has accepted, and that their peers have not confirmed. A hand-off reads it if
+/// the shard's thread is stuck.
+///
+/// Only that thread writes it, so it needs no atomic addition. It has cache lines of its own.
+#[derive(Default, Debug)]
+#[repr(align(128))]
+pub struct Unconfirmed(AtomicU64);
+
+impl Unconfirmed {
+    /// Returns the count.
+    #[inline]
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Replaces the count.
+    #[inline]
+    pub fn set(&self, items: u64) {
+        self.0.store(items, Ordering::Relaxed);
+    }
+
+    /// Counts items that were just accepted.
+    #[inline]
+    pub fn add(&self, items: u64) {
+        self.set(self.get() + items);
+    }
 }
 
 /// What a hand-off asks of the layers. It starts a step when all have finished the one before, or time has run out.

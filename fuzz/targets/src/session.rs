@@ -306,6 +306,7 @@ impl World {
 
     fn change_phase(&mut self, choice: u8, deadline: Instant, now: Instant) {
         match choice % 7 {
+            0 if choice >= 128 => self.layer.pause_for_hand_off(deadline, now),
             0 => self.layer.pause(deadline, now),
             1 => self.layer.resume(now),
             2 => _ = self.layer.begin_hand_off(now),

@@ -129,11 +129,17 @@ pub enum Defect {
     LinkMovesInCalm,
     /// Each dial is made ten times.
     DialsRepeated,
+    /// Urgent requests are held back with the bulk ones.
+    VotesWaitForBulk,
+    /// A replica that waits for a frozen peer reads no other link meanwhile.
+    FrozenPeerStopsReading,
+    /// A drain waits for a moment in which no request is open.
+    DrainAwaitsIdle,
 }
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 64] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -195,6 +201,9 @@ impl Defect {
         Self::ShardIgnoresPeerDown,
         Self::LinkMovesInCalm,
         Self::DialsRepeated,
+        Self::VotesWaitForBulk,
+        Self::FrozenPeerStopsReading,
+        Self::DrainAwaitsIdle,
     ];
 
     /// Returns the scenario that can have this defect.
@@ -204,6 +213,8 @@ impl Defect {
                 Scenario::Messengers
             }
             Self::DialsRepeated => Scenario::Reconnects,
+            Self::VotesWaitForBulk => Scenario::MessengerLoad,
+            Self::FrozenPeerStopsReading | Self::DrainAwaitsIdle => Scenario::ClusterLoad,
             _ if self.breaks() < Rule::Order => Scenario::Links,
             _ if self.breaks() < Rule::Healing => Scenario::Messages,
             _ => Scenario::Membership,
@@ -260,6 +271,8 @@ impl Defect {
             Self::ReplayingWitness => Rule::Alarms,
             Self::IdentityForgotten => Rule::Replays,
             Self::CaughtUpEarly => Rule::Serving,
+            Self::VotesWaitForBulk | Self::FrozenPeerStopsReading => Rule::Urgency,
+            Self::DrainAwaitsIdle => Rule::DrainTime,
         }
     }
 }

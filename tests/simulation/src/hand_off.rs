@@ -1,5 +1,7 @@
 //! Hand-offs, in which a new process takes over a replica's links while frames flow, as in an upgrade.
 
+use std::time::Duration;
+
 use replink_handshake::Nonce;
 use replink_sim::internals::driver::{SimListener, SimSocket};
 use replink_sim::internals::network::{EndId, HostId, Identity, Network, ProcessId, SECOND};
@@ -48,6 +50,18 @@ impl Export {
     ) -> Option<Self> {
         let listener = SimListener::share(network, host)?;
         Some(Self { sender: handle.simulate_hand_off()?, listener, process })
+    }
+
+    /// Like [`Export::begin`], and lets each `Messenger` drain for at most `grace`.
+    pub(super) fn begin_with_grace(
+        network: &Network,
+        host: HostId,
+        process: ProcessId,
+        handle: &Handle,
+        grace: Duration,
+    ) -> Option<Self> {
+        let listener = SimListener::share(network, host)?;
+        Some(Self { sender: handle.simulate_hand_off_with_grace(grace)?, listener, process })
     }
 
     /// Returns whether all links have been collected.

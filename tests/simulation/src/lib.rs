@@ -20,6 +20,7 @@ mod intruder;
 mod keys;
 mod ledger;
 mod link_key;
+mod load;
 mod membership;
 mod messages;
 mod messengers;
@@ -109,6 +110,14 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
         Scenario::Messengers => {
             leak_on_failure(messengers::Script::new(&network, seed, options.defect), messengers::Script::run)
         }
+        Scenario::ClusterLoad => leak_on_failure(
+            load::Script::<load::ClusterEndpoint>::new(&network, seed, options.defect),
+            load::Script::run,
+        ),
+        Scenario::MessengerLoad => leak_on_failure(
+            load::Script::<load::MessengerEndpoint>::new(&network, seed, options.defect),
+            load::Script::run,
+        ),
         Scenario::Reconnects => {
             leak_on_failure(reconnects::Script::new(&network, seed, options.defect), reconnects::Script::run)
         }

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// A property that every run is checked for. Those from [`Rule::Order`] on concern the message layer, and
-/// those from [`Rule::Healing`] on concern the membership.
+/// A property that every run is checked for. Those from [`Rule::Order`] on concern the message layer,
+/// those from [`Rule::Healing`] on the membership, and those from [`Rule::Urgency`] on the message layer's timing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Rule {
     /// A link's peer is the replica and incarnation that it claims to be, and reports of duplicates are true.
@@ -96,6 +96,11 @@ pub enum Rule {
     Replays = 44,
     /// A replica may serve once it has caught up, and not before.
     Serving = 45,
+    /// Between healthy peers, an urgent item arrives within 400 ms, whatever else is queued or draining.
+    Urgency = 46,
+    /// Under steady load, a drain takes at most 500 ms plus twice the time for one answer and one full queue. With a
+    /// frozen peer, it takes at most 500 ms plus its grace period.
+    DrainTime = 47,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -115,7 +120,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 47] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -161,6 +166,8 @@ impl Rule {
         Self::Alarms,
         Self::Replays,
         Self::Serving,
+        Self::Urgency,
+        Self::DrainTime,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

@@ -14,4 +14,8 @@ pub enum Scenario {
     Messengers,
     /// Two to five idle nodes, which reconnect after many faults.
     Reconnects,
+    /// Nodes with the message layer of a `Cluster`, which drain under steady load and answer late.
+    ClusterLoad,
+    /// The same load on a `Messenger` for each shard.
+    MessengerLoad,
 }

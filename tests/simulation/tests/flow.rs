@@ -543,3 +543,80 @@ fn successor_discards_the_pieces_of_an_item_that_is_sent_again_whole() {
     }));
     assert_eq!(pair.layer(1).usage(ReplicaId(0)).reassembly, 0);
 }
+
+/// Takes the inbox of a layer. `+` and `-` stand for the link events, and a message for itself.
+fn inbox_text(layer: &mut Layer) -> String {
+    let text = |delivery| match delivery {
+        Delivery::Up(_) => "+".to_owned(),
+        Delivery::Down(_) => "-".to_owned(),
+        Delivery::Message(_, payload) | Delivery::Request(_, _, payload) => {
+            String::from_utf8_lossy(&payload).into_owned()
+        }
+    };
+    std::iter::from_fn(|| layer.take_delivery()).map(text).collect()
+}
+
+#[test]
+fn items_on_a_second_lane_arrive_between_reports_while_the_main_lane_stays_down() {
+    let mut pair = Pair::new(2, RACK, Options::default());
+    pair.restart_on_lane(1, 1);
+    pair.run(SECOND, |_| false);
+    pair.end_link(0, 0, DownReason::Lost(Loss::Reset));
+    assert_eq!(inbox_text(pair.layer(0)), "+-");
+
+    pair.layer(1).try_send(ReplicaId(0), Class::Urgent, "a".into()).unwrap();
+    pair.run(300 * MILLISECOND, |_| false);
+    assert_eq!(inbox_text(pair.layer(0)), "+a-");
+
+    pair.layer(1).try_send(ReplicaId(0), Class::Ordered, "b".into()).unwrap();
+    pair.run(10 * MILLISECOND, |_| false);
+    pair.end_link(0, 1, DownReason::Lost(Loss::Reset));
+    assert_eq!(inbox_text(pair.layer(0)), "+b-");
+}
+
+#[test]
+fn lane_that_fails_before_its_first_status_reports_the_gap() {
+    // Lane 0 shows that the receiver finds the gap by itself, because the sender announces none there.
+    for (sending_lane, receiving_lane) in [(1, 0), (0, 1)] {
+        let mut pair = Pair::new(2, RACK, Options::default());
+        pair.restart_on_lane(0, receiving_lane);
+        pair.restart_on_lane(1, sending_lane);
+        pair.layer(1).try_send(ReplicaId(0), Class::Ordered, "lost".into()).unwrap();
+        pair.reconnect(sending_lane);
+        pair.layer(1).try_send(ReplicaId(0), Class::Ordered, "next".into()).unwrap();
+        pair.run(SECOND, |_| false);
+        assert_eq!(inbox_text(pair.layer(0)), "+-+next");
+    }
+}
+
+/// Up to version 0.1.2, a peer ignores the flag *pausing*, so the predecessor must stop reading to finish.
+#[test]
+fn pause_answers_a_peer_that_never_holds_its_requests_back() {
+    let mut pair = connected(1, Options::default());
+    pair.hide_pausing_flag();
+    let start = pair.now();
+    let mut open = std::collections::VecDeque::new();
+    for tick in 0.. {
+        let now = pair.now();
+        assert!(now < start + 500 * MILLISECOND, "the pause has not ended");
+        call(&mut pair, 0, Class::Ordered, Bytes::new());
+        let follower = pair.layer(1);
+        if tick == 10 {
+            follower.pause(now + 100 * SECOND, now);
+        }
+        while let Some(delivery) = follower.take_delivery() {
+            if let Delivery::Request(request, ..) = delivery {
+                open.push_back((now + 20 * MILLISECOND, request));
+            }
+        }
+        if follower.phase() == Phase::Paused {
+            break;
+        }
+        while let Some(&(_, request)) = open.front().filter(|&&(stored_at, _)| stored_at <= now) {
+            follower.send_reply(request, Bytes::new()).unwrap();
+            open.pop_front();
+        }
+        pair.run(5 * MILLISECOND, |_| false);
+    }
+    assert_eq!(open, []);
+}

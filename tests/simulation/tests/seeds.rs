@@ -25,8 +25,19 @@ const MESSENGERS_SEED: &str = "REPLINK_MESSENGERS_SEED";
 /// Like [`SEED`], for the scenario of reconnects.
 const RECONNECTS_SEED: &str = "REPLINK_RECONNECTS_SEED";
 
-const SCENARIOS: [Scenario; 5] =
-    [Scenario::Links, Scenario::Messages, Scenario::Membership, Scenario::Messengers, Scenario::Reconnects];
+/// Like [`SEED`], for the two scenarios of steady load.
+const CLUSTER_LOAD_SEED: &str = "REPLINK_CLUSTER_LOAD_SEED";
+const MESSENGER_LOAD_SEED: &str = "REPLINK_MESSENGER_LOAD_SEED";
+
+const SCENARIOS: [Scenario; 7] = [
+    Scenario::Links,
+    Scenario::Messages,
+    Scenario::Membership,
+    Scenario::Messengers,
+    Scenario::Reconnects,
+    Scenario::ClusterLoad,
+    Scenario::MessengerLoad,
+];
 
 /// Set to the number of seeds to run, or to `from..to`.
 const SEEDS: &str = "REPLINK_SEEDS";
@@ -281,6 +292,15 @@ const MESSENGERS_TO_MEET: &[&str] = &[
 /// Like [`TO_MEET`], for the scenario of reconnects.
 const RECONNECTS_TO_MEET: &[&str] = &["machine vanishes", "process dies", "reset", "the secret is replaced"];
 
+/// Like [`TO_MEET`], for the scenarios of steady load.
+const LOAD_TO_MEET: &[&str] = &[
+    "a bulk queue is always full",
+    "a snapshot is fetched",
+    "a third replica is frozen",
+    "hand-off begins",
+    "shut down",
+];
+
 #[test]
 fn every_seed_keeps_all_rules() {
     check_seeds(Scenario::Links, TO_MEET);
@@ -306,12 +326,26 @@ fn clusters_of_every_size_reconnect_with_few_dials() {
     check_seeds(Scenario::Reconnects, RECONNECTS_TO_MEET);
 }
 
+#[test]
+fn cluster_under_load_silences_no_peer_and_drains_in_time() {
+    check_seeds(Scenario::ClusterLoad, LOAD_TO_MEET);
+}
+
+#[test]
+fn messenger_under_load_silences_no_peer_and_drains_in_time() {
+    check_seeds(Scenario::MessengerLoad, LOAD_TO_MEET);
+}
+
 fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
     let (from, to) = seeds();
     let share = match scenario {
         Scenario::Membership => MEMBERSHIP_SHARE,
         Scenario::Reconnects => RECONNECTS_SHARE,
-        Scenario::Links | Scenario::Messages | Scenario::Messengers => 1,
+        Scenario::Links
+        | Scenario::Messages
+        | Scenario::Messengers
+        | Scenario::ClusterLoad
+        | Scenario::MessengerLoad => 1,
     };
     let met = run_all(scenario, from, from + to.saturating_sub(from).div_ceil(share));
     // Some labels of the membership are too rare for its share of the seeds.
@@ -388,6 +422,8 @@ fn seed_variable(scenario: Scenario) -> &'static str {
         Scenario::Membership => MEMBERSHIP_SEED,
         Scenario::Messengers => MESSENGERS_SEED,
         Scenario::Reconnects => RECONNECTS_SEED,
+        Scenario::ClusterLoad => CLUSTER_LOAD_SEED,
+        Scenario::MessengerLoad => MESSENGER_LOAD_SEED,
     }
 }
 

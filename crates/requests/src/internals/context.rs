@@ -9,7 +9,7 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, ReplicaId};
 use replink_transport::internals::{Host, HostSettings, LinkQueue};
 
-use super::base::{Deferred, Options, Phase, Token, Warning};
+use super::base::{Deferred, Options, Pause, Phase, Token, Warning};
 use super::recv::Inbox;
 use super::wire::Kind;
 
@@ -26,6 +26,8 @@ pub(crate) struct Context {
     main_lane: u16,
     may_use_bulk_lane: bool,
     phase: Phase,
+    /// The current pause, or the last one.
+    pause: Option<Pause>,
     /// See [`Context::input_time`].
     read_until: Option<Instant>,
     last_token: u64,
@@ -44,6 +46,8 @@ pub(crate) struct Context {
     has_earlier_timeout: bool,
     /// Whether the phase, the roster or a peer's link has changed since the shell last asked.
     has_changed: bool,
+    /// Whether a peer may have confirmed items, or a session has ended, since the shell last asked.
+    has_receipts: bool,
 }
 
 impl Context {
@@ -60,6 +64,7 @@ impl Context {
             main_lane,
             may_use_bulk_lane: true,
             phase: Phase::Running,
+            pause: None,
             read_until: None,
             last_token: 0,
             last_session: random >> 1, // It never wraps around to 0.
@@ -70,6 +75,7 @@ impl Context {
             timeout: None,
             has_earlier_timeout: false,
             has_changed: false,
+            has_receipts: false,
         }
     }
 
@@ -137,9 +143,30 @@ impl Context {
         self.phase
     }
 
-    pub(crate) fn set_phase(&mut self, phase: Phase) {
+    pub(crate) fn set_phase(&mut self, phase: Phase, now: Instant) {
         self.phase = phase;
         self.has_changed = true;
+        if let Some(pause) = &mut self.pause {
+            pause.stage_began = now;
+        }
+    }
+
+    /// Returns when the current phase ends even if its work is unfinished.
+    #[inline]
+    pub(crate) fn phase_deadline(&self) -> Option<Instant> {
+        match self.phase {
+            Phase::Pausing(stage) => Some(self.pause().deadline(stage)),
+            Phase::Draining(deadline) | Phase::Confirming(deadline) => Some(deadline),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn pause(&self) -> &Pause {
+        self.pause.as_ref().expect("only a layer that is pausing or paused asks")
+    }
+
+    pub(crate) fn set_pause(&mut self, pause: Pause) {
+        self.pause = Some(pause);
     }
 
     /// Returns whether the command policy lets this replica send items of `kind`.
@@ -171,6 +198,11 @@ impl Context {
     pub(crate) fn new_token(&mut self, peer: ReplicaId) -> Token {
         self.last_token += 1;
         Token::new(self.last_token, peer)
+    }
+
+    /// Returns a bound that is above every token so far, and not above any later one.
+    pub(crate) fn next_token(&self) -> Token {
+        Token::new(self.last_token + 1, ReplicaId(0))
     }
 
     /// Returns a nonzero number that no other session of this replica has.
@@ -232,7 +264,17 @@ impl Context {
         self.has_changed = true;
     }
 
+    /// Records that fewer items may be unconfirmed.
+    pub(crate) fn notify_receipts(&mut self) {
+        self.has_receipts = true;
+    }
+
     // Taking outputs.
+
+    #[inline]
+    pub(crate) fn take_receipts(&mut self) -> bool {
+        std::mem::take(&mut self.has_receipts)
+    }
 
     #[inline]
     pub(crate) fn has_outputs(&self) -> bool {

@@ -34,7 +34,7 @@ mod send;
 mod session;
 mod wire;
 
-pub use base::{Deferred, Options, Phase, Throttle, Token, Usage};
+pub use base::{Deferred, Options, Phase, Stage, Throttle, Token, Usage};
 pub use calls::{CallOptions, Reason, deadline_after};
 pub use lanes::Waiter;
 pub use layer::{Delivery, Layer, PeerLink};

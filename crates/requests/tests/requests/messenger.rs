@@ -729,3 +729,16 @@ fn removed_member_gets_what_a_shard_other_than_0_has_accepted() {
     a1.expect_down(B);
     assert_eq!(a1.send(B, Class::Ordered, "").unwrap_err().kind(), ErrorKind::UnknownPeer);
 }
+
+#[test]
+fn link_of_a_removed_member_stays_on_its_shard() {
+    let ([_a0, a1], b) = pair(&ClusterFixture::new(2, ""));
+    b.set_stalled(true);
+    a1.send_urgent(B, 64);
+    let link = a1.handle.stats().links[0].link;
+    a1.handle.set_nodes(a1.handle.config().nodes[..1].to_vec()).unwrap();
+    a1.handle.move_link(link, 0);
+    a1.run(|_| ());
+    b.set_stalled(false);
+    b.expect_numbered(64);
+}

@@ -22,6 +22,8 @@ mod parts;
 mod quorum;
 mod replies;
 mod responder;
+mod run_permit;
+mod send_budget;
 mod sending;
 mod shared;
 mod streams;
@@ -204,7 +206,7 @@ impl<C: Codec> Cluster<C> {
         peer: ReplicaId,
         message: &C::Message,
     ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
-        self.send_as(Class::Ordered, peer, C::encode_message(message))
+        self.send_as(Class::Ordered, peer, self.shared.log_if_refused(C::encode_message(message)))
     }
 
     /// Sends a large message without delaying small ones. Otherwise like [`send`](Self::send).
@@ -221,7 +223,7 @@ impl<C: Codec> Cluster<C> {
         peer: ReplicaId,
         message: &C::Message,
     ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
-        self.send_as(Class::Bulk, peer, C::encode_message(message))
+        self.send_as(Class::Bulk, peer, self.shared.log_if_refused(C::encode_message(message)))
     }
 
     /// Sends a vote or a heartbeat of at most 16 KiB ahead of other traffic. Otherwise like [`send`](Self::send).
@@ -238,7 +240,7 @@ impl<C: Codec> Cluster<C> {
         peer: ReplicaId,
         message: &C::Message,
     ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
-        self.send_as(Class::Urgent, peer, C::encode_message(message))
+        self.send_as(Class::Urgent, peer, self.shared.log_if_refused(C::encode_message(message)))
     }
 
     #[inline]
@@ -253,8 +255,10 @@ impl<C: Codec> Cluster<C> {
     /// The errors of [`send`](Self::send), or [`ErrorKind::QueueFull`] if 8 MiB already wait for the peer.
     #[inline]
     pub fn try_send(&self, peer: ReplicaId, message: &C::Message) -> Result<(), PeerError> {
-        let mut payload =
-            C::encode_message(message).map_err(|error| error.for_peer(peer, ErrorKind::Encode))?;
+        let mut payload = self
+            .shared
+            .log_if_refused(C::encode_message(message))
+            .map_err(|error| error.for_peer(peer, ErrorKind::Encode))?;
         self.shared.with(|state| state.layer.try_send_from(peer, Class::Ordered, &mut payload))
     }
 
@@ -272,7 +276,7 @@ impl<C: Codec> Cluster<C> {
 
     #[inline]
     fn broadcast_as(&self, class: Class, message: &C::Message) -> Vec<PeerError> {
-        match C::encode_message(message) {
+        match self.shared.log_if_refused(C::encode_message(message)) {
             Ok(payload) => self.shared.with(|state| state.layer.broadcast(class, &payload)),
             Err(error) => {
                 self.peers().iter().map(|peer| error.clone().for_peer(peer.id, ErrorKind::Encode)).collect()
@@ -294,7 +298,7 @@ impl<C: Codec> Cluster<C> {
     /// # }
     /// ```
     pub fn request(&self, peer: ReplicaId, request: &C::Request) -> Call<C> {
-        Call::new(Arc::clone(&self.shared), peer, C::encode_request(request))
+        Call::new(Arc::clone(&self.shared), peer, self.shared.log_if_refused(C::encode_request(request)))
     }
 
     /// Sends a request to every peer in the roster, standbys included, and yields the results as they arrive. To
@@ -308,7 +312,7 @@ impl<C: Codec> Cluster<C> {
     /// }
     /// ```
     pub fn request_all(&self, request: &C::Request) -> Replies<C> {
-        Replies::new(Arc::clone(&self.shared), C::encode_request(request))
+        Replies::new(Arc::clone(&self.shared), self.shared.log_if_refused(C::encode_request(request)))
     }
 
     /// Returns this replica's ID.
@@ -424,7 +428,7 @@ impl<C: Codec> Cluster<C> {
     ///
     /// The cluster has drained when no request is in flight, and the peers have received everything that was
     /// accepted for them. [`undelivered`](Self::undelivered) reports the rest. New requests from peers are refused,
-    /// but this replica can still send until nothing is left to do. Keep handling [`Incoming`] meanwhile: the
+    /// but this replica can still send until the earlier work is done. Keep handling [`Incoming`] meanwhile: the
     /// requests in it count as in flight. Closing the links takes at most [`Handle::leave_max`] more.
     ///
     /// The shutdown starts when this is called, and continues if the future is dropped.
@@ -454,8 +458,12 @@ impl<C: Codec> Cluster<C> {
         })
     }
 
-    /// Prepares for [`hand_over`](Self::hand_over): drains for at most `grace`, as a [shutdown](Self::shutdown)
-    /// does, and then stops reading the links. This replica can still send and reply.
+    /// Prepares for [`hand_over`](Self::hand_over): finishes the work that has begun, for at most `grace`, and then stops
+    /// reading the links. This replica can still send and reply.
+    ///
+    /// Later traffic does not prolong the drain, so a request that this replica starts meanwhile may get no reply. Urgent
+    /// items keep arriving until the last round trips, even if one peer is stalled. Near the end, the queues take no bulk,
+    /// and no more of the other classes than the peer has granted credit for.
     ///
     /// Everything that arrives afterwards is left for the successor, so this is the time to pass on the
     /// application's state. Items that are already in [`Incoming`] belong to this process. Heartbeats continue for
@@ -508,7 +516,8 @@ impl<C: Codec> Cluster<C> {
         let deadline = deadline_after(Instant::now(), timeout);
         let unsupported = || HandOverError::Listener(io::ErrorKind::Unsupported.into());
         let (handle, shared) = (self.handle().ok_or_else(unsupported)?.clone(), Arc::clone(&self.shared));
-        self.pause(timeout / 2).await;
+        shared.with_time(|layer, now| layer.pause_for_hand_off(deadline_after(now, timeout / 2), now));
+        self.wait_for_phase(|phase| !matches!(phase, Phase::Pausing(_))).await;
         if !shared.with_time(Layer::begin_hand_off) {
             return Err(HandOverError::Stopping);
         }

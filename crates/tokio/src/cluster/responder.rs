@@ -64,7 +64,7 @@ impl<C: Codec> Responder<C> {
         Some(Body::new(PartReader::new(self.exchange(), opened)))
     }
 
-    /// Sends the reply. A reply above 64 KiB is sent as a bulk transfer.
+    /// Sends the reply. It is sent as a bulk transfer if it exceeds 64 KiB, or 4 KiB for a bulk request.
     ///
     /// This waits only while the link is congested, and never for the peer's application. If the future is dropped
     /// before it completes, so is the request.
@@ -73,7 +73,7 @@ impl<C: Codec> Responder<C> {
     ///
     /// Fails if the link has gone down since the request arrived, or if the reply cannot be sent at all.
     pub fn reply(mut self, reply: &C::Reply) -> impl Future<Output = Result<(), PeerError>> + Send + use<C> {
-        let encoded = C::encode_reply(reply);
+        let encoded = self.shared.log_if_refused(C::encode_reply(reply));
         async move {
             let request = self.request;
             let replied = match encoded {

@@ -2,13 +2,16 @@
 //!
 //! While the lock is held, nothing encrypts, writes, logs, wakes a task or drops a payload. [`Shared::with`] does that
 //! afterwards, so the code of the application that runs then may call the cluster.
+//!
+//! `Incoming` alone works without the lock for a while: it takes a batch of small messages, called a *run*, for as long as it
+//! has the [`RunPermit`]. [`State::allows_run`] decides what revokes that permit.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use replink_requests::internals::{Layer, Run, Throttle, Token, Waiter, deadline_after};
 use replink_requests::{ErrorKind, PeerError};
 use replink_transport::Event;
@@ -21,10 +24,8 @@ use super::CodecError;
 use super::few::Few;
 use super::node::{AnyNode, lock};
 use super::notices::Notices;
-
-/// The number of accepted items that cost one unit of a task's cooperative budget. Yielding after every 128 small
-/// messages would cost more than sending them.
-const SENDS_PER_BUDGET_UNIT: u8 = 8;
+use super::run_permit::RunPermit;
+use super::send_budget::SendBudget;
 
 /// The source of the times that the layer gets. Tests can pause a runtime's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,9 +48,9 @@ impl Clock {
 pub(super) struct State {
     pub(super) layer: Layer,
     pub(super) notices: Notices,
+    /// The task to wake when each token becomes ready.
     waiters: FxHashMap<Token, Waker>,
-    /// The number of items that may be accepted before a sender pays with its budget again.
-    prepaid_sends: u8,
+    send_budget: SendBudget,
     /// The task that waits in `Incoming::recv`.
     pub(super) receiver: Option<Waker>,
     /// The cluster's task, unless it has been woken.
@@ -95,7 +96,9 @@ impl State {
 
     /// Gives up a sender's place in a wait queue.
     pub(super) fn cancel_send(&mut self, waiter: &mut Waiter) {
-        waiter.token().into_iter().for_each(|token| self.stop_waiting(token));
+        if let Some(token) = waiter.token() {
+            self.stop_waiting(token);
+        }
         self.layer.cancel_send(waiter);
     }
 
@@ -103,6 +106,13 @@ impl State {
     #[inline]
     fn is_task_due(&self) -> bool {
         self.layer.needs_flush() && self.task.is_some() && !self.is_flush_next
+    }
+
+    /// Returns whether nothing must reach the application before the rest of its run. [`Shared::with`] checks this after
+    /// every change, so a new source of items for `Incoming` needs only a condition here.
+    #[inline]
+    fn allows_run(&self) -> bool {
+        self.layer.may_continue_run() && !self.notices.has_any()
     }
 
     /// Returns whether [`Shared::unlock`] has work.
@@ -120,12 +130,10 @@ pub(super) struct Shared {
     pub(super) request_timeout: Duration,
     pub(super) clock: Clock,
     state: Mutex<State>,
-    /// Whether `Incoming` may continue its run. It changes only under the lock.
-    ///
-    /// Relaxed ordering is enough, because it guards no data. A stale value only delays another entry.
-    may_continue_run: AtomicBool,
+    run_permit: RunPermit,
     /// Notified when the phase, the roster or a peer's link changes.
     changed: Notify,
+    encode_log: Mutex<Throttle>,
     decode_log: Mutex<Throttle>,
 }
 
@@ -136,7 +144,7 @@ impl Shared {
             layer,
             notices: Notices::default(),
             waiters: FxHashMap::default(),
-            prepaid_sends: 0,
+            send_budget: SendBudget::default(),
             receiver: None,
             task: None,
             is_flush_next: false,
@@ -147,8 +155,9 @@ impl Shared {
             request_timeout,
             clock,
             state,
-            may_continue_run: AtomicBool::new(false),
+            run_permit: RunPermit::default(),
             changed: Notify::new(),
+            encode_log: Mutex::default(),
             decode_log: Mutex::default(),
         }
     }
@@ -186,36 +195,38 @@ impl Shared {
     /// Returns whether `Incoming` may take the next message of its run without the lock.
     #[inline]
     pub(super) fn may_continue_run(&self) -> bool {
-        self.may_continue_run.load(Ordering::Relaxed)
+        self.run_permit.is_granted()
     }
 
     /// Starts a run of messages, if the inbox has one.
     #[inline]
     pub(super) fn begin_run(&self, state: &mut State) -> Option<Run> {
         let run = state.layer.begin_run()?;
-        self.may_continue_run.store(true, Ordering::Relaxed);
+        self.run_permit.grant();
         Some(run)
     }
 
     /// Tells the layer which messages of `run` the application has taken.
     pub(super) fn end_run(&self, state: &mut State, run: Run) {
-        self.may_continue_run.store(false, Ordering::Relaxed);
+        self.run_permit.revoke();
         state.layer.end_run(run);
     }
 
     /// Passes a membership event of the node to `Incoming`.
     pub(super) fn notify(&self, event: Event<'_>) {
-        let (_too_old, receiver) = self.with(|state| {
-            let too_old = state.notices.push(event);
-            self.may_continue_run.store(false, Ordering::Relaxed);
-            (too_old, state.receiver.take())
+        let mut receiver = None;
+        let _dropped_without_lock = self.with(|state| {
+            receiver = state.receiver.take();
+            state.notices.push(event)
         });
-        receiver.into_iter().for_each(Waker::wake);
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
     }
 
     #[inline]
     fn is_run_interrupted(&self, state: &State) -> bool {
-        self.may_continue_run() && !state.layer.may_continue_run()
+        self.run_permit.is_granted() && !state.allows_run()
     }
 
     /// Releases the lock, and then does what the last change has made necessary.
@@ -224,7 +235,7 @@ impl Shared {
             state.layer.flush_immediate(self.clock.now());
         }
         if self.is_run_interrupted(&state) {
-            self.may_continue_run.store(false, Ordering::Relaxed);
+            self.run_permit.revoke();
         }
         let has_changed = state.layer.take_changed();
         let is_receiver_due = has_changed || state.layer.has_deliveries();
@@ -268,8 +279,9 @@ impl Shared {
 
     /// Makes one attempt to queue an item. If the sender must wait, it is woken when it should try again.
     ///
-    /// A task without budget must yield before its item is accepted, or cancelling the future would still send it. It
-    /// takes its place first, so that yielding changes no order.
+    /// A task that has used up its [budget](SendBudget) gets `Pending` although the queue has capacity. Its item is not accepted
+    /// yet, because a future that is dropped while pending must send nothing. But the item takes its place in the queue, so
+    /// the tasks that run meanwhile cannot overtake it.
     #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
     #[inline(always)]
     pub(super) fn poll_enqueue(
@@ -278,28 +290,24 @@ impl Shared {
         context: &mut Context<'_>,
         offer: impl FnOnce(&mut Layer, &mut Waiter) -> Poll<Result<(), PeerError>>,
     ) -> Poll<Result<(), PeerError>> {
-        let mut must_pay = false;
+        let mut is_charged = false;
         let offered = self.with(|state| {
             match waiter.token() {
+                // The sender returns from a wait, so it has just let the other tasks run.
                 Some(token) => state.stop_waiting(token),
-                // Only a send that must pay needs budget.
-                None => must_pay = state.prepaid_sends == 0,
+                None => is_charged = state.send_budget.charges_next_send(),
             }
-            waiter.set_must_yield(must_pay && !coop::has_budget_remaining());
+            waiter.set_must_yield(is_charged && !coop::has_budget_remaining());
             let offered = offer(&mut state.layer, waiter);
             match waiter.token() {
                 Some(token) if offered.is_pending() => state.wait_for(token, context),
-                Some(_) => state.cancel_send(waiter),
-                None => {
-                    state.prepaid_sends =
-                        state.prepaid_sends.checked_sub(1).unwrap_or(SENDS_PER_BUDGET_UNIT - 1);
-                }
+                Some(_) => state.cancel_send(waiter), // The send has failed, and still holds a place.
+                None => state.send_budget.count_send(),
             }
             offered
         });
-        // Without budget, `poll_proceed` wakes this task again after the others.
-        if must_pay && let Poll::Ready(budget) = coop::poll_proceed(context) {
-            budget.made_progress();
+        if is_charged {
+            SendBudget::charge(context); // This may wake the task, so it must follow the unlock.
         }
         offered
     }
@@ -330,6 +338,28 @@ impl Shared {
     /// Starts a graceful shutdown, or brings the deadline of one forward.
     pub(super) fn begin_shutdown(&self, grace: Duration) {
         self.with_time(|layer, now| layer.shutdown(deadline_after(now, grace), now));
+    }
+
+    /// Passes the result of a codec on, and logs an error. Many senders ignore errors, because some peer is often down.
+    #[inline]
+    pub(super) fn log_if_refused(&self, encoded: Result<Bytes, CodecError>) -> Result<Bytes, CodecError> {
+        if let Err(error) = &encoded {
+            self.log_encode_error(error);
+        }
+        encoded
+    }
+
+    #[cold]
+    fn log_encode_error(&self, error: &CodecError) {
+        let admitted = lock(&self.encode_log).admit(self.clock.now());
+        if let Some(suppressed) = admitted {
+            tracing::warn!(
+                replica = %self.replica,
+                suppressed,
+                error = ?error.to_string(),
+                "a value cannot be encoded, and was not sent; change its type or the codec"
+            );
+        }
     }
 
     /// Returns the error for a payload that cannot be decoded, and logs it. Many receive loops ignore such errors.

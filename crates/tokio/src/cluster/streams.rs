@@ -73,7 +73,7 @@ impl<C: Codec> ReplySender<C> {
         &mut self,
         part: &C::Reply,
     ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
-        let encoded = C::encode_reply(part);
+        let encoded = self.0.exchange.shared.log_if_refused(C::encode_reply(part));
         async move {
             match encoded {
                 Ok(part) => self.0.write(Some(&part)).await,

@@ -41,7 +41,8 @@ pub struct HandedOver {
     /// One error for each link that was closed instead. The peers reconnect those.
     pub lost: Vec<HandOffError>,
     /// The number of messages, requests and replies that a `Messenger` or `Cluster` had accepted, and that may not
-    /// arrive. Their peers see a reconnect.
+    /// arrive. That includes those in the link to a stalled peer, which arrive if it recovers. A peer that misses any
+    /// sees a reconnect.
     pub undelivered: u64,
 }
 
@@ -167,7 +168,9 @@ impl Handle {
         let until = export_deadline(&self.shared.settings.current().mesh, deadline);
         let collector = self.export_links(Some(until)).ok_or(HandOverError::Stopping)?;
         let (links, requested) = collector.wait(until);
-        let mut done = HandedOver { undelivered: self.shared.layer.undelivered(), ..HandedOver::default() };
+        // The successor keeps no link unless the whole transfer succeeds.
+        let mut done =
+            HandedOver { undelivered: self.shared.layer.undelivered(&[]), ..HandedOver::default() };
         // A reload may also have changed the links' keys.
         predecessor.set_endpoint(&settings.get_or_init(|| self.shared.settings.current()).endpoint);
         let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
@@ -180,6 +183,7 @@ impl Handle {
             late.abort();
             done.lost.push(HandOffError::Late);
         }
+        let mut transferred = Vec::new();
         let mut links = links.into_iter();
         while let Some(ExportedLink { shared, inbound, outbound }) = links.next() {
             let given = match shared.socket().try_clone() {
@@ -190,7 +194,10 @@ impl Handle {
                 }
             };
             match given {
-                Ok(()) => done.links += 1,
+                Ok(()) => {
+                    done.links += 1;
+                    transferred.push(shared.id());
+                }
                 Err(error) if predecessor.is_over() => {
                     links.for_each(|link| link.shared.socket().shutdown());
                     return Err(HandOverError::BrokenOff { done, source: error });
@@ -199,7 +206,7 @@ impl Handle {
             }
         }
         match predecessor.finish() {
-            Ok(()) => Ok(done),
+            Ok(()) => Ok(HandedOver { undelivered: self.shared.layer.undelivered(&transferred), ..done }),
             Err(source) => Err(HandOverError::BrokenOff { done, source }),
         }
     }

@@ -253,7 +253,8 @@ impl<S: Socket> Handle<S> {
 
     /// Asks the owner of `link` to move it to shard `to`. No frame is lost, duplicated or reordered.
     ///
-    /// Does nothing if there is no such link or shard, or while a hand-off drains the shards' `Messenger`s.
+    /// Does nothing if there is no such link or shard, or while the shards' `Messenger`s drain that peer for a hand-off,
+    /// a shutdown or its removal.
     pub fn move_link(&self, link: LinkId, to: usize) {
         if let Some(link) = self.shared.routes.find_by_id(link) {
             self.shared.mailboxes.send(link.shard(), ShardCommand::Move { link, to });

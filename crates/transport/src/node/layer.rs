@@ -14,7 +14,7 @@ use super::mailbox::ControlCommand;
 use super::shard::Shard;
 use super::shared::Shared;
 use crate::driver::{Driver, Socket};
-use crate::internals::{HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Waiting};
+use crate::internals::{HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting};
 use crate::mesh::LinkId;
 use crate::sync::lock;
 use crate::{DURATION_MAX, SendCause};
@@ -85,6 +85,10 @@ impl<S: Socket> ShardHost for NodeShard<S> {
 
     fn set_paused(&self, is_paused: bool) {
         self.shared.layer.set_paused(self.index, is_paused);
+    }
+
+    fn unconfirmed(&self) -> Arc<Unconfirmed> {
+        self.shared.layer.unconfirmed(self.index)
     }
 }
 
@@ -177,6 +181,20 @@ impl<S: Socket> Host for NodeHost<S> {
 
     fn restrict_hand_off(&self, links: Vec<LinkId>, undelivered: u64) {
         self.node.shared.layer.restrict_hand_off(self.shard, links, undelivered);
+    }
+
+    fn count_in_flight(&self, link: LinkId, items: u64) {
+        self.node.shared.layer.count_in_flight(link, items);
+    }
+
+    fn reach_stage(&self, stage: u8) -> bool {
+        let Shared { layer, mailboxes, .. } = &*self.node.shared;
+        let is_new = layer.reach_stage(self.shard, stage);
+        let have_all = layer.have_all_reached(stage);
+        if is_new && have_all {
+            (0..mailboxes.shard_count()).for_each(|shard| mailboxes.wake(shard));
+        }
+        have_all
     }
 
     fn announce_shutdown(&self, deadline: Instant) {

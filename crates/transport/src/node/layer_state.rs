@@ -1,13 +1,13 @@
 //! [`LayerState`]: what a node keeps for the message layers on its shards.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use replink_frame::Command;
 
-use crate::internals::HandOffStep;
+use crate::internals::{HandOffStep, Unconfirmed};
 use crate::mesh::LinkId;
 use crate::sync::lock;
 
@@ -23,8 +23,6 @@ pub(super) struct LayerState {
     is_successor: AtomicBool,
     /// Whether [`Drain::step`] is set. It saves each flush the lock.
     is_handing_off: AtomicBool,
-    /// The number of accepted items that the hand-off may have lost.
-    undelivered: AtomicU64,
     drain: Mutex<Drain>,
 }
 
@@ -34,6 +32,7 @@ pub(super) struct LayerState {
 struct ShardState {
     is_flush_due: AtomicBool,
     is_paused: AtomicBool,
+    unconfirmed: Arc<Unconfirmed>,
     /// The only links that a hand-off may pass on, or `None` for all.
     exportable: Mutex<Option<Vec<LinkId>>>,
 }
@@ -50,6 +49,12 @@ struct Drain {
     step: Option<HandOffStep>,
     /// The hosts that have not finished `step`.
     unfinished: BTreeSet<usize>,
+    /// The latest stage of its pause that each host is ready for.
+    stages: BTreeMap<usize, u8>,
+    /// The number of items that each shard's layer has reported as undelivered when it prepared its links.
+    undelivered: BTreeMap<usize, u64>,
+    /// The number of further items that are lost with each link, unless it is transferred.
+    in_flight: BTreeMap<LinkId, u64>,
 }
 
 struct Attachment {
@@ -66,7 +71,6 @@ impl LayerState {
             shards: (0..shard_count).map(|_| ShardState::default()).collect(),
             is_successor: AtomicBool::new(false),
             is_handing_off: AtomicBool::new(false),
-            undelivered: AtomicU64::new(0),
             drain: Mutex::default(),
         }
     }
@@ -163,6 +167,10 @@ impl LayerState {
         self.shards[shard].is_paused.store(is_paused, Ordering::Relaxed);
     }
 
+    pub(super) fn unconfirmed(&self, shard: usize) -> Arc<Unconfirmed> {
+        Arc::clone(&self.shards[shard].unconfirmed)
+    }
+
     // The hand-off.
 
     pub(super) fn is_successor(&self) -> bool {
@@ -207,7 +215,7 @@ impl LayerState {
         }
         // The links of a layer that is late are closed, because their peers could not learn of a loss otherwise.
         for &shard in &drain.hosts {
-            self.restrict_hand_off(shard, Vec::new(), 0);
+            *lock(&self.shards[shard].exportable) = Some(Vec::new());
         }
         self.set_step(&mut drain, Some(HandOffStep::Export));
         true
@@ -223,6 +231,7 @@ impl LayerState {
 
     fn set_step(&self, drain: &mut Drain, step: Option<HandOffStep>) {
         drain.step = step;
+        drain.stages.clear();
         drain.unfinished = if step.is_some() { drain.hosts.clone() } else { BTreeSet::new() };
         self.is_handing_off.store(step.is_some(), Ordering::Release);
     }
@@ -235,6 +244,16 @@ impl LayerState {
         }
     }
 
+    /// Records that the layer of `shard` is ready for a stage of its pause. Returns whether that is new.
+    pub(super) fn reach_stage(&self, shard: usize, stage: u8) -> bool {
+        lock(&self.drain).stages.insert(shard, stage) != Some(stage)
+    }
+
+    pub(super) fn have_all_reached(&self, stage: u8) -> bool {
+        let drain = lock(&self.drain);
+        drain.unfinished.iter().all(|shard| drain.stages.get(shard).is_some_and(|&reached| reached >= stage))
+    }
+
     /// Returns whether every layer has finished the current step, or a shutdown was announced.
     pub(super) fn is_step_over(&self) -> bool {
         let drain = lock(&self.drain);
@@ -243,14 +262,26 @@ impl LayerState {
 
     pub(super) fn restrict_hand_off(&self, shard: usize, links: Vec<LinkId>, undelivered: u64) {
         *lock(&self.shards[shard].exportable) = Some(links);
-        self.undelivered.fetch_add(undelivered, Ordering::AcqRel);
+        lock(&self.drain).undelivered.insert(shard, undelivered);
+    }
+
+    pub(super) fn count_in_flight(&self, link: LinkId, items: u64) {
+        lock(&self.drain).in_flight.insert(link, items);
     }
 
     pub(super) fn may_export(&self, shard: usize, link: LinkId) -> bool {
         lock(&self.shards[shard].exportable).as_ref().is_none_or(|links| links.contains(&link))
     }
 
-    pub(super) fn undelivered(&self) -> u64 {
-        self.undelivered.load(Ordering::Acquire)
+    /// Returns the number of accepted items that a hand-off of only the `transferred` links may have lost.
+    pub(super) fn undelivered(&self, transferred: &[LinkId]) -> u64 {
+        let drain = lock(&self.drain);
+        // A layer that has reported nothing is stuck, and loses its links.
+        let of_shard = |(index, shard): (usize, &ShardState)| {
+            drain.undelivered.get(&index).copied().unwrap_or_else(|| shard.unconfirmed.get())
+        };
+        let of_shards: u64 = self.shards.iter().enumerate().map(of_shard).sum();
+        let closed = drain.in_flight.iter().filter(|(link, _)| !transferred.contains(link));
+        of_shards + closed.map(|(_, items)| items).sum::<u64>()
     }
 }

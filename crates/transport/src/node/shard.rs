@@ -907,8 +907,8 @@ impl<D: Driver> Shard<D> {
     }
 
     fn move_link(&mut self, shared: &SharedLink<D::Socket>, to: usize) {
-        if self.shared.layer.is_handing_off() {
-            return; // The peer would take the other shard's session for a successor, and report no loss.
+        if self.shared.pins_links_of(shared.peer().replica) {
+            return;
         }
         let (id, peer) = (shared.id(), shared.peer().replica);
         let Some(link) = self.links.get_mut(id) else { return }; // Its connection ended first.

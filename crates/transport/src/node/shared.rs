@@ -143,6 +143,17 @@ impl<S: Socket> Shared<S> {
         self.permissions.forbids(replica, command) && !self.layer.checks(command)
     }
 
+    /// Returns whether the links of `peer` must stay on their shards, because message layers are draining them. A layer
+    /// discards what it has not sent when its link leaves.
+    pub(super) fn pins_links_of(&self, peer: ReplicaId) -> bool {
+        if self.layer.removal_grace().is_none() {
+            return false; // The node has no message layer.
+        }
+        let mesh = &self.settings.accepted().mesh;
+        let is_member = mesh.roster().any(|(id, _)| id == peer) || mesh.learned.contains(&peer);
+        !is_member || self.layer.is_handing_off() || self.layer.shutdown_deadline().is_some()
+    }
+
     /// Closes the port and marks the node as stopped.
     pub(super) fn set_stopped(&self) {
         self.listener.close();

@@ -33,11 +33,17 @@ impl<S: Socket> Handle<S> {
     /// Returns `None` if the node is already stopping.
     #[doc(hidden)]
     pub fn simulate_hand_off(&self) -> Option<SimulatedExport<S>> {
+        self.simulate_hand_off_with_grace(DRAIN_MAX)
+    }
+
+    /// Like [`Handle::simulate_hand_off`], and lets each `Messenger` drain for at most `grace`.
+    #[doc(hidden)]
+    pub fn simulate_hand_off_with_grace(&self, grace: Duration) -> Option<SimulatedExport<S>> {
         if self.is_stopped() || self.shared.lifecycle.is_stopping() {
             return None;
         }
         let settings = self.shared.settings.current();
-        let layers = LayerHandOff::begin(&self.shared, self.shared.now() + DRAIN_MAX)?;
+        let layers = LayerHandOff::begin(&self.shared, self.shared.now() + grace)?;
         let export =
             SimulatedExport { node: self.clone(), layers, stage: Mutex::new(Stage::Draining), settings };
         export.advance();

@@ -100,6 +100,7 @@ impl Remote {
         }
         let mut fields = [0; 128];
         (fields[0], fields[frames::FLAGS]) = (frames::STATUS, flags & 15 ^ 4);
+        fields[frames::FLAGS] |= credit >> 6 << 4; // The flags *main lane* and *pausing*.
         let limit = if step.is_unusual() { limit.into() } else { pick(&PAYLOAD_LIMITS, limit) as u32 };
         put(&mut fields, frames::PAYLOAD_LIMIT, &limit.to_le_bytes());
         fields[frames::PING] = credit >> 2;

@@ -20,7 +20,7 @@ pub(super) mod plan;
 mod process;
 mod rate;
 mod script;
-mod shell;
+pub(super) mod shell;
 mod surroundings;
 mod task;
 mod testbed;

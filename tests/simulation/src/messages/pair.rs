@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, ReplicaId};
-use replink_requests::internals::{Layer, Options, PeerLink};
+use replink_requests::internals::{COMMAND, Layer, Options, PeerLink};
 use replink_transport::SendCause;
 use replink_transport::internals::{Host, HostSettings, LinkQueue, Waiting};
-use replink_transport::mesh::{DownReason, LinkId, Role};
+use replink_transport::mesh::{DownReason, LinkId, Loss, Role};
 
 /// The time that a byte takes at 1 Gbit/s.
 const BYTE_TIME: Duration = Duration::from_nanos(8);
@@ -24,6 +24,7 @@ pub struct Pair {
     path: Shared,
     /// The current link of each lane.
     lanes: Vec<LinkId>,
+    hides_pausing_flag: bool,
 }
 
 #[derive(Debug)]
@@ -91,7 +92,12 @@ impl Pair {
             Path { now, delay, links: Vec::new(), ends, bulk_rate: None, settings_version: 0, random: 0 };
         let path = Shared(Arc::new(Mutex::new(path)));
         let layers = [0, 1].map(|replica| path.start_layer(replica, 0, options));
-        let mut pair = Self { layers, lanes: (0..lanes).map(|lane| path.add_link(lane)).collect(), path };
+        let mut pair = Self {
+            layers,
+            lanes: (0..lanes).map(|lane| path.add_link(lane)).collect(),
+            path,
+            hides_pausing_flag: false,
+        };
         pair.bring_up(0);
         pair.bring_up(1);
         pair
@@ -142,6 +148,23 @@ impl Pair {
             layer.handle_up(PeerLink { peer, lane, link: new }, now);
             layer.handle_renewed(PeerLink { peer, lane, link: old }, new, now);
         }
+    }
+
+    /// Resets the link of `lane`, which loses the frames in flight, and brings another up.
+    pub fn reconnect(&mut self, lane: u16) {
+        let link = self.path.add_link(lane);
+        let now = self.now();
+        for replica in [0, 1] {
+            self.end_link(replica, lane, DownReason::Lost(Loss::Reset));
+            self.path.lock().ends[usize::from(replica)].arriving.retain(|&(_, on, ..)| on != lane);
+            self.layer(replica).handle_up(PeerLink { peer: ReplicaId(1 - replica), lane, link }, now);
+        }
+        self.lanes[usize::from(lane)] = link;
+    }
+
+    /// Clears the flag *pausing* in every status from now on, as if its recipient did not know that flag.
+    pub fn hide_pausing_flag(&mut self) {
+        self.hides_pausing_flag = true;
     }
 
     /// Tells a replica that its link on `lane` has ended.
@@ -197,11 +220,15 @@ impl Pair {
         if end.stalled_until > now {
             return Some(end.stalled_until);
         }
-        let has_arrived = end.arriving.front().is_some_and(|&(arrival, ..)| arrival <= now);
+        let is_reading = !self.layers[usize::from(replica)].phase().is_paused();
+        let has_arrived = is_reading && end.arriving.front().is_some_and(|&(arrival, ..)| arrival <= now);
         let frame = has_arrived.then(|| end.arriving.pop_front()).flatten();
         drop(path);
         let layer = &mut self.layers[usize::from(replica)];
-        if let Some((_, lane, header, body)) = frame {
+        if let Some((_, lane, mut header, body)) = frame {
+            if self.hides_pausing_flag && header.command == COMMAND {
+                header.reserved_command[3] &= !32; // Only a status uses this byte.
+            }
             layer.handle_frame(
                 PeerLink { peer: ReplicaId(1 - replica), lane, link: self.lanes[usize::from(lane)] },
                 &header,
@@ -220,7 +247,8 @@ impl Pair {
     fn due(&self, replica: u8) -> Option<Instant> {
         let path = self.path.lock();
         let end = &path.ends[usize::from(replica)];
-        let arrival = end.arriving.front().map(|&(arrival, ..)| arrival);
+        let is_reading = !self.layers[usize::from(replica)].phase().is_paused();
+        let arrival = end.arriving.front().filter(|_| is_reading).map(|&(arrival, ..)| arrival);
         let due = arrival.into_iter().chain(self.layers[usize::from(replica)].timeout()).min()?;
         Some(due.max(end.stalled_until).max(path.now))
     }

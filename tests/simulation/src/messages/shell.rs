@@ -17,15 +17,15 @@ use crate::defects::Defect;
 const TICK: u64 = 2 * MILLISECOND;
 
 #[derive(Debug)]
-pub(super) struct Shell {
-    pub(super) id: ProcessId,
-    pub(super) host: HostId,
-    pub(super) layer: Layer,
-    pub(super) handle: Handle<SimSocket>,
-    pub(super) thread: ShardThread,
-    pub(super) defect: Option<Defect>,
+pub(crate) struct Shell {
+    pub(crate) id: ProcessId,
+    pub(crate) host: HostId,
+    pub(crate) layer: Layer,
+    pub(crate) handle: Handle<SimSocket>,
+    pub(crate) thread: ShardThread,
+    pub(crate) defect: Option<Defect>,
     /// Whether a link came up when the node was already closing.
-    pub(super) has_late_link: bool,
+    pub(crate) has_late_link: bool,
     network: Network,
     /// The node's clock at virtual time 0.
     epoch: Instant,
@@ -34,7 +34,7 @@ pub(super) struct Shell {
 
 impl Shell {
     /// Starts a node that has no predecessor.
-    pub(super) fn start(
+    pub(crate) fn start(
         network: &Network,
         id: ProcessId,
         host: HostId,
@@ -48,7 +48,7 @@ impl Shell {
     }
 
     /// Creates the layer for the only shard in `threads`.
-    pub(super) fn new(site: Site<'_>, mut threads: Vec<ShardThread>, options: Options) -> Self {
+    pub(crate) fn new(site: Site<'_>, mut threads: Vec<ShardThread>, options: Options) -> Self {
         let mut thread = threads.remove(0);
         let handle = thread.shard.handle();
         let node = handle.attach_layer(COMMAND, options.removal_grace);
@@ -69,18 +69,18 @@ impl Shell {
     }
 
     /// Returns the node's clock at the virtual time `nanos`.
-    pub(super) fn instant(&self, nanos: u64) -> Instant {
+    pub(crate) fn instant(&self, nanos: u64) -> Instant {
         self.epoch + Duration::from_nanos(nanos)
     }
 
     /// Returns when [`Shell::poll`] must be called next.
-    pub(super) fn due(&self) -> u64 {
+    pub(crate) fn due(&self) -> u64 {
         let thread = &self.thread;
         if self.takes_events() { thread.poll_at() } else { thread.waits_until.max(thread.busy_until) }
     }
 
     /// Runs one round of the shell's loop.
-    pub(super) fn poll(&mut self, now: u64) {
+    pub(crate) fn poll(&mut self, now: u64) {
         self.last_poll = now;
         self.flush(now);
         if self.layer.phase().is_paused() {
@@ -113,7 +113,7 @@ impl Shell {
     }
 
     /// Does what must follow each call of the application.
-    pub(super) fn after_call(&mut self, now: u64) {
+    pub(crate) fn after_call(&mut self, now: u64) {
         if self.layer.needs_immediate_flush() {
             self.layer.flush_immediate(self.instant(now));
             self.layer.take_unwritten().for_each(|link| link.write());
@@ -122,7 +122,7 @@ impl Shell {
     }
 
     /// Sets the time of the next poll. This must follow a poll, and any use of the layer or the handle.
-    pub(super) fn schedule(&mut self, now: u64) {
+    pub(crate) fn schedule(&mut self, now: u64) {
         let shard = if self.takes_events() {
             self.thread.shard.timeout().map(|timeout| now + nanos(timeout))
         } else {
@@ -139,14 +139,14 @@ impl Shell {
     }
 
     /// Returns the peer, the lane and this node's end of each link.
-    pub(super) fn links(&self) -> Vec<(HostId, u16, EndId)> {
+    pub(crate) fn links(&self) -> Vec<(HostId, u16, EndId)> {
         let (links, state) = (self.handle.stats().links, self.network.lock());
         let ends =
             links.iter().filter_map(|link| Some((link.peer, state.end_of(self.id, Token(link.link.0))?)));
         ends.map(|(peer, end)| (HostId(peer.replica.0), peer.lane, end)).collect()
     }
 
-    pub(super) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.thread.shard.check_invariants();
         self.layer.check_invariants();
     }

@@ -244,6 +244,7 @@ impl Cluster {
         let links: Vec<_> = handle.stats().links.iter().map(|link| link.link).collect();
         if !links.is_empty() {
             record(&self.network, "link is asked to move");
+            self.ledger.has_moves = true;
             handle.move_link(self.random.pick(&links), shard);
         }
     }

@@ -62,9 +62,13 @@ pub(super) struct Ledger {
     lanes: u16,
     /// While set, no fault is active and every link is on the shard that its lane gives.
     pub(super) is_calm: bool,
+    /// Whether a link has been asked to move, so that the items of one sender may reach several shards.
+    pub(super) has_moves: bool,
     items: Vec<Item>,
     /// The number of `PeerDown`s that each messenger has taken for each peer.
     downs: BTreeMap<(Endpoint, HostId), u32>,
+    /// Each messenger and peer for which the last report was `PeerUp`.
+    up: BTreeSet<(Endpoint, HostId)>,
     /// The processes that have ended, and therefore cannot learn of a loss.
     pub(super) ended: BTreeSet<ProcessId>,
 }
@@ -76,8 +80,10 @@ impl Ledger {
             defect,
             lanes,
             is_calm: false,
+            has_moves: false,
             items: Vec::new(),
             downs: BTreeMap::new(),
+            up: BTreeSet::new(),
             ended: BTreeSet::new(),
         }
     }
@@ -160,6 +166,9 @@ impl Ledger {
         }
         let delivery = (at, self.downs(at, from));
         if stream.class != Class::Bulk {
+            if !self.up.contains(&(at, from)) {
+                return Err(broken!(Silent, "{at:?} got this while its sender was down: {item:?}"));
+            }
             self.check_order(item, delivery)?;
         }
         self.items[id.0 as usize].delivery = Some(delivery);
@@ -168,7 +177,12 @@ impl Ledger {
 
     /// Checks that `item` has not been overtaken at its receiver, and that any gap before it was reported there.
     fn check_order(&self, item: &Item, (at, downs): (Endpoint, u32)) -> Result<(), Broken> {
-        let stream = self.items.iter().filter(|other| other.stream == item.stream);
+        // Without moves, a sender reaches the same shard after a reconnect, so that shard must report the gap too.
+        let spans_reconnects = !self.has_moves && self.lanes > 1;
+        let stream = self.items.iter().filter(|other| {
+            other.stream == item.stream
+                || spans_reconnects && Stream { downs: item.stream.downs, ..other.stream } == item.stream
+        });
         let is_here = |other: &&Item| other.delivery.is_some_and(|(receiver, _)| receiver == at);
         let Some(previous) = stream.clone().rfind(is_here) else { return Ok(()) };
         if previous.id > item.id {
@@ -187,7 +201,13 @@ impl Ledger {
         self.items[id.0 as usize].is_answered = true;
     }
 
+    pub(super) fn report_up(&mut self, at: Endpoint, peer: HostId) {
+        self.note(at, format_args!("PeerUp({})", peer.0));
+        self.up.insert((at, peer));
+    }
+
     pub(super) fn report_down(&mut self, at: Endpoint, peer: HostId) {
+        self.up.remove(&(at, peer));
         self.note(at, format_args!("PeerDown({})", peer.0));
         *self.downs.entry((at, peer)).or_default() += 1;
     }

@@ -110,6 +110,7 @@ impl Script {
         let host = self.draw_host();
         (0..4).try_for_each(|_| self.cluster.send_burst(host))?;
         self.cluster.shut_down(host, AMPLE_GRACE);
+        self.cluster.move_link(host);
         self.wait_for(|cluster| {
             cluster.check_idle()?;
             cluster.ledger.check_drained(first)

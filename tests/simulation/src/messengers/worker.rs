@@ -178,7 +178,7 @@ impl Worker {
                 }
                 Received::Reply(id, result) => self.end_call(id, result, around)?,
                 Received::PeerUp(peer) => {
-                    ledger.note(at, format_args!("PeerUp({peer})"));
+                    ledger.report_up(at, HostId(peer.0));
                     self.peers.insert(peer);
                 }
                 Received::PeerDown(peer) => {
@@ -188,6 +188,7 @@ impl Worker {
                         ledger.check_disruption(format_args!("{at:?} got PeerDown({peer})"))?;
                     }
                 }
+                Received::Drained(_) if self.is_leaving => {} // A hand-off lowers the capacity of the queues.
                 other => return Err(format!("no queue was full, but {at:?} got {other:?}")),
             }
         }

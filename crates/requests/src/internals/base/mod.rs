@@ -3,6 +3,7 @@
 mod deferred;
 mod loss;
 mod options;
+mod pause;
 mod phase;
 mod shrink;
 mod throttle;
@@ -14,6 +15,8 @@ pub(crate) use deferred::Warning;
 pub(crate) use loss::Loss;
 pub use options::Options;
 pub(crate) use options::{BASIC_STREAMS_MAX, PENDING_REQUESTS_MAX, URGENT_PAYLOAD_MAX, URGENT_WINDOW};
+pub(crate) use pause::Pause;
+pub use pause::Stage;
 pub use phase::Phase;
 pub(crate) use shrink::{shrink_deque, shrink_table};
 pub use throttle::Throttle;

@@ -7,7 +7,7 @@
 //!    │ │ └───resume─────┴─────────────────────┘                          │             no link  │
 //!    │ └───────────────────────────end_hand_off──────────────────────────┘             is left  │
 //!    │ shutdown, also from Pausing and Paused                                                   │
-//!    ▼          idle                 drained                   the node has stopped             │
+//!    ▼   earlier work done           drained                   the node has stopped             │
 //!   Draining ────────► Confirming ────────────► Closing ───────────────────────► Stopped        │
 //!      └──────────────────out of time─────────────▲ ▲───────────────────────────────────────────┘
 //! ```
@@ -15,7 +15,7 @@
 //! | Phase | Accepts | Renewal or lost link | Reload | Shutdown |
 //! |---|---|---|---|---|
 //! | `Running` | everything | handled | applies | drains |
-//! | `Pausing` | everything | handled; the pause waits for a renewal | applies | drains |
+//! | `Pausing` | everything, but less in its last [`Stage`]s | handled; the pause waits for a renewal | applies | drains |
 //! | `Paused` | everything | waits; a lost link shows after the pause | the roster applies, the rest waits | drains |
 //! | `HandingOff` | replies | the same | the same | is remembered, and starts if the hand-off fails |
 //! | `Exporting` | nothing | the lane is closed, so both ends report it | refused | has no effect |
@@ -25,13 +25,15 @@
 
 use std::time::Instant;
 
-/// The stage of a message layer's life. Each `Instant` is the end of the grace period.
+use super::Stage;
+
+/// The part of its life that a message layer is in. Each `Instant` is the end of the grace period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
     /// The normal state.
     Running,
-    /// The layer finishes the work in flight, and has announced a hand-off to its peers.
-    Pausing(Instant),
+    /// The layer finishes the work in flight, and prepares its peers for a hand-off.
+    Pausing(Stage),
     /// The caller reads nothing, so incoming frames stay in the sockets for the successor. It keeps writing.
     Paused,
     /// The node waits for its successor.
@@ -41,9 +43,9 @@ pub enum Phase {
     },
     /// The caller polls the shard so that it can export its links, but takes no event.
     Exporting,
-    /// A shutdown finishes the work in flight.
+    /// A shutdown finishes the work that began before it.
     Draining(Instant),
-    /// A shutdown waits for the peers to confirm that they have received everything.
+    /// A shutdown finishes the remaining work, and waits for the peers to confirm that they have received everything.
     Confirming(Instant),
     /// The node is closing its links.
     Closing,
@@ -54,7 +56,7 @@ pub enum Phase {
 impl Phase {
     /// Returns whether the caller must leave the shard's input alone, and only write.
     pub fn is_paused(self) -> bool {
-        matches!(self, Self::Paused | Self::HandingOff { .. })
+        matches!(self, Self::Pausing(Stage::Answer) | Self::Paused | Self::HandingOff { .. })
     }
 
     /// Returns whether a shutdown has been requested and still has a deadline.
@@ -79,22 +81,33 @@ impl Phase {
         matches!(self, Self::Draining(_) | Self::Confirming(_) | Self::Closing)
     }
 
+    /// Returns whether statuses have the flag *pausing* (M-57).
+    #[inline]
+    pub(crate) fn asks_peers_to_hold(self) -> bool {
+        matches!(self, Self::Pausing(Stage::Quiet | Stage::Announce))
+    }
+
     /// Returns whether statuses have the flag *handing off* (M-8).
     pub(crate) fn is_handing_off(self) -> bool {
-        matches!(self, Self::Pausing(_) | Self::Paused | Self::HandingOff { .. } | Self::Exporting)
+        matches!(
+            self,
+            Self::Pausing(Stage::Announce | Stage::Answer)
+                | Self::Paused
+                | Self::HandingOff { .. }
+                | Self::Exporting
+        )
     }
 
     /// Returns whether `Drained` events reach the layer, and will continue to. Otherwise it passes all that it can
     /// to the links.
     pub(crate) fn keeps_link_queues_short(self) -> bool {
-        matches!(self, Self::Running | Self::Pausing(_) | Self::Draining(_) | Self::Confirming(_))
-    }
-
-    pub(crate) fn deadline(self) -> Option<Instant> {
-        match self {
-            Self::Pausing(deadline) | Self::Draining(deadline) | Self::Confirming(deadline) => Some(deadline),
-            _ => None,
-        }
+        matches!(
+            self,
+            Self::Running
+                | Self::Pausing(Stage::Backlog | Stage::Quiet | Stage::Announce)
+                | Self::Draining(_)
+                | Self::Confirming(_)
+        )
     }
 
     /// Returns the phase after a request to shut down by `deadline`.

@@ -11,7 +11,7 @@ use crate::internals::base::{PENDING_REQUESTS_MAX, Token, URGENT_PAYLOAD_MAX, sh
 use crate::internals::context::Context;
 use crate::internals::lanes::{Destination, Lanes, Waiter};
 use crate::internals::send::QueueId;
-use crate::internals::wire::{CHUNK_SIZE, Class, Item, Mode, Tag};
+use crate::internals::wire::{CHUNK_SIZE, Class, Item, Mode, PACKED_PAYLOAD_MAX, Tag};
 use crate::{ErrorKind, PeerError};
 
 /// The most streams that one peer's requests may have. A caller has fewer requests in flight, but may have
@@ -92,8 +92,17 @@ impl OpenRequests {
         is_known.then(|| Duration::from_millis(request.value.into()).saturating_sub(waited))
     }
 
-    pub(crate) fn class(&self, token: Token) -> Option<Class> {
-        Some(self.0.get(&token)?.class)
+    /// Returns the class of a request, and the queue for a reply of `len` bytes.
+    pub(crate) fn route(&self, token: Token, len: usize) -> Option<(Class, Destination)> {
+        let request = self.0.get(&token)?;
+        Some((
+            request.class,
+            Destination { lane: request.wire_id.lane, queue: reply_queue(request.class, len) },
+        ))
+    }
+
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = Token> {
+        self.0.keys().copied()
     }
 
     /// Queues the reply. Returns whether it goes ahead of bulk.
@@ -108,12 +117,8 @@ impl OpenRequests {
     ) -> Poll<Result<bool, ErrorKind>> {
         let OpenRequest { wire_id: WireId { lane, key }, class, .. } =
             *self.0.get(&token).ok_or(ErrorKind::PeerDown)?;
-        let queue = match payload.len() {
-            ..=URGENT_PAYLOAD_MAX if class == Class::Urgent => QueueId::Control,
-            ..=CHUNK_SIZE => QueueId::Replies,
-            _ => QueueId::Parts,
-        };
         let len = payload.len();
+        let queue = reply_queue(class, len);
         let item = || Item { tag: Tag::Reply, key, value: 0, payload: std::mem::take(payload) };
         ready!(lanes.offer(Destination { lane, queue }, len, item, waiter, cx))?;
         self.remove(token);
@@ -211,6 +216,19 @@ impl OpenRequests {
 
     pub(crate) fn len(&self) -> usize {
         self.0.len()
+    }
+}
+
+/// Returns the queue for a reply of `len` bytes to a request of `class`.
+#[inline]
+fn reply_queue(class: Class, len: usize) -> QueueId {
+    match (class, len) {
+        (Class::Urgent, ..=URGENT_PAYLOAD_MAX) => QueueId::Control,
+        // The blocks of a bulk transfer must not fill the queue in which the other classes' replies wait.
+        (Class::Bulk, ..=PACKED_PAYLOAD_MAX) | (Class::Urgent | Class::Ordered, ..=CHUNK_SIZE) => {
+            QueueId::Replies
+        }
+        _ => QueueId::Parts,
     }
 }
 

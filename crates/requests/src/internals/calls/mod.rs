@@ -5,6 +5,7 @@ mod incoming;
 mod outgoing;
 mod streams;
 
+use std::ops::RangeBounds;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use bytes::Bytes;
 
 use super::base::{Token, Usage};
 use super::context::Context;
-use super::lanes::{Lanes, Waiter};
+use super::lanes::{Destination, Lanes, Waiter};
 use super::wire::{Class, Item, Kind, Mode};
 use crate::{ErrorKind, PeerError};
 use incoming::OpenRequests;
@@ -136,9 +137,9 @@ impl Exchanges {
         Reason::Unavailable.send(WireId { lane, key: request.key }, lanes, cx);
     }
 
-    /// Returns the class of a request, unless it has ended.
-    pub(crate) fn request_class(&self, request: Token) -> Option<Class> {
-        self.requests.class(request)
+    /// Returns the class of a request and the queue for a reply of `len` bytes, unless the request has ended.
+    pub(crate) fn reply_route(&self, request: Token, len: usize) -> Option<(Class, Destination)> {
+        self.requests.route(request, len)
     }
 
     /// Queues a reply. Returns whether it goes ahead of bulk.
@@ -267,7 +268,25 @@ impl Exchanges {
 
     /// Returns whether no request is in flight in either direction.
     pub(crate) fn is_idle(&self) -> bool {
-        self.calls.is_idle() && self.requests.len() == 0 && !self.streams.is_replying()
+        self.calls.is_idle() && !self.is_serving(&(..))
+    }
+
+    /// Returns whether a request of the peer with one of these `tokens` lacks its reply, or a part of it.
+    pub(crate) fn is_serving(&self, tokens: &impl RangeBounds<Token>) -> bool {
+        self.requests.tokens().chain(self.streams.replies()).any(|token| tokens.contains(&token))
+    }
+
+    /// Returns whether a call with a lower token than `end` is in flight.
+    pub(crate) fn has_call_before(&self, end: Token) -> bool {
+        self.calls.open_before(end).next().is_some()
+    }
+
+    pub(crate) fn has_streaming_call_before(&self, end: Token) -> bool {
+        self.calls.open_before(end).any(|(_, mode)| mode != Mode::Single)
+    }
+
+    pub(crate) fn has_accepted_call_before(&self, end: Token) -> bool {
+        self.calls.open_before(end).any(|(token, _)| self.calls.is_accepted(token))
     }
 
     pub(crate) fn add_usage(&self, usage: &mut Usage) {

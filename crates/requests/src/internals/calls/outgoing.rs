@@ -529,6 +529,15 @@ impl Calls {
         self.active_streams > 0
     }
 
+    /// Returns the calls with lower tokens than `end` that have not ended.
+    pub(crate) fn open_before(&self, end: Token) -> impl Iterator<Item = (Token, Mode)> {
+        let open = self
+            .table
+            .iter()
+            .filter(move |&(&token, call)| token < end && !matches!(call.stage, Stage::Ended(_)));
+        open.map(|(&token, call)| (token, call.mode))
+    }
+
     /// Returns whether no call awaits its end.
     pub(crate) fn is_idle(&self) -> bool {
         self.active == 0 && self.without_slot.iter().all(BTreeMap::is_empty)

@@ -387,9 +387,11 @@ impl Streams {
         })
     }
 
-    /// Returns whether a reply is still being written.
-    pub(crate) fn is_replying(&self) -> bool {
-        self.writers.values().any(|writer| writer.end.is_none() && writer.content != Content::Body)
+    /// Returns the streamed replies that this replica has not finished.
+    pub(crate) fn replies(&self) -> impl Iterator<Item = Token> {
+        let open =
+            self.writers.iter().filter(|(_, writer)| writer.end.is_none() && writer.content != Content::Body);
+        open.map(|(&token, _)| token)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -1,14 +1,29 @@
-//! [`Lane`]: one of the parallel connections to a peer, across the links and sessions that follow each other on it.
+//! [`Lane`]: one of the parallel connections to a peer, and what outlives its reconnects.
+//!
+//! A *link* is one authenticated TCP connection. A [`Session`] is the message layer's state on it: the send queues, and the
+//! counts that reveal a lost item. The two ends exchange those counts, and grant each other credit, in *status* frames.
+//!
+//! A *renewal* replaces a link gracefully, for example to rotate a key, and the session continues on the new link. If a link
+//! ends in any other way, so does its session:
+//!
+//! ```text
+//!   links      ├──── 1 ────┤                   ├──── 3 ────
+//!                       ├──── 2 ────╳ fails
+//!   sessions   ├───────── a ────────┤          ├──── b ────
+//! ```
+//!
+//! Two things pass from session a to session b: the lane's [`ReceiveCredit`] and its [`Memory`].
 
 use std::time::Instant;
 
 use replink_transport::mesh::LinkId;
 
+use super::memory::Memory;
 use crate::internals::base::{Loss, Usage};
 use crate::internals::context::Context;
 use crate::internals::recv::ReceiveCredit;
 use crate::internals::send::{Pacer, Transmitter};
-use crate::internals::session::{Continuity, History, Session};
+use crate::internals::session::{Continuity, Session};
 use crate::internals::wire::{Account, Class, Item, Piece, Status};
 
 #[derive(Debug)]
@@ -16,13 +31,11 @@ pub(crate) struct Lane {
     index: u16,
     /// `None` while the lane has no link.
     session: Option<Box<Session>>,
+    /// How much the peer may send. The items of an ended session occupy it until the application takes them.
     credit: ReceiveCredit,
-    /// Links that are up while the session's link is still closing, oldest first.
+    /// Links that are up while the session's link is still closing, oldest first. Link 2 above starts here.
     next_links: Vec<Transmitter>,
-    history: History,
-    /// Whether the next session must announce the end of the last one (M-37).
-    announces_loss: bool,
-    was_peers_main: bool,
+    memory: Memory,
 }
 
 impl Lane {
@@ -32,9 +45,7 @@ impl Lane {
             session: None,
             credit: ReceiveCredit::new(cx.options()),
             next_links: Vec::new(),
-            history: if cx.options().is_successor { History::Inherited } else { History::Unknown },
-            announces_loss: false,
-            was_peers_main: false,
+            memory: Memory::new(cx.options().is_successor),
         }
     }
 
@@ -53,6 +64,10 @@ impl Lane {
         self.session.as_deref_mut()
     }
 
+    pub(crate) fn memory_mut(&mut self) -> &mut Memory {
+        &mut self.memory
+    }
+
     // Links.
 
     /// Handles a new link. Returns whether a session has started on it.
@@ -61,7 +76,8 @@ impl Lane {
             self.next_links.push(Transmitter::new(link, cx));
             return false;
         }
-        let session = Session::new(link, self.index, self.history, self.announces_loss, cx, now);
+        let session =
+            Session::new(link, self.index, self.memory.prior, self.memory.must_announce_loss, cx, now);
         self.session = Some(Box::new(session));
         true
     }
@@ -76,29 +92,17 @@ impl Lane {
         true
     }
 
-    /// Forgets a link. Returns its session, if it has one.
+    /// Forgets a link that has ended. If the session was on it, returns the session, whose losses the caller must report.
     pub(crate) fn handle_down(&mut self, link: LinkId, cx: &mut Context) -> Option<Box<Session>> {
         if let Some(position) = self.next_links.iter().position(|next| next.link() == link) {
             self.next_links.remove(position).close(cx);
         }
         let session = self.session.take_if(|session| session.link() == link)?;
-        self.announces_loss = session.peer_may_expect_successor();
-        if let Some(status) = session.peer_status() {
-            self.was_peers_main = status.extension.is_some_and(|extension| extension.is_main_lane);
-            self.history = History::Statuses;
-        } else if self.history != History::Statuses || !session.support().awaits_status() {
-            // Only a session that ended while it still expected a status says nothing new about the peer.
-            self.history = History::Unknown;
-        }
+        self.memory.record(&session, self.index);
         Some(session)
     }
 
-    /// Returns whether the peer's ordered items used this lane, in the last ended session that had a status (M-38).
-    pub(crate) fn was_peers_main(&self) -> bool {
-        self.was_peers_main
-    }
-
-    /// Removes the oldest link that waits for the end of a session.
+    /// Removes the oldest link that waits for the end of a session. The caller passes it to [`Lane::handle_up`] again.
     pub(crate) fn take_next_link(&mut self, cx: &mut Context) -> Option<LinkId> {
         let link = self.next_links.first()?.link();
         self.next_links.remove(0).close(cx);
@@ -110,8 +114,9 @@ impl Lane {
             || self.next_links.iter().any(|next| next.link() == link)
     }
 
-    // Frames. Without a session, these do nothing.
+    // Frames. These methods lend the lane's credit to the session. Without a session, they do nothing.
 
+    /// See [`Session::flush`].
     #[inline]
     pub(crate) fn flush(
         &mut self,
@@ -165,7 +170,7 @@ impl Lane {
         self.credit.count_queued(class.into(), cost);
     }
 
-    /// Counts an item that the application has taken. Returns whether the sender is now due a status.
+    /// Counts an item that the application has taken. Returns whether that frees enough credit to tell the peer.
     #[inline]
     pub(crate) fn count_taken(&mut self, class: Class, cost: u64) -> bool {
         self.credit.count_taken(class.into(), cost)
@@ -184,7 +189,15 @@ impl Lane {
         self.session().is_some_and(|session| session.would_lose_in_hand_off(&self.credit))
     }
 
-    /// Returns whether the peer would learn of any loss on this lane if the link went to a successor now (M-30).
+    /// Returns whether the lane is in the middle of something that a hand-off would turn into a loss: a renewal, or an item
+    /// in pieces.
+    pub(crate) fn must_keep_reading(&self) -> bool {
+        !self.next_links.is_empty()
+            || self.session().is_some_and(|session| session.would_cut_item(&self.credit))
+    }
+
+    /// Returns whether the link may go to a successor. It may not during a renewal, or while a status is unsent, because
+    /// that status may be the peer's only way to learn of a loss (M-30).
     pub(crate) fn is_exportable(&self) -> bool {
         self.next_links.is_empty() && self.session().is_none_or(Session::is_announced)
     }
@@ -205,13 +218,14 @@ impl Lane {
         usage.inbox += self.credit.queued().0.iter().sum::<u64>();
         let Some(session) = self.session() else { return };
         usage.outbox += session.outbox().waiting(session.support()).bytes;
-        usage.reassembly += session.reassembling();
+        usage.reassembly += session.reassembly().reserved() as u64;
         if !session.support().has_credit() {
             return;
         }
         for account in Account::ALL {
             let is_granted_by_peer = account != Account::Urgent || session.peer_limits().is_extended;
             let cannot_send = is_granted_by_peer && !session.outbox().credit().is_open(account);
+            // A receiver announces new credit once a quarter of its window is free.
             let window = self.credit.window(account);
             let owes_credit = self.credit.outstanding(account) < window - window / 4;
             usage.lacks_credit |= cannot_send || owes_credit;

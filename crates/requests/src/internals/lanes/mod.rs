@@ -1,6 +1,7 @@
 //! [`Lanes`]: the lanes of one peer, and the way into their send queues.
 
 mod lane;
+mod memory;
 
 use std::task::Poll;
 use std::time::Instant;
@@ -12,7 +13,7 @@ use super::base::Token;
 use super::context::Context;
 use super::send::{Admission, Queue, QueueId};
 use super::session::Session;
-use super::wire::{Item, cost_of};
+use super::wire::{Class, Item, cost_of};
 use crate::ErrorKind;
 
 pub(crate) use lane::Lane;
@@ -155,6 +156,21 @@ impl Lanes {
         self.all.iter_mut().filter_map(Lane::session_mut)
     }
 
+    /// Returns whether `poll` holds for every session. It calls `poll` for all, so that their round trips overlap.
+    pub(crate) fn poll_sessions(&mut self, mut poll: impl FnMut(&mut Session) -> bool) -> bool {
+        let mut holds = true;
+        for session in self.sessions_mut() {
+            holds &= poll(session);
+        }
+        holds
+    }
+
+    /// Returns whether the peer has been reported as up.
+    #[inline]
+    pub(crate) fn has_main(&self) -> bool {
+        self.main.is_some()
+    }
+
     /// Returns the main lane, or its default while the peer is down.
     #[inline]
     pub(crate) fn main(&self, cx: &Context) -> u16 {
@@ -194,6 +210,11 @@ impl Lanes {
         let backlog =
             |session: &Session| queues.iter().map(|&id| session.outbox()[id].accepted().1).sum::<u64>();
         self.sessions().map(backlog).sum()
+    }
+
+    /// Returns the part of [`Lanes::reply_backlog`] that was charged to the requests of `class`.
+    pub(crate) fn poll_reply_backlog(&mut self, class: Class) -> u64 {
+        self.sessions_mut().map(|session| session.outbox_mut().poll_reply_backlog(class)).sum()
     }
 
     /// Returns the lane for a new message or request.

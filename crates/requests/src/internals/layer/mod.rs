@@ -16,13 +16,13 @@ use replink_transport::mesh::{DownReason, LinkId, Role};
 #[cfg(feature = "node")]
 use replink_transport::node::Event;
 
-use super::base::{Deferred, Options, Phase, Token, URGENT_PAYLOAD_MAX, Usage};
+use super::base::{Deferred, Options, Pause, Phase, Stage, Token, URGENT_PAYLOAD_MAX, Usage};
 use super::calls::{CallOptions, Reason};
 use super::context::Context;
 use super::lanes::{Destination, Waiter};
 use super::peer::Peer;
 use super::recv::{Content, Entry, Run};
-use super::send::{QUEUE_MAX, QueueId};
+use super::send::{QUEUE_MAX, QueueId, WAIT_THRESHOLD};
 use super::session::Session;
 #[cfg(feature = "node")]
 use super::wire::is_layer_command;
@@ -218,7 +218,7 @@ impl Layer {
             self.enter(next, now);
             self.peers.flush_dirty(&mut self.cx, now);
         }
-        if let Some(deadline) = self.cx.phase().deadline() {
+        if let Some(deadline) = self.cx.phase_deadline() {
             self.cx.wake_at(deadline);
         }
         self.cx.end_flush();
@@ -288,6 +288,12 @@ impl Layer {
     #[inline]
     pub fn take_changed(&mut self) -> bool {
         self.cx.take_changed()
+    }
+
+    /// Returns whether [`Layer::unconfirmed`] may have fallen since the last call.
+    #[inline]
+    pub fn take_receipts(&mut self) -> bool {
+        self.cx.take_receipts()
     }
 
     // Operations: sending.
@@ -504,6 +510,7 @@ impl Layer {
 
     /// Discards all messages and refuses all requests from now on, because the application takes no more.
     pub fn close_inbox(&mut self) {
+        self.peers.iter_mut().for_each(|peer| peer.release_parked(&mut self.cx));
         self.cx.inbox_mut().close();
         while let Some(delivery) = self.take_delivery() {
             if let Delivery::Request(request, ..) = delivery {
@@ -528,16 +535,14 @@ impl Layer {
 
     /// Queues the reply to a request, even if the queue is full. If this fails, the request is refused.
     ///
-    /// To bound the queue, a reply that fills it holds back the peer's further requests of the same class, until
-    /// [`Layer::release_requests`].
+    /// To bound the queue, a class whose replies fill it has the peer's further requests held back, until
+    /// [`Layer::release_requests`] (M-59).
     #[inline]
     pub fn send_reply(&mut self, request: Token, mut payload: Bytes) -> Result<(), PeerError> {
         let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
-        if lanes.reply_backlog() + cost_of(payload.len()) >= QUEUE_MAX
-            && let Some(class) = exchanges.request_class(request)
-        {
-            self.cx.inbox_mut().hold_requests(request.peer(), class);
-        }
+        let cost = cost_of(payload.len());
+        let joins_backlog = lanes.reply_backlog() + cost >= WAIT_THRESHOLD;
+        let route = if joins_backlog { exchanges.reply_route(request, payload.len()) } else { None };
         let sent = self.poll_send_reply(request, &mut payload, Some(&mut Waiter::ignoring_capacity()));
         let Poll::Ready(result) = sent else {
             unreachable!("a sender that ignores the capacity does not wait")
@@ -545,15 +550,28 @@ impl Layer {
         if result.is_err() {
             self.cx.discard(payload);
             self.refuse(request, Reason::Dropped);
+        } else if let Some((class, to)) = route {
+            self.charge_reply(request.peer(), class, to, cost);
         }
         result
     }
 
-    /// Stops holding back the requests of peers whose replies fill less than half a queue. Returns whether there was one.
+    /// Counts the reply that has just joined a long queue against the class of its request.
+    fn charge_reply(&mut self, id: ReplicaId, class: Class, to: Destination, cost: u64) {
+        let lanes = self.peers.get_or_insert(id).lanes_mut();
+        if let Some(session) = lanes.session_mut(to.lane) {
+            session.outbox_mut().charge_reply(to.queue, class, cost);
+        }
+        if lanes.poll_reply_backlog(class) >= QUEUE_MAX {
+            self.cx.inbox_mut().hold_requests(id, class);
+        }
+    }
+
+    /// Stops holding back the requests of each class whose replies fill less than half a queue. Returns whether there was one.
     #[inline]
     pub fn release_requests(&mut self) -> bool {
         let has_capacity =
-            |id| self.peers.get(id).is_none_or(|peer| peer.lanes().reply_backlog() < QUEUE_MAX / 2);
+            |id, class| self.peers.get_or_insert(id).lanes_mut().poll_reply_backlog(class) < QUEUE_MAX / 2;
         self.cx.inbox_mut().release_requests(has_capacity)
     }
 
@@ -640,9 +658,25 @@ impl Layer {
 
     /// Starts a pause, unless the layer is pausing or stopping already.
     pub fn pause(&mut self, deadline: Instant, now: Instant) {
-        if self.cx.phase() == Phase::Running {
-            self.enter(Phase::Pausing(deadline), now);
+        self.begin_pause(deadline, false, now);
+    }
+
+    /// Like [`Layer::pause`], for a shell that calls [`Layer::begin_hand_off`] as soon as it can. The layer then refuses
+    /// the last requests, whose replies it would not read.
+    pub fn pause_for_hand_off(&mut self, deadline: Instant, now: Instant) {
+        self.begin_pause(deadline, true, now);
+    }
+
+    fn begin_pause(&mut self, deadline: Instant, precedes_hand_off: bool, now: Instant) {
+        if self.cx.phase() != Phase::Running {
+            return;
         }
+        let waits = now < deadline;
+        self.cx.set_pause(Pause::new(deadline, self.cx.next_token(), precedes_hand_off, now));
+        for session in self.peers.iter_mut().flat_map(|peer| peer.lanes_mut().sessions_mut()) {
+            session.begin_pause(waits);
+        }
+        self.enter(Phase::Pausing(if waits { Stage::Backlog } else { Stage::Answer }), now);
     }
 
     /// Ends a pause.
@@ -681,7 +715,7 @@ impl Layer {
 
     // Inspection.
 
-    /// Returns the stage of the layer's life.
+    /// Returns the current phase.
     #[inline]
     pub fn phase(&self) -> Phase {
         self.cx.phase()
@@ -750,6 +784,14 @@ impl Layer {
         peers.filter(|&(_, items)| items > 0)
     }
 
+    /// Returns the number of items that would count as undelivered if the layer never ran again.
+    pub fn unconfirmed(&self) -> u64 {
+        let count = |peer: &Peer| {
+            peer.undelivered(&self.cx).max(peer.lanes().sessions().map(Session::unconfirmed).sum())
+        };
+        self.peers.iter().map(count).sum()
+    }
+
     /// Returns what the layer holds for a peer.
     pub fn usage(&self, id: ReplicaId) -> Usage {
         self.peers.get(id).map(Peer::usage).unwrap_or_default()
@@ -769,7 +811,7 @@ impl Layer {
         if !self.cx.may_send(kind) {
             return Err(error(ErrorKind::NotPermitted));
         }
-        if !self.cx.phase().accepts_items() {
+        if !matches!(self.cx.phase(), Phase::Running) && !self.accepts_while_draining(kind) {
             return Err(error(ErrorKind::Stopped));
         }
         let peer = self.peers.get(id).ok_or_else(|| error(ErrorKind::UnknownPeer))?;
@@ -778,6 +820,14 @@ impl Layer {
             return Err(error(ErrorKind::TooLarge));
         }
         Ok(())
+    }
+
+    #[cold]
+    fn accepts_while_draining(&self, kind: Kind) -> bool {
+        let phase = self.cx.phase();
+        let would_miss_reply =
+            kind == Kind::Request && phase.is_handing_off() && self.cx.pause().precedes_hand_off;
+        phase.accepts_items() && !would_miss_reply
     }
 
     #[inline]

@@ -2,9 +2,13 @@
 //!
 //! All peers drain during a pause or a shutdown. A single peer drains when it is removed from the roster.
 
-use crate::internals::base::Phase;
+use std::time::Instant;
+
+use super::round::Round;
+use crate::internals::base::{Phase, Stage};
+use crate::internals::calls::Exchanges;
 use crate::internals::context::Context;
-use crate::internals::lanes::Lanes;
+use crate::internals::lanes::{Lane, Lanes};
 use crate::internals::session::Session;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -21,6 +25,7 @@ enum Membership {
 #[derive(Debug, Default)]
 pub(super) struct Drain {
     membership: Membership,
+    round: Round,
     /// The number of items that were lost since the last drain began.
     lost: u64,
 }
@@ -83,14 +88,98 @@ impl Drain {
         self.lost + unconfirmed
     }
 
-    /// Returns whether the peer has confirmed everything on every lane, and is ready for a hand-off if one follows.
-    pub(super) fn poll_confirmed(lanes: &mut Lanes, cx: &Context) -> bool {
-        let mut is_confirmed = true;
-        // The loop does not stop early, so that every lane asks for its confirmation in the same round trip.
-        for session in lanes.sessions_mut() {
-            is_confirmed &= session.poll_confirmed();
-            is_confirmed &= !cx.phase().is_handing_off() || session.is_peer_ready_for_hand_off();
-        }
-        is_confirmed
+    // Pauses and shutdowns.
+
+    /// Handles the start of a phase.
+    pub(super) fn begin_round(&mut self, lanes: &mut Lanes, cx: &Context) {
+        self.round = Round::begin(cx);
+        self.limit_queues(lanes, cx);
     }
+
+    pub(super) fn is_round_done(&self) -> bool {
+        self.round == Round::Done
+    }
+
+    /// Advances the round, and sets the timers on which [`Drain::has_finished`] depends. A flush must follow.
+    pub(super) fn advance(
+        &mut self,
+        lanes: &mut Lanes,
+        exchanges: &Exchanges,
+        cx: &mut Context,
+        now: Instant,
+    ) {
+        self.round.advance(lanes, exchanges, cx);
+        self.limit_queues(lanes, cx);
+        self.round.advance(lanes, exchanges, cx); // The round does not wait for the senders that a limit keeps out.
+        if let Phase::Pausing(stage) = cx.phase()
+            && stage != Stage::Answer
+        {
+            lanes.sessions_mut().for_each(|session| session.watch(cx, now));
+            let patience_end = patience_end(lanes, cx);
+            if stage == Stage::Announce && cx.input_time(now) < patience_end {
+                cx.wake_at(patience_end);
+            }
+        }
+    }
+
+    /// Applies backpressure near the end of a pause. An application that sends without pause would otherwise refill the
+    /// queues that the pause has emptied, and the hand-off would lose those items.
+    fn limit_queues(&self, lanes: &mut Lanes, cx: &Context) {
+        let is_limited = match cx.phase() {
+            // Until then, the answer to a request may depend on what the application sends.
+            Phase::Pausing(Stage::Quiet) => self.round >= Round::Queues,
+            Phase::Pausing(Stage::Announce | Stage::Answer) => true,
+            Phase::Paused => cx.pause().precedes_hand_off,
+            _ => false,
+        };
+        for session in lanes.sessions_mut() {
+            let support = session.support();
+            if is_limited {
+                session.outbox_mut().limit_to_credit(support);
+            } else {
+                session.outbox_mut().lift_limits();
+            }
+        }
+    }
+
+    /// Returns whether the pause need not stay in `stage` for this peer (M-55, M-58).
+    pub(super) fn has_finished(
+        &self,
+        stage: Stage,
+        lanes: &Lanes,
+        exchanges: &Exchanges,
+        cx: &Context,
+        now: Instant,
+    ) -> bool {
+        let is_stalled = lanes.sessions().any(Session::is_stalled);
+        let is_serving = exchanges.is_serving(&(..));
+        let must_keep_reading = lanes.all().iter().any(Lane::must_keep_reading);
+        let has_unsent_items = lanes.sessions().any(|session| session.outbox().has_accepted());
+        let is_clear = !is_serving && !must_keep_reading && !has_unsent_items;
+        match stage {
+            // This stage delays no other peer, so it waits for a stalled one as long as that may lack anything.
+            Stage::Backlog if is_stalled => {
+                is_clear
+                    && exchanges.is_idle()
+                    && lanes.sessions().all(|session| session.lost_with_link() == 0)
+            }
+            Stage::Quiet | Stage::Announce
+                if is_stalled && (is_clear || cx.pause().deadline(Stage::Backlog) <= now) =>
+            {
+                true
+            }
+            Stage::Backlog | Stage::Quiet => self.is_round_done(),
+            Stage::Announce if patience_end(lanes, cx) <= cx.input_time(now) => !must_keep_reading,
+            Stage::Announce => {
+                self.is_round_done() && is_clear && lanes.sessions().all(Session::is_ready_for_hand_off)
+            }
+            // An older request has had most of the grace period.
+            Stage::Answer => !exchanges.is_serving(&(cx.pause().first_token..)),
+        }
+    }
+}
+
+/// Returns when the peer has kept the others waiting for long enough in the current stage.
+fn patience_end(lanes: &Lanes, cx: &Context) -> Instant {
+    cx.pause().stage_began + lanes.sessions().map(Session::patience).max().unwrap_or_default()
 }

@@ -10,6 +10,8 @@
 
 mod drain;
 mod intake;
+mod parked;
+mod round;
 
 use std::time::Instant;
 
@@ -17,7 +19,7 @@ use bytes::Bytes;
 use replink_frame::{GenericHeader, ReplicaId};
 use replink_transport::mesh::{DownReason, LinkId};
 
-use super::base::{Loss, Phase, Throttle, Usage, Warning};
+use super::base::{Loss, Phase, Stage, Throttle, Usage, Warning};
 use super::calls::Exchanges;
 use super::context::Context;
 use super::lanes::{Lane, Lanes};
@@ -27,12 +29,14 @@ use super::wire::{Class, Frame, Malformed, Piece, Status};
 use crate::ErrorKind;
 use drain::Drain;
 use intake::{Intake, Recipient};
+use parked::{InboxEnd, Parked};
 
 #[derive(Debug)]
 pub(crate) struct Peer {
     lanes: Lanes,
     exchanges: Exchanges,
     drain: Drain,
+    parked: Parked,
     pacer: Pacer,
     /// The position of the lane that is flushed first. It follows the last that sent bulk, so that the lanes share the
     /// pacer's allowance (M-52).
@@ -48,6 +52,7 @@ impl Peer {
             lanes: Lanes::new(id),
             exchanges: Exchanges::default(),
             drain: Drain::default(),
+            parked: Parked::default(),
             pacer: Pacer::default(),
             first_lane: 0,
             loss_log: Throttle::default(),
@@ -136,7 +141,14 @@ impl Peer {
         if self.is_up(cx) {
             cx.inbox_mut().push_down(self.id());
             cx.inbox_mut().push_up(self.id());
+        } else {
+            self.release_parked(cx);
         }
+    }
+
+    /// Delivers the items that wait for the peer to come up, followed by a `PeerDown`.
+    pub(crate) fn release_parked(&mut self, cx: &mut Context) {
+        self.parked.release(self.id(), cx);
     }
 
     // Link events.
@@ -151,7 +163,11 @@ impl Peer {
     /// Reports a peer that is down as up, if one of its lanes can now be the main lane.
     pub(crate) fn choose_main_lane(&mut self, cx: &mut Context) {
         if self.lanes.choose_main(cx) {
-            cx.inbox_mut().push_up(self.id());
+            self.parked.report_up(self.id(), cx);
+            // The application has had a `PeerDown` since those sessions ended.
+            for lane in self.lanes.all_mut() {
+                lane.memory_mut().has_unreported_end = false;
+            }
             cx.notify_change();
         }
     }
@@ -167,7 +183,7 @@ impl Peer {
         let Some(lane) = self.lanes.with_link(link) else { return };
         let Some(session) = lane.handle_down(link, cx) else { return };
         let index = lane.index();
-        let was_peers_main = lane.was_peers_main();
+        let was_peers_main = lane.memory_mut().was_peers_main;
         let next_link = lane.take_next_link(cx);
 
         let has_messages_at_risk = session.has_messages_at_risk();
@@ -181,12 +197,16 @@ impl Peer {
         if self.lanes.clear_main(index) {
             cx.inbox_mut().push_down(self.id());
             cx.notify_change();
+        } else if !self.lanes.has_main() {
+            self.release_parked(cx);
         } else if has_messages_at_risk && !is_stopping && self.is_member() {
             self.restart_session(self.lanes.main(cx), Loss::Lane(index), cx, now);
         } else if was_peers_main && !is_stopping && !has_peer_left {
             // M-38: each shard of the peer has a main lane of its own. The application on the shard that used this lane
             // got `PeerDown`, and may have lost messages to this end, so this application must get one too.
             self.report_reconnect(0, cx);
+        } else if let Some(lane) = self.lanes.get_mut(index) {
+            lane.memory_mut().has_unreported_end = true;
         }
         if let Some(link) = next_link {
             self.handle_up(index, link, cx, now);
@@ -201,8 +221,7 @@ impl Peer {
             session.confirm_written();
         }
         let lost = match reason {
-            // The successor writes the frames in the link's queue, and reports their loss.
-            Some(DownReason::HandedOver) => session.outbox().counted(),
+            Some(DownReason::HandedOver) => session.doubtful_in_hand_off(),
             Some(DownReason::Lost(_)) => session.lost_with_link(),
             _ => session.unconfirmed(),
         };
@@ -211,6 +230,7 @@ impl Peer {
             cx.warn(self.id(), Warning::Unconfirmed { items: lost });
         }
         session.close(cx);
+        cx.notify_receipts();
     }
 
     /// Ends every session, because the node has stopped.
@@ -234,16 +254,21 @@ impl Peer {
         cx: &mut Context,
         now: Instant,
     ) -> bool {
+        let inbox_end = if self.lanes.has_main() { None } else { self.begin_parking(lane, cx) };
         let handled = match Frame::decode(header, body) {
-            Ok(Frame::Status(status)) => match self.handle_status(lane, status, cx, now) {
-                Ok(()) => return true,
-                lost => lost,
-            },
+            Ok(Frame::Status(status)) => {
+                if let Err(loss) = self.handle_status(lane, status, cx, now) {
+                    self.restart_session(lane, loss, cx, now);
+                }
+                return true;
+            }
             Ok(Frame::Item(class, item)) => self.intake(lane, class, now).take_single(item, cx),
             Ok(Frame::Pack(class, body)) => {
                 let mut intake = self.intake(lane, class, now);
                 match intake.try_keep_pack(body, cx) {
-                    Ok(()) => return false, // The peer gets new credit only when the application takes the messages.
+                    // The peer gets new credit only when the application takes the messages.
+                    Ok(()) if inbox_end.is_none() => return false,
+                    Ok(()) => Ok(()),
                     Err(body) => intake.take_pack(body, cx),
                 }
             }
@@ -251,11 +276,24 @@ impl Peer {
             Ok(Frame::Unknown) => Ok(()),
             Err(Malformed) => Err(Loss::Malformed),
         };
+        if let Some(end) = inbox_end {
+            self.parked.park(self.id(), end, cx, now);
+        }
         if let Err(loss) = handled {
             self.restart_session(lane, loss, cx, now);
             return true;
         }
         !self.poll_settled(lane, cx)
+    }
+
+    /// Prepares for a frame of a peer that is down. Returns `None` if `lane` carries only items that have no order.
+    #[cold]
+    fn begin_parking(&self, lane: u16, cx: &Context) -> Option<InboxEnd> {
+        let session = self.lanes.session(lane)?;
+        // Items can precede the first status on a link that has changed hands.
+        let may_be_ordered =
+            session.is_peers_main_lane() || session.support().awaits_status() && !cx.may_use_bulk_lane();
+        may_be_ordered.then(|| InboxEnd::of(self.id(), cx))
     }
 
     /// Returns whether the items that have just arrived on `lane` leave nothing for a flush to do.
@@ -275,7 +313,11 @@ impl Peer {
         now: Instant,
     ) -> Result<(), Loss> {
         let Some(lane) = self.lanes.get_mut(index) else { return Ok(()) };
+        cx.notify_receipts();
+        let is_peers_main = status.extension.is_some_and(|extension| extension.is_main_lane);
+        let has_unreported_end = std::mem::take(&mut lane.memory_mut().has_unreported_end);
         match lane.handle_status(status, now)? {
+            Continuity::Unchanged if has_unreported_end && is_peers_main => self.report_reconnect(0, cx),
             Continuity::Unchanged => {}
             Continuity::HandedOff => self.exchanges.handle_hand_off(index, &mut self.lanes, cx),
             // Unsent items are kept. The peer has already reported its loss, and would not report a second one.
@@ -325,6 +367,7 @@ impl Peer {
     /// Runs the timers, admits waiting senders, and passes frames to the links.
     pub(crate) fn flush(&mut self, cx: &mut Context, now: Instant) {
         self.exchanges.handle_timeout(&mut self.lanes, cx, now);
+        self.parked.handle_timeout(self.id(), cx, now);
         self.flush_lanes(cx, now);
         if self.is_draining(cx) {
             self.advance_drain(cx, now);
@@ -337,8 +380,11 @@ impl Peer {
     #[cold]
     fn advance_drain(&mut self, cx: &mut Context, now: Instant) {
         self.lanes.sessions_mut().for_each(Session::confirm_written);
-        let is_drained = self.poll_drained(cx);
-        self.flush_lanes(cx, now); // `poll_drained` may have made a status due, which asks for confirmation.
+        self.drain.advance(&mut self.lanes, &self.exchanges, cx, now);
+        let waits_until_idle =
+            !self.is_member() || matches!(cx.phase(), Phase::Confirming(_) | Phase::Closing);
+        let is_drained = waits_until_idle && self.poll_drained();
+        self.flush_lanes(cx, now); // A status may have become due, which asks for confirmation.
         if is_drained {
             self.drain.handle_drained(&self.lanes, cx);
         }
@@ -409,21 +455,36 @@ impl Peer {
         self.lanes.sessions_mut().for_each(Session::begin_drain);
     }
 
+    /// Handles the start of a phase of the layer.
+    pub(crate) fn begin_round(&mut self, cx: &Context) {
+        self.drain.begin_round(&mut self.lanes, cx);
+    }
+
+    /// Returns whether the work that had begun before the current phase is done.
+    pub(crate) fn is_round_done(&self) -> bool {
+        self.drain.is_round_done()
+    }
+
+    /// Returns whether the pause need not stay in `stage` for this peer.
+    pub(crate) fn has_finished(&self, stage: Stage, cx: &Context, now: Instant) -> bool {
+        self.drain.has_finished(stage, &self.lanes, &self.exchanges, cx, now)
+    }
+
     /// Forgets what earlier drains have lost.
     pub(crate) fn forget_losses(&mut self) {
         self.drain.forget_losses(&self.lanes);
     }
 
     /// Returns whether no request is in flight in either direction, and the links have taken every item.
-    pub(crate) fn is_idle(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.exchanges.is_idle() && self.lanes.all().iter().all(Lane::is_idle)
     }
 
-    /// Returns whether the peer is idle and has received everything. This is the one definition of "drained".
+    /// Returns whether the peer is idle and has received everything. Use it only once nothing new is accepted.
     ///
     /// The first call that finds the peer idle asks it to confirm, so a flush must follow.
-    pub(crate) fn poll_drained(&mut self, cx: &Context) -> bool {
-        self.is_idle() && Drain::poll_confirmed(&mut self.lanes, cx)
+    pub(crate) fn poll_drained(&mut self) -> bool {
+        self.is_idle() && self.lanes.poll_sessions(Session::poll_confirmed)
     }
 
     /// Returns the number of items that the last drain has not delivered for certain.

@@ -60,8 +60,8 @@ pub(crate) struct Inbox {
     urgent_streak: u32,
     /// The number of entries, in which a pack counts as one.
     len: usize,
-    /// The peers with a class that holds its requests back.
-    holding: Vec<ReplicaId>,
+    /// Each peer and class whose requests are held back.
+    holding: Vec<(ReplicaId, Class)>,
     /// Whether a [`Run`] has begun, and no entry has arrived since whose turn may come before its end.
     may_continue_run: bool,
     /// Whether the application has dropped its receiver.
@@ -84,21 +84,19 @@ impl Inbox {
     pub(crate) fn hold_requests(&mut self, id: ReplicaId, class: Class) {
         let Some(peer) = self.peers.get_mut(usize::from(id.0)) else { return };
         peer.classes[class as usize].holds_requests = true;
-        if !self.holding.contains(&id) {
-            self.holding.push(id);
+        if !self.holding.contains(&(id, class)) {
+            self.holding.push((id, class));
         }
     }
 
-    /// Ends the hold of each peer for which `may_release` returns `true`. Returns whether there was one.
+    /// Ends the hold of each peer and class for which `may_release` returns `true`. Returns whether there was one.
     #[inline]
-    pub(crate) fn release_requests(&mut self, may_release: impl Fn(ReplicaId) -> bool) -> bool {
+    pub(crate) fn release_requests(&mut self, mut may_release: impl FnMut(ReplicaId, Class) -> bool) -> bool {
         let count = self.holding.len();
-        while let Some(position) = self.holding.iter().position(|&id| may_release(id)) {
-            let id = self.holding.swap_remove(position);
+        while let Some(position) = self.holding.iter().position(|&(id, class)| may_release(id, class)) {
+            let (id, class) = self.holding.swap_remove(position);
             let peer = &mut self.peers[usize::from(id.0)];
-            for class in &mut peer.classes {
-                class.holds_requests = false;
-            }
+            peer.classes[class as usize].holds_requests = false;
             if !std::mem::replace(&mut peer.has_turn, true) {
                 self.turns.push_back(id);
             }
@@ -145,6 +143,20 @@ impl Inbox {
         } else {
             self.peers[usize::from(id.0)].push_event(false);
         }
+    }
+
+    /// Returns the number of a peer's entries of `class`.
+    pub(crate) fn count(&self, id: ReplicaId, class: Class) -> usize {
+        self.peers.get(usize::from(id.0)).map_or(0, |peer| peer.classes[class as usize].items.len())
+    }
+
+    /// Removes a peer's entries of `class` but for the first `count`, and appends them to `into`. No link event may
+    /// follow them.
+    pub(crate) fn withdraw(&mut self, id: ReplicaId, class: Class, count: usize, into: &mut Vec<Arrival>) {
+        let Some(peer) = self.peers.get_mut(usize::from(id.0)) else { return };
+        let items = peer.classes[class as usize].items.drain(count..);
+        self.len -= items.len();
+        into.extend(items);
     }
 
     /// Gives the newest `count` items of a class buffers of their own, so that they keep no larger one alive.
@@ -484,9 +496,9 @@ mod tests {
         fill(&mut inbox, 1, "b");
         inbox.hold_requests(peer, Class::Bulk);
         assert_eq!(std::iter::from_fn(|| inbox.pop()).count(), 4);
-        assert!(!inbox.release_requests(|_| false) && inbox.pop().is_none());
+        assert!(!inbox.release_requests(|_, _| false) && inbox.pop().is_none());
 
-        assert!(inbox.release_requests(|_| true));
+        assert!(inbox.release_requests(|_, _| true));
         assert!(matches!(inbox.pop(), Some((_, Entry::Item(arrival))) if arrival.content == content));
         assert!(matches!([inbox.pop(), inbox.pop()], [Some((_, Entry::Item(_))), Some((_, Entry::Down))]));
     }

@@ -7,6 +7,8 @@ pub(crate) struct Reassembly {
     payload: Vec<u8>,
     /// The length of the whole payload, or 0 between items.
     length: usize,
+    /// Whether a drain waits for the current item.
+    is_marked: bool,
 }
 
 /// The result of adding a piece.
@@ -28,7 +30,7 @@ impl Reassembly {
             if is_last {
                 return Assembled::Complete(item);
             }
-            *self = Self { payload: Vec::with_capacity(length), length };
+            *self = Self { payload: Vec::with_capacity(length), length, is_marked: false };
         }
         if length != self.length || offset != self.payload.len() {
             *self = Self::default();
@@ -40,6 +42,15 @@ impl Reassembly {
         } else {
             Assembled::Incomplete
         }
+    }
+
+    /// Makes [`Reassembly::is_marked`] hold until the current item, if there is one, is complete or discarded.
+    pub(crate) fn mark(&mut self) {
+        self.is_marked = self.length > 0;
+    }
+
+    pub(crate) fn is_marked(&self) -> bool {
+        self.is_marked
     }
 
     /// Returns the bytes that the current item lacks, or 0 between items.

@@ -43,6 +43,10 @@ impl SendCredit {
         self.sent[account] < self.limits[account]
     }
 
+    pub(crate) fn left(&self, account: Account) -> u64 {
+        self.limits[account].saturating_sub(self.sent[account])
+    }
+
     /// Returns whether a window has closed since the last status (M-16). A receiver without the extension then needs
     /// the totals, because it does not count the items that it discards.
     pub(crate) fn has_run_out(&self) -> bool {

@@ -1,5 +1,6 @@
 //! The sending side. An item goes from a [`Queue`] of the [`Outbox`], through the [`Transmitter`], to the link.
 
+mod backlog;
 mod credit;
 mod outbox;
 mod pacer;
@@ -8,7 +9,7 @@ mod queue;
 mod share;
 mod transmitter;
 
-pub(crate) use outbox::{Framing, Outbox, QueueId};
+pub(crate) use outbox::{Framing, Outbox, QueueId, Restraint};
 pub(crate) use pacer::Pacer;
-pub(crate) use queue::{Admission, PeerLimits, QUEUE_MAX, Queue, Queued};
+pub(crate) use queue::{Admission, PeerLimits, QUEUE_MAX, Queue, Queued, WAIT_THRESHOLD};
 pub(crate) use transmitter::Transmitter;

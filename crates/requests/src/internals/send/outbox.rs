@@ -7,6 +7,7 @@ use bytes::Bytes;
 use replink_frame::HEADER_SIZE;
 use replink_transport::internals::Waiting;
 
+use super::backlog::ReplyBacklog;
 use super::credit::SendCredit;
 use super::pacer::Pacer;
 use super::queue::{Queue, Queued};
@@ -76,6 +77,18 @@ pub(crate) struct Framing<'a> {
     pub(crate) now: Instant,
 }
 
+/// How a pause at either end changes what may be sent.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum Restraint {
+    #[default]
+    None,
+    /// The peer is pausing, so new requests and bulk wait for its successor (M-57).
+    PeerPauses,
+    /// This end is handing off, and the peer has the extension. If both ends kept their messages for the other's
+    /// successor, neither would ever drain (M-51).
+    CannotAwaitSuccessor,
+}
+
 /// The unsent items of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
@@ -89,11 +102,13 @@ pub(crate) struct Outbox {
     /// Shares the bulk frames between the queues in [`BULK_QUEUES`], item by item.
     bulk_items: FairShare<2>,
     credit: SendCredit,
-    /// Whether this end is handing off too, and the peer has the extension. If both ends kept their messages for the
-    /// other's successor, neither would ever drain (M-51).
-    cannot_await_successor: bool,
-    /// The number of counted items that have become frames (M-33).
-    items_sent: u64,
+    restraint: Restraint,
+    /// For each queue, the number of counted items that have become frames (M-33).
+    items_sent: [u64; 6],
+    /// For each queue, the value of `items_sent` that a drain waits for.
+    marks: [u64; 6],
+    /// The backlog of each queue that has one.
+    reply_backlogs: Vec<(QueueId, ReplyBacklog)>,
     /// The requests for a stream that went out with a window in parts.
     windowed_by_parts: Vec<Token>,
 }
@@ -127,12 +142,64 @@ impl Outbox {
 
     #[inline]
     pub(crate) fn items_sent(&self) -> u64 {
-        self.items_sent
+        self.items_sent.iter().sum()
     }
 
     #[inline]
-    pub(crate) fn set_cannot_await_successor(&mut self, cannot_await: bool) {
-        self.cannot_await_successor = cannot_await;
+    pub(crate) fn set_restraint(&mut self, restraint: Restraint) {
+        self.restraint = restraint;
+    }
+
+    /// Marks the end of each queue, behind the senders that wait for it.
+    pub(crate) fn mark(&mut self) {
+        for (index, queue) in self.queues.iter().enumerate() {
+            self.marks[index] = self.items_sent[index] + (queue.counted() + queue.waiting()) as u64;
+        }
+    }
+
+    /// Returns whether everything before the marks has been sent or withdrawn.
+    pub(crate) fn poll_marks_passed(&mut self) -> bool {
+        for (mark, queue) in self.marks.iter_mut().zip(&self.queues) {
+            if queue.is_exhausted() {
+                *mark = 0;
+            }
+        }
+        self.marks.iter().zip(&self.items_sent).all(|(mark, sent)| mark <= sent)
+    }
+
+    /// Accepts only what can be sent promptly and without further credit: no bulk, and the other classes up to the credit
+    /// that is left. A layer that is about to stop reading would lose anything more.
+    pub(crate) fn limit_to_credit(&mut self, support: Support) {
+        let has_limits = support.has_credit() || support == Support::HandingOff;
+        for id in [QueueId::Urgent, QueueId::Ordered] {
+            let left = if has_limits { self.credit.left(id.class(support).into()) } else { u64::MAX };
+            self.queues[id as usize].limit(left);
+        }
+        self.queues[QueueId::Bulk as usize].limit(0);
+    }
+
+    /// Undoes [`Outbox::limit_to_credit`].
+    pub(crate) fn lift_limits(&mut self) {
+        self.queues.iter_mut().for_each(|queue| queue.limit(u64::MAX));
+    }
+
+    /// Records that the last item of a queue is a reply to a request of `class`.
+    pub(crate) fn charge_reply(&mut self, id: QueueId, class: Class, cost: u64) {
+        let position = self.items_sent[id as usize] + self.len(id) as u64;
+        let index = self.reply_backlogs.iter().position(|(queue, _)| *queue == id).unwrap_or_else(|| {
+            self.reply_backlogs.push((id, ReplyBacklog::default()));
+            self.reply_backlogs.len() - 1
+        });
+        self.reply_backlogs[index].1.push(position, class, cost);
+    }
+
+    /// Returns the cost of the unsent replies that were charged to `class`.
+    pub(crate) fn poll_reply_backlog(&mut self, class: Class) -> u64 {
+        self.reply_backlogs.retain(|(id, _)| !self.queues[*id as usize].is_empty());
+        for (id, backlog) in &mut self.reply_backlogs {
+            backlog.forget_sent(self.items_sent[*id as usize]);
+        }
+        self.reply_backlogs.iter().map(|(_, backlog)| backlog.cost(class)).sum()
     }
 
     /// Takes a request for a stream that went out with a window in parts. Its reader must count in parts too.
@@ -180,6 +247,10 @@ impl Outbox {
         self.ids_in_use().all(|id| self[id].is_empty())
     }
 
+    pub(crate) fn has_accepted(&self) -> bool {
+        self.ids_in_use().any(|id| self.len(id) > 0)
+    }
+
     /// Returns the number of accepted items in a queue.
     #[inline]
     pub(crate) fn len(&self, id: QueueId) -> usize {
@@ -215,11 +286,10 @@ impl Outbox {
         waiting
     }
 
-    /// Returns whether the peer's credit and state allow any item to be sent.
+    /// Returns whether the peer's credit and state allow a layer that is handing off to send any item.
     pub(crate) fn has_sendable(&self, support: Support) -> bool {
         let is_sendable = |id: QueueId| {
-            let needs_pieces =
-                id.class(support) == Class::Bulk && (self.transfer.is_some() || support.has_credit());
+            let needs_pieces = id.class(support) == Class::Bulk && self.transfer.is_some();
             let has_credit = !needs_pieces || self.credit.is_open(Account::Pieces);
             has_credit && self.may_send_first(id, support) == Some(true)
         };
@@ -239,6 +309,7 @@ impl Outbox {
     /// Discards all items. The totals continue.
     pub(crate) fn clear(&mut self, cx: &mut Context) {
         self.transfer = None;
+        self.reply_backlogs.clear();
         self.queues.iter_mut().for_each(|queue| queue.clear(cx));
     }
 
@@ -338,7 +409,7 @@ impl Outbox {
 
     #[inline]
     fn count_pack(&mut self, messages: usize, len: usize) {
-        self.items_sent += messages as u64;
+        self.items_sent[QueueId::Ordered as usize] += messages as u64;
         self.credit.spend(Account::Ordered, wire::cost_of_messages(len, messages));
     }
 
@@ -371,7 +442,11 @@ impl Outbox {
     /// Returns how many items at the front of a queue fit in one pack, and that pack's length.
     fn measure_pack(&self, id: QueueId, framing: &Framing<'_>) -> (usize, usize) {
         let (mut count, mut len) = (0, 0);
-        if framing.support.has_credit() && self[id].items().len() > 1 {
+        // A pack could take a request along that must wait for the successor.
+        if framing.support.has_credit()
+            && self[id].items().len() > 1
+            && self.restraint != Restraint::PeerPauses
+        {
             for Queued { item, .. } in self[id].items() {
                 let longer = len + wire::packed_len(item);
                 let is_packable = item.payload.len() <= PACKED_PAYLOAD_MAX && item.tag != Tag::PushRequest;
@@ -396,7 +471,9 @@ impl Outbox {
             let Some(source) = self.bulk_items.next(is_sendable) else { return Ok(None) };
             (BULK_QUEUES[source], 0)
         };
-        let in_pieces = self.transfer.is_some() || framing.splits_bulk && framing.support.has_credit();
+        // A layer that is handing off may stop reading before the credit for the last piece has arrived.
+        let may_split = framing.splits_bulk && framing.support.has_credit() && !cx.phase().is_handing_off();
+        let in_pieces = self.transfer.is_some() || may_split;
         if in_pieces && !self.credit.is_open(Account::Pieces) || !framing.pacer.is_open(cx, framing.now) {
             return Ok(None);
         }
@@ -467,7 +544,7 @@ impl Outbox {
         Some(self.may_send(id, &self[id].items().front()?.item, support))
     }
 
-    /// Returns whether the peer's credit and state allow `item` (M-2, M-18, M-20, M-28).
+    /// Returns whether the peer's credit and state allow `item` (M-2, M-18, M-20, M-28, M-57).
     #[inline]
     fn may_send(&self, id: QueueId, item: &Item, support: Support) -> bool {
         let account = id.class(support).into();
@@ -475,10 +552,17 @@ impl Outbox {
         let has_initial_credit = self.credit.has_initial(account);
         !item.tag.costs_credit()
             || match support {
-                Support::Extended | Support::Basic => self.credit.is_open(account),
-                Support::HandingOff => {
-                    !needs_layer || self.cannot_await_successor && self.credit.is_open(account)
+                Support::Extended if self.restraint == Restraint::PeerPauses => {
+                    let is_brief =
+                        id == QueueId::Urgent || id == QueueId::Ordered && item.tag == Tag::Message;
+                    is_brief && self.credit.is_open(account)
                 }
+                Support::Extended | Support::Basic => self.credit.is_open(account),
+                Support::HandingOff => match self.restraint {
+                    Restraint::None => !needs_layer,
+                    Restraint::PeerPauses => false,
+                    Restraint::CannotAwaitSuccessor => !needs_layer || self.credit.is_open(account),
+                },
                 Support::Expected => false,
                 Support::Awaited => {
                     !needs_layer && has_initial_credit && item.payload.len() <= PACKED_PAYLOAD_MAX
@@ -493,7 +577,7 @@ impl Outbox {
     #[inline(always)]
     fn take_first(&mut self, id: QueueId, framing: &Framing<'_>) -> Item {
         let Queued { mut item, deadline } = self[id].pop().expect("the caller has seen the item");
-        self.items_sent += u64::from(item.tag.is_counted());
+        self.items_sent[id as usize] += u64::from(item.tag.is_counted());
         if item.tag.costs_credit() {
             self.credit.spend(id.class(framing.support).into(), item.cost());
         }

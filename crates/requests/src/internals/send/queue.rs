@@ -79,8 +79,9 @@ impl Place {
 pub(crate) struct PeerLimits {
     pub(crate) awaits_status: bool,
     pub(crate) payload_max: usize,
-    /// Neither of these two holds until the peer has sent something.
+    /// Whether the peer is known to have the extension.
     pub(crate) is_extended: bool,
+    /// Whether it is known to lack it. Both are `false` until the peer has sent something.
     pub(crate) lacks_extension: bool,
 }
 
@@ -89,7 +90,7 @@ impl PeerLimits {
     /// for any other item.
     #[inline]
     pub(crate) fn holds(self, cost: u64, request: Option<&Item>) -> bool {
-        // A request without a stream waits in the queue instead, because it can still fail alone there.
+        // A request without a stream is accepted. If it turns out to be too large, only its own call fails.
         self.awaits_status
             && request.map_or(cost > cost_of(PACKED_PAYLOAD_MAX), |request| request.tag != Tag::TimedRequest)
     }
@@ -114,8 +115,24 @@ pub(crate) struct Admission {
     pub(crate) result: Result<(), ErrorKind>,
 }
 
+/// The costs at which a queue stops accepting items.
+#[derive(Debug)]
+struct Capacity {
+    /// For senders that can wait.
+    wait_at: u64,
+    /// For senders that cannot.
+    refuse_at: u64,
+}
+
+impl Default for Capacity {
+    fn default() -> Self {
+        Self { wait_at: WAIT_THRESHOLD, refuse_at: QUEUE_MAX }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
+    capacity: Capacity,
     /// The first accepted items, if they are small ordered messages.
     packs: Packs,
     /// The other accepted items that no waiting sender precedes.
@@ -172,17 +189,32 @@ impl Queue {
         !self.places.is_empty() || self.has_refused
     }
 
+    /// Makes the queue count as full at `cost`, if that is below its usual capacity.
+    pub(crate) fn limit(&mut self, cost: u64) {
+        self.capacity = Capacity { wait_at: cost.min(WAIT_THRESHOLD), refuse_at: cost.min(QUEUE_MAX) };
+    }
+
+    /// Returns the number of senders and requests that have a place, but have not been accepted.
+    pub(crate) fn waiting(&self) -> usize {
+        self.places.len() - self.accepted_places.0
+    }
+
+    /// Returns whether the queue has nothing to send, and no sender that it would admit.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.is_empty() || self.capacity.wait_at == 0 && self.accepted().0 == 0
+    }
+
     /// Returns whether a new sender that can wait need not.
     #[inline]
     pub(crate) fn has_capacity(&self) -> bool {
-        self.items_cost + self.places_cost < WAIT_THRESHOLD
+        self.items_cost + self.places_cost < self.capacity.wait_at
     }
 
     /// Returns whether a sender that cannot wait must be refused. If so, the peer's capacity token becomes ready
     /// later.
     #[inline]
     pub(crate) fn refuses(&mut self) -> bool {
-        let is_full = self.accepted().1 >= QUEUE_MAX;
+        let is_full = self.accepted().1 >= self.capacity.refuse_at;
         self.has_refused |= is_full;
         is_full
     }
@@ -320,6 +352,8 @@ impl Queue {
         cx: &mut Context,
         now: Instant,
     ) -> bool {
+        // A lowered capacity must not strand accepted items behind a waiting sender.
+        let wait_at = if self.accepted_places.0 > 0 { WAIT_THRESHOLD } else { self.capacity.wait_at };
         let mut ahead = self.items_cost;
         let mut rejected = Vec::new();
         for (&token, place) in &mut self.places {
@@ -332,7 +366,7 @@ impl Queue {
                     }
                     cx.wake_at(reserved_until);
                 }
-                _ if ahead >= WAIT_THRESHOLD => break,
+                _ if ahead >= wait_at => break,
                 Place::Accepted(_) => {}
                 Place::NoSlot(_) => break,
                 Place::Waiting(_) if limits.holds(cost, None) => break,
@@ -368,7 +402,7 @@ impl Queue {
         while self.overtake_absent_senders(cx, now) {
             self.move_accepted();
         }
-        if self.has_refused && self.accepted().1 < QUEUE_MAX / 2 {
+        if self.has_refused && self.accepted().1 < self.capacity.refuse_at.div_ceil(2) {
             self.has_refused = false;
             cx.wake(Token::capacity(peer));
         }

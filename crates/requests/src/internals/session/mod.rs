@@ -4,27 +4,32 @@
 
 mod probe;
 mod remote;
+mod watchdog;
 
 use std::time::{Duration, Instant};
 
 use replink_transport::internals::Waiting;
 use replink_transport::mesh::LinkId;
 
-use super::base::{Loss, Token};
+use super::base::{Loss, Phase, Token};
 use super::context::Context;
 use super::recv::{Assembled, Reassembly, ReceiveCredit};
-use super::send::{Framing, Outbox, Pacer, PeerLimits, QueueId, Transmitter};
+use super::send::{Framing, Outbox, Pacer, PeerLimits, QueueId, Restraint, Transmitter};
 use super::wire::{
     Account, CHUNK_SIZE, Class, Extension, Item, Piece, Status, Support, Tag, Totals, cost_of,
 };
 use probe::Probe;
 use remote::Remote;
+use watchdog::Watchdog;
 
-pub(crate) use remote::History;
+pub(crate) use remote::Prior;
 
 /// The most items in a queue of refusals and flow control. They cannot wait, and only a peer that keeps sending
 /// without reading can cause this many.
 const SIGNALS_MAX: usize = 160_000;
+
+/// The part of [`Session::patience`] that does not depend on the round trip.
+const PATIENCE_MIN: Duration = Duration::from_millis(250);
 
 /// What a status says about the peer's session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +44,9 @@ pub(crate) enum Continuity {
 
 /// The flags of a status. A change of any makes a status due (M-16).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a bit on the wire")]
 struct Flags {
+    pausing: bool,
     handing_off: bool,
     ready_for_hand_off: bool,
     refusing: bool,
@@ -60,8 +67,10 @@ enum HandOffFlag {
 #[derive(Debug, Default)]
 struct Receipts {
     confirmed: u64,
-    /// The count that a drain waits for. It is set when the drain first finds the peer idle.
+    /// The count that a drain waits for. It is set when the drain first asks for it.
     awaited: Option<u64>,
+    /// The count that covers the items which were accepted before the pause.
+    before_pause: u64,
     has_carried_message: bool,
     /// Whether a predecessor's frames may still be on their way. An echo of this session confirms them.
     has_inherited: bool,
@@ -77,6 +86,7 @@ pub(crate) struct Session {
     outbox: Outbox,
     remote: Remote,
     probe: Probe,
+    watchdog: Watchdog,
     receipts: Receipts,
     reassembly: Reassembly,
     /// The number of counted items from the peer, in the peer's numbering.
@@ -93,7 +103,7 @@ impl Session {
     pub(crate) fn new(
         link: LinkId,
         lane: u16,
-        history: History,
+        prior: Prior,
         announces_loss: bool,
         cx: &mut Context,
         now: Instant,
@@ -104,14 +114,15 @@ impl Session {
             is_main_lane: lane == cx.main_lane(),
             transmitter: Transmitter::new(link, cx),
             outbox: Outbox::default(),
-            remote: Remote::new(history, now),
+            remote: Remote::new(prior, now),
             probe: Probe::new(),
-            receipts: Receipts { has_inherited: history == History::Inherited, ..Receipts::default() },
+            watchdog: Watchdog::Idle,
+            receipts: Receipts { has_inherited: prior == Prior::Inherited, ..Receipts::default() },
             reassembly: Reassembly::default(),
             items_received: 0,
             confirmable: None,
             announced: None,
-            hand_off_flag: if announces_loss || history == History::Inherited {
+            hand_off_flag: if announces_loss || prior == Prior::Inherited {
                 HandOffFlag::Clearing
             } else {
                 HandOffFlag::Clear
@@ -192,6 +203,10 @@ impl Session {
         self.receipts.has_carried_message = true;
     }
 
+    pub(crate) fn is_main_lane(&self) -> bool {
+        self.is_main_lane
+    }
+
     /// Makes this the session of the main lane. The next status says so.
     pub(crate) fn set_main_lane(&mut self) {
         if !self.is_main_lane {
@@ -221,6 +236,7 @@ impl Session {
         self.ended_id.get_or_insert(self.id);
         self.id = cx.new_session_id();
         self.confirmable = None;
+        self.receipts.before_pause = self.receipts.before_pause.min(self.outbox.items_sent());
         self.probe.request();
         discarded
     }
@@ -237,6 +253,49 @@ impl Session {
     pub(crate) fn begin_drain(&mut self) {
         self.receipts.awaited = None;
         self.probe.request();
+    }
+
+    /// Forgets an earlier pause. If the new one `waits`, the peer must confirm the items that have been accepted so far.
+    pub(crate) fn begin_pause(&mut self, waits: bool) {
+        self.watchdog = Watchdog::Idle;
+        self.receipts.before_pause = if waits { self.outbox.items_sent() + self.outbox.counted() } else { 0 };
+    }
+
+    /// Returns whether the peer has answered the last ping, or cannot be expected to.
+    pub(crate) fn has_pong(&self) -> bool {
+        self.probe.is_answered() || self.remote.extension().is_none() && !self.support().awaits_status()
+    }
+
+    /// Returns how long a pause lets this peer keep the others waiting (M-58).
+    pub(crate) fn patience(&self) -> Duration {
+        PATIENCE_MIN + 4 * self.round_trip().unwrap_or_default()
+    }
+
+    /// Updates [`Session::is_stalled`], and sets a timer for its next change.
+    pub(crate) fn watch(&mut self, cx: &mut Context, now: Instant) {
+        if self.probe.is_answered() || self.remote.lacks_extension() {
+            self.watchdog = Watchdog::Idle;
+            return;
+        }
+        let pong = self.remote.extension().map_or(0, |extension| extension.pong);
+        let input =
+            self.items_received.wrapping_add(pong.into()).wrapping_sub(self.reassembly.missing() as u64);
+        if let Some(stalls_at) = self.watchdog.wait(input, self.patience(), cx.input_time(now), now) {
+            cx.wake_at(stalls_at);
+        }
+    }
+
+    /// Returns whether the peer has left a ping of this pause unanswered, and sent no item, for its whole patience.
+    pub(crate) fn is_stalled(&self) -> bool {
+        matches!(self.watchdog, Watchdog::Stalled { .. })
+    }
+
+    /// Returns the number of items that may be lost although the link goes to a successor (M-29).
+    ///
+    /// The successor cannot count the items in the link, so those that the pause has waited for in vain count here.
+    pub(crate) fn doubtful_in_hand_off(&self) -> u64 {
+        let is_overdue = self.is_stalled() || self.receipts.confirmed < self.receipts.before_pause;
+        if is_overdue { self.unconfirmed() } else { self.outbox.counted() }
     }
 
     /// Returns whether the link has taken every item, and is not being renewed.
@@ -281,17 +340,19 @@ impl Session {
         self.receipts.has_carried_message && may_be_in_flight || is_changing_hands
     }
 
-    /// Returns whether the peer sends only frames that any successor understands (M-28).
-    pub(crate) fn is_peer_ready_for_hand_off(&self) -> bool {
-        match self.remote.status() {
-            Some(status) => status.ready_for_hand_off && self.hand_off_flag == HandOffFlag::Set,
-            None => !self.remote.support().awaits_status(),
-        }
+    /// Returns whether the link takes frames, and the peer sends only those that any successor understands (M-28).
+    pub(crate) fn is_ready_for_hand_off(&self) -> bool {
+        self.transmitter.is_open()
+            && match self.remote.status() {
+                Some(status) => status.ready_for_hand_off && self.hand_off_flag == HandOffFlag::Set,
+                None => !self.remote.support().awaits_status(),
+            }
     }
 
-    /// Returns whether an item waits only for the link or for the rate limit.
+    /// Returns whether an item waits only for the link or for the rate limit. A stalled peer's link may never take it.
     pub(crate) fn is_writing(&self) -> bool {
-        self.transmitter.has_unsent() || self.outbox.has_sendable(self.remote.support())
+        !self.is_stalled()
+            && (self.transmitter.has_unsent() || self.outbox.has_sendable(self.remote.support()))
     }
 
     /// Returns whether the link has taken every status that is due, and the other frames before it.
@@ -301,9 +362,14 @@ impl Session {
 
     /// Returns whether a hand-off now would lose an item in either direction.
     pub(crate) fn would_lose_in_hand_off(&self, credit: &ReceiveCredit) -> bool {
+        self.outbox.counted() > 0 || self.would_cut_item(credit)
+    }
+
+    /// Returns whether a hand-off now would lose an item of which only some pieces have been sent or received.
+    pub(crate) fn would_cut_item(&self, credit: &ReceiveCredit) -> bool {
         // M-29: a peer that lacks the credit to finish its item sends it again to the successor.
         let finishable = credit.outstanding(Account::Pieces).saturating_add(CHUNK_SIZE as u64);
-        self.outbox.counted() > 0 || (1..=finishable).contains(&(self.reassembly.missing() as u64))
+        self.outbox.is_mid_transfer() || (1..=finishable).contains(&(self.reassembly.missing() as u64))
     }
 
     // Sending.
@@ -350,8 +416,12 @@ impl Session {
         if self.outbox.is_unused() {
             return Ok(());
         }
-        self.outbox
-            .set_cannot_await_successor(cx.phase().is_handing_off() && self.remote.extension().is_some());
+        self.outbox.set_restraint(match (self.remote.extension(), cx.phase()) {
+            // An end that drains too holds nothing back, or each would wait for the other.
+            (Some(Extension { pausing: true, .. }), Phase::Running) => Restraint::PeerPauses,
+            (Some(_), phase) if phase.is_handing_off() => Restraint::CannotAwaitSuccessor,
+            _ => Restraint::None,
+        });
         let support = self.remote.support();
         let mut framing = Framing {
             support,
@@ -409,6 +479,7 @@ impl Session {
     ) -> Result<(), Loss> {
         let support = self.remote.support();
         let flags = Flags {
+            pausing: cx.phase().asks_peers_to_hold(),
             handing_off: cx.phase().is_handing_off(),
             ready_for_hand_off: support == Support::HandingOff && !self.outbox.is_mid_transfer(),
             refusing,
@@ -463,6 +534,7 @@ impl Session {
             items_received: self.confirmable.unwrap_or(self.items_received),
             refusing: flags.refusing,
             is_main_lane: self.is_main_lane,
+            pausing: flags.pausing,
         };
         Status {
             session: self.id,
@@ -594,9 +666,12 @@ impl Session {
         self.confirmable.is_some()
     }
 
-    /// Returns the memory that a partly received item occupies.
-    pub(crate) fn reassembling(&self) -> u64 {
-        self.reassembly.reserved() as u64
+    pub(crate) fn reassembly(&self) -> &Reassembly {
+        &self.reassembly
+    }
+
+    pub(crate) fn reassembly_mut(&mut self) -> &mut Reassembly {
+        &mut self.reassembly
     }
 
     pub(crate) fn check_invariants(&self) {

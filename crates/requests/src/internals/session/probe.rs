@@ -48,6 +48,10 @@ impl Probe {
         self.state == State::Due
     }
 
+    pub(crate) fn is_answered(&self) -> bool {
+        self.state == State::Answered
+    }
+
     /// Returns the ping for a status that is sent now.
     pub(crate) fn ping(&mut self, now: Instant) -> u32 {
         if self.is_due() {

@@ -9,7 +9,7 @@ const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 /// What preceded a session on its lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum History {
+pub(crate) enum Prior {
     /// Nothing, or a session without a status from the peer.
     Unknown,
     /// A session in the process that handed the link to this one.
@@ -21,7 +21,7 @@ pub(crate) enum History {
 #[derive(Debug)]
 pub(crate) enum Remote {
     Awaited {
-        history: History,
+        prior: Prior,
         until: Instant,
     },
     Silent,
@@ -31,8 +31,8 @@ pub(crate) enum Remote {
 }
 
 impl Remote {
-    pub(crate) fn new(history: History, now: Instant) -> Self {
-        Self::Awaited { history, until: now + STATUS_WAIT }
+    pub(crate) fn new(prior: Prior, now: Instant) -> Self {
+        Self::Awaited { prior, until: now + STATUS_WAIT }
     }
 
     #[inline]
@@ -51,7 +51,7 @@ impl Remote {
     #[inline]
     pub(crate) fn support(&self) -> Support {
         match self {
-            Self::Awaited { history: History::Statuses, .. } => Support::Expected,
+            Self::Awaited { prior: Prior::Statuses, .. } => Support::Expected,
             Self::Awaited { .. } => Support::Awaited,
             Self::Silent => Support::Silent,
             Self::Plain => Support::Plain,
@@ -73,7 +73,7 @@ impl Remote {
     /// inherited the link (M-28). Or the peer has completed a renewal that this end saw fail.
     #[inline]
     pub(crate) fn handle_marked_item(&mut self) {
-        if matches!(self, Self::Silent | Self::Awaited { history: History::Unknown, .. }) {
+        if matches!(self, Self::Silent | Self::Awaited { prior: Prior::Unknown, .. }) {
             *self = Self::Plain;
         }
     }

@@ -31,6 +31,7 @@ const READY_FOR_HAND_OFF: u8 = 2;
 const EXTENDED: u8 = 4;
 const REFUSING: u8 = 8;
 const MAIN_LANE: u8 = 16;
+const PAUSING: u8 = 32;
 
 /// The layout of `reserved_command` in every frame but a status.
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -108,6 +109,8 @@ pub(crate) struct Extension {
     pub(crate) refusing: bool,
     /// Whether the sender's ordered items use this lane.
     pub(crate) is_main_lane: bool,
+    /// The sender asks the recipient to keep its new requests and bulk for the successor (M-57).
+    pub(crate) pausing: bool,
 }
 
 impl Status {
@@ -129,7 +132,8 @@ impl Status {
                 flags: fields.flags
                     | EXTENDED
                     | flag(extension.refusing, REFUSING)
-                    | flag(extension.is_main_lane, MAIN_LANE),
+                    | flag(extension.is_main_lane, MAIN_LANE)
+                    | flag(extension.pausing, PAUSING),
                 payload_max: extension.payload_max.into(),
                 ping: extension.ping.into(),
                 pong: extension.pong.into(),
@@ -156,6 +160,7 @@ impl Status {
             items_received: fields.items_received.get(),
             refusing: fields.flags & REFUSING != 0,
             is_main_lane: fields.flags & MAIN_LANE != 0,
+            pausing: fields.flags & PAUSING != 0,
         });
         let totals = |[ordered, bulk, pieces]: [U64; 3], urgent: U64| {
             Totals([ordered.get(), bulk.get(), pieces.get(), extension.map_or(0, |_| urgent.get())])
@@ -394,6 +399,7 @@ mod tests {
             items_received: 12,
             refusing: true,
             is_main_lane: true,
+            pausing: true,
         };
         let status = Status {
             session: 1,
@@ -406,7 +412,8 @@ mod tests {
         };
         let header = status.encode(CLUSTER).header;
         let mut expected = [0; 128];
-        (expected[0], expected[3], expected[4], expected[8], expected[12]) = (1, 2 | 4 | 8 | 16, 21, 22, 23);
+        (expected[0], expected[3], expected[4], expected[8], expected[12]) =
+            (1, 2 | 4 | 8 | 16 | 32, 21, 22, 23);
         for value in 1..=12 {
             expected[8 + 8 * usize::from(value)] = value;
         }

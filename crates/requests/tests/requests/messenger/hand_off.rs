@@ -20,12 +20,26 @@ fn take_over(old: &Handle, stream: UnixStream) -> JoinHandle<Result<Node, TakeOv
     thread::spawn(move || Node::take_over(config, options, &stream, Instant::now() + LONG))
 }
 
-/// Waits until `worker` has drained and paused. Sending to itself fails either way, so the probe queues nothing.
-fn wait_until_paused(worker: &Worker) {
-    let own = worker.handle.replica();
-    wait_until("the messenger pauses", || {
-        worker.send(own, Class::Ordered, "").unwrap_err().kind() == ErrorKind::Stopped
+/// Waits until `worker` has begun to drain. It works as usual then, so only its debug output shows that.
+fn wait_until_draining(worker: &Worker) {
+    wait_until("the messenger drains", || {
+        worker.run(|local| format!("{:?}", local.messenger).contains("Pausing"))
     });
+}
+
+/// Runs `last_act` on the thread of `worker`, and then blocks that thread until the result is dropped.
+fn freeze(worker: &Worker, last_act: fn(&mut Messenger)) -> Sender<()> {
+    let (frozen, is_frozen) = channel();
+    let (thaw, is_thawed) = channel();
+    let job = move |local: &mut Local| {
+        last_act(&mut local.messenger);
+        frozen.send(()).unwrap();
+        let _ = is_thawed.recv();
+    };
+    worker.jobs.send(Box::new(job)).unwrap();
+    (worker.wake)();
+    is_frozen.recv_timeout(TEST_TIME_MAX).unwrap();
+    thaw
 }
 
 #[test]
@@ -39,10 +53,12 @@ fn hand_off_drains_every_shard_and_the_peer_notices_nothing() {
     let (giver, stream) = hand_over(&a0.handle, LONG);
     let taker = take_over(&a0.handle, stream);
 
-    // Shard 0 pauses while shard 1 still drains, so these go to the successor.
-    wait_until_paused(&a0);
-    b0.send(A, Class::Ordered, "during the pause").unwrap();
-    let late = b0.request(A, Class::Ordered, "late", LONG);
+    // Shard 0 keeps serving while shard 1 drains.
+    wait_until_draining(&a0);
+    a0.exchange_with(&b0);
+    let during = b0.request(A, Class::Ordered, "during the drain", LONG);
+    a0.reply(a0.next_request().1, "from the predecessor").unwrap();
+    assert_eq!(b0.next_reply(during), Ok("from the predecessor".into()));
     b1.set_stalled(false);
     b1.expect_numbered(64);
     a1.reply(request, "done").unwrap();
@@ -51,6 +67,8 @@ fn hand_off_drains_every_shard_and_the_peer_notices_nothing() {
     let handed = giver.join().unwrap().unwrap();
     assert_eq!((handed.links, handed.lost.len(), handed.undelivered), (2, 0, 0));
     [a0, a1].iter().for_each(Worker::wait_until_stopped);
+    b0.send(A, Class::Ordered, "during the pause").unwrap();
+    let late = b0.request(A, Class::Ordered, "late", LONG);
     let [new0, new1] = start_workers(taker.join().unwrap().unwrap());
     new0.expect_up(B);
     new1.expect_up(B);
@@ -117,7 +135,7 @@ fn messengers_continue_if_the_successor_fails_during_the_drain() {
     let (_, request) = a1.next_request();
     let (giver, stream) = hand_over(&a0.handle, LONG);
     let taker = take_over(&a0.handle, stream.try_clone().unwrap());
-    wait_until_paused(&a0);
+    wait_until_draining(&a0);
     b0.send(A, Class::Ordered, "during the pause").unwrap();
     stream.shutdown(Shutdown::Both).unwrap();
     assert!(taker.join().unwrap().is_err());
@@ -126,7 +144,11 @@ fn messengers_continue_if_the_successor_fails_during_the_drain() {
 
     assert!(matches!(giver.join().unwrap(), Err(HandOverError::NotBegun(_))));
     assert_eq!(a0.next_message(), (B, "during the pause".into()));
-    a1.run(|_| ()); // The next job runs after a flush, which ends the pause.
+    for worker in [&a0, &a1] {
+        wait_until("the pause ends", || {
+            worker.run(|local| format!("{:?}", local.messenger).contains("Running"))
+        });
+    }
     a0.exchange_with(&b0);
     a1.exchange_with(&b1);
 }
@@ -138,7 +160,7 @@ fn shutdown_during_the_drain_cancels_the_hand_off() {
     a1.send_urgent(B, 64);
     let (giver, stream) = hand_over(&a0.handle, LONG);
     let taker = take_over(&a0.handle, stream);
-    wait_until_paused(&a0);
+    wait_until_draining(&a0);
     a0.run(|local| local.messenger.shutdown(LONG));
     let handed = giver.join().unwrap();
     assert!(matches!(handed, Err(HandOverError::Stopping)), "{handed:?}");
@@ -148,4 +170,35 @@ fn shutdown_during_the_drain_cancels_the_hand_off() {
     b1.expect_numbered(64);
     b0.expect_down(A);
     [a0, a1].iter().for_each(Worker::wait_until_stopped);
+}
+
+#[test]
+fn items_of_a_stuck_shard_are_counted() {
+    let [[a0, a1], _b] = pair_with_two_lanes(&ClusterFixture::new(2, ""));
+    let _stuck = freeze(&a1, |messenger| {
+        (0..100).for_each(|_| messenger.send(B, Class::Ordered, "entry".into()).unwrap());
+    });
+    let (giver, stream) = hand_over(&a0.handle, Duration::from_secs(12));
+    let _taker = take_over(&a0.handle, stream);
+    let (Ok(handed) | Err(HandOverError::BrokenOff { done: handed, .. })) = giver.join().unwrap() else {
+        panic!("the hand-off has not begun")
+    };
+    assert!(handed.undelivered >= 100, "{handed:?}");
+}
+
+#[test]
+fn items_in_the_link_to_a_frozen_peer_are_counted_and_arrive_if_it_recovers() {
+    let ([a], b) = pair(&ClusterFixture::new(2, ""));
+    let frozen = freeze(&b, |_| {});
+    a.send_urgent(B, 8);
+    let (giver, stream) = hand_over(&a.handle, Duration::from_secs(6));
+    let taker = take_over(&a.handle, stream);
+    let handed = giver.join().unwrap().unwrap();
+    assert!(handed.undelivered >= 8, "{handed:?}");
+
+    let [new] = start_workers(taker.join().unwrap().unwrap());
+    drop(frozen);
+    b.expect_numbered(8);
+    new.expect_up(B);
+    new.exchange_with(&b);
 }

@@ -116,3 +116,18 @@ fn undecodable_payloads_are_logged_within_a_limit() {
         assert!((1..100).contains(&logged), "{logged}");
     });
 }
+
+#[test]
+fn refused_broadcasts_are_logged_within_a_limit() {
+    run(|| async {
+        let fixture = ClusterFixture::new(2, "");
+        let started =
+            Cluster::<replink_tokio::Cbor<Option<()>>>::start(config(&fixture, ""), options(&fixture, A));
+        let (a, _a) = started.await.unwrap();
+        let warnings = Warnings::default();
+        let _guard = tracing::subscriber::set_default(warnings.clone());
+        (0..100).for_each(|_| assert_eq!(a.broadcast(&Some(()))[0].kind(), ErrorKind::Encode));
+        let logged = warnings.all().iter().filter(|warning| warning.contains("cannot be encoded")).count();
+        assert!((1..100).contains(&logged), "{logged}");
+    });
+}

@@ -622,9 +622,12 @@ impl<D: Driver> Control<D> {
         }
 
         let (shards, predecessor) = (self.shared.mailboxes.shard_count(), self.links.newest((&peer).into()));
-        let shard = self.placement.shard(&peer, self.settings.mesh.lanes, shards, || {
-            predecessor.map_or_else(|| self.links.least_loaded_shard(shards), |link| link.shard())
-        });
+        let shard = match predecessor {
+            Some(link) if self.shared.pins_links_of(peer.replica) => link.shard(),
+            _ => self.placement.shard(&peer, self.settings.mesh.lanes, shards, || {
+                predecessor.map_or_else(|| self.links.least_loaded_shard(shards), |link| link.shard())
+            }),
+        };
         let mut link = self.shared.new_link(open, address, LinkOwner::new(id, shard), now);
         if let Some(predecessor) = predecessor {
             link.shared.inherit_from(predecessor);

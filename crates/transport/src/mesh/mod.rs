@@ -34,6 +34,7 @@
 
 mod action;
 mod close;
+mod deprecated;
 mod down;
 mod limits;
 mod link;
@@ -71,7 +72,7 @@ use liveness::OtherProcesses;
 pub(crate) use redial::Jitter;
 use redial::{Redial, VerifiedRefusal};
 use renewal::Renewal;
-use warnings::{CloneDetector, LaneMonitor};
+use warnings::{LaneMonitor, PeerWarnings};
 
 /// The number of closing links per peer and lane at which further links are refused.
 const CLOSING_LINKS_MAX: usize = 8;
@@ -116,12 +117,8 @@ pub struct Mesh {
     /// The dial schedule of each peer and lane that this replica dials (H-1).
     redials: BTreeMap<(ReplicaId, u16), Redial>,
     links: BTreeMap<LinkId, MeshLink>,
-    /// The missing protection that has already been reported for each peer.
-    weaker: BTreeMap<ReplicaId, Flags>,
-    clones: CloneDetector,
     lanes: LaneMonitor,
-    /// Rate limit for warnings, keyed by kind, peer and denied command.
-    warned: Warned<(&'static str, ReplicaId, Option<u8>)>,
+    warnings: PeerWarnings,
     actions: VecDeque<Action>,
     stopping: bool,
     /// When a reload last enabled additional protection flags.
@@ -140,10 +137,8 @@ impl Mesh {
             settings,
             redials: BTreeMap::new(),
             links: BTreeMap::new(),
-            weaker: BTreeMap::new(),
-            clones: CloneDetector::default(),
             lanes: LaneMonitor::default(),
-            warned: Warned::default(),
+            warnings: PeerWarnings::default(),
             actions: VecDeque::new(),
             stopping: false,
             offers_more_since: None,
@@ -455,7 +450,8 @@ impl Mesh {
             if self.stopping { Some(GoodbyeReason::SHUTDOWN) } else { self.settings.close_reason(peer) };
         self.links.insert(link, MeshLink::new(*peer, address, began, &self.settings, now, &mut jitter));
         self.actions.push_back(Action::Up { link, peer: *peer, address });
-        self.warn_if_weaker(peer, address);
+        let warning = self.warnings.check_protection(peer.replica, address, self.settings.lacks(peer));
+        self.actions.extend(warning.map(Action::Warn));
         for (other, renewal) in renewals(&mut self.links).filter(|(other, _)| other.replica == replica) {
             renewal.extend_retire_deadline(&other, &self.settings, now);
         }
@@ -652,24 +648,6 @@ impl Mesh {
         }
     }
 
-    /// Warns, once per peer, that a link lacks protection that this end offers.
-    fn warn_if_weaker(&mut self, peer: &Peer, address: SocketAddr) {
-        let missing = self.settings.lacks(peer);
-        if missing == Flags::NONE {
-            self.weaker.remove(&peer.replica); // warn again if a later link is weaker
-            return;
-        }
-        let reported = self.weaker.entry(peer.replica).or_default();
-        if !reported.contains(missing) {
-            *reported = *reported | missing;
-            self.actions.push_back(Action::Warn(MeshWarning::Weaker {
-                peer: peer.replica,
-                address,
-                missing,
-            }));
-        }
-    }
-
     /// Checks whether a new link of `peer` from `address` takes the lane of `old` away from a clone.
     ///
     /// A change of address proves nothing, because a NAT may give each connection of one process a different
@@ -700,9 +678,7 @@ impl Mesh {
         by: SocketAddr,
         now: Instant,
     ) {
-        if self.clones.record_takeover(lane_key, from, by, now) {
-            self.warn(MeshWarning::Cloned { peer: lane_key.0, addresses: [from, by] }, now);
-        }
+        self.actions.extend(self.warnings.record_takeover(lane_key, from, by, now).map(Action::Warn));
     }
 
     /// Delays the next dial after a verified refusal.
@@ -739,9 +715,7 @@ impl Mesh {
         let before = mem::replace(&mut self.settings, settings);
         let settings = &self.settings;
         self.redials.retain(|&(peer, lane), _| settings.has_place(peer, lane));
-        self.weaker.retain(|peer, _| settings.members.contains_key(peer));
-        self.clones.retain(|peer| settings.members.contains_key(&peer));
-        self.warned.retain(|(_, peer, _)| settings.members.contains_key(peer));
+        self.warnings.reconfigure(settings);
         for redial in self.redials.values_mut() {
             redial.reconfigure(settings, now, &mut jitter);
         }
@@ -1064,14 +1038,7 @@ impl Mesh {
 
     /// Emits a warning about a persistent condition, at most once per [`WARN_AGAIN`].
     fn warn(&mut self, warning: MeshWarning, now: Instant) {
-        let command = match warning {
-            MeshWarning::Denied { command, .. } => Some(command.0),
-            _ => None,
-        };
-        let key = (warning.kind(), warning.peer(), command);
-        if self.warned.is_due(key, now) {
-            self.actions.push_back(Action::Warn(warning));
-        }
+        self.actions.extend(self.warnings.limit(warning, now).map(Action::Warn));
     }
 
     /// Updates the lane monitor after a link of `peer` has come up or gone.
@@ -1142,100 +1109,6 @@ impl Mesh {
         if let Some(redial) = self.redials.get_mut(&link.lane_key()) {
             redial.expedite(now);
         }
-    }
-}
-
-// The names that the inputs had in earlier releases.
-impl Mesh {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_candidate`")]
-    pub fn judge(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> Verdict {
-        self.handle_candidate(peer, address, began, now)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_dial_failure`")]
-    pub fn dial_failed(
-        &mut self,
-        peer: ReplicaId,
-        lane: u16,
-        error: Option<&DialError>,
-        now: Instant,
-        random: u64,
-    ) {
-        self.handle_dial_failure(peer, lane, error, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_established`")]
-    pub fn established(&mut self, link: LinkId, peer: &Peer, address: SocketAddr, now: Instant, random: u64) {
-        self.handle_established(link, peer, address, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_addresses`")]
-    pub fn is_now_at(&mut self, peer: ReplicaId, places: &[SocketAddr], now: Instant, random: u64) {
-        self.handle_addresses(peer, places, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_peer_reachable`")]
-    pub fn peer_is_back(&mut self, peer: ReplicaId, now: Instant) {
-        self.handle_peer_reachable(peer, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_activity`")]
-    pub fn heard(&mut self, link: LinkId, now: Instant) {
-        self.handle_activity(link, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_send_progress`")]
-    pub fn sending(&mut self, link: LinkId, now: Instant) {
-        self.handle_send_progress(link, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_partial_frame`")]
-    pub fn arriving(&mut self, link: LinkId, arriving: bool, now: Instant) {
-        self.handle_partial_frame(link, arriving, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_ping_sent`")]
-    pub fn pinged(&mut self, link: LinkId, counter: u64, now: Instant) {
-        self.handle_ping_sent(link, counter, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_pong`")]
-    pub fn pong(&mut self, link: LinkId, echo: u64, now: Instant) {
-        self.handle_pong(link, echo, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_goodbye`")]
-    pub fn goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
-        self.handle_goodbye(link, reason, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_fault`")]
-    pub fn at_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
-        self.handle_fault(link, reason, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_closed`")]
-    pub fn closed(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
-        self.handle_closed(link, reason, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_imported`")]
-    pub fn taken_over(&mut self, link: LinkId, now: Instant, random: u64) {
-        self.handle_imported(link, now, random);
     }
 }
 

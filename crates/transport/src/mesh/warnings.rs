@@ -5,10 +5,71 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use replink_frame::ReplicaId;
+use replink_frame::{Flags, ReplicaId};
 
 use super::limits::LANES_WAIT_MAX;
-use super::{MeshSettings, WARN_AGAIN};
+use super::{MeshSettings, MeshWarning, WARN_AGAIN};
+
+/// Decides which warnings about the peers' links are due. Each method returns the warning to emit.
+#[derive(Default)]
+pub(super) struct PeerWarnings {
+    /// The missing protection that has already been reported for each peer.
+    weaker: BTreeMap<ReplicaId, Flags>,
+    clones: CloneDetector,
+    /// The rate limit, keyed by kind, peer and denied command.
+    warned: Warned<(&'static str, ReplicaId, Option<u8>)>,
+}
+
+impl PeerWarnings {
+    /// Warns, once per peer, that a new link is `missing` protection that this end offers.
+    pub(super) fn check_protection(
+        &mut self,
+        peer: ReplicaId,
+        address: SocketAddr,
+        missing: Flags,
+    ) -> Option<MeshWarning> {
+        if missing == Flags::NONE {
+            self.weaker.remove(&peer); // warn again if a later link is weaker
+            return None;
+        }
+        let reported = self.weaker.entry(peer).or_default();
+        if reported.contains(missing) {
+            return None;
+        }
+        *reported = *reported | missing;
+        Some(MeshWarning::Weaker { peer, address, missing })
+    }
+
+    /// Records that one process took a lane from another, and warns if that reverses the previous takeover.
+    pub(super) fn record_takeover(
+        &mut self,
+        lane: (ReplicaId, u16),
+        from: SocketAddr,
+        by: SocketAddr,
+        now: Instant,
+    ) -> Option<MeshWarning> {
+        if !self.clones.record_takeover(lane, from, by, now) {
+            return None;
+        }
+        self.limit(MeshWarning::Cloned { peer: lane.0, addresses: [from, by] }, now)
+    }
+
+    /// Lets a warning about a persistent condition pass at most once per [`WARN_AGAIN`].
+    pub(super) fn limit(&mut self, warning: MeshWarning, now: Instant) -> Option<MeshWarning> {
+        let command = match warning {
+            MeshWarning::Denied { command, .. } => Some(command.0),
+            _ => None,
+        };
+        self.warned.is_due((warning.kind(), warning.peer(), command), now).then_some(warning)
+    }
+
+    /// Forgets the peers that are no longer members.
+    pub(super) fn reconfigure(&mut self, settings: &MeshSettings) {
+        self.weaker.retain(|peer, _| settings.members.contains_key(peer));
+        self.clones.retain(|peer| settings.members.contains_key(&peer));
+        self.warned.retain(|(_, peer, _)| settings.members.contains_key(peer));
+    }
+}
 
 /// Limits warnings to one per key and [`WARN_AGAIN`]. Holds the time of each key's last warning.
 #[derive(Debug)]
@@ -43,7 +104,7 @@ const CLONE_WINDOW: Duration = Duration::from_secs(60);
 /// Detects copies of one process, which share an incarnation, from the last takeover on each peer and lane.
 /// Lanes are tracked separately because one process may use a different address for each.
 #[derive(Default)]
-pub(super) struct CloneDetector(BTreeMap<(ReplicaId, u16), Takeover>);
+struct CloneDetector(BTreeMap<(ReplicaId, u16), Takeover>);
 
 struct Takeover {
     from: IpAddr,
@@ -54,7 +115,7 @@ struct Takeover {
 impl CloneDetector {
     /// Records that a link from address `by` replaced one from `from` with the same incarnation. Returns
     /// whether this reverses the previous takeover on that lane.
-    pub(super) fn record_takeover(
+    fn record_takeover(
         &mut self,
         lane: (ReplicaId, u16),
         from: SocketAddr,
@@ -67,7 +128,7 @@ impl CloneDetector {
         before.is_some_and(|before| (before.from, before.by) == (by, from) && now <= before.at + CLONE_WINDOW)
     }
 
-    pub(super) fn retain(&mut self, keep: impl Fn(ReplicaId) -> bool) {
+    fn retain(&mut self, keep: impl Fn(ReplicaId) -> bool) {
         self.0.retain(|&(peer, _), _| keep(peer));
     }
 }

@@ -3,12 +3,12 @@
 //! [`Shard::poll`] waits for I/O and handles completions and commands. Frames are decoded later, one at a
 //! time, in [`Events::next`], which lends each one straight from the receive buffer.
 
+mod owned_links;
 #[cfg(all(test, not(loom)))]
 mod tests;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
-use std::hash::BuildHasherDefault;
 use std::io;
 use std::mem;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use replink_frame::GenericHeader;
 use replink_handshake::ControlMessage;
 
+use self::owned_links::{LinkIndex, OwnedLinks};
 use super::collector::{ExportedLink, PendingLink};
 use super::control::Control;
 use super::event::{Event, LinkUp};
@@ -30,7 +31,7 @@ use super::link::{Ending, OwnedLink, SharedLink};
 use super::mailbox::{ControlCommand, LinkReport, Message, ShardCommand};
 use super::shared::Shared;
 use crate::codec::NextWrite;
-use crate::driver::{Completion, CountedHasher, Driver, Released, Socket, SystemDriver, Token, Waker};
+use crate::driver::{Completion, Driver, Released, Socket, SystemDriver, Token, Waker};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::mesh::{DownReason, LinkId, Loss};
 use crate::{Flushed, Found, InboundError, Received, SendCause, SendError, Sent, TakeOutboundError};
@@ -349,7 +350,7 @@ impl<D: Driver> Shard<D> {
     /// Panics if the shard's internal state is inconsistent. The simulation calls this after every step.
     #[doc(hidden)]
     pub fn check_invariants(&self) {
-        assert_eq!(self.links.iter().count(), self.links.indices.len(), "each link has one index");
+        assert_eq!(self.links.iter().count(), self.links.ids().len(), "each link has one index");
         for OwnedLink { shared, state, registration, .. } in self.links.iter() {
             let id = shared.id();
             assert_eq!(shared.shard(), self.index, "{id} is on a shard that does not own it");
@@ -359,10 +360,7 @@ impl<D: Driver> Shard<D> {
                 "{id} has the wrong registration in {state:?}"
             );
         }
-        assert!(
-            self.readable.iter().all(|&index| self.links.slots[index].is_some()),
-            "a removed link is readable"
-        );
+        assert!(self.readable.iter().all(|&index| self.links.contains(index)), "a removed link is readable");
         if let Some(control) = &self.control {
             control.check_invariants();
         }
@@ -1098,7 +1096,7 @@ impl<D: Driver> fmt::Debug for Shard<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shard")
             .field("index", &self.index)
-            .field("links", &self.links.indices.keys())
+            .field("links", &self.links.ids())
             .finish_non_exhaustive()
     }
 }
@@ -1137,73 +1135,5 @@ impl<D: Driver> Events<'_, D> {
             return None;
         };
         Some(Event::Frame { link: shared.id(), peer, lane, frame })
-    }
-}
-
-/// A link's position in [`OwnedLinks`]. It is valid until the link is removed.
-type LinkIndex = usize;
-
-/// The links of one shard. A link is looked up by ID once per completion, and by index for each frame.
-struct OwnedLinks<S> {
-    indices: HashMap<LinkId, LinkIndex, BuildHasherDefault<CountedHasher>>,
-    slots: Vec<Option<OwnedLink<S>>>,
-    free: Vec<LinkIndex>,
-}
-
-impl<S> OwnedLinks<S> {
-    fn new() -> Self {
-        Self { indices: HashMap::default(), slots: Vec::new(), free: Vec::new() }
-    }
-
-    fn insert(&mut self, id: LinkId, link: OwnedLink<S>) -> LinkIndex {
-        let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            self.slots.len() - 1
-        });
-        self.slots[index] = Some(link);
-        self.indices.insert(id, index);
-        index
-    }
-
-    fn remove(&mut self, id: LinkId) -> Option<(LinkIndex, OwnedLink<S>)> {
-        let index = self.indices.remove(&id)?;
-        let link = self.slots[index].take()?;
-        self.free.push(index);
-        Some((index, link))
-    }
-
-    fn index_of(&self, id: LinkId) -> Option<LinkIndex> {
-        self.indices.get(&id).copied()
-    }
-
-    #[inline]
-    fn get_mut(&mut self, id: LinkId) -> Option<&mut OwnedLink<S>> {
-        self.index_of(id).map(|index| &mut self[index])
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &OwnedLink<S>> {
-        self.slots.iter().flatten()
-    }
-
-    fn drain(&mut self) -> impl Iterator<Item = OwnedLink<S>> {
-        self.indices.clear();
-        self.free.clear();
-        self.slots.drain(..).flatten()
-    }
-}
-
-impl<S> std::ops::Index<LinkIndex> for OwnedLinks<S> {
-    type Output = OwnedLink<S>;
-
-    #[inline]
-    fn index(&self, index: LinkIndex) -> &OwnedLink<S> {
-        self.slots[index].as_ref().expect("an index is not used after its link is removed")
-    }
-}
-
-impl<S> std::ops::IndexMut<LinkIndex> for OwnedLinks<S> {
-    #[inline]
-    fn index_mut(&mut self, index: LinkIndex) -> &mut OwnedLink<S> {
-        self.slots[index].as_mut().expect("an index is not used after its link is removed")
     }
 }

@@ -3,6 +3,7 @@
 mod error;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 mod hand_off;
+mod queue;
 mod sealer;
 mod segments;
 mod shared;
@@ -23,10 +24,10 @@ use segments::Segments;
 pub use error::{SendCause, SendError};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) use hand_off::OutboundState;
+#[cfg(feature = "node")]
+pub(crate) use queue::FollowUp;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) use sealer::SEALED_MAX;
-#[cfg(feature = "node")]
-pub(crate) use shared::FollowUp;
 pub use shared::{
     Flushed, NextWrite, OutboundStats, OwnerRequest, QueuedFrame, Sent, SharedOutbound, TakeOutboundError,
 };

@@ -6,7 +6,6 @@
 
 use std::borrow::Borrow;
 use std::io::{self, IoSlice};
-use std::ops::{Deref, DerefMut};
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fmt, mem};
@@ -16,6 +15,7 @@ use replink_frame::{GenericHeader, GoodbyeReason, Version};
 use replink_handshake::Peer;
 use thiserror::Error;
 
+use super::queue::{End, FollowUp, OutboundSlot, Queue, WriteEffect, WriterState, Written};
 use super::sealer::RecordWriter;
 use super::segments::Segments;
 use super::{FrameNumber, GatherWrite, Outbound, SendCause, SendError, write_once};
@@ -106,49 +106,6 @@ pub struct SharedOutbound<W> {
     id: QueueId,
 }
 
-/// The state behind the lock. The lock is held only to copy a few small frames, unless the caller queues many
-/// small fragments at once.
-struct Queue {
-    /// The bytes that no writer has taken yet. Its counters also include the bytes that a writer has taken.
-    outbound: OutboundSlot,
-    /// The bytes left over from a partial write, which precede `outbound`. The writer holds them while it
-    /// writes. `None` is the same as empty.
-    front: Option<Box<Segments>>,
-    writer_state: WriterState,
-    /// Whether the current writer is the holder of a batch from `lend`.
-    lent: bool,
-    /// Why the queue accepts no more frames, or `None` while it is open.
-    end: Option<End>,
-    /// Whether a goodbye was queued. There is none on a version 1 link, or if the link had already ended.
-    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes report undelivered frames"))]
-    has_goodbye: bool,
-    written_frames: u64,
-    written_bytes: u64,
-    writes: u64,
-    dropped_frames: u64,
-}
-
-/// Whether a thread is writing to the link.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum WriterState {
-    /// No thread is writing. The next sender becomes the writer.
-    Idle,
-    /// A thread is writing. `flush_again` is set if the owner tried to flush meanwhile, because the link may
-    /// have become writable after the writer's attempt.
-    Writing { flush_again: bool },
-    /// The link would block. The owner continues when it is writable.
-    Blocked,
-}
-
-/// What the caller of [`SharedOutbound::append`] must do to get its frame written.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FollowUp {
-    /// Nothing. The frame is written when the current write ends or the link becomes writable.
-    None,
-    /// Ask the owner to flush.
-    Flush,
-}
-
 /// The reason why a writer stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
@@ -157,24 +114,6 @@ enum Stop {
     More,
     /// The link was closed or failed.
     Ended,
-}
-
-/// The effect of one write on the queue.
-enum WriteEffect {
-    Written,
-    Blocked,
-    /// The link was closed during the write.
-    Ended,
-    Failed(io::ErrorKind),
-}
-
-/// The byte counts of one write.
-#[derive(Clone, Copy)]
-struct Written {
-    /// The bytes that the link accepted.
-    taken: usize,
-    /// The frame bytes that this completes. On a sealed link, only fully written records count.
-    of_frames: usize,
 }
 
 /// The outcome of one thread's run as the writer.
@@ -866,58 +805,6 @@ fn reject_zero(taken: usize) -> io::Result<usize> {
     if taken == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(taken) }
 }
 
-impl Queue {
-    /// Adds a frame. A body that is copied or refused stays in `body`.
-    #[inline]
-    fn append(&mut self, header: &GenericHeader, body: &mut Bytes) -> Result<FollowUp, SendCause> {
-        if let Some(end) = self.end {
-            return Err(end.into());
-        }
-        self.outbound.enqueue(header, body)?;
-        Ok(match self.writer_state {
-            WriterState::Idle => FollowUp::Flush,
-            WriterState::Writing { .. } | WriterState::Blocked => FollowUp::None,
-        })
-    }
-
-    /// Moves the queued bytes into `batch` if it is empty. Returns whether there is anything to write.
-    #[inline]
-    fn fill(&mut self, batch: &mut Box<Segments>, sealing: Option<&RecordWriter>) -> bool {
-        if batch.is_empty() {
-            // Swapping lets both sides keep their allocations.
-            mem::swap(batch, &mut self.outbound.segments);
-        }
-        !batch.is_empty() || sealing.is_some_and(|sealing| !sealing.is_empty())
-    }
-
-    #[inline]
-    fn count_write(&mut self, result: io::Result<Written>) -> WriteEffect {
-        self.writes += 1;
-        if let Ok(Written { taken, .. }) = result {
-            self.written_bytes += taken as u64;
-        }
-        if self.end.and_then(End::error).is_some() {
-            return WriteEffect::Ended;
-        }
-        match result.map_err(|error| error.kind()) {
-            Ok(Written { of_frames, .. }) => {
-                self.written_frames += self.outbound.count_written(of_frames) as u64;
-                WriteEffect::Written
-            }
-            Err(io::ErrorKind::Interrupted) => WriteEffect::Written,
-            Err(io::ErrorKind::WouldBlock) => WriteEffect::Blocked,
-            Err(kind) => WriteEffect::Failed(kind),
-        }
-    }
-
-    /// Ends the queue and returns its contents, for the caller to drop after releasing the lock.
-    fn end_with(&mut self, end: End) -> (Segments, Option<Box<Segments>>) {
-        self.end = Some(end);
-        self.dropped_frames += self.outbound.held().map_or(0, Outbound::queued_frames) as u64;
-        (self.outbound.clear(), self.front.take())
-    }
-}
-
 impl<W: GatherWrite> fmt::Debug for SharedOutbound<W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SharedOutbound")
@@ -969,35 +856,6 @@ pub enum TakeOutboundError {
     /// The link accepts no more frames.
     #[error("the send queue cannot be handed off: {0}")]
     Ended(SendCause),
-}
-
-/// Holds the [`Outbound`] until a hand-off takes it. After that `Queue::end` is [`End::HandedOff`], so
-/// callers must check `end` before dereferencing.
-struct OutboundSlot(Option<Outbound>);
-
-impl OutboundSlot {
-    fn new(outbound: Outbound) -> Self {
-        Self(Some(outbound))
-    }
-
-    fn held(&self) -> Option<&Outbound> {
-        self.0.as_ref()
-    }
-}
-
-impl Deref for OutboundSlot {
-    type Target = Outbound;
-    #[inline]
-    fn deref(&self) -> &Outbound {
-        self.0.as_ref().expect("callers check for a hand-off first")
-    }
-}
-
-impl DerefMut for OutboundSlot {
-    #[inline]
-    fn deref_mut(&mut self) -> &mut Outbound {
-        self.0.as_mut().expect("callers check for a hand-off first")
-    }
 }
 
 /// The state of a frame when [`SharedOutbound::send`] returns.
@@ -1053,39 +911,4 @@ pub struct OutboundStats {
     pub writes: u64,
     /// The frames that were not fully written when the link ended, including control frames.
     pub dropped_frames: u64,
-}
-
-/// The reason why the queue accepts no more frames.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
-    /// A graceful close has started, and the queue is draining.
-    Leaving,
-    /// The graceful close has written everything.
-    Left,
-    Closed,
-    /// A hand-off has taken the `Outbound`.
-    HandedOff,
-    Failed(io::ErrorKind),
-}
-
-impl End {
-    /// Returns the error for write attempts, or `None` during and after a graceful close.
-    fn error(self) -> Option<io::Error> {
-        match self {
-            Self::Leaving | Self::Left => None,
-            Self::Closed | Self::HandedOff => Some(io::ErrorKind::NotConnected.into()),
-            Self::Failed(kind) => Some(kind.into()),
-        }
-    }
-}
-
-impl From<End> for SendCause {
-    fn from(end: End) -> Self {
-        match end {
-            End::Leaving | End::Left => Self::Leaving,
-            End::Closed => Self::Closed,
-            End::HandedOff => Self::HandedOff,
-            End::Failed(kind) => Self::Failed(kind),
-        }
-    }
 }

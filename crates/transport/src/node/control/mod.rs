@@ -1,7 +1,7 @@
 //! Control: the part of shard 0 that accepts connections, dials peers, and brings links up and down.
 //!
 //! The [`Mesh`] decides which links should exist. [`Control`] feeds it, carries out its actions, and connects
-//! it to seven parts that each own their state and know nothing of each other:
+//! it to seven parts that each own their state, and that never call each other:
 //!
 //! - [`Listener`] accepts connections.
 //! - [`Handshakes`] turns connections and dials into authenticated sockets.
@@ -22,12 +22,13 @@ mod links;
 mod listener;
 mod parked;
 pub(super) mod resolver;
+mod run_state;
+mod scheduled_mesh;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::mem;
 use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -60,6 +61,8 @@ use introductions::{IntroductionCommand, Introductions};
 use links::{LinkCommand, LinkEntry, LinkTable};
 use listener::Listener;
 use resolver::{AddressBook, Resolver};
+use run_state::RunState;
+use scheduled_mesh::{CachedTimeout, ScheduledMesh};
 
 /// The `retry_after_ms` sent to a replica that has too many links, probes or introductions.
 const BUSY_RETRY_MS: u32 = 250;
@@ -114,37 +117,6 @@ impl<D: Driver> Startup<D> {
         inherited: Vec<OpenLink<D::Socket>>,
     ) -> Self {
         Self { resolver, listener, inherited, own_address: None, warnings: Vec::new() }
-    }
-}
-
-/// How far the node is on its way to stopping.
-///
-/// ```text
-/// Running --hand-off--> AwaitingHandshakes --> Stopping --> Stopped
-///    '---------------shutdown--'------------------^
-/// ```
-enum RunState<S> {
-    Running,
-    /// A hand-off waits until `deadline` for handshakes that the peer may already consider complete.
-    /// Cancelling those would lose the frames that the peer has sent.
-    AwaitingHandshakes {
-        collector: Arc<Collector<S>>,
-        deadline: Instant,
-    },
-    /// Links are closing, or are being exported to the `hand_off` collector.
-    Stopping {
-        hand_off: Option<Arc<Collector<S>>>,
-    },
-    Stopped,
-}
-
-impl<S> RunState<S> {
-    fn is_running(&self) -> bool {
-        matches!(self, Self::Running)
-    }
-
-    fn is_stopping_or_stopped(&self) -> bool {
-        matches!(self, Self::Stopping { .. } | Self::Stopped)
     }
 }
 
@@ -1209,56 +1181,5 @@ fn sync_activity<S: Socket>(
     }
     if settings.heartbeat_interval.is_zero() {
         mesh.handle_partial_frame(id, link.activity.poll_partial_frame(), now);
-    }
-}
-
-/// A [`Mesh`] that caches its next timeout until it is next borrowed mutably.
-///
-/// Computing that timeout visits every link, and shard 0 needs it in every loop iteration.
-struct ScheduledMesh {
-    mesh: Mesh,
-    timeout: CachedTimeout,
-}
-
-#[derive(Clone, Copy)]
-enum CachedTimeout {
-    Stale,
-    Valid(Option<Instant>),
-}
-
-impl ScheduledMesh {
-    fn new(mesh: Mesh) -> Self {
-        Self { mesh, timeout: CachedTimeout::Stale }
-    }
-
-    fn next_timeout(&self) -> Option<Instant> {
-        match self.timeout {
-            CachedTimeout::Stale => self.mesh.next_timeout(),
-            CachedTimeout::Valid(timeout) => timeout,
-        }
-    }
-
-    /// Like [`Mesh::next_action`], but keeps the cache: taking an action does not change the timeout.
-    fn next_action(&mut self) -> Option<Action> {
-        self.mesh.next_action()
-    }
-
-    fn cache_timeout(&mut self) {
-        self.timeout = CachedTimeout::Valid(self.next_timeout());
-    }
-}
-
-impl Deref for ScheduledMesh {
-    type Target = Mesh;
-
-    fn deref(&self) -> &Mesh {
-        &self.mesh
-    }
-}
-
-impl DerefMut for ScheduledMesh {
-    fn deref_mut(&mut self) -> &mut Mesh {
-        self.timeout = CachedTimeout::Stale;
-        &mut self.mesh
     }
 }

@@ -36,6 +36,7 @@
 
 #[cfg(feature = "blocking")]
 pub mod blocking;
+pub mod codec;
 #[cfg(feature = "config")]
 pub mod config;
 #[cfg(feature = "sockets")]
@@ -65,27 +66,12 @@ mod debug;
 mod endpoint;
 #[cfg(feature = "entropy")]
 mod entropy;
-mod inbound;
 #[cfg(feature = "sockets")]
 mod link;
-mod outbound;
 mod socket_options;
 mod sync;
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
-
-/// The sans-I/O codecs of an established link.
-///
-/// A handshake yields an [`Authenticated`](handshake::Authenticated) session, whose two halves are the only
-/// way to create the codecs. [`Inbound`] decodes bytes into frames, and [`Outbound`] queues frames and yields
-/// the bytes to write. [`SharedOutbound`] lets several threads send on one link.
-pub mod codec {
-    pub use crate::inbound::{Admitted, Found, Inbound, InboundError, OwnedFrame, Received};
-    pub use crate::outbound::{
-        Flushed, GatherWrite, NextWrite, Outbound, OutboundLimits, OutboundStats, OwnerRequest, QueuedFrame,
-        SendCause, SendError, Sent, SharedOutbound, TakeOutboundError,
-    };
-}
 
 // The types that most applications need.
 #[doc(no_inline)]

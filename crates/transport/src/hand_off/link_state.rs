@@ -13,9 +13,9 @@ use zeroize::Zeroizing;
 
 use super::channel::Channel;
 use super::{HandOffError, RefusedLink, StateError};
-use crate::inbound::InboundState;
+use crate::codec::inbound::InboundState;
+use crate::codec::outbound::{OutboundState, SEALED_MAX};
 use crate::memory::BLOCK_SIZE;
-use crate::outbound::{OutboundState, SEALED_MAX};
 use crate::{Endpoint, Inbound, Outbound, OutboundLimits};
 
 /// Serializes a link's codecs and passes the parts to `emit`, starting with a ticket bound to `socket_id`.

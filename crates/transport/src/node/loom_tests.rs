@@ -11,7 +11,7 @@ use loom::thread;
 use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_handshake::{App, Local, cluster_id, disabled};
 
-use super::collector::{Collector, ExportedLink, PendingLink};
+use super::hand_off::collector::{Collector, ExportedLink, PendingLink};
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::Activity;
 use super::mailbox::{ControlCommand, Mailboxes, Message, ShardCommand};

@@ -12,7 +12,7 @@ use std::task;
 
 use replink_frame::{GoodbyeReason, ReplicaId};
 
-use super::collector::{Collector, PendingLink};
+use super::hand_off::collector::{Collector, PendingLink};
 use super::lane::PeerLane;
 use super::link::{Ending, LinkOwner, OwnedLink, SharedLink};
 use super::settings::Settings;

@@ -37,30 +37,14 @@
 //! spends longer than `heartbeat_interval` on an event of shard 0 (see [`NodeOptions::busy_max`]).
 
 mod bind;
-#[cfg_attr(
-    not(all(feature = "hand-off", target_os = "linux")),
-    allow(dead_code, reason = "only a hand-off collects links")
-)]
-mod collector;
 mod control;
 mod event;
-mod flusher;
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
 mod hand_off;
 mod handle;
 mod lane;
 mod layer;
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-mod layer_hand_off;
-#[cfg_attr(
-    not(all(feature = "hand-off", target_os = "linux")),
-    allow(dead_code, reason = "some methods are only called by a hand-off")
-)]
-mod layer_state;
-mod lifecycle;
 mod limits;
 mod link;
-mod live_settings;
 mod liveness;
 #[cfg(all(test, loom))]
 mod loom_tests;
@@ -71,18 +55,9 @@ mod loom_tests;
 mod mailbox;
 mod options;
 mod own_address;
-mod permissions;
-mod routes;
 mod settings;
 mod shard;
 mod shared;
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-mod simulated_hand_off;
-#[cfg_attr(
-    not(all(feature = "hand-off", target_os = "linux")),
-    allow(dead_code, reason = "some methods are only called by a hand-off")
-)]
-mod spare_listener;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -103,9 +78,9 @@ use crate::driver::poll::{PollDriver, Poller};
 use crate::driver::{Driver, SystemDriver};
 use crate::security::SecurityStatus;
 use crate::{CipherSpeed, EndpointError, EntropyError, Link, incarnation};
-use collector::InheritedLinks;
 use control::resolver::system_resolver;
 use control::{Control, Startup};
+use hand_off::collector::InheritedLinks;
 use limits::ThreadBudget;
 use mailbox::Mailboxes;
 use own_address::OwnAddressWatch;
@@ -115,15 +90,15 @@ use shared::Shared;
 pub use control::resolver::{Resolver, ResolverAnswer};
 pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub use hand_off::{HandOverError, HandedOver, TakeOverError};
+#[doc(hidden)]
+pub use hand_off::simulated::{SimulatedExport, SimulatedImport};
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+pub use hand_off::transfer::{HandOverError, HandedOver, TakeOverError};
 pub use handle::{Handle, LinkSender, To, WhenDrained, WhenUp};
 pub use options::{BUSY_MAX, NodeOptions, Placement};
 pub use own_address::{AddressMismatch, check_own_address};
 pub use settings::ReloadError;
 pub use shard::{Events, Shard};
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-#[doc(hidden)]
-pub use simulated_hand_off::{SimulatedExport, SimulatedImport};
 pub use stats::{
     EndedStats, Histogram, InboundStats, LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats,
 };

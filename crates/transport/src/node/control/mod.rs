@@ -38,8 +38,8 @@ use replink_handshake::{Authenticated, Authentication, Peer, Side};
 
 use self::parked::ParkedLinks;
 use super::Placement;
-use super::collector::{Collector, PendingLink};
 use super::event::{Event, RejectedBy, Warning};
+use super::hand_off::collector::{Collector, PendingLink};
 use super::lane::PeerLane;
 use super::link::{Ending, LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::AckMonitor;

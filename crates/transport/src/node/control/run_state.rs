@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::node::collector::Collector;
+use crate::node::hand_off::collector::Collector;
 
 /// How far the node is on its way to stopping.
 ///

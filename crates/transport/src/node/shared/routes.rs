@@ -2,21 +2,21 @@
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use super::lane::PeerLane;
-use super::link::SharedLink;
-use super::wait::Waiters;
 use crate::driver::Socket;
 use crate::mesh::LinkId;
+use crate::node::lane::PeerLane;
+use crate::node::link::SharedLink;
+use crate::node::wait::Waiters;
 
 /// The routes of a node, for use on any thread.
-pub(super) struct Routes<S> {
+pub(in crate::node) struct Routes<S> {
     table: RwLock<RouteTable<S>>,
     /// Tasks and threads that wait for a link to come up, or for the node to stop.
-    pub(super) link_waiters: Waiters,
+    pub(in crate::node) link_waiters: Waiters,
 }
 
 impl<S: Socket> Routes<S> {
-    pub(super) fn new() -> Self {
+    pub(in crate::node) fn new() -> Self {
         Self { table: RwLock::new(RouteTable(Vec::new())), link_waiters: Waiters::default() }
     }
 
@@ -25,35 +25,35 @@ impl<S: Socket> Routes<S> {
     /// The caller may lock a send queue meanwhile. It must not block or run code of the application, such as
     /// a waker or the destructor of a body.
     #[inline]
-    pub(super) fn read(&self) -> RwLockReadGuard<'_, RouteTable<S>> {
+    pub(in crate::node) fn read(&self) -> RwLockReadGuard<'_, RouteTable<S>> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn find(&self, target: PeerLane) -> Option<Arc<SharedLink<S>>> {
+    pub(in crate::node) fn find(&self, target: PeerLane) -> Option<Arc<SharedLink<S>>> {
         self.read().get(target).cloned()
     }
 
-    pub(super) fn find_by_id(&self, id: LinkId) -> Option<Arc<SharedLink<S>>> {
+    pub(in crate::node) fn find_by_id(&self, id: LinkId) -> Option<Arc<SharedLink<S>>> {
         self.read().iter().find(|link| link.id() == id).cloned()
     }
 
-    pub(super) fn contains(&self, link: &SharedLink<S>) -> bool {
+    pub(in crate::node) fn contains(&self, link: &SharedLink<S>) -> bool {
         self.read().get(link.peer().into()).is_some_and(|routed| routed.id() == link.id())
     }
 
     /// Returns all links, ordered by peer and lane.
-    pub(super) fn all(&self) -> Vec<Arc<SharedLink<S>>> {
+    pub(in crate::node) fn all(&self) -> Vec<Arc<SharedLink<S>>> {
         self.read().iter().cloned().collect()
     }
 
     /// Routes to `link`, replacing any previous link. The caller wakes `link_waiters`.
-    pub(super) fn insert(&self, link: &Arc<SharedLink<S>>) {
+    pub(in crate::node) fn insert(&self, link: &Arc<SharedLink<S>>) {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         *table.slot(link.peer().into()) = Some(Arc::clone(link));
     }
 
     /// Removes `link`, unless another link has already replaced it.
-    pub(super) fn remove(&self, link: &SharedLink<S>) {
+    pub(in crate::node) fn remove(&self, link: &SharedLink<S>) {
         let target = link.peer().into();
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         if table.get(target).is_some_and(|routed| routed.id() == link.id()) {
@@ -64,11 +64,11 @@ impl<S: Socket> Routes<S> {
 
 /// The routed links, indexed by replica ID and then by lane. The mesh admits only configured lanes, which
 /// bounds its size.
-pub(super) struct RouteTable<S>(Vec<Vec<Option<Arc<SharedLink<S>>>>>);
+pub(in crate::node) struct RouteTable<S>(Vec<Vec<Option<Arc<SharedLink<S>>>>>);
 
 impl<S> RouteTable<S> {
     #[inline]
-    pub(super) fn get(&self, target: PeerLane) -> Option<&Arc<SharedLink<S>>> {
+    pub(in crate::node) fn get(&self, target: PeerLane) -> Option<&Arc<SharedLink<S>>> {
         self.0.get(usize::from(target.peer.0))?.get(usize::from(target.lane))?.as_ref()
     }
 

@@ -5,16 +5,16 @@ use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use super::link::{OpenLink, SharedLink};
 use crate::driver::{Socket, Waker};
 use crate::mesh::{DownReason, Loss};
+use crate::node::link::{OpenLink, SharedLink};
 use crate::{Inbound, Link, Outbound};
 
 /// A link that its shard has given up, with both codecs.
-pub(super) struct ExportedLink<S> {
-    pub(super) shared: Arc<SharedLink<S>>,
-    pub(super) inbound: Inbound,
-    pub(super) outbound: Outbound,
+pub(in crate::node) struct ExportedLink<S> {
+    pub(in crate::node) shared: Arc<SharedLink<S>>,
+    pub(in crate::node) inbound: Inbound,
+    pub(in crate::node) outbound: Outbound,
 }
 
 impl<S> fmt::Debug for ExportedLink<S> {
@@ -26,13 +26,13 @@ impl<S> fmt::Debug for ExportedLink<S> {
 /// Collects the exported links of all shards.
 ///
 /// Control announces their number with [`Collector::expect`], and sends each owner a [`PendingLink`].
-pub(super) struct Collector<S> {
+pub(in crate::node) struct Collector<S> {
     state: Mutex<State<S>>,
     changed: Condvar,
     /// Called when all links are there, or when the caller stops waiting for the rest.
     on_done: Waker,
     /// When the caller will stop waiting, if that is known.
-    pub(super) deadline: Option<Instant>,
+    pub(in crate::node) deadline: Option<Instant>,
 }
 
 struct State<S> {
@@ -46,31 +46,31 @@ struct State<S> {
 }
 
 impl<S> Collector<S> {
-    pub(super) fn new(on_done: Waker, deadline: Option<Instant>) -> Self {
+    pub(in crate::node) fn new(on_done: Waker, deadline: Option<Instant>) -> Self {
         let state = State { exported: Vec::new(), requested: Vec::new(), outstanding: None, taken: false };
         Self { state: Mutex::new(state), changed: Condvar::new(), on_done, deadline }
     }
 
     /// Announces how many [`PendingLink`]s to wait for.
-    pub(super) fn expect(&self, links: usize) {
+    pub(in crate::node) fn expect(&self, links: usize) {
         self.lock().outstanding = Some(links);
         self.changed.notify_all();
     }
 
     /// Returns whether every expected link has been delivered or given up.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(in crate::node) fn is_complete(&self) -> bool {
         self.lock().outstanding == Some(0)
     }
 
     /// Returns whether the caller waits for no more links. A late shard does not keep the others from
     /// stopping.
-    pub(super) fn is_over(&self) -> bool {
+    pub(in crate::node) fn is_over(&self) -> bool {
         let state = self.lock();
         state.taken || state.outstanding == Some(0)
     }
 
     /// Waits for all links until `deadline`. Returns those that were exported, and all that were requested.
-    pub(super) fn wait(&self, deadline: Instant) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
+    pub(in crate::node) fn wait(&self, deadline: Instant) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let waited =
             self.changed.wait_timeout_while(self.lock(), timeout, |state| state.outstanding != Some(0));
@@ -78,7 +78,7 @@ impl<S> Collector<S> {
     }
 
     /// Takes the links that have been exported so far, without waiting.
-    pub(super) fn take(&self) -> Vec<ExportedLink<S>> {
+    pub(in crate::node) fn take(&self) -> Vec<ExportedLink<S>> {
         self.finish(self.lock()).0
     }
 
@@ -110,22 +110,22 @@ impl<S> Collector<S> {
 }
 
 /// One link that a collector waits for. Dropping it counts as "no link", so a lost shard causes no wait.
-pub(super) struct PendingLink<S>(Option<Arc<Collector<S>>>);
+pub(in crate::node) struct PendingLink<S>(Option<Arc<Collector<S>>>);
 
 impl<S: Socket> PendingLink<S> {
     /// Keeps `collector` waiting until the result is dropped.
-    pub(super) fn new(collector: &Arc<Collector<S>>) -> Self {
+    pub(in crate::node) fn new(collector: &Arc<Collector<S>>) -> Self {
         Self(Some(Arc::clone(collector)))
     }
 
     /// Like [`PendingLink::new`], and records that `link` was requested.
-    pub(super) fn for_link(collector: &Arc<Collector<S>>, link: &Arc<SharedLink<S>>) -> Self {
+    pub(in crate::node) fn for_link(collector: &Arc<Collector<S>>, link: &Arc<SharedLink<S>>) -> Self {
         collector.lock().requested.push(Arc::clone(link));
         Self::new(collector)
     }
 
     /// Gives the link to the collector, or closes it if the collector has stopped waiting.
-    pub(super) fn deliver(mut self, link: ExportedLink<S>) {
+    pub(in crate::node) fn deliver(mut self, link: ExportedLink<S>) {
         let collector = self.0.take().expect("only `deliver` and `drop` take the collector");
         let mut state = collector.lock();
         if !state.taken {
@@ -150,7 +150,7 @@ impl<S> Drop for PendingLink<S> {
 
 /// Links received from another process. Any that the node never brings up are shut down on drop.
 #[derive(Default)]
-pub(super) struct InheritedLinks(pub(super) Vec<OpenLink<Link>>);
+pub(in crate::node) struct InheritedLinks(pub(in crate::node) Vec<OpenLink<Link>>);
 
 impl Drop for InheritedLinks {
     fn drop(&mut self) {

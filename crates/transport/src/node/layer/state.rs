@@ -12,7 +12,7 @@ use crate::mesh::LinkId;
 use crate::sync::lock;
 
 /// The state that the message layers on a node's shards share with the node and with each other.
-pub(super) struct LayerState {
+pub(in crate::node) struct LayerState {
     /// `None` on a node without a message layer.
     attachment: OnceLock<Attachment>,
     settings_version: AtomicU64,
@@ -63,7 +63,7 @@ struct Attachment {
 }
 
 impl LayerState {
-    pub(super) fn new(shard_count: usize) -> Self {
+    pub(in crate::node) fn new(shard_count: usize) -> Self {
         Self {
             attachment: OnceLock::new(),
             settings_version: AtomicU64::new(0),
@@ -76,21 +76,21 @@ impl LayerState {
     }
 
     /// Counts one more running layer. The arguments of the first call apply to all.
-    pub(super) fn attach(&self, command: Command, removal_grace: Duration) {
+    pub(in crate::node) fn attach(&self, command: Command, removal_grace: Duration) {
         self.attachment.get_or_init(|| Attachment { command, removal_grace });
         lock(&self.drain).running += 1;
     }
 
     /// Stops counting a layer if it `was_running`. Returns whether none is running now, and whether a shutdown
     /// was announced.
-    pub(super) fn leave(&self, was_running: bool) -> (bool, bool) {
+    pub(in crate::node) fn leave(&self, was_running: bool) -> (bool, bool) {
         let mut drain = lock(&self.drain);
         drain.running -= usize::from(was_running);
         (drain.running == 0, drain.deadline.is_some())
     }
 
     /// Asks all layers to drain by `deadline`, unless an earlier one was announced, or a hand-off is stopping the node.
-    pub(super) fn announce_shutdown(&self, deadline: Instant) {
+    pub(in crate::node) fn announce_shutdown(&self, deadline: Instant) {
         let mut drain = lock(&self.drain);
         if drain.step == Some(HandOffStep::Export) {
             return;
@@ -100,12 +100,12 @@ impl LayerState {
         self.settings_changed();
     }
 
-    pub(super) fn shutdown_deadline(&self) -> Option<Instant> {
+    pub(in crate::node) fn shutdown_deadline(&self) -> Option<Instant> {
         lock(&self.drain).deadline
     }
 
     /// Reserves the next free slot of `length` for bulk traffic, and returns its start.
-    pub(super) fn reserve_bulk_slot(&self, earliest: Instant, length: Duration) -> Instant {
+    pub(in crate::node) fn reserve_bulk_slot(&self, earliest: Instant, length: Duration) -> Instant {
         let mut reserved_until = lock(&self.bulk_reserved_until);
         let start = reserved_until.map_or(earliest, |until| until.max(earliest));
         *reserved_until = Some(start + length);
@@ -113,32 +113,32 @@ impl LayerState {
     }
 
     /// Returns whether the layer, and not the node, applies the command policy to `command`.
-    pub(super) fn checks(&self, command: Command) -> bool {
+    pub(in crate::node) fn checks(&self, command: Command) -> bool {
         self.attachment.get().is_some_and(|attachment| attachment.command == command)
     }
 
     /// Returns how long the links of a removed member may stay up, or `None` if the node has no layer.
-    pub(super) fn removal_grace(&self) -> Option<Duration> {
+    pub(in crate::node) fn removal_grace(&self) -> Option<Duration> {
         self.attachment.get().map(|attachment| attachment.removal_grace)
     }
 
-    pub(super) fn settings_version(&self) -> u64 {
+    pub(in crate::node) fn settings_version(&self) -> u64 {
         self.settings_version.load(Ordering::Acquire)
     }
 
-    pub(super) fn settings_changed(&self) {
+    pub(in crate::node) fn settings_changed(&self) {
         self.settings_version.fetch_add(1, Ordering::Release);
     }
 
     // The layer of one shard.
 
     /// Makes a hand-off wait for the layer of `shard`.
-    pub(super) fn add_host(&self, shard: usize) {
+    pub(in crate::node) fn add_host(&self, shard: usize) {
         lock(&self.drain).hosts.insert(shard);
     }
 
     /// Forgets the layer of `shard`, so that it holds up neither that shard nor a hand-off.
-    pub(super) fn remove_host(&self, shard: usize) {
+    pub(in crate::node) fn remove_host(&self, shard: usize) {
         self.set_flush_due(shard, false);
         self.set_paused(shard, false);
         let mut drain = lock(&self.drain);
@@ -148,52 +148,52 @@ impl LayerState {
 
     /// Returns whether the layer of `shard` has work for its next flush.
     #[inline]
-    pub(super) fn is_flush_due(&self, shard: usize) -> bool {
+    pub(in crate::node) fn is_flush_due(&self, shard: usize) -> bool {
         self.shards[shard].is_flush_due.load(Ordering::Relaxed)
     }
 
     #[inline]
-    pub(super) fn set_flush_due(&self, shard: usize, is_due: bool) {
+    pub(in crate::node) fn set_flush_due(&self, shard: usize, is_due: bool) {
         self.shards[shard].is_flush_due.store(is_due, Ordering::Relaxed);
     }
 
     /// Returns whether `shard` must leave its links' input for a successor.
     #[inline]
-    pub(super) fn is_paused(&self, shard: usize) -> bool {
+    pub(in crate::node) fn is_paused(&self, shard: usize) -> bool {
         self.shards[shard].is_paused.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_paused(&self, shard: usize, is_paused: bool) {
+    pub(in crate::node) fn set_paused(&self, shard: usize, is_paused: bool) {
         self.shards[shard].is_paused.store(is_paused, Ordering::Relaxed);
     }
 
-    pub(super) fn unconfirmed(&self, shard: usize) -> Arc<Unconfirmed> {
+    pub(in crate::node) fn unconfirmed(&self, shard: usize) -> Arc<Unconfirmed> {
         Arc::clone(&self.shards[shard].unconfirmed)
     }
 
     // The hand-off.
 
-    pub(super) fn is_successor(&self) -> bool {
+    pub(in crate::node) fn is_successor(&self) -> bool {
         self.is_successor.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_successor(&self, is_successor: bool) {
+    pub(in crate::node) fn set_successor(&self, is_successor: bool) {
         self.is_successor.store(is_successor, Ordering::Relaxed);
     }
 
     /// Returns whether a hand-off is taking the layers through its steps.
     #[inline]
-    pub(super) fn is_handing_off(&self) -> bool {
+    pub(in crate::node) fn is_handing_off(&self) -> bool {
         self.is_handing_off.load(Ordering::Acquire)
     }
 
     #[inline]
-    pub(super) fn hand_off_step(&self) -> Option<HandOffStep> {
+    pub(in crate::node) fn hand_off_step(&self) -> Option<HandOffStep> {
         if self.is_handing_off() { lock(&self.drain).step } else { None }
     }
 
     /// Starts the first step of a hand-off, if any shard has a host. Returns `false` if another hand-off is in progress.
-    pub(super) fn begin_hand_off(&self, drain_until: Instant) -> bool {
+    pub(in crate::node) fn begin_hand_off(&self, drain_until: Instant) -> bool {
         let mut drain = lock(&self.drain);
         if drain.step.is_some() {
             return false;
@@ -205,7 +205,7 @@ impl LayerState {
     }
 
     /// Starts the last step of a hand-off that has had a first. Returns `false` if a shutdown was announced.
-    pub(super) fn begin_export(&self) -> bool {
+    pub(in crate::node) fn begin_export(&self) -> bool {
         let mut drain = lock(&self.drain);
         if drain.step.is_none() {
             return true;
@@ -222,7 +222,7 @@ impl LayerState {
     }
 
     /// Ends the steps of a hand-off. Returns whether it had any.
-    pub(super) fn end_hand_off(&self) -> bool {
+    pub(in crate::node) fn end_hand_off(&self) -> bool {
         let mut drain = lock(&self.drain);
         let had_steps = drain.step.is_some();
         self.set_step(&mut drain, None);
@@ -237,7 +237,7 @@ impl LayerState {
     }
 
     /// Records that the layer of `shard` has finished `step`. The hand-off may have stopped waiting for that.
-    pub(super) fn finish_step(&self, shard: usize, step: HandOffStep) {
+    pub(in crate::node) fn finish_step(&self, shard: usize, step: HandOffStep) {
         let mut drain = lock(&self.drain);
         if drain.step == Some(step) {
             drain.unfinished.remove(&shard);
@@ -245,36 +245,36 @@ impl LayerState {
     }
 
     /// Records that the layer of `shard` is ready for a stage of its pause. Returns whether that is new.
-    pub(super) fn reach_stage(&self, shard: usize, stage: u8) -> bool {
+    pub(in crate::node) fn reach_stage(&self, shard: usize, stage: u8) -> bool {
         lock(&self.drain).stages.insert(shard, stage) != Some(stage)
     }
 
-    pub(super) fn have_all_reached(&self, stage: u8) -> bool {
+    pub(in crate::node) fn have_all_reached(&self, stage: u8) -> bool {
         let drain = lock(&self.drain);
         drain.unfinished.iter().all(|shard| drain.stages.get(shard).is_some_and(|&reached| reached >= stage))
     }
 
     /// Returns whether every layer has finished the current step, or a shutdown was announced.
-    pub(super) fn is_step_over(&self) -> bool {
+    pub(in crate::node) fn is_step_over(&self) -> bool {
         let drain = lock(&self.drain);
         drain.unfinished.is_empty() || drain.deadline.is_some()
     }
 
-    pub(super) fn restrict_hand_off(&self, shard: usize, links: Vec<LinkId>, undelivered: u64) {
+    pub(in crate::node) fn restrict_hand_off(&self, shard: usize, links: Vec<LinkId>, undelivered: u64) {
         *lock(&self.shards[shard].exportable) = Some(links);
         lock(&self.drain).undelivered.insert(shard, undelivered);
     }
 
-    pub(super) fn count_in_flight(&self, link: LinkId, items: u64) {
+    pub(in crate::node) fn count_in_flight(&self, link: LinkId, items: u64) {
         lock(&self.drain).in_flight.insert(link, items);
     }
 
-    pub(super) fn may_export(&self, shard: usize, link: LinkId) -> bool {
+    pub(in crate::node) fn may_export(&self, shard: usize, link: LinkId) -> bool {
         lock(&self.shards[shard].exportable).as_ref().is_none_or(|links| links.contains(&link))
     }
 
     /// Returns the number of accepted items that a hand-off of only the `transferred` links may have lost.
-    pub(super) fn undelivered(&self, transferred: &[LinkId]) -> u64 {
+    pub(in crate::node) fn undelivered(&self, transferred: &[LinkId]) -> u64 {
         let drain = lock(&self.drain);
         // A layer that has reported nothing is stuck, and loses its links.
         let of_shard = |(index, shard): (usize, &ShardState)| {

@@ -1,5 +1,13 @@
 //! The node's side of [`internals`](crate::internals): what it does for a message layer.
 
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+pub(super) mod hand_off;
+#[cfg_attr(
+    not(all(feature = "hand-off", target_os = "linux")),
+    allow(dead_code, reason = "some methods are only called by a hand-off")
+)]
+pub(super) mod state;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -22,9 +22,9 @@ use replink_frame::GenericHeader;
 use replink_handshake::ControlMessage;
 
 use self::owned_links::{LinkIndex, OwnedLinks};
-use super::collector::{ExportedLink, PendingLink};
 use super::control::Control;
 use super::event::{Event, LinkUp};
+use super::hand_off::collector::{ExportedLink, PendingLink};
 use super::handle::{Handle, To};
 use super::lane::PeerLane;
 use super::link::{Ending, OwnedLink, SharedLink};

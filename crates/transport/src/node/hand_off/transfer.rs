@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 
 use super::collector::{Collector, ExportedLink, InheritedLinks};
-use super::handle::Handle;
-use super::layer_hand_off::LayerHandOff;
-use super::link::{OpenLink, SharedLink};
-use super::mailbox::ControlCommand;
-use super::settings::Settings;
-use super::{BindError, Node, NodeOptions};
 use crate::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
 use crate::driver::{Socket, SystemDriver};
 use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
 use crate::mesh::MeshSettings;
+use crate::node::handle::Handle;
+use crate::node::layer::hand_off::LayerHandOff;
+use crate::node::link::{OpenLink, SharedLink};
+use crate::node::mailbox::ControlCommand;
+use crate::node::settings::Settings;
+use crate::node::{BindError, Node, NodeOptions};
 
 /// File descriptors kept free for the shards while inherited links are received.
 const RESERVED_DESCRIPTORS: usize = 64;
@@ -102,7 +102,7 @@ debug_as_display!(TakeOverError);
 
 impl<S: Socket> Handle<S> {
     /// Asks control to export all links by `deadline`. Returns `None` if the node is already stopping.
-    pub(super) fn export_links(&self, deadline: Option<Instant>) -> Option<Arc<Collector<S>>> {
+    pub(in crate::node) fn export_links(&self, deadline: Option<Instant>) -> Option<Arc<Collector<S>>> {
         let mailboxes = Arc::clone(&self.shared.mailboxes);
         let stop = Arc::new(move || mailboxes.wake(0)); // Control may be waiting to stop.
         let collector =
@@ -120,7 +120,7 @@ impl Handle {
     /// frames not yet written. **`stream` must be private, because session keys pass over it.**
     ///
     /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
-    /// shard emits [`Event::Stopped`](super::Event::Stopped). The embedder must pass on its own state, such
+    /// shard emits [`Event::Stopped`](crate::node::Event::Stopped). The embedder must pass on its own state, such
     /// as its log position, before the successor handles any frame. A handshake that the peer may already
     /// consider complete gets up to half a second to finish, and other handshakes are cancelled. Links that a
     /// reload has retired close with a goodbye instead.
@@ -134,7 +134,7 @@ impl Handle {
     /// If shards have a `Messenger`, this first lets those drain for at most half of the time. The successor waits
     /// meanwhile, so its deadline must allow for that.
     ///
-    /// Afterwards, drop every [`LinkSender`](super::LinkSender) or exit soon. A sender keeps its connection
+    /// Afterwards, drop every [`LinkSender`](crate::node::LinkSender) or exit soon. A sender keeps its connection
     /// open, so the peer would not notice if the successor died.
     ///
     /// # Errors

@@ -1,5 +1,5 @@
 //! The steps of a hand-off for simulations, which have no Unix socket. They use the same serialized state and
-//! tickets as [`Handle::hand_over`] and [`Node::take_over`](super::Node::take_over).
+//! tickets as [`Handle::hand_over`] and [`Node::take_over`](crate::node::Node::take_over).
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -9,18 +9,18 @@ use replink_handshake::{Nonce, TicketIssuer, TicketRedeemer};
 use zeroize::Zeroizing;
 
 use super::collector::{Collector, ExportedLink};
-use super::control::Startup;
-use super::control::resolver::Resolver;
-use super::handle::Handle;
-use super::layer_hand_off::LayerHandOff;
-use super::link::OpenLink;
-use super::settings::Settings;
-use super::shard::Shard;
-use super::{BindError, NodeOptions, assemble};
 use crate::config::Config;
 use crate::driver::{Driver, Socket};
 use crate::hand_off::HandOffError;
 use crate::hand_off::link_state::{self, Body, Failure};
+use crate::node::control::Startup;
+use crate::node::control::resolver::Resolver;
+use crate::node::handle::Handle;
+use crate::node::layer::hand_off::LayerHandOff;
+use crate::node::link::OpenLink;
+use crate::node::settings::Settings;
+use crate::node::shard::Shard;
+use crate::node::{BindError, NodeOptions, assemble};
 use crate::sync::lock;
 
 /// How long a simulated hand-off lets each `Messenger` drain.
@@ -187,7 +187,7 @@ impl<S: Socket> SimulatedImport<S> {
         }
     }
 
-    /// Starts the node like [`with_drivers`](super::with_drivers). The links come up when the shards are
+    /// Starts the node like [`with_drivers`](crate::node::with_drivers). The links come up when the shards are
     /// polled.
     ///
     /// # Errors

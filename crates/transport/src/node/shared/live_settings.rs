@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use replink_frame::ReplicaId;
 
-use super::liveness;
-use super::settings::{ReloadError, Settings};
 use crate::mesh::MeshSettings;
+use crate::node::liveness;
+use crate::node::settings::{ReloadError, Settings};
 use crate::sync::lock;
 
 /// Keeps an idle shard from spinning if `heartbeat_timeout` is very short.
 const IDLE_POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// The settings as all threads see them.
-pub(super) struct LiveSettings {
+pub(in crate::node) struct LiveSettings {
     /// The settings in force.
     current: Mutex<Arc<Settings>>,
     /// The settings of the last reload that was accepted. Control may not have applied them yet.
@@ -30,7 +30,7 @@ pub(super) struct LiveSettings {
 }
 
 impl LiveSettings {
-    pub(super) fn new(settings: Settings) -> Self {
+    pub(in crate::node) fn new(settings: Settings) -> Self {
         let settings = Arc::new(settings);
         Self {
             idle_poll_interval: idle_poll_nanos(&settings.mesh).into(),
@@ -41,19 +41,19 @@ impl LiveSettings {
     }
 
     /// Returns the settings in force.
-    pub(super) fn current(&self) -> Arc<Settings> {
+    pub(in crate::node) fn current(&self) -> Arc<Settings> {
         Arc::clone(&lock(&self.current))
     }
 
     /// Returns the settings of the last reload that was accepted.
-    pub(super) fn accepted(&self) -> Arc<Settings> {
+    pub(in crate::node) fn accepted(&self) -> Arc<Settings> {
         Arc::clone(&lock(&self.accepted))
     }
 
     /// Derives new settings from the ones last accepted, unless `change` returns `None`.
     ///
     /// `announce` runs under the lock, so concurrent reloads are announced in the order of their acceptance.
-    pub(super) fn accept(
+    pub(in crate::node) fn accept(
         &self,
         change: impl FnOnce(&Settings) -> Result<Option<Settings>, ReloadError>,
         announce: impl FnOnce(Arc<Settings>),
@@ -67,7 +67,7 @@ impl LiveSettings {
     }
 
     /// Puts `settings` in force.
-    pub(super) fn apply(&self, settings: &Arc<Settings>) {
+    pub(in crate::node) fn apply(&self, settings: &Arc<Settings>) {
         let previous = mem::replace(&mut *lock(&self.current), Arc::clone(settings));
         self.idle_poll_interval.store(idle_poll_nanos(&settings.mesh), Ordering::Relaxed);
         let mut removed = lock(&self.removed);
@@ -77,12 +77,12 @@ impl LiveSettings {
 
     /// Returns a quarter of the time after which a shard that is not polled counts as stalled.
     #[inline]
-    pub(super) fn idle_poll_interval(&self) -> Duration {
+    pub(in crate::node) fn idle_poll_interval(&self) -> Duration {
         Duration::from_nanos(self.idle_poll_interval.load(Ordering::Relaxed))
     }
 
     /// Returns whether a reload has removed `replica` from the roster.
-    pub(super) fn was_removed(&self, replica: ReplicaId) -> bool {
+    pub(in crate::node) fn was_removed(&self, replica: ReplicaId) -> bool {
         lock(&self.removed).contains(&replica)
     }
 }

@@ -7,7 +7,7 @@ use replink_frame::{Command, ReplicaId};
 use crate::mesh::{CommandPolicy, MeshSettings, Role};
 
 /// Which replica may send which command.
-pub(super) struct Permissions {
+pub(in crate::node) struct Permissions {
     /// Which commands each role may send. A reload does not change it.
     commands: CommandPolicy,
     /// Whether `commands` forbids anything. It is checked for every frame.
@@ -16,24 +16,24 @@ pub(super) struct Permissions {
 }
 
 impl Permissions {
-    pub(super) fn new(commands: CommandPolicy, settings: &MeshSettings) -> Self {
+    pub(in crate::node) fn new(commands: CommandPolicy, settings: &MeshSettings) -> Self {
         Self { commands, restricts_commands: commands.is_restricted(), roles: Roles::new(settings) }
     }
 
     /// Takes the roles from a reloaded roster.
-    pub(super) fn update_roles(&self, settings: &MeshSettings) {
+    pub(in crate::node) fn update_roles(&self, settings: &MeshSettings) {
         self.roles.update(settings);
     }
 
     /// Returns whether the command policy forbids anything at all.
     #[inline]
-    pub(super) fn restricts_commands(&self) -> bool {
+    pub(in crate::node) fn restricts_commands(&self) -> bool {
         self.restricts_commands
     }
 
     /// Returns whether the role of `replica`, which may be this one, forbids it to send `command`.
     #[inline]
-    pub(super) fn forbids(&self, replica: ReplicaId, command: Command) -> bool {
+    pub(in crate::node) fn forbids(&self, replica: ReplicaId, command: Command) -> bool {
         self.restricts_commands()
             && !self.roles.get(replica).is_some_and(|role| self.commands.permits(role, command))
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 const NO_SHARD: usize = usize::MAX;
 
 /// A node's progress towards stopping. Any thread may set a field, and none is ever cleared.
-pub(super) struct Lifecycle {
+pub(in crate::node) struct Lifecycle {
     /// Whether a shutdown, a hand-off or a lost shard has begun to end the node.
     stopping: AtomicBool,
     /// Whether the embedder asked for a shutdown. It may then drop shards early without an error being
@@ -18,7 +18,7 @@ pub(super) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(super) fn new() -> Self {
+    pub(in crate::node) fn new() -> Self {
         Self {
             stopping: AtomicBool::new(false),
             shutdown_requested: AtomicBool::new(false),
@@ -28,39 +28,39 @@ impl Lifecycle {
     }
 
     /// Marks the node as stopping. Returns `false` if it already was.
-    pub(super) fn begin_stopping(&self) -> bool {
+    pub(in crate::node) fn begin_stopping(&self) -> bool {
         !self.stopping.swap(true, Ordering::AcqRel)
     }
 
     /// Marks the node as stopping at the embedder's request.
-    pub(super) fn begin_shutdown(&self) {
+    pub(in crate::node) fn begin_shutdown(&self) {
         self.shutdown_requested.store(true, Ordering::Release);
         self.begin_stopping();
     }
 
-    pub(super) fn is_stopping(&self) -> bool {
+    pub(in crate::node) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
-    pub(super) fn is_shutdown_requested(&self) -> bool {
+    pub(in crate::node) fn is_shutdown_requested(&self) -> bool {
         self.shutdown_requested.load(Ordering::Acquire)
     }
 
-    pub(super) fn set_stopped(&self) {
+    pub(in crate::node) fn set_stopped(&self) {
         self.stopped.store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(in crate::node) fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::SeqCst)
     }
 
     /// Records that `shard` was dropped before it had stopped. Returns whether it is the first.
-    pub(super) fn record_lost_shard(&self, shard: usize) -> bool {
+    pub(in crate::node) fn record_lost_shard(&self, shard: usize) -> bool {
         self.lost_shard.compare_exchange(NO_SHARD, shard, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     /// Returns the first shard that was dropped before it had stopped.
-    pub(super) fn lost_shard(&self) -> Option<usize> {
+    pub(in crate::node) fn lost_shard(&self) -> Option<usize> {
         Some(self.lost_shard.load(Ordering::Acquire)).filter(|&shard| shard != NO_SHARD)
     }
 }

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::shared::Shared;
 use crate::driver::Socket;
+use crate::node::shared::Shared;
 
 /// Dropping this ends the layers' pause, so keep it until the links have been exported.
 ///
 /// On a node without a `ShardHost`, every step is over at once.
-pub(super) struct LayerHandOff<S: Socket> {
+pub(in crate::node) struct LayerHandOff<S: Socket> {
     shared: Arc<Shared<S>>,
 }
 
 impl<S: Socket> LayerHandOff<S> {
     /// Asks the layers to drain until `deadline` at most. Returns `None` if another hand-off is in progress.
-    pub(super) fn begin(shared: &Arc<Shared<S>>, deadline: Instant) -> Option<Self> {
+    pub(in crate::node) fn begin(shared: &Arc<Shared<S>>, deadline: Instant) -> Option<Self> {
         if !shared.layer.begin_hand_off(deadline) {
             return None;
         }
@@ -27,12 +27,12 @@ impl<S: Socket> LayerHandOff<S> {
     }
 
     /// Returns whether every layer has finished the current step, or a shutdown has begun.
-    pub(super) fn is_step_over(&self) -> bool {
+    pub(in crate::node) fn is_step_over(&self) -> bool {
         self.shared.layer.is_step_over() || self.shared.lifecycle.is_stopping()
     }
 
     /// Asks the layers to prepare their links, which cannot be undone. Returns `false` if a shutdown came first.
-    pub(super) fn begin_export(&self) -> bool {
+    pub(in crate::node) fn begin_export(&self) -> bool {
         if self.shared.lifecycle.is_stopping() || !self.shared.layer.begin_export() {
             return false;
         }

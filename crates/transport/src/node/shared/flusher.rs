@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::link::SharedLink;
-use super::mailbox::Mailboxes;
+use crate::codec::outbound::FollowUp;
 use crate::driver::Socket;
-use crate::outbound::FollowUp;
+use crate::node::link::SharedLink;
+use crate::node::mailbox::Mailboxes;
 
 /// Asks the owner of a link to write its send queue. Any thread may use it.
-pub(super) struct Flusher<S> {
+pub(in crate::node) struct Flusher<S> {
     mailboxes: Arc<Mailboxes<S>>,
 }
 
 impl<S: Socket> Flusher<S> {
-    pub(super) fn new(mailboxes: Arc<Mailboxes<S>>) -> Self {
+    pub(in crate::node) fn new(mailboxes: Arc<Mailboxes<S>>) -> Self {
         Self { mailboxes }
     }
 
     /// Asks the owner of `link` to notify senders once its queue is empty, which it may already be.
-    pub(super) fn request_drained(&self, link: &SharedLink<S>) {
+    pub(in crate::node) fn request_drained(&self, link: &SharedLink<S>) {
         link.drain_requested.store(true, Ordering::Release);
         if link.owner.force_flush_request() {
             self.send_flush(link);
@@ -28,7 +28,7 @@ impl<S: Socket> Flusher<S> {
 
     /// Gets a frame written that this thread has appended to the queue of `link`.
     #[inline]
-    pub(super) fn after_append(&self, link: &SharedLink<S>, follow_up: FollowUp) {
+    pub(in crate::node) fn after_append(&self, link: &SharedLink<S>, follow_up: FollowUp) {
         if follow_up == FollowUp::Flush && link.owner.request_flush() {
             self.send_flush(link);
         }
@@ -37,7 +37,7 @@ impl<S: Socket> Flusher<S> {
     /// Must be called after this thread may have written on `link`.
     ///
     /// The owner may have tried to flush during that write and found the queue busy, so it must check again.
-    pub(super) fn after_write(&self, link: &SharedLink<S>) {
+    pub(in crate::node) fn after_write(&self, link: &SharedLink<S>) {
         // Wake waiters from here, because the owner's embedder may be busy for a long time.
         if link.capacity_waiters.has_waiters() && link.outbound.is_empty() {
             link.capacity_waiters.wake();
@@ -48,7 +48,7 @@ impl<S: Socket> Flusher<S> {
     }
 
     /// Asks the owner of `link` to write its queue.
-    pub(super) fn request_flush(&self, link: &SharedLink<S>) {
+    pub(in crate::node) fn request_flush(&self, link: &SharedLink<S>) {
         if link.owner.request_flush() {
             self.send_flush(link);
         }

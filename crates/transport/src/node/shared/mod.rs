@@ -1,5 +1,16 @@
 //! The state that all shards and handles of a node share.
 
+pub(super) mod flusher;
+pub(super) mod lifecycle;
+pub(super) mod live_settings;
+pub(super) mod permissions;
+pub(super) mod routes;
+#[cfg_attr(
+    not(all(feature = "hand-off", target_os = "linux")),
+    allow(dead_code, reason = "some methods are only called by a hand-off")
+)]
+pub(super) mod spare_listener;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
@@ -7,18 +18,18 @@ use std::time::{Duration, Instant};
 
 use replink_frame::{ClusterId, Command, ReplicaId};
 
-use super::flusher::Flusher;
+use self::flusher::Flusher;
+use self::lifecycle::Lifecycle;
+use self::live_settings::LiveSettings;
+use self::permissions::Permissions;
+use self::routes::Routes;
+use self::spare_listener::SpareListener;
 use super::lane::PeerLane;
-use super::layer_state::LayerState;
-use super::lifecycle::Lifecycle;
+use super::layer::state::LayerState;
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
-use super::live_settings::LiveSettings;
 use super::liveness::{self, Activity, Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
-use super::permissions::Permissions;
-use super::routes::Routes;
 use super::settings::{ReloadError, Settings};
-use super::spare_listener::SpareListener;
 use super::stats::{Counters, Tally};
 use crate::driver::{Clock, Socket};
 use crate::memory::FrameMemory;

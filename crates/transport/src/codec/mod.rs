@@ -1,0 +1,14 @@
+//! The sans-I/O codecs of an established link.
+//!
+//! A handshake yields an [`Authenticated`](crate::handshake::Authenticated) session, whose two halves are the only
+//! way to create the codecs. [`Inbound`] decodes bytes into frames, and [`Outbound`] queues frames and yields
+//! the bytes to write. [`SharedOutbound`] lets several threads send on one link.
+
+pub(crate) mod inbound;
+pub(crate) mod outbound;
+
+pub use inbound::{Admitted, Found, Inbound, InboundError, OwnedFrame, Received};
+pub use outbound::{
+    Flushed, GatherWrite, NextWrite, Outbound, OutboundLimits, OutboundStats, OwnerRequest, QueuedFrame,
+    SendCause, SendError, Sent, SharedOutbound, TakeOutboundError,
+};

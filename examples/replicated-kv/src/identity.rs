@@ -1,16 +1,16 @@
 //! Decides which replica a starting process is: a founder, a member from its log, or a new one.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::io;
 
-use openraft::BasicNode;
+use openraft::storage::RaftLogStorage;
 use replink_tokio::{ClusterOptions, Config, ReplicaId};
+use replink_transport::config::{Address, NodeConfig};
 
 use crate::address::is_same_address;
-use crate::join::{JoinData, join};
+use crate::join::{Admitted, JoinData, join};
 use crate::leader::Joiner;
 use crate::roster::Roster;
-use crate::settings::ServeArguments;
+use crate::settings::{ServeArguments, Settings};
 use crate::storage::{self, LogStore, StateMachine};
 use crate::types::StoredMembership;
 
@@ -20,10 +20,10 @@ pub(crate) struct Identity {
     pub(crate) config: Config,
     pub(crate) options: ClusterOptions,
     pub(crate) roster: Roster,
-    /// The latest membership in the log, or an empty one after a join.
-    pub(crate) stored: StoredMembership,
-    /// The first membership, if this replica has to write it into its log. Otherwise empty.
-    pub(crate) founders: BTreeMap<u64, BasicNode>,
+    /// The first membership, if this replica turns out to found the cluster. Empty if it is no founder.
+    pub(crate) founders: Vec<NodeConfig>,
+    /// Whether the replica begins or continues a [probation](crate::probation).
+    pub(crate) is_on_probation: bool,
 }
 
 impl Identity {
@@ -32,35 +32,51 @@ impl Identity {
         arguments: &ServeArguments,
         mut file: Config,
         replica: Option<ReplicaId>,
-        directory: &Path,
-        (log, state): (&LogStore, &StateMachine),
+        settings: &Settings,
+        (log, state): (&mut LogStore, &StateMachine),
     ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
-        let (path, (applied, applied_membership)) = (arguments.config.display(), state.applied()?);
-        let mut stored = log.last_membership(applied)?.unwrap_or(applied_membership);
+        let path = arguments.config.display();
+        let directory = &settings.directory;
+        let (applied, applied_membership) = state.applied()?;
+        let mut is_on_probation = storage::update_probation(directory, false)?;
+        if is_on_probation && applied.is_none() {
+            discard_lone_first_entry(log).await?;
+        }
+        let mut stored = log.last_membership(applied)?.unwrap_or_else(|| applied_membership.clone());
         let is_member = replica.is_some_and(|replica| stored.get_node(&replica.0.into()).is_some());
-        let mut founders = BTreeMap::new();
+        let mut founders = Vec::new();
         let (replica, options) = match &arguments.join {
             // A predecessor has stopped by now, so its successor must not wait for the other members.
             Some(member) if !is_member && !arguments.take_over => {
                 let joiner = Joiner { id: replica.map(|replica| replica.0), has_log: !log.is_pristine() };
                 let owns_id = replica.is_some() && storage::owner_id(directory) == replica;
                 let data = JoinData { joiner, owns_id };
-                let entry = join(&file, member, arguments.advertise.as_ref(), data).await?;
-                file = file.with_nodes(entry.roster.nodes()).map_err(|errors| errors.to_string())?;
+                let Admitted { joined, has_lost_disk } =
+                    join(&file, member, arguments.advertise.as_ref(), data).await?;
+                is_on_probation |= has_lost_disk;
+                file = file.with_nodes(joined.roster.nodes()).map_err(|errors| errors.to_string())?;
                 // The members from the join are newer than any in the log.
                 stored = StoredMembership::default();
-                (entry.member.id, ClusterOptions::new(entry.member.id).joined_in(entry.roster))
+                (joined.member.id, ClusterOptions::new(joined.member.id).joined_in(joined.roster))
             }
             _ => {
                 let replica = replica.ok_or_else(|| missing_id(arguments))?;
-                if file.nodes.is_empty() && stored.log_id().is_none() {
-                    let remedy = "list the founding replicas for the first start, or pass --join";
-                    return Err(format!("{path} has no cluster.nodes and the log is empty; {remedy}").into());
+                // A replica that may not found needs only its own address, at which the members will find it.
+                let can_wait = !settings.may_found && file.listen.as_ref().is_some_and(Address::is_dialable);
+                if file.nodes.is_empty() && stored.log_id().is_none() && !can_wait {
+                    return Err(format!(
+                        "{path} has no cluster.nodes and the log is empty; list the founding replicas for the first \
+                         start, or pass --join; if replica {replica} has lost its disk, keep its ID and add --join \
+                         MEMBER --advertise ITS_ADDRESS"
+                    )
+                    .into());
                 }
-                if log.is_pristine() && arguments.join.is_none() && file.node(replica).is_some() {
-                    founders.extend(
-                        file.nodes.iter().map(|node| (node.id.0.into(), BasicNode::new(&node.address))),
-                    );
+                if arguments.join.is_none() {
+                    // No leader has checked that this replica is new, so it may have lost its disk.
+                    is_on_probation |= log.is_pristine();
+                    if stored.log_id().is_none() && file.node(replica).is_some() {
+                        founders.clone_from(&file.nodes);
+                    }
                 }
                 (replica, ClusterOptions::new(replica))
             }
@@ -72,8 +88,19 @@ impl Identity {
                  that is joining the cluster"
             )
         })?;
-        Ok(Self { replica, config: roster.configuration(file, &stored)?, options, roster, stored, founders })
+        let rosters =
+            roster.at_start(&stored, &applied_membership, state.reader().history(), is_on_probation);
+        let config = roster.configuration(file, &stored)?;
+        Ok(Self { replica, config, options: options.follow_log(rosters), roster, founders, is_on_probation })
     }
+}
+
+/// Empties a log that has only entry 0. Version 0.1.2 writes that entry from its file before it knows whether it founds.
+async fn discard_lone_first_entry(log: &mut LogStore) -> io::Result<()> {
+    if log.get_log_state().await?.last_log_id.is_some_and(|last| last.index == 0) {
+        log.truncate_after(None).await?;
+    }
+    Ok(())
 }
 
 /// Warns if `--advertise`, or else the file, gives `replica` another address than its log does. The log decides.

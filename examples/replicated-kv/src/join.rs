@@ -3,6 +3,10 @@
 //! The leader adds the joiner as a learner, and replink then tells the joiner its ID. Once the joiner has caught up, it
 //! asks to become a voter. The joiner drives both steps and may repeat either, so no crash leaves a join stuck. Until
 //! it votes, it may also repeat the first step with a corrected address.
+//!
+//! `replink-openraft` admits a joiner that brings a new node ID, and `JoinRequest::screen` refuses every voter. The store's
+//! released requests differ from both: the leader chooses the ID, and a member may ask again. So it has its own
+//! [`Admission`].
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -11,7 +15,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::Precondition;
 use openraft::{BasicNode, ChangeMembers};
-use replink_tokio::{Config, Join, JoinRequest, Joined, ReplicaId};
+use replink_tokio::{Config, Join, JoinError, JoinRequest, Joined, ReplicaId};
 use replink_transport::config::Address;
 use serde::Serialize;
 use tokio::net::TcpListener;
@@ -45,13 +49,20 @@ impl JoinData {
     }
 }
 
+/// How a join has succeeded.
+pub(crate) struct Admitted {
+    pub(crate) joined: Joined,
+    /// Whether the replica was a member already, and has lost its disk. It must then serve a probation.
+    pub(crate) has_lost_disk: bool,
+}
+
 /// Asks the replica at `member` to add this one, which its peers reach at `advertised` or else at `cluster.listen`.
 pub(crate) async fn join(
     config: &Config,
     member: &Address,
     advertised: Option<&Address>,
     data: JoinData,
-) -> Result<Joined, String> {
+) -> Result<Admitted, String> {
     let own =
         advertised.or(config.listen.as_ref()).filter(|own| canonical_address(&own.to_string()).is_some());
     let own =
@@ -66,8 +77,24 @@ pub(crate) async fn join(
         };
         format!("cannot listen on {listen}, so this replica has not asked to join: {error}; {remedy}")
     })?;
-    let join = Join::new(own.clone(), member.clone()).data(encode(&data).map_err(|error| error.to_string())?);
-    replink_tokio::join(config, join).await.map_err(|error| format!("cannot join through {member}: {error}"))
+    let ask = async |data: JoinData| {
+        let bytes = encode(&data).map_err(|error| JoinError::Unusable(error.to_string()))?;
+        replink_tokio::join(config, Join::new(own.clone(), member.clone()).data(bytes)).await
+    };
+    let mut error = match ask(data).await {
+        Ok(joined) => return Ok(Admitted { joined, has_lost_disk: false }),
+        Err(error) => error,
+    };
+    // The leader refuses a member that asks as a new replica. It accepts one that has had a log only if a member has
+    // exactly this ID and address, and changes nothing then.
+    if matches!(error, JoinError::Refused(_)) && data.joiner.id.is_some() && !data.joiner.has_log {
+        match ask(JoinData { joiner: Joiner { has_log: true, ..data.joiner }, owns_id: false }).await {
+            Ok(joined) => return Ok(Admitted { joined, has_lost_disk: true }),
+            Err(JoinError::Refused(_)) => {}
+            Err(other) => error = other,
+        }
+    }
+    Err(format!("cannot join through {member}: {error}"))
 }
 
 /// Opens the port at `address` and closes it again. Like the node, it falls back from `[::]` to IPv4.

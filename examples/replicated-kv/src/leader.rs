@@ -45,7 +45,7 @@ const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Joiner {
     /// The ID that its operator has chosen, or that an earlier attempt has got.
     pub(crate) id: Option<u8>,
-    /// Whether its log holds anything.
+    /// Whether its log holds anything, or it will stay on probation until it has its log again.
     pub(crate) has_log: bool,
 }
 

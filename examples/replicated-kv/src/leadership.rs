@@ -18,5 +18,7 @@ pub(crate) fn has_quorum(metrics: &RaftMetrics) -> bool {
 
 /// Returns the leader, unless it is this replica and has lost its majority.
 pub(crate) fn live_leader(metrics: &RaftMetrics) -> Option<u64> {
-    metrics.current_leader.filter(|&leader| leader != metrics.id || has_quorum(metrics))
+    // In term 0, the vote only names the nominal sender of the first entry.
+    let leader = metrics.current_leader.filter(|_| metrics.current_term > 0);
+    leader.filter(|&leader| leader != metrics.id || has_quorum(metrics))
 }

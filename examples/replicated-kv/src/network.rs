@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use openraft::errors::Fatal;
-use replink_openraft::{Encoding, IdAsSlot, InFile, Network};
+use replink_openraft::{Encoding, Group, IdAsSlot, InFile, Network};
 use replink_tokio::Incoming;
 use tokio::sync::watch;
 
@@ -24,6 +24,7 @@ const GROUP: u64 = 0;
 /// A replica's Raft, and the services on top of it.
 pub(crate) struct Services {
     pub(crate) raft: Raft,
+    pub(crate) group: Group<IdAsSlot, InFile>,
     pub(crate) leader: Leader,
     pub(crate) observer: StatusObserver,
 }
@@ -48,7 +49,7 @@ pub(crate) async fn start(
     let raft = Raft::new(id, config, MixedNetwork::new(group.clone(), releases.clone()), log, state).await?;
     group.serve(&raft);
 
-    let leader = Leader::new(raft.clone(), previous_leadership).with_group(group);
+    let leader = Leader::new(raft.clone(), previous_leadership).with_group(group.clone());
     let observer = StatusObserver::new(raft.clone(), peers, http);
     let compat = RaftServer::new(raft.clone(), releases, directory);
     let admission = Admission { raft: raft.clone(), leader: leader.clone(), state: reader.clone() };
@@ -62,5 +63,5 @@ pub(crate) async fn start(
         trusted,
     };
     tokio::spawn(answer_requests(incoming, handler));
-    Ok(Services { raft, leader, observer })
+    Ok(Services { raft, group, leader, observer })
 }

@@ -4,11 +4,17 @@
 //! it no longer holds. Its vote could then elect a leader that lacks them, or found a second cluster. So it starts on
 //! *probation*: it does not campaign, and takes Raft's requests from nobody. Probation ends in one of two ways:
 //!
-//! - **Founding.** A majority of the founders has never seen a leader, and no member has announced itself.
+//! - **Founding.** A majority of the founders has never seen a leader, and no member has announced itself. Only now
+//!   does the replica write the founders in its file as entry 0. Every founder's entry 0 has the same log ID, so no leader
+//!   would replace one from a file that has changed since the first start.
 //! - **Catching up.** A majority confirms a leader without this replica. That leader has every committed entry. The
 //!   replica takes requests from it alone, until it has stored the leader's log.
 //!
 //! A file in the data directory makes probation last through a restart.
+//!
+//! The rule for founding is that of `replink-openraft`. The store cannot call its `check_empty_log`, though. That refuses
+//! a replica that has lost its disk, which the store lets catch up, and it asks a question that a peer with 0.1.2 drops
+//! during its own probation, and that older peers do not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,11 +22,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver;
-use replink_tokio::{CommittedRoster, Config, Role};
+use replink_openraft::internals::{Founding, PeerLog, Verdict};
+use replink_tokio::{CommittedRoster, Config, ReplicaId, Role};
+use replink_transport::config::NodeConfig;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::compat::first_append;
 use crate::peers::{CallError, Operation, PeerRequest, PeerResponse, ReplicaStatus, call};
 use crate::storage::{self, LogProgress};
 use crate::store::Store;
@@ -64,6 +74,8 @@ pub(crate) struct Probation {
     pub(crate) trusted: watch::Sender<Trusted>,
     /// How long to listen before founding, or `None` if the settings forbid founding.
     pub(crate) listening_time: Option<Duration>,
+    /// The first membership, if this replica turns out to found the cluster. Empty if it is no founder.
+    pub(crate) founders: Vec<NodeConfig>,
 }
 
 /// What a replica on probation knows about the cluster.
@@ -80,8 +92,8 @@ enum Stage {
 /// The result of one round of questions.
 struct Survey {
     statuses: BTreeMap<u64, ReplicaStatus>,
-    /// Whether a peer has a link, but has not answered.
-    is_incomplete: bool,
+    /// The log of each peer that has a link.
+    logs: BTreeMap<ReplicaId, PeerLog>,
     /// The newest committed roster that this replica has heard of.
     roster: Option<CommittedRoster>,
 }
@@ -90,6 +102,9 @@ impl Probation {
     /// Waits until this replica may vote, and then lets it.
     pub(crate) async fn serve(self) -> io::Result<()> {
         let is_founding = self.wait().await == Stage::Listening;
+        if is_founding {
+            self.write_first_entry().await?;
+        }
         storage::end_probation(&self.directory)?;
         self.trusted.send_replace(Trusted::Everybody);
         self.store.raft.runtime_config().elect(true);
@@ -102,11 +117,26 @@ impl Probation {
         Ok(())
     }
 
+    async fn write_first_entry(&self) -> io::Result<()> {
+        let founders: BTreeMap<u64, BasicNode> =
+            self.founders.iter().map(|node| (node.id.0.into(), BasicNode::new(&node.address))).collect();
+        tracing::info!("the log is empty; the founders are replicas {:?}", founders.keys());
+        let response =
+            self.store.raft.append_entries(first_append(founders)).await.map_err(io::Error::other)?;
+        if !response.is_success() {
+            return Err(io::Error::other(format!("Raft has refused the first entry: {response}")));
+        }
+        Ok(())
+    }
+
     /// Returns the stage in which probation has ended.
     async fn wait(&self) -> Stage {
         let started = Instant::now();
         let mut warn_at = started + WARNING_INTERVAL;
         let mut stage = Stage::Listening;
+        let mut founding = Founding::default();
+        let mut other_founders: BTreeSet<_> = self.founders.iter().map(|node| node.id).collect();
+        let is_founder = other_founders.remove(&self.store.peers.replica());
         loop {
             if self.has_caught_up(stage) {
                 return stage;
@@ -114,7 +144,10 @@ impl Probation {
             // Only answers to questions that were asked after the listening time can justify founding.
             let has_listened = self.listening_time.is_some_and(|time| started.elapsed() >= time);
             let survey = self.survey().await;
-            if stage == Stage::Listening && self.shows_a_cluster(&survey) {
+            // A replica on probation does not campaign, so only a member can have given it a term, before a restart.
+            let has_term = self.store.raft.metrics().borrow_watched().current_term > 0;
+            let verdict = founding.judge(&other_founders, &survey.logs, survey.roster.is_some() || has_term);
+            if stage == Stage::Listening && verdict == Verdict::Exists {
                 tracing::warn!(
                     "this replica has started with an empty log, but its cluster exists; it will not vote until it \
                      has caught up with a leader"
@@ -122,7 +155,7 @@ impl Probation {
                 stage = Stage::Searching;
             }
             if stage == Stage::Listening {
-                if has_listened && self.has_founding_majority(&survey) {
+                if has_listened && is_founder && verdict == Verdict::NoCluster {
                     return stage;
                 }
             } else if let Some(next) = self.find_source(&survey, stage).await {
@@ -151,31 +184,20 @@ impl Probation {
         let announced = roster.iter().flat_map(CommittedRoster::members).map(|member| member.id);
         let mut ids: BTreeSet<_> = peers.peers().iter().map(|peer| peer.id).chain(announced).collect();
         ids.remove(&peers.replica());
-        let ask = async |id: u64| (id, call(peers, id, &PeerRequest::Status, CALL_TIMEOUT).await);
-        let mut survey = Survey { statuses: BTreeMap::new(), is_incomplete: false, roster };
-        for (id, response) in join_all(ids.into_iter().map(|id| ask(id.0.into()))).await {
+        let ask =
+            async |id: ReplicaId| (id, call(peers, id.0.into(), &PeerRequest::Status, CALL_TIMEOUT).await);
+        let mut survey = Survey { statuses: BTreeMap::new(), logs: BTreeMap::new(), roster };
+        for (id, response) in join_all(ids.into_iter().map(ask)).await {
             match response {
-                Ok(PeerResponse::Status(status)) => drop(survey.statuses.insert(id, status)),
+                Ok(PeerResponse::Status(status)) => {
+                    survey.logs.insert(id, PeerLog::ending_at(status.last_log));
+                    survey.statuses.insert(id.0.into(), status);
+                }
                 Err(CallError::NotSent) => {}
-                Ok(_) | Err(_) => survey.is_incomplete = true,
+                Ok(_) | Err(_) => drop(survey.logs.insert(id, PeerLog::Unknown)),
             }
         }
         survey
-    }
-
-    fn shows_a_cluster(&self, survey: &Survey) -> bool {
-        // Each founder writes entry 0 itself. Any later entry comes from a leader.
-        let own = self.store.raft.metrics().borrow_watched().last_log_index;
-        let mut last_indexes = survey.statuses.values().map(|status| status.last_log).chain([own]);
-        survey.roster.is_some() || last_indexes.any(|index| index > Some(0))
-    }
-
-    /// Whether this replica is a founder, and a majority of the founders has answered. Fewer could elect no leader.
-    fn has_founding_majority(&self, survey: &Survey) -> bool {
-        let founders: Vec<u64> =
-            self.store.raft.metrics().borrow_watched().membership_config.voter_ids().collect();
-        let answers = founders.iter().filter(|id| survey.statuses.contains_key(id)).count();
-        founders.contains(&self.store.id) && !survey.is_incomplete && 2 * (answers + 1) > founders.len()
     }
 
     /// Looks for a peer that is sure to have every committed entry. Trusts it, and returns the next stage.
@@ -210,8 +232,34 @@ impl Probation {
         }
     }
 
+    /// Returns the remedy if the members have another address for this replica than it has started with.
+    fn explain_other_address(&self, survey: &Survey) -> Option<String> {
+        let own = self.store.peers.replica();
+        let logged = &survey.roster.as_ref()?.get(own)?.address;
+        let config = self.store.peers.handle()?.config();
+        let given = &config.node(own)?.address;
+        (logged.canonical() != given.canonical()).then(|| {
+            format!(
+                "the members dial it at {logged}, but it has started at {given}; give it that address again, or remove \
+                 it and start it with --join, an empty directory and no ID"
+            )
+        })
+    }
+
     fn explain(&self, stage: Stage, survey: &Survey) {
         let own = self.store.peers.replica();
+        let mut voters = survey
+            .roster
+            .iter()
+            .flat_map(CommittedRoster::members)
+            .filter(|member| member.role == Role::Voter);
+        let lacks_links = voters.any(|voter| voter.id != own && !survey.logs.contains_key(&voter.id));
+        // With all its links, a replica whose address differs is merely behind a forwarded port.
+        let other_address = self.explain_other_address(survey).filter(|_| lacks_links);
+        let has_leader = survey
+            .statuses
+            .values()
+            .any(|status| status.leader.is_some_and(|leader| leader != self.store.id));
         let reason = match stage {
             Stage::Listening if self.listening_time.is_none() => {
                 "no member has answered, and founding is turned off; start the other replicas, or restore a backup"
@@ -220,6 +268,13 @@ impl Probation {
             _ if survey.roster.as_ref().is_some_and(|roster| roster.get(own).is_none()) => {
                 "a cluster of this name exists, and this replica is not a member; add it or start it with --join, or \
                  stop what is left of that cluster and restart this replica"
+            }
+            Stage::Searching if survey.statuses.is_empty() => {
+                "no member answers; check that they run, and that they and this replica can reach each other"
+            }
+            Stage::Searching if has_leader => {
+                "it cannot reach a leader that has a majority without it; start the replicas that are down, and check \
+                 its link with the leader"
             }
             Stage::Searching => {
                 "the other replicas have no leader; start those that are down, or restore a backup if a majority has \
@@ -230,6 +285,7 @@ impl Probation {
                  join with an empty directory"
             }
         };
+        let reason = other_address.as_deref().unwrap_or(reason);
         tracing::warn!("replica {own} has started with an empty log and does not vote yet: {reason}");
     }
 }

@@ -1,25 +1,26 @@
-//! Passes the membership in the Raft log to `Cluster::set_roster`.
+//! Adds the replicas of `cluster.toml` to the membership in the Raft log.
 //!
-//! replink does the rest: a replica whose log is stale learns the present members from any peer that it can reach.
-//! `replink-openraft` could drive the roster too, but it would leave no room for the [search](crate::compat) that
-//! peers with an earlier release need.
+//! `replink-openraft` makes the links follow the log. The store needs its file as well, for two released features: a
+//! replica that is added by hand has no roster from a join, and peers that answer no introductions have to be
+//! [searched for](crate::compat).
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use replink_tokio::{ClusterOptions, CommittedRoster, HistoryId};
+use replink_openraft::internals::{self, Overrides, linkable};
+use replink_openraft::{Group, IdAsSlot, InFile};
+use replink_tokio::{CommittedRoster, HistoryId, LogRosters, Member};
 use replink_transport::config::{Address, Config, NodeConfig};
 use replink_transport::frame::ReplicaId;
 use replink_transport::mesh::Role;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::address::canonical_address;
 use crate::compat::{ExtraPeers, Search};
 use crate::leadership::live_leader;
 use crate::peers::Peers;
-use crate::types::{Raft, StoredMembership};
+use crate::probation::Trusted;
+use crate::types::{Raft, StoredMembership, TypeConfig};
 
 /// How often the search is advanced while Raft reports no change.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,113 +35,62 @@ pub(crate) struct Roster {
 impl Roster {
     /// Returns `None` if neither the log nor the file has an address for `replica`.
     pub(crate) fn new(replica: ReplicaId, file: &Config, stored: &StoredMembership) -> Option<Self> {
-        let own = [nodes(stored), file.nodes.clone()].into_iter().flatten().find(|node| node.id == replica);
-        let own = own.or_else(|| Some(NodeConfig::new(replica, file.listen.clone()?, Role::Voter)))?;
-        Some(Self { own, listed: file.nodes.clone() })
+        let logged = stored.get_node(&replica.0.into()).and_then(|node| node.addr.parse().ok());
+        let logged = logged.filter(Address::is_dialable);
+        let listed = file.node(replica).map(|node| &node.address);
+        let address = logged.as_ref().or(listed).or(file.listen.as_ref())?;
+        Some(Self { own: NodeConfig::new(replica, address.clone(), Role::Voter), listed: file.nodes.clone() })
     }
 
     /// Returns `file` with the members of `stored` added. They keep their links through a hot upgrade, and the file's
     /// other nodes are where replink looks for the cluster.
     pub(crate) fn configuration(&self, file: Config, stored: &StoredMembership) -> Result<Config, String> {
-        let nodes = self.merge([nodes(stored), file.nodes.clone()]);
+        // This replica comes first, so that it keeps the address that it has started with.
+        let all = [vec![self.own.clone()], roster(stored).nodes(), file.nodes.clone()];
+        let mut nodes: Vec<_> =
+            linkable(all.into_iter().flatten().map(Member::from)).into_iter().map(NodeConfig::from).collect();
+        // If peers cannot dial that address, the validation says so.
+        nodes.retain(|node| node.id != self.own.id);
+        nodes.insert(0, self.own.clone());
         file.with_nodes(nodes).map_err(|errors| errors.to_string())
     }
 
-    /// Returns the replicas to link with. Until a change has committed, the members before it are needed too.
-    fn linked(
+    /// Returns the rosters that the node needs before its first link, when Raft does not run yet.
+    pub(crate) fn at_start(
         &self,
-        effective: &StoredMembership,
-        committed: &StoredMembership,
-        search: ExtraPeers,
-    ) -> Vec<NodeConfig> {
-        // `merge` keeps the first entry for each ID, so only a member that the change drops becomes a standby.
-        let previous =
-            nodes(committed).into_iter().map(|node| NodeConfig::new(node.id, node.address, Role::Standby));
-        let members: Vec<_> = nodes(effective).into_iter().chain(previous).collect();
-        let listed = self.listed.clone();
-        // A new replica replays memberships from before its time.
-        let is_member = members.iter().any(|node| node.id == self.own.id);
-        match if is_member { search } else { ExtraPeers::PreferFile } {
-            ExtraPeers::None => self.merge([members]),
-            ExtraPeers::FromFile => self.merge([members, listed]),
-            ExtraPeers::PreferFile => self.merge([listed, members]),
-        }
-    }
-
-    fn merge(&self, lists: impl IntoIterator<Item = Vec<NodeConfig>>) -> Vec<NodeConfig> {
-        let nodes: Vec<_> = lists.into_iter().flatten().collect();
-        // This replica keeps the address that it has started with, but its role follows the log.
-        let role = nodes.iter().find(|node| node.id == self.own.id).map_or(self.own.role, |node| node.role);
-        distinct([NodeConfig::new(self.own.id, self.own.address.clone(), role)].into_iter().chain(nodes))
-    }
-
-    /// Adds the first roster to `options`, so that the node has it before its first link.
-    pub(crate) fn start(
-        &self,
-        options: ClusterOptions,
         stored: &StoredMembership,
         applied: &StoredMembership,
         history: Option<HistoryId>,
-    ) -> ClusterOptions {
-        options.roster(self.linked(stored, applied, ExtraPeers::None), committed_roster(applied, history))
+        is_on_probation: bool,
+    ) -> LogRosters {
+        let overrides = self.overrides([stored, applied], ExtraPeers::None, is_on_probation);
+        let latest = overrides.extend(&roster(stored)).with_history(history);
+        LogRosters::new(latest, roster(applied).with_history(history)).catching_up(is_on_probation)
     }
 
-    fn apply(
+    /// Returns what the adapter must add to the latest and the committed membership.
+    fn overrides(
         &self,
-        peers: &Peers,
-        effective: &StoredMembership,
-        committed: &StoredMembership,
-        history: Option<HistoryId>,
+        logged: [&StoredMembership; 2],
         search: ExtraPeers,
-    ) {
-        let roster = committed_roster(committed, history);
-        if let Err(error) = peers.set_roster(self.linked(effective, committed, search), roster) {
-            tracing::warn!("cannot change the roster; keeping the old one: {error}");
+        is_on_probation: bool,
+    ) -> Overrides {
+        // A new replica replays memberships from before its time.
+        let is_member = logged.iter().any(|membership| membership.get_node(&self.own.id.0.into()).is_some());
+        let uses_file = !is_member || is_on_probation || search != ExtraPeers::None;
+        let listed = if uses_file { &self.listed[..] } else { &[] };
+        Overrides {
+            extra_peers: listed.iter().cloned().map(Member::from).collect(),
+            prefers_extra_peers: !is_member || search == ExtraPeers::PreferFile,
+            is_catching_up: is_on_probation,
+            // The store never gives an ID to a joiner twice, so a removed replica is in nobody's way.
+            outlives_removal: true,
         }
     }
 }
 
-fn committed_roster(committed: &StoredMembership, history: Option<HistoryId>) -> CommittedRoster {
-    // Version 0 means that nothing has committed.
-    let version = committed.log_id().map_or(0, |log_id| log_id.index + 1);
-    CommittedRoster::new(version, distinct(nodes(committed))).with_history(history)
-}
-
-/// Converts members to roster entries. A learner is a standby, so it does not count for readiness.
-///
-/// A member with an unusable ID or address is skipped instead of causing an error. It stays in the log until
-/// it is removed, and a replica that refused to start because of it would never see the removal.
-fn nodes(membership: &StoredMembership) -> Vec<NodeConfig> {
-    let node = |id: u64, address: &str| {
-        canonical_address(address)?;
-        let role = if membership.voter_ids().any(|voter| voter == id) { Role::Voter } else { Role::Standby };
-        Some(NodeConfig::new(ReplicaId(id.try_into().ok()?), address.parse::<Address>().ok()?, role))
-    };
-    let usable = membership.nodes().filter_map(|(&id, member)| {
-        let node = node(id, &member.addr);
-        if node.is_none() {
-            tracing::warn!("not connecting to replica {id} at {:?}: invalid ID or address", member.addr);
-        }
-        node
-    });
-    usable.collect()
-}
-
-/// Keeps the first node with each ID and with each address.
-fn distinct(nodes: impl IntoIterator<Item = NodeConfig>) -> Vec<NodeConfig> {
-    let (mut ids, mut addresses) = (HashSet::new(), HashSet::new());
-    let is_first = |node: &NodeConfig| {
-        if !ids.insert(node.id) {
-            return false;
-        }
-        let is_free =
-            canonical_address(&node.address.to_string()).is_none_or(|address| addresses.insert(address));
-        if !is_free {
-            tracing::warn!("not connecting to replica {}: another replica is at {}", node.id, node.address);
-        }
-        is_free
-    };
-    nodes.into_iter().filter(is_first).collect()
+fn roster(stored: &StoredMembership) -> CommittedRoster {
+    internals::roster::<TypeConfig>(&IdAsSlot, stored)
 }
 
 /// A new copy of the file, and the channel for the result of applying it.
@@ -149,38 +99,46 @@ pub(crate) struct Reload {
     pub(crate) respond: oneshot::Sender<Result<(), String>>,
 }
 
-/// Updates the node's roster whenever the Raft membership or the history changes, and applies each of `reloads`.
+/// Has `group` drive the roster, tells it of the search and the probation, and applies each of `reloads`.
 pub(crate) async fn follow(
     mut roster: Roster,
     raft: Raft,
+    group: Group<IdAsSlot, InFile>,
     peers: Peers,
-    mut histories: watch::Receiver<Option<HistoryId>>,
+    mut trusted: watch::Receiver<Trusted>,
     mut reloads: mpsc::Receiver<Reload>,
 ) {
-    let (mut changes, mut search, mut applied) = (raft.server_metrics(), Search::default(), None);
+    // Until Raft's task has answered, its metrics show no membership.
+    if raft.is_initialized().await.is_err() {
+        return;
+    }
+    let mut changes = raft.server_metrics();
+    let mut search = Search::default();
+    let mut driver: Option<watch::Sender<Overrides>> = None;
     loop {
         let metrics = changes.borrow_and_update().clone();
-        let (effective, committed) = (metrics.membership_config, metrics.committed_membership_config);
+        let effective = metrics.membership_config;
         let leader = live_leader(&raft.metrics().borrow_watched());
         // A replica on probation starts no election, so Raft never forgets a leader that is gone.
         let leader = leader.filter(|&leader| is_reachable(&peers, leader));
         search.update(leader.map(|leader| effective.get_node(&leader).is_some()), Instant::now());
-        let history = *histories.borrow_and_update();
-        let wanted = Some((*effective.log_id(), *committed.log_id(), history, search.extra_peers()));
-        if applied != wanted {
-            roster.apply(&peers, &effective, &committed, history, search.extra_peers());
-            applied = wanted;
+        let is_on_probation = *trusted.borrow_and_update() != Trusted::Everybody;
+        let logged = [&*effective, &*metrics.committed_membership_config];
+        let overrides = roster.overrides(logged, search.extra_peers(), is_on_probation);
+        match &driver {
+            Some(driver) => drop(driver.send_replace(overrides)),
+            None => group.drive_roster_with(&raft, driver.insert(watch::Sender::new(overrides)).subscribe()),
         }
         tokio::select! {
             result = changes.changed() => if result.is_err() { return },
-            Ok(()) = histories.changed() => {}
+            Ok(()) = trusted.changed() => {}
             () = sleep(SEARCH_INTERVAL) => {}
             Some(Reload { config, respond }) = reloads.recv() => {
                 let listed = config.nodes.clone();
                 let config = roster.configuration(config, &effective);
                 let reloaded = config.and_then(|config| peers.reload(config).map_err(|error| error.to_string()));
                 if reloaded.is_ok() {
-                    (roster.listed, applied) = (listed, None);
+                    roster.listed = listed;
                 }
                 let _ = respond.send(reloaded);
             }
@@ -234,12 +192,8 @@ mod tests {
         assert_eq!(own(&file, 9), Some("new:1".into()));
     }
 
-    #[test]
-    fn removed_member_is_linked_until_its_removal_has_committed() {
-        let (before, after) = (membership(&[(0, "a:1"), (1, "b:1")]), membership(&[(0, "a:1")]));
-        let roster = Roster::new(ReplicaId(0), &file(&[(0, "a:1"), (1, "b:1")]), &before).unwrap();
-        assert_eq!(ids(&roster.linked(&after, &before, ExtraPeers::None)), [0, 1]);
-        assert_eq!(ids(&roster.linked(&after, &after, ExtraPeers::None)), [0]);
+    fn linked(roster: &Roster, stored: &StoredMembership, search: ExtraPeers) -> Vec<u8> {
+        ids(&roster.overrides([stored; 2], search, false).extend(&super::roster(stored)).nodes())
     }
 
     /// A replica that refused to start because of a bad member would never see the entry that removes it.
@@ -267,7 +221,8 @@ mod tests {
         let (mut file, old) = (file(&[(4, "b:1")]), membership(&[(0, "a:1"), (1, "b:1"), (2, "c:1")]));
         file.listen = Some("c:1".parse().unwrap());
         let roster = Roster::new(ReplicaId(5), &file, &old).unwrap();
-        assert_eq!(ids(&roster.linked(&old, &old, ExtraPeers::None)), [0, 4, 5]);
+        assert_eq!(linked(&roster, &old, ExtraPeers::None), [0, 2, 4]);
+        assert_eq!(ids(&roster.configuration(file, &old).unwrap().nodes), [0, 1, 5]);
     }
 
     /// Either the log or the file may be the stale one.
@@ -275,7 +230,7 @@ mod tests {
     fn search_round_decides_an_address_conflict_between_log_and_file() {
         let stored = membership(&[(0, "a:1"), (1, "b:1"), (2, "c:1")]);
         let roster = Roster::new(ReplicaId(0), &file(&[(3, "b:1")]), &stored).unwrap();
-        assert_eq!(ids(&roster.linked(&stored, &stored, ExtraPeers::FromFile)), [0, 1, 2]);
-        assert_eq!(ids(&roster.linked(&stored, &stored, ExtraPeers::PreferFile)), [0, 2, 3]);
+        assert_eq!(linked(&roster, &stored, ExtraPeers::FromFile), [0, 1, 2]);
+        assert_eq!(linked(&roster, &stored, ExtraPeers::PreferFile), [0, 2, 3]);
     }
 }

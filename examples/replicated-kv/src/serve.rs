@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
-use openraft::storage::RaftLogStorageExt;
 use replink_ops::{Monitor, Observer, Reloader, Systemd};
 use replink_tokio::{ClusterOptions, Config, Incoming, ReplicaId};
 use tokio::net::UnixStream;
@@ -18,7 +17,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::cluster_file;
-use crate::compat::first_entry;
 use crate::history;
 use crate::http::{self, Http};
 use crate::identity::{Identity, missing_id};
@@ -110,13 +108,12 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let mut predecessor = if is_successor { Some(upgrade::connect(&directory).await?) } else { None };
     let open = async || storage::open(&directory, Medium::Disk);
     let (mut log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
-    let Identity { replica, config, options, roster, stored, founders } = tokio::select! {
-        identity = Identity::establish(&arguments, file, replica, &directory, (&log, &state)) => identity?,
+    let Identity { replica, config, options, roster, founders, is_on_probation } = tokio::select! {
+        identity = Identity::establish(&arguments, file, replica, &settings, (&mut log, &state)) => identity?,
         () = signals.stop_requested(), if arguments.join.is_some() && !is_successor => return Ok(()),
     };
     let name = config.name.clone();
     let listening_time = settings.may_found.then(|| listening_time(&config));
-    let options = roster.start(options, &stored, &state.applied()?.1, state.reader().history());
     let listener = upgrade::bind_http(settings.http, is_successor).await?;
     let (peers, incoming, monitor) = start_cluster(config, options, predecessor).await?;
     // Claim the directory only once the node has started, so that a mistyped ID or name can still be
@@ -131,24 +128,19 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
 
     let (id, reader, ending) = (u64::from(replica.0), state.reader(), state.ending());
     let started_empty = log.is_pristine();
-    // The leader has checked that a joiner is new. Any other replica with an empty log may have lost its disk.
-    let is_on_probation = storage::update_probation(&directory, started_empty && arguments.join.is_none())?;
+    storage::update_probation(&directory, is_on_probation)?;
     let trusted = watch::Sender::new(if is_on_probation { Trusted::Nobody } else { Trusted::Everybody });
-    if !founders.is_empty() {
-        tracing::info!("the log is empty; the founders are replicas {:?}", founders.keys());
-        log.blocking_append([first_entry(founders)]).await?;
-    }
     let config = raft_config(name, settings.snapshot_entries, is_successor, is_on_probation)?;
     let progress = log.progress();
     let databases = [log.pending_io(), state.pending_io()];
     let cluster = (peers.clone(), incoming);
-    let Services { raft, leader, observer } =
+    let Services { raft, group, leader, observer } =
         network::start(cluster, config, (log, state), &directory, address.to_string(), trusted.subscribe())
             .await?;
     tokio::spawn(leader.clone().report_reverted_logs());
     tokio::spawn(leader.clone().complete_abandoned_changes(CHANGE_STEP_TIMEOUT));
     let (reloads, requested_reloads) = mpsc::channel(1);
-    tokio::spawn(follow(roster, raft.clone(), peers.clone(), reader.history_changes(), requested_reloads));
+    tokio::spawn(follow(roster, raft.clone(), group, peers.clone(), trusted.subscribe(), requested_reloads));
     let store = Store { id, raft: raft.clone(), peers: peers.clone(), leader, state: reader };
     if arguments.join.is_some() {
         tokio::spawn(become_voter(store.clone()));
@@ -163,6 +155,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
         directory: directory.clone(),
         trusted,
         listening_time,
+        founders,
     });
     let (stop_http, http_stop) = oneshot::channel::<()>();
     let http_stop = async { drop(http_stop.await) };

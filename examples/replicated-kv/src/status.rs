@@ -75,11 +75,19 @@ impl StatusObserver {
     /// Returns the status of every member, querying the peers concurrently.
     pub(crate) async fn cluster(&self) -> ClusterStatus {
         let (own, replica) = (self.own(), u64::from(self.peers.replica().0));
-        let members: BTreeMap<u64, String> = {
+        let mut members: BTreeMap<u64, String> = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             metrics.membership_config.nodes().map(|(&id, node)| (id, node.addr.clone())).collect()
         };
+        // A founder writes its first membership only at the end of its probation.
+        if members.is_empty()
+            && let Some(handle) = self.peers.handle()
+        {
+            members.extend(
+                handle.config().nodes.iter().map(|node| (node.id.0.into(), node.address.to_string())),
+            );
+        }
         let mut queries = JoinSet::new();
         for &id in members.keys().filter(|&&id| id != replica) {
             let peers = self.peers.clone();

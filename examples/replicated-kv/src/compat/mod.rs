@@ -24,4 +24,4 @@ pub(crate) use self::network::MixedNetwork;
 pub(crate) use self::releases::Releases;
 pub(crate) use self::search::{ExtraPeers, Search};
 pub(crate) use self::server::RaftServer;
-pub(crate) use self::stored::{decode_vote, encode_vote, first_entry, history_write, written_history};
+pub(crate) use self::stored::{decode_vote, encode_vote, first_append, history_write, written_history};

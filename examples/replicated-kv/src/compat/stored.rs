@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use openraft::raft::AppendEntriesRequest;
 use openraft::vote::leader_id_adv::LeaderId;
 use openraft::{BasicNode, EntryPayload};
 use replink_tokio::HistoryId;
 
-use crate::types::data::{Entry, KEY_BYTES_MAX, LogId, Vote, Write};
+use crate::types::data::{Entry, KEY_BYTES_MAX, LogId, TypeConfig, Vote, Write};
 
 /// Encodes a vote so that an earlier release reads it as not committed.
 ///
@@ -27,9 +28,22 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
 
 /// Returns the entry with which the founders of every release begin their logs. `Raft::initialize` would put each
 /// founder's own ID into the log ID.
-pub(crate) fn first_entry(founders: BTreeMap<u64, BasicNode>) -> Entry {
+fn first_entry(founders: BTreeMap<u64, BasicNode>) -> Entry {
     let log_id = LogId::new(LeaderId { term: 0, node_id: 0 }, 0);
     Entry { log_id, payload: EntryPayload::Membership(founders.into()) }
+}
+
+/// Returns the request with which a founder gives the [`first_entry`] to its own running Raft.
+///
+/// openraft takes entries only from an elected leader. This one has term 0 and no replica's ID, so any real vote is higher.
+pub(crate) fn first_append(founders: BTreeMap<u64, BasicNode>) -> AppendEntriesRequest<TypeConfig> {
+    let vote = Vote::new_committed(0, u64::MAX);
+    AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries: vec![first_entry(founders)],
+        leader_commit: None,
+    }
 }
 
 /// Returns the write that commits `history`.

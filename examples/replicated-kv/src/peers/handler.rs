@@ -91,7 +91,10 @@ pub(crate) async fn answer_requests(mut incoming: Incoming, handler: RequestHand
         if handler.is_withheld(&received) {
             continue;
         }
-        match handler.network.handle(received) {
+        // The store has its own rules for joiners, and a removed replica runs until its operator stops it.
+        let is_for_store = matches!(received, Received::Join(_) | Received::Removed(_));
+        let received = if is_for_store { Some(received) } else { handler.network.handle(received) };
+        match received {
             Some(Received::Join(request)) => {
                 let handler = Arc::clone(&handler);
                 tokio::spawn(async move { handler.admission.answer(request).await });

@@ -179,7 +179,7 @@ impl Cluster {
         );
     }
 
-    fn launch_with(&mut self, id: u8, arguments: &[&str]) {
+    pub(crate) fn launch_with(&mut self, id: u8, arguments: &[&str]) {
         let (child, http) = spawn(self.directory.path(), &self.config_path(id), id, arguments);
         match self.replicas.iter_mut().find(|replica| replica.id == id) {
             Some(replica) => (replica.child, replica.http) = (Some(child), http),

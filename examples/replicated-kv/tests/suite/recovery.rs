@@ -78,7 +78,7 @@ fn wiped_voter_does_not_elect_a_replica_that_lacks_a_write() {
     cluster.launch(1);
     cluster.launch(2);
     wait_for_log(&cluster, 1, "its cluster exists");
-    // Its log is no longer empty, so only the record of its probation can hold it back now.
+    // A restart does not end its probation.
     cluster.kill(1);
     cluster.launch(1);
     assert_eq!(cluster.send(2, "GET", "/kv/paid", b"").status, 503);
@@ -142,6 +142,76 @@ fn second_cluster_of_a_wiped_founder_is_not_ready_and_stays_apart() {
     for id in [0, 1] {
         wait_for_log(&cluster, id, "another history");
     }
+}
+
+/// The log begins with many entries during which the founder is the only voter.
+#[test]
+fn wiped_founder_replays_its_time_as_the_only_voter() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(1);
+    put(&cluster, 0, "first");
+    for _ in 0..12 {
+        cluster.send(0, "PUT", "/kv/first", &vec![b'x'; 1_000_000]);
+    }
+    for members in [&[0, 1][..], &[0, 1, 2]] {
+        join(&mut cluster, *members.last().unwrap());
+        cluster.wait_until_healthy(members);
+    }
+    // A joint membership still needs the founder. Repeating the addition returns once that has ended.
+    let replica = serde_json::json!({ "id": 2, "address": cluster.address(2).to_string() }).to_string();
+    let add = || cluster.send(0, "POST", "/cluster/replicas", replica.as_bytes());
+    wait_for("the promotion", TIMEOUT, || (add().status == 204).then_some(()));
+    cluster.wipe(0);
+    put(&cluster, 1, "second");
+    cluster.launch_with(0, &["--replica-id", "0", "--no-founding"]);
+    cluster.wait_until_voting(0);
+    assert_eq!(keys(&cluster, 0), ["first", "second"]);
+    assert!(!cluster.log(0).contains("another history"), "{}", cluster.log(0));
+}
+
+#[test]
+fn wiped_founder_takes_the_membership_from_the_leader_whatever_its_file_lists() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    put(&cluster, 0, "first");
+    for listed in [&[2][..], &[0, 2], &[0, 1, 2, 3, 4], &[]] {
+        cluster.wipe(2);
+        cluster.configure_with(2, KEY, listed);
+        cluster.launch_with(2, &["--replica-id", "2", "--no-founding"]);
+        cluster.wait_until_voting(2);
+        assert_eq!(keys(&cluster, 2), ["first"]);
+        let status = wait_for("a status", TIMEOUT, || cluster.status(2));
+        assert_eq!(status["replicas"].as_array().unwrap().len(), 3, "the file lists {listed:?}");
+    }
+}
+
+#[test]
+fn wiped_joiner_that_knows_its_id_serves_a_probation() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(2);
+    put(&cluster, 0, "first");
+    join(&mut cluster, 2);
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    cluster.wipe(2);
+    let [member, own] = [0, 2].map(|id| cluster.address(id).to_string());
+    cluster.launch_with(2, &["--replica-id", "2", "--join", &member, "--advertise", &own]);
+    wait_for_log(&cluster, 2, "it will not vote until it has caught up");
+    cluster.wait_until_voting(2);
+    cluster.kill(0);
+    assert_eq!(keys(&cluster, 2), ["first"]);
+}
+
+#[test]
+fn wiped_replica_at_a_new_address_names_the_one_that_its_peers_dial() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    put(&cluster, 0, "first");
+    let old = cluster.address(2);
+    cluster.wipe(2);
+    cluster.reuse_address(2, 5);
+    cluster.configure(2, KEY, true);
+    cluster.launch(2);
+    wait_for_log(&cluster, 2, &format!("the members dial it at {old}"));
 }
 
 #[test]

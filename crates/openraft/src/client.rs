@@ -2,40 +2,51 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{RPCTypes, RaftTypeConfig};
-use replink_tokio::{ErrorKind, PeerError};
+use replink_openraft_core::SnapshotBytes;
+use replink_openraft_core::internals::{
+    Append, CallError, FailedBatch, Failure, Kind, Pipeline, Rejection, Sender, Target, Value,
+};
 
-use crate::error::CallError;
-use crate::pipeline::{BATCH_SIZE_MAX, Pipeline};
-use crate::snapshot::SnapshotBytes;
-use crate::target::Target;
-use crate::time_limit::TimeLimit;
-use crate::wire::Kind;
+use crate::version::Version;
 
 /// openraft's client for one node of a [`Group`](crate::Group). It holds no connection of its own, so any call can be dropped.
 pub struct Client<C: RaftTypeConfig, S> {
-    target: Target<C>,
+    sender: Sender<C::NodeId>,
     snapshots: Arc<S>,
     /// `Append` or `Heartbeat`.
     append_kind: Kind,
-    /// The size of the largest batch. It shrinks until batches fit in the link's frames.
-    batch_size_max: usize,
-    time_limit: TimeLimit,
 }
 
 impl<C: RaftTypeConfig, S> Client<C, S> {
-    pub(crate) fn new(target: Target<C>, snapshots: Arc<S>, append_kind: Kind) -> Self {
-        Self { target, snapshots, append_kind, batch_size_max: BATCH_SIZE_MAX, time_limit: TimeLimit::new() }
+    pub(crate) fn new(target: Target<C::NodeId>, snapshots: Arc<S>, append_kind: Kind) -> Self {
+        Self { sender: Sender::new(target), snapshots, append_kind }
+    }
+
+    /// Sends an urgent RPC on behalf of the owner of `vote`.
+    async fn call_urgent<T: Value>(
+        &self,
+        (kind, action): (Kind, RPCTypes),
+        rpc: &impl Value,
+        vote: &VoteOf<C>,
+        option: &RPCOption,
+    ) -> Result<T, RPCError<C>> {
+        let target = &self.sender.target;
+        let timeout = option.soft_ttl();
+        let result = target.call_urgent(kind, rpc, timeout).await;
+        result.map_err(|error| rpc_error(&error, action, vote, &target.id, timeout))
     }
 }
 
@@ -69,19 +80,30 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
     where
         I: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
-        let (stream, timeout) = match self.append_kind {
-            Kind::Heartbeat => (0, option.soft_ttl()),
-            _ => (self.target.router.next_stream(), self.time_limit.get(&option)),
-        };
-        let mut pipeline =
-            Pipeline::new(&self.target, self.append_kind, stream, timeout, &mut self.batch_size_max, input);
-        let time_limit = &mut self.time_limit;
-        let responses = stream::poll_fn(move |context| pipeline.poll_response(time_limit, context));
+        let input = input.map(|AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }| Append::<
+            Version<C>,
+        > {
+            vote,
+            prev_log_id,
+            entries,
+            leader_commit,
+        });
+        let target = self.sender.target.id.clone();
+        let mut pipeline = Pipeline::new(&mut self.sender, self.append_kind, option.soft_ttl(), input);
+        let responses = stream::poll_fn(move |context| pipeline.poll_response(context));
+        let responses = responses.map(move |response| match response {
+            Ok(Ok(matching)) => Ok(Ok(matching)),
+            Ok(Err(Rejection::Conflict(missing))) => Ok(Err(StreamAppendError::Conflict(missing))),
+            Ok(Err(Rejection::HigherVote(vote))) => Ok(Err(StreamAppendError::HigherVote(vote))),
+            Err(FailedBatch { error, vote, timeout }) => {
+                Err(rpc_error(&error, RPCTypes::AppendEntries, &vote, &target, timeout))
+            }
+        });
         Box::pin(std::future::ready(Ok(Box::pin(responses) as BoxStream<'s, _>)))
     }
 
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
-        self.target.call_urgent((Kind::Vote, RPCTypes::Vote), &rpc, &rpc.vote, &option).await
+        self.call_urgent((Kind::Vote, RPCTypes::Vote), &rpc, &rpc.vote, &option).await
     }
 
     async fn pre_vote(
@@ -89,7 +111,7 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
         rpc: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        self.target.call_urgent((Kind::PreVote, RPCTypes::Vote), &rpc, &rpc.vote, &option).await
+        self.call_urgent((Kind::PreVote, RPCTypes::Vote), &rpc, &rpc.vote, &option).await
     }
 
     async fn transfer_leader(
@@ -98,7 +120,7 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
         let kind = (Kind::TransferLeader, RPCTypes::TransferLeader);
-        self.target.call_urgent(kind, &rpc, rpc.from_leader(), &option).await
+        self.call_urgent(kind, &rpc, rpc.from_leader(), &option).await
     }
 
     async fn full_snapshot(
@@ -108,45 +130,43 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        let (target, timeout) = (&self.target, self.time_limit.get(&option));
-        let transfer = async {
-            let request = target.encode_single(Kind::Snapshot, &(&vote, snapshot.meta))?;
-            let mut body = target.call(request, timeout)?.push().await.map_err(CallError::Peer)?;
-            match self
-                .snapshots
-                .send(snapshot.snapshot, &mut body)
-                .await
-                .map_err(std::io::Error::downcast::<PeerError>)
-            {
-                Ok(()) => {}
-                // The peer has stopped reading, and its reply says why.
-                Err(Ok(error))
-                    if error.kind() == ErrorKind::StreamClosed && Some(error.peer()) == target.slot => {}
-                // `body` is dropped unfinished, so the peer cannot take a part of the snapshot for the whole.
-                Err(Ok(error)) => return Err(CallError::Peer(error)),
-                Err(Err(error)) => return Err(CallError::Snapshot(error)),
-            }
-            target.decode(body.finish().await)
-        };
-        tokio::select! {
+        let timeout = self.sender.time_limit(option.soft_ttl());
+        let snapshots = Arc::clone(&self.snapshots);
+        let transfer = self.sender.send_snapshot(&vote, snapshot.meta, timeout, |mut body| {
+            Box::pin(async move { snapshots.send(snapshot.snapshot, &mut body).await })
+        });
+        let result = tokio::select! {
             biased;
-            closed = cancel => Err(closed.into()),
-            result = transfer => result.map_err(|error| {
-                self.time_limit.handle_error(&error);
-                target.report_snapshot_error(&error);
-                error.into_rpc_error(RPCTypes::InstallSnapshot, &vote, &target.id, timeout).into()
-            }),
-        }
+            closed = cancel => return Err(closed.into()),
+            result = transfer => result,
+        };
+        let target = &self.sender.target.id;
+        result
+            .map(SnapshotResponse::new)
+            .map_err(|error| rpc_error::<C>(&error, RPCTypes::InstallSnapshot, &vote, target, timeout).into())
     }
 }
 
 impl<C: RaftTypeConfig, S> fmt::Debug for Client<C, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Target { group, id, slot, .. } = &self.target;
-        f.debug_struct("Client")
-            .field("group", group)
-            .field("target", id)
-            .field("slot", slot)
-            .finish_non_exhaustive()
+        self.sender.target.fmt(f)
+    }
+}
+
+/// Converts the error of an RPC that the owner of `vote` has sent to `target`.
+fn rpc_error<C: RaftTypeConfig>(
+    error: &CallError,
+    action: RPCTypes,
+    vote: &VoteOf<C>,
+    target: &C::NodeId,
+    timeout: Duration,
+) -> RPCError<C> {
+    match error.failure(action, target) {
+        Failure::Timeout => {
+            let id = vote.leader_id().node_id().clone();
+            Timeout { action, id, target: target.clone(), timeout }.into()
+        }
+        Failure::Network(message) => NetworkError::from_string(message).into(),
+        Failure::Unreachable(message) => Unreachable::from_string(message).into(),
     }
 }

@@ -1,75 +1,26 @@
 //! [`Group`]: the network of one Raft group.
 
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
+use openraft::entry::RaftEntry;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt;
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{Raft, RaftNetworkFactory, RaftTypeConfig};
-use serde::Serialize;
+use replink_openraft_core::internals::{Kind, Overrides, RosterDriver, Topic, check_entry, serve};
+use replink_openraft_core::{EntryError, InMemory, SnapshotBytes};
 use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::directory::{Directory, InRecord};
-use crate::entry::{self, EntryError};
 use crate::local::Local;
-use crate::membership::{Check, Discovery, EmptyLogError, Overrides, RosterDriver};
-use crate::queue::Queue;
-use crate::router::Router;
-use crate::server::Server;
-use crate::snapshot::{InMemory, SnapshotBytes};
-use crate::target::Target;
-use crate::warnings::Topic;
-use crate::wire::Kind;
+use crate::service::RaftService;
+use crate::version::Version;
 
-/// The network of one Raft group, from [`Network::group`](crate::Network::group). Pass a clone to `Raft::new`, and then call
-/// [`serve`](Self::serve).
-pub struct Group<D = InRecord, S = InMemory> {
-    router: Router,
-    id: u64,
-    directory: Arc<D>,
-    snapshots: Arc<S>,
-}
-
-impl Group {
-    pub(crate) fn new(router: Router, id: u64) -> Self {
-        Self { router, id, directory: Arc::default(), snapshots: Arc::default() }
-    }
-}
+replink_openraft_core::define_group!(InMemory);
 
 impl<D, S> Group<D, S> {
-    /// Sets the [`Directory`], which finds a node's slot and address. The default is [`InRecord`].
-    pub fn directory<T>(self, directory: T) -> Group<T, S> {
-        Group { router: self.router, id: self.id, directory: Arc::new(directory), snapshots: self.snapshots }
-    }
-
-    /// Sets the [`SnapshotBytes`], which sends and receives snapshots. The default is [`InMemory`].
-    pub fn snapshots<T>(self, snapshots: T) -> Group<D, T> {
-        Group { router: self.router, id: self.id, directory: self.directory, snapshots: Arc::new(snapshots) }
-    }
-
-    /// Finds out whether the founder `id`, whose log is empty, may start. It may have lost its disk, and would then found
-    /// a second cluster or help to elect a leader that lacks a committed entry.
-    ///
-    /// Call this on the group that will [drive the roster](Self::drive_roster), while the network is being
-    /// [served](crate::Network::serve) and before `Raft::new`. A node that has a log, or has just joined, needs no check.
-    ///
-    /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise it waits for a
-    /// majority of the founders, and for at least `listen`. That gives members outside the configuration the time to
-    /// announce themselves, so pass twice the cluster's `reconnect_max` or more. It logs what it is waiting for.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node must not start. The error names the remedy.
-    pub async fn check_empty_log(
-        &self,
-        id: &impl Serialize,
-        listen: Duration,
-    ) -> Result<Discovery, EmptyLogError> {
-        Check::new(&self.router, self.id, id)?.run(listen).await
-    }
-
     /// Spawns the task that passes the peers' RPCs for this group to `raft`. Until then they are refused.
     ///
     /// The task keeps a clone of `raft` until `raft` shuts down, the cluster stops, or another `Raft` is served under
@@ -88,15 +39,8 @@ impl<D, S> Group<D, S> {
                  acknowledged write; set it to Some(false)";
             self.router.warn(Topic::LeaderRestore, self.router.cluster.replica(), message);
         }
-        let (queue, requests) = Queue::new();
-        let router = self.router.clone();
-        let id = self.id;
-        let server = Server::new(raft.clone(), Arc::clone(&self.snapshots), id);
-        router.add_group(id, queue);
-        drop(C::spawn(async move {
-            server.run(requests, router.cluster.clone()).await;
-            router.remove_stopped_group(id);
-        }));
+        let service = RaftService { raft: raft.clone(), snapshots: Arc::clone(&self.snapshots) };
+        drop(C::spawn(serve(self.router.clone(), self.id, service)));
     }
 
     /// Spawns the task that makes the cluster's links follow this group's membership.
@@ -152,16 +96,12 @@ impl<D, S> Group<D, S> {
         C: RaftTypeConfig,
         SM: RaftStateMachine<C>,
     {
-        entry::check::<C>(&self.router, raft.node_id(), data)
-    }
-
-    fn client<C: RaftTypeConfig>(&self, id: C::NodeId, node: &C::Node, append_kind: Kind) -> Client<C, S>
-    where
-        D: Directory<C>,
-    {
-        let slot = self.directory.locate(&id, node).map(|replica| replica.slot);
-        let target = Target { router: self.router.clone(), group: self.id, id, slot };
-        Client::new(target, Arc::clone(&self.snapshots), append_kind)
+        let leader = C::LeaderId::new(C::Term::default(), raft.node_id().clone());
+        let log_id = LogIdOf::<C>::new(leader.to_committed(), u64::MAX);
+        let vote = C::Vote::from_leader_id(leader, true);
+        check_entry::<Version<C>, _>(&self.router, raft.node_id(), &vote, data, |data| {
+            C::Entry::new_normal(log_id, data)
+        })
     }
 }
 
@@ -169,23 +109,10 @@ impl<C: RaftTypeConfig, D: Directory<C>, S: SnapshotBytes> RaftNetworkFactory<C>
     type Network = Client<C, S>;
 
     async fn new_client(&mut self, target: C::NodeId, node: &C::Node) -> Client<C, S> {
-        self.client(target, node, Kind::Append)
+        Client::new(self.target::<C>(target, node), Arc::clone(&self.snapshots), Kind::Append)
     }
 
     async fn new_heartbeat_client(&mut self, target: C::NodeId, node: &C::Node) -> Client<C, S> {
-        self.client(target, node, Kind::Heartbeat)
-    }
-}
-
-impl<D, S> Clone for Group<D, S> {
-    fn clone(&self) -> Self {
-        let (directory, snapshots) = (Arc::clone(&self.directory), Arc::clone(&self.snapshots));
-        Self { router: self.router.clone(), id: self.id, directory, snapshots }
-    }
-}
-
-impl<D, S> fmt::Debug for Group<D, S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Group").field("id", &self.id).finish_non_exhaustive()
+        Client::new(self.target::<C>(target, node), Arc::clone(&self.snapshots), Kind::Heartbeat)
     }
 }

@@ -10,36 +10,25 @@
 
 mod client;
 mod directory;
-mod entry;
-mod error;
 mod group;
-mod history;
 mod local;
-mod membership;
 mod network;
-mod pipeline;
-mod queue;
-mod router;
-mod server;
-mod shutdown;
-mod snapshot;
-mod target;
-mod time_limit;
-mod warnings;
-mod wire;
+mod service;
+mod version;
 
 pub use client::Client;
-pub use directory::{Directory, IdAsSlot, InRecord, Replica};
-pub use entry::EntryError;
+pub use directory::{Directory, IdAsSlot, InRecord};
 pub use group::Group;
-pub use membership::{Discovery, EmptyLogError, join_as};
 pub use network::Network;
-pub use snapshot::{InFile, InMemory, SnapshotBytes};
-pub use wire::Encoding;
+#[doc(inline)]
+pub use replink_openraft_core::{
+    Discovery, EmptyLogError, Encoding, EntryError, InConfig, InFile, InMemory, Replica, SlotError,
+    SnapshotBytes, join_as,
+};
 
 /// What `replicated-kv` needs to stay compatible with its releases. This is not part of the public API.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::local::roster;
-    pub use crate::membership::{Founding, Overrides, PeerLog, Verdict, linkable};
+    pub use replink_openraft_core::internals::{Founding, Overrides, PeerLog, Verdict, linkable};
 }

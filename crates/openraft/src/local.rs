@@ -10,11 +10,14 @@ use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{LogIdOf, StoredMembershipOf, WatchReceiverOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
-use openraft::{ChangeMembers, Precondition, Raft, RaftTypeConfig, ReadPolicy, ServerState};
+use openraft::{ChangeMembers, LogIdOptionExt, Precondition, Raft, RaftTypeConfig, ReadPolicy, ServerState};
+use replink_openraft_core::Replica;
+use replink_openraft_core::internals::{
+    Answer, LocalRaft, Membership, PeerLog, Progress, RaftState, Vote, membership_version,
+};
 use replink_tokio::CommittedRoster;
 
-use crate::directory::{Directory, Replica};
-use crate::membership::{Answer, LocalRaft, Membership, Node, PeerLog, Progress, RaftState, Suffrage, Vote};
+use crate::directory::Directory;
 
 pub(crate) struct Local<C: RaftTypeConfig, SM: RaftStateMachine<C>, D> {
     raft: Raft<C, SM>,
@@ -104,7 +107,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> LocalRaft for 
         let raft = self.raft.clone();
         let latest = Arc::clone(&self.server.borrow_watched().membership_config);
         Box::pin(async move {
-            if version_of::<C>(&latest) != version {
+            if membership_version(latest.log_id().index()) != version {
                 return false;
             }
             let unchanged =
@@ -142,27 +145,13 @@ pub fn roster<C: RaftTypeConfig>(
 }
 
 fn progress<C: RaftTypeConfig>(raft: &Raft<C, impl RaftStateMachine<C>>, id: &C::NodeId) -> Progress {
-    match raft.metrics().borrow_watched().replication.as_ref().map(|nodes| nodes.get(id)) {
-        None => Progress::Unknown,
-        Some(None) => Progress::NotMember,
-        Some(Some(None)) => Progress::Nothing,
-        Some(Some(Some(_))) => Progress::Entries,
-    }
+    Progress::of(id, raft.metrics().borrow_watched().replication.as_ref())
 }
 
 fn membership<C: RaftTypeConfig>(
     directory: &impl Directory<C>,
     stored: &StoredMembershipOf<C>,
 ) -> Membership<C::NodeId> {
-    let voter_sets = stored.membership().get_joint_config();
-    let nodes = stored.nodes().map(|(id, record)| Node {
-        id: id.clone(),
-        replica: directory.locate(id, record),
-        suffrage: Suffrage::of(id, voter_sets),
-    });
-    Membership { version: version_of::<C>(stored), nodes: nodes.collect() }
-}
-
-fn version_of<C: RaftTypeConfig>(stored: &StoredMembershipOf<C>) -> u64 {
-    stored.log_id().as_ref().map_or(0, |log_id| log_id.index().saturating_add(1))
+    let places = stored.nodes().map(|(id, record)| (id, directory.locate(id, record)));
+    Membership::new(stored.log_id().index(), places, stored.membership().get_joint_config())
 }

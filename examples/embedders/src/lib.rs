@@ -109,8 +109,3 @@ pub struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/embedding.md")]
 pub struct Embedding;
-
-/// Runs the examples in `docs/openraft.md` as doctests, except those that quote `examples/raft-log`.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/openraft.md")]
-pub struct Openraft;

@@ -1,4 +1,4 @@
-//! A list of lines, replicated with openraft. Every node appends the lines of its input, and prints the list.
+//! A list of lines, replicated with openraft 0.10. Every node appends the lines of its input, and prints the list.
 //!
 //! The storage is in memory, so a node that has stopped has lost its log. A founder that returns checks whether it may
 //! take part, and any other node must join with a new ID.

@@ -1,4 +1,4 @@
-//! Runs the example as the manual describes, with real processes.
+//! Runs the example with real processes.
 #![allow(clippy::unwrap_used, reason = "this is a test")]
 
 use std::path::Path;
@@ -27,13 +27,4 @@ fn every_node_writes_and_a_fourth_joins() {
     }
     joiner.end_input();
     assert!(joiner.succeeds());
-}
-
-#[test]
-fn the_manual_shows_the_network_code() {
-    let source = include_str!("../src/network.rs");
-    // The manual omits the module comment and the imports.
-    let start = source.find("/// Starts the node").unwrap();
-    let manual = include_str!("../../../docs/openraft.md");
-    assert!(manual.contains(&source[start..]), "docs/openraft.md shows other code");
 }

@@ -13,8 +13,11 @@ use crate::packages::create_packages;
 /// How the tutorial's manifest refers to replink.
 const PATH_SOURCE: &str = "path = \"../replink/crates/tokio\"";
 
-/// How the manual refers to the openraft adapter.
+/// How the manual refers to the adapter for openraft 0.10.
 const ADAPTER_PATH_SOURCE: &str = "path = \"../replink/crates/openraft\"";
+
+/// How it refers to the adapter for openraft 0.9.
+const STABLE_ADAPTER_PATH_SOURCE: &str = "path = \"../replink/crates/openraft-09\"";
 
 /// The projects use the workspace's build directory, so that their other dependencies are built once. For the same reason
 /// the openraft example is a second program in each project.
@@ -38,6 +41,37 @@ fn the_tutorial_and_the_openraft_example_run_from_the_packages_and_from_git() {
     add_openraft_example(&from_git, &git);
     build_and_run(outside, &from_git);
     assert!(fs::read_to_string(outside.join("from-git/Cargo.lock")).unwrap().contains("git+file://"));
+}
+
+#[test]
+fn the_example_on_stable_openraft_runs_from_git_without_a_lock_file_or_a_prerelease() {
+    let outside = tempfile::tempdir().unwrap();
+    let outside = outside.path();
+    let git = format!("git = \"{}\"", commit_checkout(outside));
+    fetch_repository(outside, &git);
+
+    let project = outside.join("on-stable");
+    fs::create_dir(&project).unwrap();
+    run(Command::new("cp").arg("-R").arg(root().join("examples/durable-log/src")).arg(&project));
+    let manual = fs::read_to_string(root().join("docs/openraft.md")).unwrap();
+    let dependencies = manual.split("```").find_map(|block| block.strip_prefix("toml\n")).unwrap();
+    let dependencies = dependencies.replace(PATH_SOURCE, &git).replace(STABLE_ADAPTER_PATH_SOURCE, &git);
+    let manifest = format!("[package]\nname = \"on-stable\"\nedition = \"2024\"\n{dependencies}");
+    fs::write(project.join("Cargo.toml"), manifest).unwrap();
+    run(cargo(outside, &project, "build").arg("--offline"));
+
+    let lock = fs::read_to_string(project.join("Cargo.lock")).unwrap();
+    assert!(lock.contains("name = \"openraft\"\nversion = \"0.9."));
+    for version in lock.lines().filter(|line| line.starts_with("version = ")) {
+        // Build metadata, which follows a `+`, may have hyphens too.
+        assert!(!version.split('+').next().unwrap().contains('-'), "a prerelease: {version}");
+    }
+
+    let project = Project::configure(&project, &outside.join("target/debug/on-stable"));
+    let [mut writer, one, two] = ["0", "1", "2"].map(|id| project.start_with(&[id, "--found"]));
+    writer.enter_until_committed("hello");
+    one.wait_for("line 0: hello");
+    two.wait_for("line 0: hello");
 }
 
 /// Unpacks the packages, and returns the table that uses them in place of the registry's.
@@ -127,7 +161,7 @@ fn add_openraft_example(project: &Path, source: &str) {
     let manual = fs::read_to_string(root().join("docs/openraft.md")).unwrap();
     let mut dependencies =
         "[dependencies]\nfutures-util = { version = \"0.3\", default-features = false }\n".to_owned();
-    for line in manual.lines().filter(|line| line.contains("openraft = {")) {
+    for line in manual.lines().filter(|line| line.contains("openraft = {") && !line.contains("\"0.9\"")) {
         writeln!(dependencies, "{}", line.replace(ADAPTER_PATH_SOURCE, source)).unwrap();
     }
     let manifest = fs::read_to_string(project.join("Cargo.toml")).unwrap();

@@ -166,15 +166,15 @@ fn item_name(path: &str) -> &str {
     without_modules(path).split(':').next().unwrap()
 }
 
-/// Adds the lines of `all` that describe a type which `listing` re-exports. A listing only names such a type.
+/// Adds the lines of `all` that describe an item which `listing` re-exports. A listing only names such an item.
 fn with_reexported_items(listing: &str, all: &str) -> String {
     let reexported: BTreeSet<&str> =
         listing.lines().filter_map(|line| line.strip_prefix("pub use ")).map(without_modules).collect();
     let describes = |line: &&str| {
         let line = signature(line);
-        reexported
-            .iter()
-            .any(|name| line.ends_with(&format!(" {name}")) || line.contains(&format!(" {name}::")))
+        // A member follows a type, its bounds follow a trait, and its parameters follow a function.
+        let continues = |name| ["::", ": ", "("].iter().any(|next| line.contains(&format!(" {name}{next}")));
+        reexported.iter().any(|name| line.ends_with(&format!(" {name}")) || continues(name))
     };
     listing.lines().chain(all.lines().filter(describes)).flat_map(|line| [line, "\n"]).collect()
 }

@@ -238,7 +238,10 @@ impl<L> State<L> {
             Self::Finish { waiting, incoming, .. } => {
                 let flags = waiting.declined();
                 let left = matches!(cause, Cause::Closed) && incoming.received == 0 && flags != Flags::NONE;
-                if left {
+                if left && flags.contains(Flags::INTRODUCTION) {
+                    // I-1: the dialer may have given up while this replica was starting.
+                    AcceptFailure::DeclinedIntroduction
+                } else if left {
                     AcceptFailure::Left(Declined { claimed: waiting.claimed(), flags })
                 } else {
                     incoming.error(cause).into()

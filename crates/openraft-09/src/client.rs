@@ -1,0 +1,164 @@
+//! [`Client`]: sends one group's RPCs to one node.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use openraft::error::{
+    Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError,
+    Timeout, Unreachable,
+};
+use openraft::network::{RPCOption, RaftNetwork};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, LogId, NodeId, RPCTypes, RaftTypeConfig, Snapshot, Vote};
+use replink_openraft_core::internals::{
+    Append, Appender, CallError, Failure, Kind, Rejection, Sender, Target,
+};
+use serde::Serialize;
+
+use crate::snapshot::SnapshotBytes;
+use crate::version::Version;
+
+/// The pause between two heartbeats during a snapshot. A client cannot see `heartbeat_interval`, so this is its default.
+const SNAPSHOT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
+
+type IdOf<C> = <C as RaftTypeConfig>::NodeId;
+type RpcError<C, E = openraft::error::Infallible> =
+    RPCError<IdOf<C>, <C as RaftTypeConfig>::Node, RaftError<IdOf<C>, E>>;
+
+/// openraft's client for one node of a [`Group`](crate::Group). It holds no connection of its own, so any call can be dropped.
+///
+/// If you wrap it in a `RaftNetwork` of your own, keep it between calls, and forward `full_snapshot` too.
+pub struct Client<C: RaftTypeConfig, S> {
+    sender: Sender<C::NodeId>,
+    /// Never locked. openraft requires `Sync`, and the future of a reply is not.
+    appender: Mutex<Appender<Version<C>>>,
+    snapshots: Arc<S>,
+}
+
+/// A request for a vote, as it is on the wire. A peer on 0.10 cannot decode postcard that lacks the last field.
+#[derive(Serialize)]
+#[serde(bound = "")]
+struct WireVoteRequest<Id: NodeId> {
+    vote: Vote<Id>,
+    last_log_id: Option<LogId<Id>>,
+    leadership_transfer: bool,
+}
+
+impl<C: RaftTypeConfig, S> Client<C, S> {
+    pub(crate) fn new(target: Target<C::NodeId>, snapshots: Arc<S>) -> Self {
+        Self { sender: Sender::new(target), appender: Mutex::default(), snapshots }
+    }
+
+    /// Converts the error of an RPC that the owner of `vote` has sent.
+    fn convert<E>(&self, error: &CallError, action: RPCTypes, vote: &Vote<C::NodeId>, timeout: Duration) -> E
+    where
+        E: Error + From<Timeout<C::NodeId>> + From<NetworkError> + From<Unreachable>,
+    {
+        let target = self.sender.target.id.clone();
+        match error.failure(action, &target) {
+            Failure::Timeout => {
+                let id = vote.leader_id.voted_for().unwrap_or_default();
+                Timeout { action, id, target, timeout }.into()
+            }
+            Failure::Network(message) => NetworkError::new(&AnyError::error(message)).into(),
+            Failure::Unreachable(message) => Unreachable::new(&AnyError::error(message)).into(),
+        }
+    }
+}
+
+impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> RaftNetwork<C> for Client<C, S> {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<C>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<C::NodeId>, RpcError<C>> {
+        let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
+        let append = Append { vote, prev_log_id, entries, leader_commit };
+        let appender = self.appender.get_mut().unwrap_or_else(PoisonError::into_inner);
+        match appender.append(&mut self.sender, &append, option.hard_ttl()).await {
+            // `Success` acknowledges every entry of the request, whether or not it was sent.
+            Ok(Ok(matching)) if matching == append.last_log_id() => Ok(AppendEntriesResponse::Success),
+            Ok(Ok(matching)) => Ok(AppendEntriesResponse::PartialSuccess(matching)),
+            Ok(Err(Rejection::Conflict(_))) => Ok(AppendEntriesResponse::Conflict),
+            Ok(Err(Rejection::HigherVote(vote))) => Ok(AppendEntriesResponse::HigherVote(vote)),
+            Err(error) => Err(self.convert(&error, RPCTypes::AppendEntries, &append.vote, option.hard_ttl())),
+        }
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<C::NodeId>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<C::NodeId>, RpcError<C>> {
+        let rpc =
+            WireVoteRequest { vote: rpc.vote, last_log_id: rpc.last_log_id, leadership_transfer: false };
+        let result = self.sender.target.call_urgent(Kind::Vote, &rpc, option.soft_ttl()).await;
+        result.map_err(|error| self.convert(&error, RPCTypes::Vote, &rpc.vote, option.soft_ttl()))
+    }
+
+    /// Always fails. Only openraft's default for `full_snapshot` sends chunks, and this client replaces that.
+    async fn install_snapshot(
+        &mut self,
+        _: InstallSnapshotRequest<C>,
+        _: RPCOption,
+    ) -> Result<InstallSnapshotResponse<C::NodeId>, RpcError<C, InstallSnapshotError>> {
+        let message =
+            "replink sends no chunks of a snapshot; forward RaftNetwork::full_snapshot to this client";
+        Err(Unreachable::new(&AnyError::error(message)).into())
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote<C::NodeId>,
+        snapshot: Snapshot<C>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<C::NodeId>, StreamingError<C, Fatal<C::NodeId>>> {
+        let timeout = self.sender.time_limit(option.hard_ttl());
+        let heartbeats = send_heartbeats::<C>(self.sender.target.clone(), vote.clone(), timeout);
+        let snapshots = Arc::clone(&self.snapshots);
+        let transfer = self.sender.send_snapshot(&vote, snapshot.meta, timeout, |mut body| {
+            Box::pin(async move { snapshots.send(*snapshot.snapshot, &mut body).await })
+        });
+        let result = tokio::select! {
+            biased;
+            closed = cancel => return Err(closed.into()),
+            result = transfer => result,
+            never = heartbeats => match never {},
+        };
+        result
+            .map(SnapshotResponse::new)
+            .map_err(|error| self.convert(&error, RPCTypes::InstallSnapshot, &vote, timeout))
+    }
+}
+
+/// Keeps the receiver of a snapshot from starting an election.
+///
+/// openraft 0.9 sends it no regular heartbeats, and has no pre-vote. After a long transfer, a voter would therefore have a
+/// higher term, reject the snapshot and depose the leader, again and again.
+async fn send_heartbeats<C: RaftTypeConfig>(
+    target: Target<C::NodeId>,
+    vote: Vote<C::NodeId>,
+    timeout: Duration,
+) -> Infallible {
+    let heartbeat =
+        Append::<Version<C>> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    let mut sender = Sender::new(target);
+    loop {
+        tokio::time::sleep(SNAPSHOT_HEARTBEAT_INTERVAL).await;
+        // The transfer meets any fault or higher vote too, and reports it.
+        let _ = Appender::default().append(&mut sender, &heartbeat, timeout).await;
+    }
+}
+
+impl<C: RaftTypeConfig, S> fmt::Debug for Client<C, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.sender.target.fmt(f)
+    }
+}

@@ -1,0 +1,180 @@
+//! [`Local`]: shows the `Raft` of openraft 0.9 to the rules of membership.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use openraft::impls::OneshotResponder;
+use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
+use openraft::{
+    CommittedLeaderId, EffectiveMembership, LogId, LogIdOptionExt, Raft, RaftMetrics, RaftTypeConfig,
+};
+use replink_openraft_core::Replica;
+use replink_openraft_core::internals::{
+    Answer, LocalRaft, Membership, PeerLog, Progress, RaftState, Vote, membership_version,
+};
+use tokio::sync::watch;
+
+use crate::directory::Directory;
+
+/// How long a leader tries to confirm itself for a node with an empty log. That node asks again.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(1500);
+
+pub(crate) struct Local<C: RaftTypeConfig, D> {
+    id: C::NodeId,
+    raft: Raft<C>,
+    directory: Arc<D>,
+    server: watch::Receiver<RaftServerMetrics<C::NodeId, C::Node>>,
+    data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
+    /// The positions from which the last state was built.
+    seen: Positions<C>,
+    /// Whether the last state had a membership that has not committed.
+    is_change_pending: bool,
+}
+
+#[derive(Default, PartialEq)]
+struct Positions<C: RaftTypeConfig> {
+    stored: Option<LogId<C::NodeId>>,
+    applied: Option<LogId<C::NodeId>>,
+}
+
+impl<C: RaftTypeConfig> Positions<C> {
+    fn of(data: &RaftDataMetrics<C::NodeId>) -> Self {
+        Self { stored: data.last_log.clone(), applied: data.last_applied.clone() }
+    }
+}
+
+impl<C: RaftTypeConfig, D: Directory<C>> Local<C, D> {
+    pub(crate) fn new(raft: &Raft<C>, directory: &Arc<D>) -> Self {
+        Self {
+            id: node_id(raft),
+            raft: raft.clone(),
+            directory: Arc::clone(directory),
+            server: raft.server_metrics(),
+            data: raft.data_metrics(),
+            seen: Positions::default(),
+            is_change_pending: false,
+        }
+    }
+
+    fn membership(&self, entry: &EffectiveMembership<C::NodeId, C::Node>) -> Membership<C::NodeId> {
+        let places = entry.nodes().map(|(id, record)| (id, self.directory.locate(id, record)));
+        Membership::new(entry.log_id().index(), places, entry.membership().get_joint_config())
+    }
+
+    fn vote(&self, vote: &openraft::Vote<C::NodeId>) -> Option<Vote<C::NodeId>> {
+        let term = vote.leader_id.term;
+        let candidate = vote.leader_id.voted_for().filter(|_| term > 0)?;
+        let writer = CommittedLeaderId::new(term, candidate.clone());
+        Some(Vote {
+            candidate,
+            is_elected: vote.committed,
+            has_stored_entry: self.seen.stored.as_ref().is_some_and(|entry| entry.leader_id == writer),
+            has_applied_entry: self.seen.applied.as_ref().is_some_and(|entry| entry.leader_id == writer),
+        })
+    }
+}
+
+impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>, D: Directory<C>> LocalRaft for Local<C, D> {
+    type Id = C::NodeId;
+    type Record = C::Node;
+
+    fn id(&self) -> &C::NodeId {
+        &self.id
+    }
+
+    async fn state(&mut self) -> Option<RaftState<C::NodeId>> {
+        // No metric has the committed membership, so openraft's task must be asked. The metrics are read there too, so that
+        // they are neither newer than the memberships, nor from before openraft has read the log.
+        let mut server = self.server.clone();
+        let data = self.data.clone();
+        let asked = self.raft.with_raft_state(move |state| {
+            let metrics = server.borrow_and_update().clone();
+            (state.membership_state.clone(), Positions::of(&data.borrow()), metrics, server)
+        });
+        let (memberships, positions, metrics, server) = asked.await.ok()?;
+        self.server = server;
+        self.seen = positions;
+        self.is_change_pending = memberships.effective().log_id() != memberships.committed().log_id();
+        Some(RaftState {
+            latest: self.membership(memberships.effective()),
+            committed: self.membership(memberships.committed()),
+            vote: self.vote(&metrics.vote),
+            leader: metrics.current_leader,
+        })
+    }
+
+    async fn changed(&mut self, with_entries: bool) {
+        // The commit of a membership shows only as an applied entry. The other data metrics include a time that each
+        // call of `state` renews, so waiting for any change would spin.
+        let moved = self.data.wait_for(|data| Positions::of(data) != self.seen);
+        tokio::select! {
+            biased;
+            _ = self.server.changed() => {}
+            _ = moved, if with_entries || self.is_change_pending => {}
+        }
+    }
+
+    fn progress(&self, id: &C::NodeId) -> Progress {
+        Progress::of(id, self.data.borrow().replication.as_ref())
+    }
+
+    fn record(&self, id: &C::NodeId, proposed: Replica) -> Option<(C::Node, Replica)> {
+        let record = self.directory.record(id, proposed)?;
+        self.directory.locate(id, &record).map(|replica| (record, replica))
+    }
+
+    /// openraft 0.9 has no conditional change, but refuses one while another is pending. So only a change that begins and
+    /// commits between these two calls can take the slot too. One of the two nodes then gets no link, and a warning says so.
+    fn add_learner(&self, id: C::NodeId, record: C::Node, version: u64) -> BoxFuture<'static, bool> {
+        let raft = self.raft.clone();
+        Box::pin(async move {
+            let latest =
+                raft.with_raft_state(|state| state.membership_state.effective().log_id().index()).await;
+            if latest.map(membership_version) != Ok(version) {
+                return false;
+            }
+            raft.add_learner(id, record, false).await.is_ok()
+        })
+    }
+
+    fn allow_elections(&self, is_allowed: bool) {
+        if self.raft.config().enable_elect {
+            self.raft.runtime_config().elect(is_allowed);
+        }
+    }
+}
+
+/// The first server metrics have the default ID, so this reads the full metrics.
+pub(crate) fn node_id<C: RaftTypeConfig>(raft: &Raft<C>) -> C::NodeId {
+    raft.metrics().borrow().id.clone()
+}
+
+/// Answers the question of the node `id`, whose log is empty. Returns `None` if `raft` has stopped.
+pub(crate) async fn answer_empty_log<C: RaftTypeConfig>(raft: &Raft<C>, id: &C::NodeId) -> Option<Answer> {
+    // Once openraft's task has answered, the metrics show the log.
+    raft.is_initialized().await.ok()?;
+    let metrics = raft.metrics();
+    let progress = || Progress::of(id, metrics.borrow().replication.as_ref());
+    let confirm = async { tokio::time::timeout(CONFIRMATION_TIMEOUT, confirm_log(raft)).await == Ok(true) };
+    Some(Answer::find(progress, confirm, || PeerLog::ending_at(metrics.borrow().last_log_index)).await)
+}
+
+/// Returns whether this node leads, once a majority has acknowledged its whole log to this process.
+///
+/// A leader that has restarted keeps its term, but forgets the acknowledgements. An entry that it has committed may then
+/// be on only its own disk and the lost one, although a majority confirms it as the leader.
+async fn confirm_log<C: RaftTypeConfig>(raft: &Raft<C>) -> bool {
+    let last = raft.data_metrics().borrow().last_log.clone();
+    if raft.ensure_linearizable().await.is_err() {
+        return false;
+    }
+    let has_majority = |metrics: &RaftMetrics<C::NodeId, C::Node>| {
+        let Some(stored) = &metrics.replication else { return false };
+        metrics.membership_config.membership().get_joint_config().iter().all(|voters| {
+            let holders = voters.iter().filter(|voter| stored.get(voter) >= Some(&last));
+            2 * holders.count() > voters.len()
+        })
+    };
+    raft.metrics().wait_for(has_majority).await.is_ok()
+}

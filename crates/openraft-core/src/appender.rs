@@ -1,0 +1,148 @@
+//! [`Appender`]: sends one batch at a time, for a caller that gives up early and asks again.
+//!
+//! openraft 0.9 drops an append after `heartbeat_interval`, and repeats it at once. If each attempt sent the entries, a
+//! batch that takes longer would never be acknowledged, and its copies would fill the link. So the batch outlives the call,
+//! and the next call for the same entries waits for its reply.
+//!
+//! openraft takes a response as proof that the follower has accepted the leader *since the call began*, and leases rest
+//! on that. A reply to an earlier call proves less. So a heartbeat follows it, and the caller gets that response.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::batch::Batch;
+use crate::error::CallError;
+use crate::sender::Sender;
+use crate::types::{Append, Appended, Rejection, Types};
+use crate::wire::Kind;
+
+pub struct Appender<T: Types> {
+    /// The batch whose response no caller has got.
+    unreported: Option<Unreported<T>>,
+    /// The last entry that the follower has acknowledged.
+    acknowledged: Option<T::LogId>,
+}
+
+struct Unreported<T: Types> {
+    batch: Batch<T>,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    InFlight,
+    Accepted,
+    Rejected,
+}
+
+impl<T: Types> Default for Appender<T> {
+    fn default() -> Self {
+        Self { unreported: None, acknowledged: None }
+    }
+}
+
+impl<T: Types> Appender<T> {
+    /// Sends the first batch of `rpc`. The response may therefore name an earlier entry than its last.
+    pub async fn append(
+        &mut self,
+        sender: &mut Sender<T::NodeId>,
+        rpc: &Append<T>,
+        suggested: Duration,
+    ) -> Result<Appended<T>, CallError> {
+        let response = if rpc.entries.is_empty() {
+            heartbeat(sender, rpc, suggested).await?
+        } else {
+            self.send_entries(sender, rpc, suggested).await?
+        };
+        match &response {
+            Ok(matching) => self.acknowledged.clone_from(matching),
+            // A heartbeat follows the last entry that the node has acknowledged, perhaps to an earlier client.
+            Err(Rejection::Conflict(lost))
+                if rpc.entries.is_empty() || Some(lost) <= self.acknowledged.as_ref() =>
+            {
+                sender.target.report_log_reversion(lost);
+            }
+            Err(_) => {}
+        }
+        Ok(response)
+    }
+
+    async fn send_entries(
+        &mut self,
+        sender: &mut Sender<T::NodeId>,
+        rpc: &Append<T>,
+        suggested: Duration,
+    ) -> Result<Appended<T>, CallError> {
+        let response = match &mut self.unreported {
+            Some(earlier) if earlier.is_start_of(rpc) => earlier.resume(sender, rpc, suggested).await,
+            unreported => {
+                let batch = send(sender, Kind::Append, rpc, suggested).await;
+                let batch = &mut unreported.insert(Unreported { batch, state: State::InFlight }).batch;
+                poll_fn(|context| sender.poll_batch(batch, context)).await
+            }
+        };
+        // A call that is dropped does not get here.
+        self.unreported = None;
+        response
+    }
+}
+
+impl<T: Types> Unreported<T> {
+    fn is_start_of(&self, rpc: &Append<T>) -> bool {
+        let Batch { vote, prev, last, count, .. } = &self.batch;
+        *vote == rpc.vote
+            && *prev == rpc.prev_log_id
+            && *count <= rpc.entries.len()
+            && *last == rpc.log_id_after(*count)
+    }
+
+    /// Waits for the batch's reply, and then has the follower repeat it in response to a heartbeat.
+    async fn resume(
+        &mut self,
+        sender: &mut Sender<T::NodeId>,
+        rpc: &Append<T>,
+        suggested: Duration,
+    ) -> Result<Appended<T>, CallError> {
+        if self.state == State::InFlight {
+            let response = poll_fn(|context| sender.poll_batch(&mut self.batch, context)).await?;
+            self.state = if response.is_ok() { State::Accepted } else { State::Rejected };
+        }
+        let is_accepted = self.state == State::Accepted;
+        let question = Append::<T> {
+            vote: rpc.vote.clone(),
+            prev_log_id: if is_accepted { self.batch.last.clone() } else { self.batch.prev.clone() },
+            entries: Vec::new(),
+            leader_commit: rpc.leader_commit.clone(),
+        };
+        // With the caller's short limit, a late heartbeat would fail this call, and the batch would be sent again.
+        let timeout = sender.time_limit(suggested);
+        match heartbeat(sender, &question, timeout).await? {
+            // The follower has lost the batch since. The caller would take this for a conflict at its own `prev_log_id`.
+            Err(Rejection::Conflict(_)) if is_accepted => Err(CallError::Mismatch),
+            response => Ok(response),
+        }
+    }
+}
+
+async fn heartbeat<T: Types>(
+    sender: &mut Sender<T::NodeId>,
+    rpc: &Append<T>,
+    timeout: Duration,
+) -> Result<Appended<T>, CallError> {
+    let mut batch = send(sender, Kind::Heartbeat, rpc, timeout).await;
+    // This bypasses `Sender::poll_batch`, because a heartbeat's timeout says nothing about the time that entries need.
+    let reply = poll_fn(|context| batch.poll_reply(context)).await?;
+    batch.check(sender.target.decode(Ok(reply))?)
+}
+
+/// Queues the first batch of `rpc` as a stream of its own. This never waits.
+async fn send<T: Types>(
+    sender: &mut Sender<T::NodeId>,
+    kind: Kind,
+    rpc: &Append<T>,
+    suggested: Duration,
+) -> Batch<T> {
+    let envelope = sender.open_stream(kind, suggested);
+    poll_fn(|context| Poll::Ready(sender.send_batch(envelope, rpc, 0, context))).await
+}

@@ -1,0 +1,99 @@
+//! `Group`: the network of one Raft group.
+
+/// Defines an adapter's `Group`, with `$snapshots` as its default `SnapshotBytes`. The adapter adds the methods that take a
+/// `Raft`, and implements openraft's `RaftNetworkFactory`, which it may do only for a type of its own.
+///
+/// `Arc`, `Directory`, `InRecord` and `RaftTypeConfig` must be in scope.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! define_group {
+    ($snapshots:ident) => {
+        use std::fmt;
+        use std::time::Duration;
+
+        use serde::Serialize;
+        use $crate::internals::{Check, Router, Target};
+        use $crate::{Discovery, EmptyLogError};
+
+        /// The network of one Raft group, from [`Network::group`](crate::Network::group). Pass a clone to `Raft::new`, and then call
+        /// [`serve`](Self::serve).
+        pub struct Group<D = InRecord, S = $snapshots> {
+            router: Router,
+            id: u64,
+            directory: Arc<D>,
+            snapshots: Arc<S>,
+        }
+
+        impl Group {
+            pub(crate) fn new(router: Router, id: u64) -> Self {
+                Self { router, id, directory: Arc::default(), snapshots: Arc::default() }
+            }
+        }
+
+        impl<D, S> Group<D, S> {
+            /// Sets the [`Directory`], which finds a node's slot and address. The default is [`InRecord`].
+            pub fn directory<T>(self, directory: T) -> Group<T, S> {
+                Group {
+                    router: self.router,
+                    id: self.id,
+                    directory: Arc::new(directory),
+                    snapshots: self.snapshots,
+                }
+            }
+
+            /// Sets the [`SnapshotBytes`], which sends and receives snapshots.
+            #[doc = concat!("The default is [`", stringify!($snapshots), "`].")]
+            pub fn snapshots<T>(self, snapshots: T) -> Group<D, T> {
+                Group {
+                    router: self.router,
+                    id: self.id,
+                    directory: self.directory,
+                    snapshots: Arc::new(snapshots),
+                }
+            }
+
+            /// Finds out whether the founder `id`, whose log is empty, may start. It may have lost its disk, and would then found
+            /// a second cluster or help to elect a leader that lacks a committed entry.
+            ///
+            /// Call this on the group that will [drive the roster](Self::drive_roster), while the network is being
+            /// [served](crate::Network::serve) and before `Raft::new`. A node that has a log, or has just joined, needs no check.
+            ///
+            /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise it waits for a
+            /// majority of the founders, and for at least `listen`. That gives members outside the configuration the time to
+            /// announce themselves, so pass twice the cluster's `reconnect_max` or more. It logs what it is waiting for.
+            ///
+            /// # Errors
+            ///
+            /// Fails if the node must not start. The error names the remedy.
+            pub async fn check_empty_log(
+                &self,
+                id: &impl Serialize,
+                listen: Duration,
+            ) -> Result<Discovery, EmptyLogError> {
+                Check::new(&self.router, self.id, id)?.run(listen).await
+            }
+
+            fn target<C: RaftTypeConfig>(&self, id: C::NodeId, node: &C::Node) -> Target<C::NodeId>
+            where
+                D: Directory<C>,
+            {
+                let slot = self.directory.locate(&id, node).map(|replica| replica.slot);
+                Target { router: self.router.clone(), group: self.id, id, slot }
+            }
+        }
+
+        impl<D, S> Clone for Group<D, S> {
+            fn clone(&self) -> Self {
+                let directory = Arc::clone(&self.directory);
+                let snapshots = Arc::clone(&self.snapshots);
+                Self { router: self.router.clone(), id: self.id, directory, snapshots }
+            }
+        }
+
+        impl<D, S> fmt::Debug for Group<D, S> {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.debug_struct("Group").field("id", &self.id).finish_non_exhaustive()
+            }
+        }
+    };
+}

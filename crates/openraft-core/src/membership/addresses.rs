@@ -1,0 +1,39 @@
+//! [`ConfiguredAddresses`]: says so when the log's address of a node replaces the configured one.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use replink_tokio::transport::config::Address;
+use replink_tokio::{Cluster, ReplicaId};
+
+use super::members::Membership;
+use crate::replica::Replica;
+
+/// The addresses that a cluster has started with, without those that have had their warning.
+pub(super) struct ConfiguredAddresses(BTreeMap<ReplicaId, Address>);
+
+impl ConfiguredAddresses {
+    /// Reads the addresses, which the first roster from the log overwrites. A simulated cluster shows none.
+    pub(super) fn of(cluster: &Cluster) -> Self {
+        let nodes = cluster.handle().map(|handle| handle.config().nodes).unwrap_or_default();
+        Self(nodes.into_iter().map(|node| (node.id, node.address)).collect())
+    }
+
+    /// Warns once about each node that `membership` puts at another address.
+    pub(super) fn warn_of_replaced<Id: Display>(&mut self, membership: &Membership<Id>) {
+        for node in &membership.nodes {
+            // A node that has joined is not the one that the configuration means, even if it has that slot.
+            let Some(Replica { slot, address, joined: 0 }) = &node.replica else { continue };
+            let Some(configured) = self.0.get(slot) else { continue };
+            if configured.canonical() != address.canonical() {
+                let id = node.id.to_string();
+                tracing::warn!(
+                    "the links to node {id:?} use the address {address} from the Raft log, in place of {configured} from \
+                     cluster.nodes; update cluster.nodes, or use the directory InConfig if the log's address serves \
+                     another protocol"
+                );
+                self.0.remove(slot);
+            }
+        }
+    }
+}

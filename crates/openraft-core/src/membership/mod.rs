@@ -1,0 +1,22 @@
+//! The rules of membership: whom a node links with, who may join, and what an empty or replaying log may do.
+//!
+//! Nothing here names a type of openraft. The rules see a node's `Raft` through [`LocalRaft`].
+
+mod addresses;
+mod admission;
+mod catch_up;
+mod driver;
+mod empty_log;
+mod founding;
+mod local_raft;
+mod members;
+
+pub use admission::join_as;
+pub use driver::Overrides;
+pub use driver::RosterDriver;
+pub use empty_log::{Answer, Check};
+pub use empty_log::{Discovery, EmptyLogError};
+pub use founding::{Founding, PeerLog, Verdict};
+pub use local_raft::{LocalRaft, Progress, RaftState, Vote};
+pub use members::linkable;
+pub use members::{Membership, Node, Suffrage, membership_version};

@@ -1,0 +1,280 @@
+//! [`Server`]: the task that passes one group's requests to its `Raft`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
+use replink_tokio::{Body, Cluster, CodecError, ReplicaId};
+use serde::Serialize;
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::queue::{Queue, Reply, Request};
+use crate::router::Router;
+use crate::service::{IdOf, LogIdOf, Service, VoteOf};
+use crate::types::{Append, SnapshotResponse, Types};
+use crate::wire::{Encoding, Header, Kind, Refusal};
+
+/// A decoded request.
+enum Rpc<S: Service> {
+    Append(Append<S::Types>),
+    Heartbeat(Append<S::Types>),
+    Vote(S::VoteRequest),
+    PreVote(S::VoteRequest),
+    TransferLeader(S::TransferRequest),
+    Snapshot((VoteOf<S>, S::SnapshotMeta)),
+    /// The question of this node, whose log is empty.
+    EmptyLog(IdOf<S>),
+}
+
+impl<S: Service> Rpc<S> {
+    /// Returns the target and the RPC.
+    fn decode(Header { encoding, kind, .. }: Header, request: &[u8]) -> Result<(IdOf<S>, Self), CodecError> {
+        let bytes = &mut &request[Header::SIZE..];
+        let target: IdOf<S> = encoding.read(bytes)?;
+        let rpc = match kind {
+            Kind::Append => Self::Append(Self::decode_append(encoding, bytes)?),
+            Kind::Heartbeat => Self::Heartbeat(Self::decode_append(encoding, bytes)?),
+            Kind::Vote => Self::Vote(encoding.read(bytes)?),
+            Kind::PreVote => Self::PreVote(encoding.read(bytes)?),
+            Kind::TransferLeader => Self::TransferLeader(encoding.read(bytes)?),
+            Kind::Snapshot => Self::Snapshot(encoding.read(bytes)?),
+            Kind::EmptyLog => Self::EmptyLog(target.clone()),
+        };
+        if !rpc.is_consistent(&target) {
+            return Err(CodecError::new("its vote and its log IDs contradict each other"));
+        }
+        Ok((target, rpc))
+    }
+
+    /// Returns whether a leader could have sent this to `target`. openraft assumes so, and would otherwise panic or
+    /// store a log with gaps.
+    fn is_consistent(&self, target: &IdOf<S>) -> bool {
+        let (vote, mut last, entries) = match self {
+            Self::Append(rpc) | Self::Heartbeat(rpc) => (&rpc.vote, rpc.prev_log_id.clone(), &*rpc.entries),
+            Self::Snapshot((vote, meta)) => (vote, S::last_in_snapshot(meta), &[][..]),
+            Self::Vote(_) | Self::PreVote(_) | Self::TransferLeader(_) | Self::EmptyLog(_) => return true,
+        };
+        let next_index = |last: &Option<LogIdOf<S>>| {
+            last.as_ref().map_or(Some(0), |last| S::Types::index(last).checked_add(1))
+        };
+        for entry in entries {
+            let log_id = S::Types::log_id(entry);
+            if Some(S::Types::index(&log_id)) != next_index(&last) || Some(&log_id) < last.as_ref() {
+                return false;
+            }
+            last = Some(log_id);
+        }
+        S::Types::leader(vote).is_some_and(|leader| leader != *target)
+            && next_index(&last).is_some()
+            && last.is_none_or(|last| !S::Types::is_from_later_leader(&last, vote))
+    }
+
+    fn decode_append(encoding: Encoding, bytes: &mut &[u8]) -> Result<Append<S::Types>, CodecError> {
+        let (vote, prev_log_id, leader_commit) = encoding.read(bytes)?;
+        let mut entries = Vec::new();
+        while !bytes.is_empty() {
+            entries.push(encoding.read(bytes)?);
+        }
+        Ok(Append { vote, prev_log_id, entries, leader_commit })
+    }
+}
+
+/// The receiving side of one `stream_append` call. Dropping it ends the stream after the appends that it has.
+struct AppendStream<S: Service> {
+    number: u64,
+    /// Sets the stream apart from one with the same number that the peer opened before a restart.
+    vote: VoteOf<S>,
+    appends: UnboundedSender<Append<S::Types>>,
+    replies: UnboundedSender<Reply>,
+}
+
+/// Routes the requests for `group` to `service` from now on, and returns the task that answers them.
+pub fn serve<S: Service>(router: Router, group: u64, service: S) -> impl Future<Output = ()> + Send {
+    let (queue, requests) = Queue::new();
+    router.add_group(group, queue);
+    let server = Server {
+        service: Arc::new(service),
+        group,
+        jobs: FuturesUnordered::new(),
+        streams: BTreeMap::new(),
+        snapshot_job: None,
+        is_undecodable: false,
+    };
+    async move {
+        server.run(requests, router.cluster.clone()).await;
+        router.remove_stopped_group(group);
+    }
+}
+
+struct Server<S: Service> {
+    service: Arc<S>,
+    group: u64,
+    /// Each job answers one request, or one stream of appends.
+    jobs: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// The latest stream from each peer.
+    streams: BTreeMap<ReplicaId, AppendStream<S>>,
+    /// The vote of the latest snapshot, and the handle that ends its job. A group receives one at a time.
+    snapshot_job: Option<(VoteOf<S>, AbortHandle)>,
+    /// Whether the last request was undecodable. Only the first of a series is logged.
+    is_undecodable: bool,
+}
+
+impl<S: Service> Server<S> {
+    async fn run(mut self, mut requests: UnboundedReceiver<Request>, cluster: Cluster) {
+        // In a `FuturesUnordered`, the future is polled only when it is woken, instead of for every request.
+        let mut stopped: FuturesUnordered<_> =
+            [stopped(Arc::clone(&self.service), cluster)].into_iter().collect();
+        loop {
+            tokio::select! {
+                biased;
+                _ = stopped.next() => return,
+                Some(()) = self.jobs.next() => {}
+                request = requests.recv() => match request {
+                    Some(request) => self.dispatch(request),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    fn dispatch(&mut self, Request { header, bytes, reply }: Request) {
+        let rpc = match self.decode(header, &bytes, reply.responder.peer()) {
+            Ok(rpc) => rpc,
+            Err(refusal) => return self.jobs.push(reply.send::<()>(Err(refusal)).boxed()),
+        };
+        let service = Arc::clone(&self.service);
+        let job = match rpc {
+            Rpc::Append(rpc) => return self.append(header.stream, rpc, reply),
+            Rpc::Heartbeat(rpc) => {
+                answer(reply, async move { pin!(service.append(stream::iter([rpc]))).next().await? })
+            }
+            Rpc::Vote(rpc) => answer(reply, async move { service.vote(rpc).await }),
+            Rpc::PreVote(rpc) => answer(reply, async move { service.pre_vote(rpc).await }),
+            Rpc::TransferLeader(rpc) => answer(reply, async move { service.transfer_leader(rpc).await }),
+            Rpc::Snapshot((vote, meta)) => self.receive_snapshot(vote, meta, reply),
+            Rpc::EmptyLog(id) => answer(reply, async move { service.answer_empty_log(id).await }),
+        };
+        self.jobs.push(job);
+    }
+
+    fn decode(&mut self, header: Header, request: &[u8], peer: ReplicaId) -> Result<Rpc<S>, Refusal> {
+        let decoded = Rpc::decode(header, request);
+        let was_undecodable = std::mem::replace(&mut self.is_undecodable, decoded.is_err());
+        match decoded {
+            Ok((_, rpc @ Rpc::EmptyLog(_))) => Ok(rpc),
+            Ok((target, rpc)) if target == *self.service.id() => Ok(rpc),
+            Ok(_) => Err(Refusal::WrongNode),
+            Err(error) => {
+                if !was_undecodable {
+                    let (group, error) = (self.group, error.to_string());
+                    tracing::warn!("group {group} cannot decode a request from replica {peer}: {error:?}");
+                }
+                Err(Refusal::Malformed)
+            }
+        }
+    }
+
+    fn append(&mut self, number: u64, rpc: Append<S::Types>, reply: Reply) {
+        let peer = reply.responder.peer();
+        let stream = match self.streams.remove(&peer) {
+            Some(stream) if stream.number == number && stream.vote == rpc.vote => stream,
+            _ => self.open_stream(number, rpc.vote.clone()),
+        };
+        // After a rejection the stream is closed, and the leader has abandoned the appends that follow.
+        if stream.replies.send(reply).is_ok() {
+            let _ = stream.appends.send(rpc);
+        }
+        self.streams.insert(peer, stream);
+    }
+
+    fn open_stream(&self, number: u64, vote: VoteOf<S>) -> AppendStream<S> {
+        let (appends, mut input) = unbounded_channel();
+        let (replies, mut waiting) = unbounded_channel::<Reply>();
+        let service = Arc::clone(&self.service);
+        self.jobs.push(Box::pin(async move {
+            let results = service.append(stream::poll_fn(move |context| input.poll_recv(context)));
+            let mut results = pin!(results.fuse());
+            while let Some(reply) = waiting.recv().await {
+                let result = results.next().await.flatten();
+                let is_accepted = matches!(result, Some(Ok(_)));
+                reply.send_response(result).await;
+                if !is_accepted {
+                    break;
+                }
+            }
+        }));
+        AppendStream { number, vote, appends, replies }
+    }
+
+    fn receive_snapshot(
+        &mut self,
+        vote: VoteOf<S>,
+        meta: S::SnapshotMeta,
+        mut reply: Reply,
+    ) -> BoxFuture<'static, ()> {
+        if let Some(higher) = self.higher_vote(&vote) {
+            return reply.send(Ok(SnapshotResponse { vote: higher })).boxed();
+        }
+        let Some(body) = reply.responder.body() else {
+            return reply.send::<()>(Err(Refusal::Malformed)).boxed();
+        };
+        let service = Arc::clone(&self.service);
+        let group = self.group;
+        let latest_vote = vote.clone();
+        let (job, handle) = abortable(async move {
+            match read_snapshot(&*service, body).await {
+                Ok(snapshot) => {
+                    let own_vote = service.install_snapshot(vote, meta, snapshot).await;
+                    reply.send_response(own_vote.map(|vote| SnapshotResponse { vote })).await;
+                }
+                Err(error) => {
+                    let peer = reply.responder.peer();
+                    tracing::warn!("group {group} cannot receive the snapshot from replica {peer}: {error}");
+                    reply.send::<()>(Err(Refusal::SnapshotFailed)).await;
+                }
+            }
+        });
+        if let Some((_, earlier)) = self.snapshot_job.replace((latest_vote, handle)) {
+            earlier.abort();
+        }
+        job.map(drop).boxed()
+    }
+
+    /// Returns a vote that has deposed the owner of `vote`. openraft would reject that owner's snapshot only after the
+    /// transfer, which would have ended the transfer of its successor.
+    fn higher_vote(&self, vote: &VoteOf<S>) -> Option<VoteOf<S>> {
+        let own = self.service.own_vote();
+        let latest = self.snapshot_job.as_ref().map(|(vote, _)| vote.clone());
+        [own].into_iter().chain(latest).find(|other| S::Types::is_higher(other, vote))
+    }
+}
+
+/// Waits until the `Raft` or the cluster has stopped.
+async fn stopped(service: Arc<impl Service>, cluster: Cluster) {
+    tokio::select! {
+        biased;
+        () = cluster.stopped() => {}
+        () = service.stopped() => {}
+    }
+}
+
+fn answer<T: Serialize + 'static>(
+    reply: Reply,
+    call: impl Future<Output = Option<T>> + Send + 'static,
+) -> BoxFuture<'static, ()> {
+    call.then(|response| reply.send_response(response)).boxed()
+}
+
+/// Reads the snapshot, and checks that the transfer was complete even if the application has not noticed an error.
+async fn read_snapshot<S: Service>(service: &S, mut body: Body) -> io::Result<S::Snapshot> {
+    let snapshot = service.receive_snapshot(&mut body).await?;
+    match body.read(&mut [0]).await? {
+        0 => Ok(snapshot),
+        _ => Err(io::Error::other("SnapshotBytes::receive has left bytes unread")),
+    }
+}

@@ -1,0 +1,63 @@
+//! [`Service`]: the calls through which a group's task passes RPCs to one version of openraft.
+
+use std::io;
+
+use futures_util::Stream;
+use replink_tokio::Body;
+
+use crate::membership::Answer;
+use crate::types::{Append, Appended, Types, Value};
+
+pub(crate) type IdOf<S> = <<S as Service>::Types as Types>::NodeId;
+pub(crate) type VoteOf<S> = <<S as Service>::Types as Types>::Vote;
+pub(crate) type LogIdOf<S> = <<S as Service>::Types as Types>::LogId;
+
+/// A `Raft`, and the application's way to receive snapshots. A result of `None` means that the `Raft` has stopped.
+pub trait Service: Send + Sync + 'static {
+    type Types: Types;
+    type VoteRequest: Value;
+    type VoteResponse: Value;
+    type TransferRequest: Value;
+    type TransferResponse: Value;
+    type SnapshotMeta: Value;
+    type Snapshot: Send;
+
+    fn id(&self) -> &IdOf<Self>;
+
+    /// Waits until the `Raft` has stopped.
+    fn stopped(&self) -> impl Future<Output = ()> + Send;
+
+    /// Answers the question of the node `id`, whose log is empty.
+    fn answer_empty_log(&self, id: IdOf<Self>) -> impl Future<Output = Option<Answer>> + Send;
+
+    fn own_vote(&self) -> VoteOf<Self>;
+
+    /// Passes `appends` to the `Raft` in order, and yields the response to each.
+    fn append(
+        &self,
+        appends: impl Stream<Item = Append<Self::Types>> + Send + 'static,
+    ) -> impl Stream<Item = Option<Appended<Self::Types>>> + Send;
+
+    fn vote(&self, request: Self::VoteRequest) -> impl Future<Output = Option<Self::VoteResponse>> + Send;
+
+    fn pre_vote(&self, request: Self::VoteRequest)
+    -> impl Future<Output = Option<Self::VoteResponse>> + Send;
+
+    fn transfer_leader(
+        &self,
+        request: Self::TransferRequest,
+    ) -> impl Future<Output = Option<Self::TransferResponse>> + Send;
+
+    fn last_in_snapshot(meta: &Self::SnapshotMeta) -> Option<LogIdOf<Self>>;
+
+    /// Reads a snapshot. The future is dropped if a newer snapshot arrives.
+    fn receive_snapshot(&self, body: &mut Body) -> impl Future<Output = io::Result<Self::Snapshot>> + Send;
+
+    /// Installs a snapshot from the owner of `vote`, and returns this node's vote.
+    fn install_snapshot(
+        &self,
+        vote: VoteOf<Self>,
+        meta: Self::SnapshotMeta,
+        snapshot: Self::Snapshot,
+    ) -> impl Future<Output = Option<VoteOf<Self>>> + Send;
+}

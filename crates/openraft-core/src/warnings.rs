@@ -1,0 +1,44 @@
+//! [`Warnings`]: limits how often a lasting fault is logged.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use replink_tokio::ReplicaId;
+use tokio::time::Instant;
+
+/// The least time between two warnings about the same topic and replica.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// This replica has refused a request of another history.
+    ForeignRequest,
+    /// A peer of another history has refused a request.
+    ForeignRefusal,
+    /// `SnapshotBytes::send` has failed.
+    SnapshotSource,
+    SnapshotTransfer,
+    LogReversion,
+    UnsendableEntry,
+    LeaderRestore,
+    EmptyLog,
+}
+
+/// The time of the last warning about each topic and replica. All groups of a network share it.
+#[derive(Default)]
+pub(crate) struct Warnings(Mutex<BTreeMap<(Topic, ReplicaId), Instant>>);
+
+impl Warnings {
+    /// Logs `message`, unless a warning about the same topic and replica is recent.
+    pub(crate) fn warn(&self, topic: Topic, replica: ReplicaId, message: &str) {
+        let now = Instant::now();
+        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if times.get(&(topic, replica)).is_some_and(|&last| now < last + INTERVAL) {
+            return;
+        }
+        times.insert((topic, replica), now);
+        drop(times);
+        tracing::warn!("{message}");
+    }
+}

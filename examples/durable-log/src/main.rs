@@ -1,0 +1,93 @@
+//! A list of lines, replicated with openraft 0.9 and kept in the directory `node-ID`.
+//!
+//! Every node appends the lines of its input, and prints the list. A line that starts with `/` is a [command](commands).
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a program, not a library")]
+
+mod commands;
+mod files;
+mod network;
+mod storage;
+
+use std::io::Cursor;
+
+use replink_openraft_09::{Group, Replica};
+use replink_tokio::transport::config::Address;
+use replink_tokio::{Cluster, Config, Join};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::prelude::*;
+
+use crate::files::Files;
+
+const USAGE: &str = "usage: durable-log ID [--found | OWN_ADDRESS MEMBER_ADDRESS]";
+
+openraft::declare_raft_types!(pub(crate) Types: D = String, R = usize, NodeId = u64, Node = Replica);
+
+type Raft = openraft::Raft<Types>;
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// A running member of the cluster.
+#[derive(Clone)]
+struct Node {
+    raft: Raft,
+    group: Group,
+    cluster: Cluster,
+}
+
+/// What a node may do if its directory is empty.
+enum FirstStart {
+    /// Found the cluster, unless it exists.
+    Found,
+    /// Ask a running cluster for a slot.
+    Join(Join),
+    /// Get the log from the leader, as a founder that is late.
+    Follow,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let warnings = Targets::new().with_target("replink", LevelFilter::WARN);
+    tracing_subscriber::fmt().with_writer(std::io::stderr).finish().with(warnings).init();
+    if let Err(error) = run().await {
+        eprintln!("error: {error}");
+        // Returning would wait for the thread that reads stdin.
+        std::process::exit(1);
+    }
+}
+
+async fn run() -> Result {
+    let (id, first_start) = parse_arguments()?;
+    let files = Files::open(format!("node-{id}").into()).await?;
+    let node = network::start(id, load_config()?, files, first_start).await?;
+    let raft = node.raft.wait(None);
+    tokio::select! {
+        result = execute_input(&node) => result,
+        () = node.cluster.stopped() => Err("this node has been removed".into()),
+        stopped = raft.metrics(|metrics| metrics.running_state.is_err(), "a failure") => Ok(stopped?.running_state?),
+    }
+}
+
+fn parse_arguments() -> Result<(u64, FirstStart)> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let (id, rest) = arguments.split_first().ok_or(USAGE)?;
+    let first_start = match rest {
+        [] => FirstStart::Follow,
+        [flag] if flag == "--found" => FirstStart::Found,
+        [own, member] => FirstStart::Join(Join::new(own.parse::<Address>()?, member.parse::<Address>()?)),
+        _ => return Err(USAGE.into()),
+    };
+    Ok((id.parse().map_err(|_| USAGE)?, first_start))
+}
+
+fn load_config() -> Result<Config> {
+    // A joiner gets the roster from the leader, so its file needs none.
+    Ok(Config::loader().optional_nodes().load("cluster.toml")?)
+}
+
+async fn execute_input(node: &Node) -> Result {
+    let mut input = BufReader::new(tokio::io::stdin()).lines();
+    while let Some(line) = input.next_line().await? {
+        println!("{}", commands::execute(node, &line).await);
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Connects openraft to replink. The manual shows this file.
+
+use std::collections::BTreeMap;
+
+use openraft::SnapshotPolicy;
+use openraft::error::{InitializeError, RaftError};
+use openraft::storage::RaftLogStorage;
+use replink_openraft_09::{Discovery, Network, Replica, join_as};
+use replink_tokio::{Cluster, ClusterOptions, Config, Joined, ReplicaId};
+use tokio::sync::mpsc;
+
+use crate::commands::answer_followers;
+use crate::files::Files;
+use crate::{FirstStart, Node, Raft, Result, storage};
+
+/// The application's own items that may wait for it. Further ones are dropped, so their senders get an error.
+const WAITING_ITEMS_MAX: usize = 256;
+
+const JOINED_FILE: &str = "joined.json";
+
+/// Starts the node `id`.
+pub(crate) async fn start(id: u64, config: Config, files: Files, first_start: FirstStart) -> Result<Node> {
+    // A joiner stores the leader's answer, because every later start needs it.
+    let mut joined: Option<Joined> = files.read(JOINED_FILE).await?;
+    if let (None, FirstStart::Join(join)) = (&joined, &first_start) {
+        let answer = replink_tokio::join(&config, join_as(&id, join.clone())?).await?;
+        files.write(JOINED_FILE, &answer).await?;
+        joined = Some(answer);
+    }
+    let (cluster, incoming) = if let Some(Joined { member, roster, .. }) = &joined {
+        let options = ClusterOptions::new(member.id).joined_in(roster.clone());
+        Cluster::start(config.clone().with_nodes(roster.nodes())?, options).await?
+    } else {
+        let slot = id.try_into().map_err(|_| "a founder's ID must be its id in cluster.toml")?;
+        Cluster::start(config.clone(), ReplicaId(slot)).await?
+    };
+
+    let network = Network::new(cluster.clone());
+    let group = network.group(0);
+    // The adapter keeps openraft's traffic, and passes everything else to the closure, which must not block.
+    let (sender, others) = mpsc::channel(WAITING_ITEMS_MAX);
+    tokio::spawn(network.serve(incoming, move |received| drop(sender.try_send(received))));
+
+    let (mut log, machine) = storage::open(files).await?;
+    let mut is_new_cluster = false;
+    if joined.is_none() && log.get_log_state().await?.last_log_id.is_none() {
+        // This founder may have lost its disk.
+        let listen = 2 * config.link.reconnect_max;
+        is_new_cluster = group.check_empty_log(&id, listen).await? == Discovery::NoCluster;
+    }
+    if is_new_cluster && !matches!(first_start, FirstStart::Found) {
+        return Err("no peer knows of a cluster; start the nodes that have a log, or pass --found".into());
+    }
+
+    let raft = Raft::new(id, settings().into(), group.clone(), log, machine).await?;
+    // Pass the peers' RPCs to `raft`, and make the cluster's links follow its membership.
+    group.serve(&raft);
+    group.drive_roster(&raft);
+    if is_new_cluster {
+        initialize(&raft, &config).await?;
+    }
+    let node = Node { raft, group, cluster };
+    tokio::spawn(answer_followers(node.clone(), others));
+    Ok(node)
+}
+
+/// Proposes the first membership. Every founder that finds no cluster does, so that they can start in any order.
+async fn initialize(raft: &Raft, config: &Config) -> Result {
+    let founders = config.nodes.iter().map(|node| (u64::from(node.id.0), Replica::from(node)));
+    match raft.initialize(founders.collect::<BTreeMap<_, _>>()).await {
+        // `NotAllowed` means that another founder was first.
+        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn settings() -> openraft::Config {
+    openraft::Config {
+        heartbeat_interval: 250,
+        election_timeout_min: 1000,
+        election_timeout_max: 2000,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(100),
+        max_in_snapshot_log_to_keep: 100,
+        ..openraft::Config::default()
+    }
+}

@@ -1,0 +1,15 @@
+//! The tests that run on both versions, with real `Raft`s and real nodes. All but `real_sockets` use turmoil's network and clock.
+//!
+//! Each test binary says what `openraft`, `adapter` and `crate::version` are.
+
+mod empty_log;
+mod existing_log;
+mod groups;
+mod joins;
+pub(crate) mod logs;
+pub(crate) mod node;
+mod other_history;
+#[cfg(target_os = "linux")]
+mod real_sockets;
+mod recovery;
+mod seeds;

@@ -1,0 +1,17 @@
+//! `replink-openraft-09`: the common tests, what is different in openraft 0.9, and clusters of both versions.
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "this is a test")]
+
+extern crate openraft_09 as openraft;
+extern crate replink_openraft_09 as adapter;
+
+mod common;
+mod only_09 {
+    mod calls;
+    mod mixed;
+    mod restored_leader;
+    mod slow;
+}
+
+use common::{logs, node};
+use replink_openraft_tests::v09 as version;
+use version::{Runtime, Types};

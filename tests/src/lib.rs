@@ -24,4 +24,4 @@ pub mod tutorial;
 pub mod vectors;
 pub mod warnings;
 
-pub use replink_harness::{descriptors, skip, watchdog};
+pub use replink_harness::{descriptors, skip, timeouts, watchdog};

@@ -11,7 +11,7 @@ use replink_handshake::DialTarget;
 use replink_transport::blocking;
 use replink_transport::config::{Address, Config};
 use replink_transport::exchange::DialFailure;
-use replink_transport::mesh::LinkId;
+use replink_transport::mesh::{DownReason, LinkId, Loss};
 use replink_transport::node::{
     Event, Handle, LinkDown, LinkUp, Node, NodeOptions, Refusal, Shard, Unreachable, Warning,
 };
@@ -20,6 +20,7 @@ use replink_transport::{Endpoint, Link, OwnedFrame};
 use crate::drivers;
 use crate::links::{AUTH, NoSources};
 use crate::raw_peer::RawLink;
+use crate::timeouts::timed_out;
 use crate::watchdog::{TEST_TIME_MAX, test_deadline};
 
 /// The timeout of each poll of a shard.
@@ -312,13 +313,21 @@ pub fn replaced() -> (ClusterFixture, Vec<Replica>, Config) {
 pub fn poll_until(replicas: &mut [Replica], what: &str, mut done: impl FnMut(&mut [Replica]) -> bool) {
     let deadline = Instant::now() + TEST_TIME_MAX / 2;
     while !done(replicas) {
-        assert!(
-            Instant::now() < deadline,
-            "timed out after {:?} waiting until {what}\n{replicas:#?}",
-            TEST_TIME_MAX / 2
-        );
+        if Instant::now() >= deadline {
+            timed_out(format_args!("waited {:?} until {what}\n{replicas:#?}", TEST_TIME_MAX / 2));
+        }
         for replica in &mut *replicas {
             replica.poll(POLL);
+        }
+    }
+}
+
+/// Calls [`timed_out`] if one of the replicas has lost a link to `heartbeat_timeout`.
+#[track_caller]
+pub fn expect_no_link_timeout(replicas: &[Replica]) {
+    for down in replicas.iter().flat_map(Replica::downs) {
+        if matches!(down.reason, DownReason::Lost(Loss::Silent(_) | Loss::TimedOut)) {
+            timed_out(down.reason);
         }
     }
 }

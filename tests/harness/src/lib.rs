@@ -5,4 +5,5 @@
 
 pub mod descriptors;
 pub mod skip;
+pub mod timeouts;
 pub mod watchdog;

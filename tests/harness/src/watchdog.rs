@@ -1,7 +1,6 @@
 //! Time limits that make a socket test fail instead of hanging.
 
-use std::io::{Write, stderr};
-use std::panic::{catch_unwind, resume_unwind};
+use std::panic::resume_unwind;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -41,27 +40,4 @@ pub fn with_watchdog<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'stati
         }
         Err(RecvTimeoutError::Timeout) => panic!("the test timed out after {TEST_TIME_MAX:?}"),
     }
-}
-
-/// Runs a test that needs a real timeout not to expire, which a pause of the machine can defeat.
-///
-/// `test` multiplies its timeouts and its waits by the argument. If it fails, it runs again with longer times.
-/// A defect in the handling of time fails at every scale. Prefer a gate or virtual time where one is possible.
-///
-/// # Panics
-///
-/// If `test` fails at the largest scale.
-pub fn with_growing_times(test: fn(u32)) {
-    for scale in [1, 4] {
-        if catch_unwind(|| with_watchdog(move || test(scale))).is_ok() {
-            return;
-        }
-        // Bypass the harness, which hides the output of a test that passes in the end.
-        let _ = writeln!(
-            stderr(),
-            "repeating {} with longer times",
-            thread::current().name().unwrap_or("a test")
-        );
-    }
-    with_watchdog(move || test(16));
 }

@@ -13,9 +13,11 @@ use replink_frame::ReplicaId;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, heartbeats, poll_until, poll_while, prepare,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, expect_no_link_timeout, heartbeats, poll_until,
+    poll_while, prepare,
 };
-use replink_tests::watchdog::{TEST_TIME_MAX, with_growing_times, with_watchdog};
+use replink_tests::timeouts::{Rounds, timed_out, with_growing_times};
+use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
 
@@ -48,7 +50,9 @@ fn work_on_a_frame(busy_max: Duration, scale: u32) -> [Vec<DownReason>; 2] {
     poll_until(&mut peer, "all lanes are up", |peer| peer[0].links() == 4);
     let began = Instant::now();
     let mut last = None;
+    let mut rounds = Rounds::default();
     poll_until(&mut peer, "the embedder has finished", |peer| {
+        rounds.begin();
         // Send one frame at the start. After the first stall, keep sending until one arrives on whichever
         // link is up.
         if last.is_none_or(|last: Instant| {
@@ -61,6 +65,8 @@ fn work_on_a_frame(busy_max: Duration, scale: u32) -> [Vec<DownReason>; 2] {
         embedder_thread.is_finished()
     });
     let seen = embedder_thread.join().unwrap();
+    // A peer that was itself paused for a heartbeat timeout cannot judge the embedder.
+    rounds.expect_shorter_than(Duration::from_millis(700) * scale);
     [peer[0].downs().map(|down| down.reason).collect(), seen]
 }
 
@@ -69,7 +75,9 @@ fn stall_within_busy_max_keeps_the_links() {
     with_growing_times(|scale| {
         let silent = |reason: &DownReason| matches!(reason, DownReason::Lost(Loss::Silent(_)));
         let downs = work_on_a_frame(TEST_TIME_MAX, scale);
-        assert!(!downs.iter().flatten().any(silent), "{downs:?}");
+        if downs.iter().flatten().any(silent) {
+            timed_out(format_args!("{downs:?}"));
+        }
     });
 }
 
@@ -92,7 +100,10 @@ fn reported_silence_excludes_time_without_polling() {
             [Replica::start(&fixture, fixture.config(AUTH, &heartbeats(50, 800 * scale)), options, 2)];
         let began = Instant::now();
         let _silent = poll_while(&mut node, || fixture.dial(&fixture.endpoint(0, 6), 1, 1).unwrap());
-        poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
+        poll_until(&mut node, "the link is up", |node| {
+            expect_no_link_timeout(node);
+            node[0].links() == 1
+        });
         // Shard 0 does not time out a link until the owning shard has polled it.
         let up = Instant::now();
         while up.elapsed() < Duration::from_secs(1) * scale {
@@ -128,11 +139,13 @@ fn responsive_peer_is_not_replaced_while_the_embedder_stalls() {
         let mut peer = Replica::start(&fixture, config(), NodeOptions::new(ReplicaId(0)), 1);
         let another = fixture.endpoint(0, 6);
         let (done, handle) = (AtomicBool::new(false), first.handle());
+        let mut rounds = Rounds::default();
         thread::scope(|scope| {
             scope.spawn(|| {
                 while !done.load(Ordering::Relaxed) {
                     while second.poll(Some(Duration::from_millis(5))).unwrap().next().is_some() {}
                     peer.poll(Duration::from_millis(5));
+                    rounds.begin();
                 }
             });
             let mut refused = false;
@@ -149,12 +162,15 @@ fn responsive_peer_is_not_replaced_while_the_embedder_stalls() {
             }
             work(Duration::from_millis(1500) * scale);
             let dialing = scope.spawn(|| fixture.dial(&another, 1, 1));
-            while !work(Duration::from_millis(1500) * scale) && handle.stats().links[0].peer.incarnation != 6
-            {
-            }
+            let has_first_link =
+                || handle.stats().links.first().is_some_and(|link| link.peer.incarnation != 6);
+            while !work(Duration::from_millis(1500) * scale) && has_first_link() {}
             done.store(true, Ordering::Relaxed);
             drop(dialing.join().unwrap());
         });
+        // A peer that takes two heartbeat intervals to answer is not responsive.
+        rounds.expect_shorter_than(Duration::from_secs(1) * scale);
+        expect_no_link_timeout(std::slice::from_ref(&peer));
         assert_eq!((peer.links(), peer.downs().count()), (1, 0));
     });
 }

@@ -1,12 +1,15 @@
 //! Tests of a dialing node against acceptors that misbehave or reject it.
 
+use std::time::{Duration, Instant};
+
 use replink_frame::{Command, ReplicaId, Status};
 use replink_handshake::{Availability, Side};
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while};
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
-use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_growing_times, with_watchdog};
+use replink_tests::timeouts::{racing, with_growing_times};
+use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy};
 use replink_transport::{InboundError, Link, blocking};
@@ -81,13 +84,13 @@ fn dialer_recovers_after_each_bad_acceptor() {
 #[test]
 fn dial_to_a_silent_acceptor_times_out_and_is_repeated() {
     with_growing_times(|scale| {
+        let timeout = Duration::from_secs(1) * scale;
+        let began = Instant::now();
         let (fixture, mut node) = start_dialer(&format!("handshake_timeout = \"{scale}s\""));
         let mut silent = poll_while(&mut node, || accept(&fixture));
-        assert!(poll_while(&mut node, || {
-            silent.read();
-            silent.is_over()
-        }));
-        assert_connects(&fixture, &mut node);
+        racing(began + timeout, "the Hello", || poll_while(&mut node, || silent.read()));
+        assert!(poll_while(&mut node, || silent.is_over()));
+        racing(began + 2 * timeout, "the second dial", || assert_connects(&fixture, &mut node));
     });
 }
 

@@ -1,6 +1,6 @@
 //! Tests of a node's admission control: the allow list, limits on pending handshakes, timeouts and floods.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use replink_frame::{GoodbyeReason, ReplicaId, Status};
 use replink_handshake::{DialError, DialTarget};
@@ -12,7 +12,8 @@ use replink_tests::nodes::{
 };
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
 use replink_tests::skip::{has_other_loopback_addresses, local_host_or_1};
-use replink_tests::watchdog::{with_growing_times, with_watchdog};
+use replink_tests::timeouts::{racing, with_growing_times};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::exchange::DialFailure;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy};
@@ -128,6 +129,7 @@ fn dialer_is_rejected_with_a_retry_delay_during_shutdown() {
 fn silent_partial_and_slow_handshakes_time_out() {
     with_growing_times(|scale| {
         let (fixture, mut node) = start_acceptor(&format!("handshake_timeout = \"{scale}s\""));
+        let timeout = Duration::from_secs(1) * scale;
         let hello = RawPeer::new(0, SECRET).hello();
         let mut silent = fixture.raw(2, local_host_or_1(2));
         let mut half = fixture.raw(2, local_host_or_1(3));
@@ -137,14 +139,15 @@ fn silent_partial_and_slow_handshakes_time_out() {
         assert!(dripped < hello.len(), "the timeout must cover the whole handshake");
         assert!(is_over(&mut node, &mut silent) && is_over(&mut node, &mut half));
         // A client that stalls after the Challenge.
+        let deadline = Instant::now() + timeout;
         let mut challenged = fixture.raw(2, local_host_or_1(5));
         challenged.send(&hello);
-        let challenge = poll_while(&mut node, || challenged.read());
+        let challenge = racing(deadline, "the Challenge", || poll_while(&mut node, || challenged.read()));
         assert_eq!(challenge[at::STATUS], 0);
         assert!(is_over(&mut node, &mut challenged));
         let stats = node[0].handle().stats();
         assert_eq!((stats.broken, stats.pending, stats.accepted), (4, 0, 4));
-        assert_serves(&fixture, &mut node);
+        racing(Instant::now() + timeout, "the honest handshake", || assert_serves(&fixture, &mut node));
     });
 }
 
@@ -231,6 +234,7 @@ fn flood_leaves_no_pending_handshakes_and_is_fully_counted() {
     with_growing_times(|scale| {
         let (fixture, mut node) =
             start_acceptor(&format!("max_pending = 32\nhandshake_timeout = \"{scale}s\""));
+        let timeout = Duration::from_secs(1) * scale;
         let hello = RawPeer::new(0, SECRET).hello();
         let kinds: [&[u8]; 4] = [b"", &[0xa5; 600], &hello[..128], &hello];
         let flood = 400;
@@ -243,7 +247,7 @@ fn flood_leaves_no_pending_handshakes_and_is_fully_counted() {
                 }
             }
         });
-        assert_serves(&fixture, &mut node);
+        racing(Instant::now() + timeout, "the honest handshake", || assert_serves(&fixture, &mut node));
         poll_until(&mut node, "no handshake is pending", |node| {
             let stats = node[0].handle().stats();
             stats.pending == 0 && stats.accepted == flood as u64 + 1

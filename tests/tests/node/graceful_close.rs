@@ -5,9 +5,11 @@ use replink_frame::{Command, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::ControlMessage;
 use replink_tests::links::{AUTH, receive, receive_control};
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, heartbeats, poll_until, poll_while, prepare,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, expect_no_link_timeout, heartbeats, poll_until,
+    poll_while, prepare,
 };
-use replink_tests::watchdog::{with_growing_times, with_watchdog};
+use replink_tests::timeouts::with_growing_times;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::blocking::LinkEnd;
 use replink_transport::mesh::{CommandPolicy, DownReason, Loss, Role};
@@ -129,9 +131,13 @@ fn stopping_node_does_not_accept_unauthenticated_peers() {
         // This peer never answers the goodbye, which keeps the node in its shutdown phase.
         let slow = fixture.endpoint(0, 5);
         let _slow = poll_while(&mut replicas, || fixture.dial(&slow, 2, 1).unwrap());
-        poll_until(&mut replicas, "all are linked", |all| all[1].links() == 2 && all[0].links() == 1);
+        poll_until(&mut replicas, "all are linked", |all| {
+            expect_no_link_timeout(all);
+            all[1].links() == 2 && all[0].links() == 1
+        });
         replicas[1].handle().shutdown();
         poll_until(&mut replicas, "the node has stopped", |all| all[1].shards[0].is_stopped());
+        poll_until(&mut replicas, "its peer has noticed", |all| all[0].downs().count() > 0);
         let downs: Vec<_> = replicas[0].downs().map(|down| down.reason).collect();
         assert_eq!((replicas[0].ups().count(), downs.len()), (1, 1), "{downs:?}");
     });

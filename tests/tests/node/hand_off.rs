@@ -16,11 +16,12 @@ use replink_tests::alone::alone;
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::{AUTH, receive, shake_hands};
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, heartbeats, poll_until, poll_while, prepare,
-    replaced,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, expect_no_link_timeout, heartbeats, poll_until,
+    poll_while, prepare, replaced,
 };
 use replink_tests::raw_peer::RawPeer;
-use replink_tests::watchdog::{test_deadline, with_growing_times, with_watchdog};
+use replink_tests::timeouts::{timed_out, with_growing_times};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::config::{Address, Config};
 use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
@@ -261,15 +262,20 @@ fn late_shard_loses_only_its_own_links() {
         let giving = thread::spawn(move || handle.hand_over(&ours, deadline));
         let taking = thread::spawn(move || Node::take_over(next, options(0), &theirs, deadline));
         while !(giving.is_finished() && taking.is_finished()) {
+            expect_no_link_timeout(&replicas[2..]);
             replicas[0].poll_shard(0, Duration::from_millis(1));
             replicas[1..].iter_mut().for_each(|peer| peer.poll(Duration::ZERO));
         }
         let handed = giving.join().unwrap().unwrap();
+        if matches!(handed.lost[..], [HandOffError::Late, HandOffError::Late]) {
+            timed_out("the shard that the test polls was late too");
+        }
         assert!(matches!((handed.links, &handed.lost[..]), (1, [HandOffError::Late])), "{handed:?}");
         let node = taking.join().unwrap().unwrap();
         replicas.push(Replica::of(ReplicaId(0), replink_tests::drivers::shards(node, 1)));
         let (mut old, mut peers) = (replicas.remove(0), replicas);
         poll_until(&mut peers, "the lost link is reconnected", |peers| peers[2].links() == 2);
+        expect_no_link_timeout(&peers[1..]);
         // The late shard owned the link to replica 1.
         assert_eq!([0, 1].map(|peer: usize| peers[peer].downs().count()), [1, 0]);
 

@@ -8,9 +8,12 @@ use replink_frame::ReplicaId;
 use replink_handshake::ControlMessage;
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{ClusterFixture, Replica, heartbeats, poll_until, poll_while, prepare};
+use replink_tests::nodes::{
+    ClusterFixture, Replica, expect_no_link_timeout, heartbeats, poll_until, poll_while, prepare,
+};
 use replink_tests::raw_peer::{RawPeer, at, command, put};
-use replink_tests::watchdog::{with_growing_times, with_watchdog};
+use replink_tests::timeouts::with_growing_times;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::Received;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::NodeOptions;
@@ -37,18 +40,18 @@ impl Drip {
         if self.last.elapsed() >= self.pause {
             self.last = Instant::now();
             let byte = self.rest.next().expect("ran out of bytes to drip");
-            stream.write_all(&[byte]).unwrap();
+            // If the node has closed the link, its event says why.
+            let _ = stream.write_all(&[byte]);
         }
     }
 }
 
 #[test]
 fn unauthenticated_bytes_do_not_keep_a_sealed_link_alive() {
-    with_growing_times(|scale| {
-        let (fixture, mut node) =
-            acceptor(&format!("{}sealed = \"required\"\n", heartbeats(50, 300 * scale)));
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor(&format!("{}sealed = \"required\"\n", heartbeats(50, 300)));
         let (sender, _receiver) = dialed(&fixture, &mut node, 5);
-        let mut drip = Drip::new(scale);
+        let mut drip = Drip::new(1);
         poll_until(&mut node, "the link has timed out", |node| {
             drip.send_if_due(&mut sender.link().stream());
             node[0].downs().count() == 1
@@ -65,7 +68,8 @@ fn any_bytes_keep_an_unsealed_link_alive() {
         let (fixture, mut node) = acceptor(&format!("{}sealed = \"off\"\n", heartbeats(50, 300 * scale)));
         let (sender, _receiver) = dialed(&fixture, &mut node, 5);
         let (mut drip, began) = (Drip::new(scale), Instant::now());
-        poll_until(&mut node, "three timeouts have passed", |_| {
+        poll_until(&mut node, "three timeouts have passed", |node| {
+            expect_no_link_timeout(node);
             drip.send_if_due(&mut sender.link().stream());
             began.elapsed() > Duration::from_millis(900) * scale
         });
@@ -86,10 +90,15 @@ fn a_peer_that_does_not_read_keeps_its_link() {
             let mut node = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1)];
             let (mut sender, _unread) = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
             SockRef::from(sender.link()).set_recv_buffer_size(4096).unwrap();
-            poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
+            poll_until(&mut node, "the link is up", |node| {
+                expect_no_link_timeout(node);
+                node[0].links() == 1
+            });
             let (mut began, mut full) = (Instant::now(), false);
             poll_until(&mut node, "the queue has been full for five timeouts", |node| {
-                sender.ping().unwrap();
+                expect_no_link_timeout(node);
+                // If the node has closed the link, its event says why.
+                let _ = sender.ping();
                 let sent = node[0].handle().send(ReplicaId(0), &prepare(1, 1 << 16), vec![7; 1 << 16]);
                 if sent.is_err() && !std::mem::replace(&mut full, true) {
                     began = Instant::now();
@@ -112,7 +121,8 @@ fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
             let (mut sender, mut receiver) = dialed(&fixture, &mut node, 5);
             receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
             let (mut pings, began) = (Vec::new(), Instant::now());
-            poll_until(&mut node, "the last timely pong is stale", |_| {
+            poll_until(&mut node, "the last timely pong is stale", |node| {
+                expect_no_link_timeout(node);
                 if let Some(Received::Control(ControlMessage::Ping { counter })) = receiver.receive().unwrap()
                 {
                     pings.push(counter);
@@ -124,7 +134,7 @@ fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
                     sender.pong(pings.remove(0)).unwrap();
                 }
                 sender.send(&prepare(1, 0), Bytes::new()).unwrap();
-                began.elapsed() > Duration::from_millis(900) * scale
+                began.elapsed() > Duration::from_millis(900) * scale && pings.len() == 8
             });
             assert_eq!(
                 (node[0].links(), node[0].downs().count()),

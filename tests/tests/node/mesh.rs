@@ -10,10 +10,12 @@ use replink_handshake::{ControlMessage, Side};
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::{AUTH, receive, receive_control};
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, heartbeats, poll_until, poll_while, prepare, start_all,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, expect_no_link_timeout, heartbeats, poll_until,
+    poll_while, prepare, start_all,
 };
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command};
-use replink_tests::watchdog::{with_growing_times, with_watchdog};
+use replink_tests::timeouts::with_growing_times;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::mesh;
 use replink_transport::mesh::{CommandPolicy, DownReason, Loss, MeshWarning};
@@ -165,11 +167,16 @@ fn peer_that_stops_answering_times_out() {
         // The link stays up while the peer answers pings.
         let peer = RawPeer::new(0, SECRET);
         for counter in 1..=20u64 {
-            let ping = poll_while(&mut node, || link.read());
-            assert_eq!(ping[at::COMMAND], command::PING);
+            let ping = poll_while(&mut node, || link.try_read());
+            if ping.is_err() {
+                poll_until(&mut node, "the node says why it closed", |node| node[0].downs().count() == 1);
+            }
+            expect_no_link_timeout(&node);
+            assert_eq!(ping.unwrap()[at::COMMAND], command::PING);
             link.send(&peer.control(&session, "dialer->acceptor", command::PONG, counter, counter));
         }
         poll_until(&mut node, "the round trip is measured", |node| {
+            expect_no_link_timeout(node);
             node[0].handle().stats().links[0].round_trip.is_some()
         });
         assert_eq!(node[0].downs().count(), 0);

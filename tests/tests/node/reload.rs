@@ -10,10 +10,11 @@ use replink_frame::{Flags, GoodbyeReason, ReplicaId};
 use replink_handshake::{Authentication, ControlMessage};
 use replink_tests::links::{AUTH, receive, receive_control};
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, heartbeats, poll_until, poll_while, prepare,
-    replaced,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, expect_no_link_timeout, heartbeats, poll_until,
+    poll_while, prepare, replaced,
 };
-use replink_tests::watchdog::{with_growing_times, with_watchdog};
+use replink_tests::timeouts::{Rounds, timed_out, with_growing_times};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::config::Address;
 use replink_transport::mesh::{DownReason, MeshWarning};
@@ -116,6 +117,7 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
         let link = format!("{FAST_RECONNECT}{}", heartbeats(200 * scale, 1000 * scale));
         let (fixture, mut replicas) = connected(1, "");
         reload_with(&fixture, &mut replicas, (BOTH, &link));
+        expect_no_link_timeout(&replicas);
         let body = Bytes::from(vec![7; 1 << 20]);
         for view in 0..LARGE {
             replicas[0].handle().send(ReplicaId(1), &prepare(view, body.len()), body.clone()).unwrap();
@@ -127,12 +129,21 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
         // phase by time.
         let (mut next_poll, mut sent) = (Instant::now(), LARGE);
         let slowly_until = next_poll + 2 * leave_max;
+        // The old link is cut off if its reader makes no progress for `leave_max`.
+        let mut rounds = Rounds::default();
+        let mut expect_no_timeout = |replicas: &[Replica]| {
+            rounds.begin();
+            rounds.expect_shorter_than(leave_max * 3 / 4);
+            expect_no_link_timeout(replicas);
+        };
         while Instant::now() < slowly_until {
+            expect_no_timeout(&replicas);
             replicas[0].poll(Duration::from_millis(1));
             replicas[2].poll(Duration::from_millis(1));
             if Instant::now() >= next_poll {
                 replicas[1].poll(Duration::ZERO);
                 next_poll = Instant::now() + Duration::from_millis(150) * scale;
+                expect_no_timeout(&replicas);
                 // Once the new link is up, these frames use it, and are delivered after everything on the old
                 // link.
                 replicas[0].handle().send(ReplicaId(1), &prepare(sent, 0), Bytes::new()).unwrap();
@@ -140,10 +151,16 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
             }
         }
         assert!(views(&replicas[1], 0).len() < LARGE as usize, "the queue drained too early");
-        poll_until(&mut replicas, "all frames have arrived", |all| views(&all[1], 0).len() == sent as usize);
+        poll_until(&mut replicas, "all frames have arrived", |all| {
+            expect_no_timeout(all);
+            views(&all[1], 0).len() == sent as usize
+        });
         assert!(views(&replicas[1], 0).into_iter().eq(0..sent));
         let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
-        poll_until(&mut replicas, "all renewals are reported", |all| all.iter().all(|one| renewed(one) == 2));
+        poll_until(&mut replicas, "all renewals are reported", |all| {
+            expect_no_timeout(all);
+            all.iter().all(|one| renewed(one) == 2)
+        });
         for replica in &replicas {
             assert_eq!(replica.downs().count(), 0, "{:?}", replica.downs().collect::<Vec<_>>());
             assert_eq!(replica.warnings().count(), 0, "{:?}", replica.warnings().collect::<Vec<_>>());
@@ -183,7 +200,9 @@ fn successive_renewals_are_reported_in_order() {
                 }
             }
         }
-        assert!(views(&replicas[1], 0).len() < LARGE as usize, "the queue drained too early");
+        if views(&replicas[1], 0).len() == LARGE as usize {
+            timed_out("the renewals took longer than the draining of the queue");
+        }
         let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
         poll_until(&mut replicas, "all renewals are reported", |all| all.iter().all(|one| renewed(one) == 4));
         assert!(views(&replicas[1], 0).into_iter().eq(0..LARGE));

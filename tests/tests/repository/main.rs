@@ -7,3 +7,4 @@ mod harness;
 mod platform;
 mod snippets;
 mod tidy;
+mod timeouts;

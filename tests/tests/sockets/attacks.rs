@@ -17,7 +17,8 @@ use replink_tests::links::{
 };
 use replink_tests::random::Random;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command, put};
-use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_growing_times, with_watchdog};
+use replink_tests::timeouts::{racing, timed_out, with_growing_times};
+use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::exchange::{AcceptFailure, DialFailure, LINGER_BYTES_MAX, Step, StreamError};
 use replink_transport::{Endpoint, InboundError, Link};
@@ -35,10 +36,20 @@ fn insider() -> RawPeer<'static> {
     RawPeer::new(1, SECRET)
 }
 
+/// Calls [`timed_out`] if the server's timeout expired before it had read `sent` bytes of the frame of `expected`.
+fn expect_no_timeout_before(expected: Step, sent: usize, failure: &AcceptFailure) {
+    let AcceptFailure::Stream(StreamError::TimedOut { step, received }) = *failure else { return };
+    let is_early = if step == expected { received < sent } else { expected == Step::Finish };
+    if is_early {
+        timed_out(failure);
+    }
+}
+
 /// A server under attack, and an honest peer that it must still serve after each attack.
 struct Target {
     server: Server,
     honest: Endpoint,
+    handshake_time: Duration,
 }
 
 impl Target {
@@ -48,13 +59,14 @@ impl Target {
 
     fn of(auth: &str) -> Self {
         let server = Server::start(endpoint(ACCEPTOR, auth), HANDSHAKE_TIME);
-        Self { server, honest: endpoint(0, auth) }
+        Self { server, honest: endpoint(0, auth), handshake_time: HANDSHAKE_TIME }
     }
 
     /// Starts a server with a short handshake timeout, for tests that wait for it to expire.
     fn with_short_timeout(scale: u32) -> Self {
-        let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(1) * scale);
-        Self { server, honest: endpoint(0, AUTH) }
+        let handshake_time = Duration::from_secs(1) * scale;
+        let server = Server::start(endpoint(ACCEPTOR, AUTH), handshake_time);
+        Self { server, honest: endpoint(0, AUTH), handshake_time }
     }
 
     fn assert_still_serves(&self) {
@@ -74,7 +86,7 @@ impl Target {
         attack(&mut link);
         let failure = self.server.refusal();
         assert!(link.is_over(), "the server left the connection open");
-        self.assert_still_serves();
+        racing(Instant::now() + self.handshake_time, "the honest handshake", || self.assert_still_serves());
         failure
     }
 
@@ -153,7 +165,7 @@ fn incomplete_hello_reports_close_or_timeout() {
         let hello = insider().hello();
         for sent in [0, 1, 255] {
             // The peer closes the connection.
-            let failure = target.refuses(|link| {
+            let failure = Target::new().refuses(|link| {
                 link.send(&hello[..sent]);
                 link.stop_sending();
             });
@@ -172,6 +184,7 @@ fn incomplete_hello_reports_close_or_timeout() {
                 link.send(&hello[..sent]);
                 assert!(link.is_over());
             });
+            expect_no_timeout_before(Step::Hello, sent, &failure);
             assert!(
                 matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received })
                 if received == sent)
@@ -194,10 +207,11 @@ fn incomplete_finish_reports_close_or_timeout() {
             let begin = |link: &mut RawLink| {
                 let hello = peer.hello();
                 link.send(&hello);
-                let challenge = link.read();
+                // If the server has closed the connection, its failure says why.
+                let Ok(challenge) = link.try_read() else { return };
                 link.send(&peer.finish(&hello, &challenge)[..sent]);
             };
-            let failure = target.refuses(|link| {
+            let failure = Target::new().refuses(|link| {
                 begin(link);
                 link.stop_sending();
             });
@@ -209,6 +223,7 @@ fn incomplete_finish_reports_close_or_timeout() {
                 begin(link);
                 assert!(link.is_over());
             });
+            expect_no_timeout_before(Step::Finish, sent, &failure);
             assert!(
                 matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Finish, received })
                 if received == sent)
@@ -239,6 +254,7 @@ fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
         let target = Target::with_short_timeout(scale);
         let peer = insider();
         let failure = target.refuses(|link| assert!(link.drip(&peer.hello(), DRIP_PAUSE * scale) < 256));
+        expect_no_timeout_before(Step::Hello, 1, &failure);
         assert!(matches!(
             failure,
             AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received: 1..=254 })
@@ -251,6 +267,7 @@ fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
             link.send(&hello[1..]);
             assert!(link.drip(&[0; 256], DRIP_PAUSE * scale) < 256);
         });
+        expect_no_timeout_before(Step::Finish, 0, &failure);
         assert!(matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Finish, .. })));
     });
 }

@@ -11,7 +11,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
 use replink_tests::children::Guard;
 use replink_tests::skip::{has_other_loopback_addresses, skipped};
-use replink_tests::watchdog::with_growing_times;
+use replink_tests::timeouts::{timed_out, with_growing_times};
 use serde_json::Value;
 
 /// The DNS server's delay, which exceeds the handshake timeout.
@@ -110,10 +110,12 @@ fn dns_delay_does_not_count_towards_the_handshake() {
         let Ok(server) = UdpSocket::bind((ip, 53)) else {
             return skipped("cannot bind port 53 on loopback");
         };
-        let cluster = Cluster::new(&format!("handshake_timeout = \"{scale}s\""), "");
+        let cluster = Cluster::new("handshake_timeout = \"1h\"", "");
         slow_name_server(server, Ipv4Addr::LOCALHOST.octets(), ANSWERS_AFTER * scale);
         let _serve = Running::serve(&cluster.config(), 1, &[]);
         let named = fs::read_to_string(cluster.config()).unwrap();
+        // Only the probe gets a short timeout, so its report tells whether one has expired.
+        let named = named.replace("\"1h\"", &format!("\"{scale}s\""));
         let port = cluster.addresses[1].port();
         let named = named.replace(&cluster.addresses[1].to_string(), &format!("replica-1.example:{port}"));
         assert!(named.contains("replica-1.example"));
@@ -133,8 +135,11 @@ fn dns_delay_does_not_count_towards_the_handshake() {
         if probe.status.code() == Some(99) || stderr.starts_with("unshare:") {
             return skipped(format_args!("cannot bind-mount a file (unshare, mount): {stderr}"));
         }
-        assert_eq!(probe.status.code(), Some(0), "{stderr}{}", String::from_utf8_lossy(&probe.stdout));
-        let report: Value = serde_json::from_slice(&probe.stdout).unwrap();
+        let report: Value = serde_json::from_slice(&probe.stdout).expect(&stderr);
+        if report["reason"] == "silent" || report["reason"] == "timed_out" {
+            timed_out(report);
+        }
+        assert_eq!(probe.status.code(), Some(0), "{stderr}{report}");
         assert_eq!(
             (&report["result"], &report["address"]),
             (&"up".into(), &cluster.addresses[1].to_string().into())

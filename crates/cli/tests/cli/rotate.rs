@@ -22,7 +22,7 @@ use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::shard_threads::ShardThreads;
 use replink_tests::shard_threads::wait_until;
-use replink_tests::watchdog::with_growing_times;
+use replink_tests::timeouts::{timed_out, with_growing_times};
 use replink_transport::config::Config;
 use replink_transport::frame::{KeyId, ReplicaId};
 use replink_transport::node::{Node, NodeOptions};
@@ -285,6 +285,9 @@ fn nothing_is_changed_while_a_replica_is_unreachable() {
         command.arg("rotate").arg("--new-key").arg(loaded.cluster.path("new.key"));
         command.arg("--config").arg(loaded.config(1)).args(["--wait", &scale.to_string(), "--metrics"]);
         let stopped = finish(command.arg(loaded.metrics[1].to_string()));
+        if stopped.stderr.contains("does not offer the new key yet") {
+            timed_out("--wait expired before the replica had reloaded");
+        }
         assert_code(&stopped, 4, "whether replica 0, 2, 3 offers the new key");
         assert_code(&stopped, 4, GONE);
         assert!(

@@ -3,14 +3,15 @@
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::peer::{self, Peer, connect, read_frame, replica};
 use crate::support::process::{Running, finish, replink, serve_command};
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command};
-use replink_tests::watchdog::with_growing_times;
+use replink_tests::shard_threads::wait_until;
+use replink_tests::timeouts::{racing, timed_out, with_growing_times};
 use replink_transport::frame::{Command, GenericHeader, GoodbyeReason, ReplicaId, Status};
 use replink_transport::handshake::cluster_id;
 use serde_json::Value;
@@ -235,7 +236,10 @@ fn slow_or_silent_client_is_closed_at_the_handshake_deadline() {
         let hello = replica(0, 2).hello();
         assert!(dripping.drip(&hello, Duration::from_millis(100) * scale) < hello.len());
         assert!(silent.is_over());
-        peer::dial(cluster.addresses[1], 0, 2).exchange_prepare(1, b"still serving");
+        let deadline = Instant::now() + Duration::from_secs(2) * scale;
+        racing(deadline, "the honest handshake", || {
+            peer::dial(cluster.addresses[1], 0, 2).exchange_prepare(1, b"still serving");
+        });
     });
 }
 
@@ -395,6 +399,14 @@ fn paused_replica_keeps_its_links() {
             thread::sleep(Duration::from_millis(2700) * scale); // longer than replica 0's heartbeat timeout
             both[0].signal("CONT");
             thread::sleep(Duration::from_millis(500));
+            // Replica 1 may report the end of the link first, but only replica 0 knows the reason.
+            if both.iter_mut().any(|serve| !serve.events("down").is_empty()) {
+                wait_until("replica 0 reports it", || !both[0].events("down").is_empty());
+                let down = both[0].events("down").remove(0);
+                if down["reason"] == "silent" {
+                    timed_out(down);
+                }
+            }
             for serve in &mut both {
                 assert_eq!(serve.count("down", |_| true), 0, "{driver}: {:?}", serve.all());
             }

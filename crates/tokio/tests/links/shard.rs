@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, heartbeats, prepare};
-use replink_tests::watchdog::{with_growing_times, with_watchdog};
+use replink_tests::timeouts::{timed_out, with_growing_times};
+use replink_tests::watchdog::with_watchdog;
 use replink_tokio::{AsyncShard, into_shards};
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions};
@@ -27,6 +28,8 @@ const SILENT: &str = "heartbeat_interval = \"0s\"\nreconnect_min = \"5ms\"\nreco
 enum Seen {
     Up,
     Down,
+    /// A link went down because its heartbeat timeout expired.
+    Silent,
     /// A frame with this view.
     Frame(u32),
     Stopped,
@@ -50,6 +53,7 @@ fn shards(fixture: &ClusterFixture, replica: u8, shards: usize, link: &str) -> V
 fn forward_event(seen: &UnboundedSender<Seen>, event: Event<'_>) {
     let _ = match event {
         Event::Up(_) => seen.send(Seen::Up),
+        Event::Down(down) if down.reason.name() == "silent" => seen.send(Seen::Silent),
         Event::Down(_) => seen.send(Seen::Down),
         Event::Frame { frame, .. } => seen.send(Seen::Frame(frame.header().view.get())),
         Event::Stopped => seen.send(Seen::Stopped),
@@ -275,7 +279,11 @@ fn blocked_runtime_does_not_time_out_its_peer() {
                 yield_now().await;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
-            assert_eq!(seen.try_recv().ok(), None, "the link stays up");
+            let event = seen.try_recv().ok();
+            if event == Some(Seen::Silent) {
+                timed_out("the heartbeat timeout expired");
+            }
+            assert_eq!(event, None, "the link stays up");
         });
         over.send(()).unwrap();
         peer.join().unwrap();

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use replink_frame::ReplicaId;
 use replink_handshake::{Availability, DialTarget};
 use replink_harness::skip::has_other_loopback_addresses;
-use replink_harness::watchdog::{with_growing_times, with_watchdog};
+use replink_harness::timeouts::{join_all, timed_out, with_growing_times};
+use replink_harness::watchdog::with_watchdog;
 use socket2::{Domain, Socket, Type};
 use zeroize::Zeroizing;
 
@@ -87,49 +88,54 @@ const WRONG_SERVERS: [(&str, WrongServer); 4] = [
 fn dial_succeeds_despite(driver: &str, what: &str, server: WrongServer, scale: u32) {
     let (first, second) = (listen(), listen());
     let addresses = vec![first.local_addr().unwrap(), second.local_addr().unwrap()];
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            let mut stream = first.accept().unwrap().0;
-            stream.set_read_timeout(Some(DEADLINE)).unwrap();
-            stream.read_exact(&mut [0; 256]).unwrap();
-            server(stream);
-        });
-        let accepting = scope.spawn(move || {
-            let endpoint = config("auto").endpoint(ReplicaId(1), 0, 7).unwrap();
-            let link = Link::new(second.accept().unwrap().0).unwrap();
-            let deadline = Instant::now() + DEADLINE;
-            blocking::accept(link, &endpoint, Availability::Open, deadline).unwrap()
-        });
-        let began = Instant::now();
-        let ours = NodeOptions::new(ReplicaId(0));
-        let mut config = config(driver);
-        (config.link.reconnect_min, config.link.reconnect_max) = (NEVER, NEVER);
-        config.auth.handshake_timeout *= scale;
-        let mut node = Node::with_listener(config, ours, listen()).unwrap();
-        let found = addresses.clone();
-        node.resolver = resolver(move |_| Ok(found.clone()));
-        let mut shards = node.into_shards(1).unwrap();
-        let up = loop {
-            assert!(began.elapsed() < DEADLINE, "{driver}: {what}: no link");
-            let mut events = shards[0].poll(Some(Duration::from_millis(10))).unwrap();
-            if let Some(Event::Up(up)) = events.next() {
-                break up;
-            }
-        };
-        assert_eq!((up.peer.replica, up.address), (ReplicaId(1), addresses[1]), "{driver}: {what}");
-        drop(accepting.join().unwrap());
+    // These threads are not scoped, because after a timeout they would wait for a connection forever.
+    let wrong = thread::spawn(move || {
+        let mut stream = first.accept().unwrap().0;
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        stream.read_exact(&mut [0; 256]).map(|()| server(stream))
     });
+    let accepting = thread::spawn(move || {
+        let endpoint = config("auto").endpoint(ReplicaId(1), 0, 7).unwrap();
+        let link = Link::new(second.accept().unwrap().0).unwrap();
+        let deadline = Instant::now() + DEADLINE;
+        blocking::accept(link, &endpoint, Availability::Open, deadline).unwrap()
+    });
+    let began = Instant::now();
+    let ours = NodeOptions::new(ReplicaId(0));
+    let mut config = config(driver);
+    (config.link.reconnect_min, config.link.reconnect_max) = (NEVER, NEVER);
+    config.auth.handshake_timeout *= scale;
+    let mut node = Node::with_listener(config, ours, listen()).unwrap();
+    let found = addresses.clone();
+    node.resolver = resolver(move |_| Ok(found.clone()));
+    let mut shards = node.into_shards(1).unwrap();
+    let up = loop {
+        if began.elapsed() >= DEADLINE {
+            timed_out(format_args!("{driver}: {what}: no link"));
+        }
+        let mut events = shards[0].poll(Some(Duration::from_millis(10))).unwrap();
+        if let Some(Event::Up(up)) = events.next() {
+            break up;
+        }
+    };
+    assert_eq!((up.peer.replica, up.address), (ReplicaId(1), addresses[1]), "{driver}: {what}");
+    drop(accepting.join().unwrap());
+    if wrong.join().unwrap().is_err() {
+        timed_out("the dialer gave up on the first address before it had sent its Hello");
+    }
 }
 
 #[test]
 fn the_next_address_of_a_peer_is_tried_within_the_handshake_timeout() {
     with_growing_times(|scale| {
         thread::scope(|scope| {
+            let mut threads = Vec::new();
             for (what, server) in WRONG_SERVERS {
                 for driver in ["poll", "auto"] {
-                    scope.spawn(move || dial_succeeds_despite(driver, what, server, scale));
+                    threads.push(scope.spawn(move || dial_succeeds_despite(driver, what, server, scale)));
                 }
             }
+            join_all(threads);
         });
     });
 }

@@ -1,6 +1,7 @@
 //! Tests of two things at once: every item is delivered or its loss reported, and no waiter starves.
 
-use replink_tests::watchdog::{test_deadline, with_growing_times};
+use replink_tests::timeouts::{racing, timed_out, with_growing_times};
+use replink_tests::watchdog::test_deadline;
 
 use super::*;
 
@@ -401,16 +402,22 @@ fn reply_that_is_already_in_the_socket_beats_its_timeout() {
             let (b, mut incoming) = start(options(&fixture, B).own_thread()).await.unwrap();
             a.wait_for_peer(B).await.unwrap();
             assert!(matches!(incoming.recv().await, Some(Received::PeerUp(A))));
+            let began = std::time::Instant::now();
             let call = tokio::spawn(a.request(B, &Bytes::new()).timeout(limit).into_future());
-            let (_, responder) = request(&mut incoming).await;
+            let Ok((_, responder)) = tokio::time::timeout(limit, request(&mut incoming)).await else {
+                timed_out("the request expired before it arrived")
+            };
 
             // The requester's runtime is blocked from before the reply is sent until its time limit has passed.
             let written = || b.stats().links[0].sent.written_bytes;
             let before = written();
             let reply = tokio::task::unconstrained(responder.reply(&numbered(1, REPLY_LEN)));
-            reply.now_or_never().unwrap().unwrap();
-            while written() < before + REPLY_LEN as u64 {
+            racing(began + limit, "the reply", || reply.now_or_never().unwrap().unwrap());
+            while written() < before + REPLY_LEN as u64 && began.elapsed() < limit {
                 std::thread::sleep(Duration::from_millis(1));
+            }
+            if began.elapsed() >= limit {
+                timed_out("the request expired before the reply was written");
             }
             std::thread::sleep(limit);
             assert_eq!(call.await.unwrap().unwrap(), numbered(1, REPLY_LEN));

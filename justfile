@@ -22,9 +22,9 @@ feature package="replink-transport" features="":
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
-# Check each crate with no features, each feature, and each pair of features.
-features:
-    .ci/features pairs
+# Check each crate with no features, each feature, and each pair of features, and the triples that no pair implies. Needs cargo-hack.
+features: (feature "replink-transport" "config blocking hand-off") (feature "replink-transport" "node blocking hand-off")
+    RUSTFLAGS="-D warnings" cargo hack check --locked --feature-powerset --depth 2 $(.ci/published)
 
 # Try every interleaving of the threads that share a link.
 loom:
@@ -38,9 +38,9 @@ models-protocol changes="1":
 miri tests="inbound outbound memory exchange::tests::pair exchange::tests::frames":
     MIRIFLAGS=-Zmiri-disable-isolation cargo +nightly miri test -p replink-transport --no-default-features --features config,entropy,aegis/pure-rust --lib -- {{tests}}
 
-# Find mutations of the sans-I/O code that no test detects. Needs cargo-mutants, and resumes an interrupted run.
-mutants *files:
-    cargo run -p replink-mutants -- {{files}}
+# Find mutations of the sans-I/O code that no test detects. Needs cargo-mutants: just mutants --re src/gate/
+mutants *options:
+    CARGO_INCREMENTAL=1 cargo mutants {{options}}
 
 # Run tests with a 32-bit `usize`. Needs the target i686-unknown-linux-gnu and gcc-multilib.
 narrow:
@@ -151,10 +151,6 @@ release-check: reviewed features msrv packages docs-rs compat
 # Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 15 minutes. See --help, or try: just workloads quorum --rounds 5
 workloads *options:
     cargo run --release -p replink-workloads --features aws-lc -- {{options}}
-
-# Compare `replink bench` at a revision with the working tree, in alternating rounds: just bench-against main
-bench-against rev seconds="4" drivers="blocking,poll,io_uring":
-    cargo run --release -p replink-benches --bin against -- {{rev}} --seconds {{seconds}} --drivers {{drivers}}
 
 # Count instructions per operation with valgrind, and fail above the budget.
 instructions:

@@ -62,7 +62,8 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
-      - run: .ci/features
+      - run: cargo install cargo-hack --locked
+      - run: .ci/published | RUSTFLAGS="-D warnings" xargs cargo hack check --locked --each-feature
       - run: .ci/packages
       - run: rustup toolchain install --profile minimal nightly
       - run: .ci/published | RUSTDOCFLAGS="--cfg docsrs -D warnings" xargs cargo +nightly doc --locked --no-deps --all-features

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command};
 use replink_ops::Monitor;
+use replink_tests::packages::root;
 use replink_transport::config::{Config, SecretFileError, Sources, SystemSources};
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::{ReplicaId, Status};
@@ -20,10 +21,6 @@ use crate::completions::shown;
 
 /// Long options that the manual mentions but that belong to other programs, or to every command.
 const FOREIGN_OPTIONS: [&str; 1] = ["help"];
-
-fn root() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
-}
 
 fn document(name: &str) -> String {
     fs::read_to_string(root().join(name)).unwrap()

@@ -1,6 +1,7 @@
 //! Compares the libraries' public items with `snapshots/public-api`, and with the released commits.
 //!
-//! The snapshots make every change of the API visible in review. `just public-api` updates them.
+//! The snapshots make every change of the API visible in review, and leave out the `internals` that it does not expose.
+//! `just public-api` updates them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -61,9 +62,11 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
         let lines = api.items().map(|item| format!("{item}\n"));
         let lines = lines.filter(|line| !OMITTED.iter().any(|omitted| line.contains(omitted)));
         let listing: String = lines.collect();
-        snapshot::check(&format!("public-api/{name}.txt"), &listing);
         check_rules(name, &serde_json::from_slice(&fs::read(json).unwrap()).unwrap());
         listings.insert(package.name, listing);
+    }
+    for (name, listing) in released_api::without_internals(&listings) {
+        snapshot::check(&format!("public-api/{name}.txt"), &listing);
     }
     released_api::check(&listings);
 }

@@ -105,7 +105,7 @@ fn all_breaks(released: &Listings, current: &Listings) -> Vec<String> {
 /// or belongs to one.
 ///
 /// A type that its own crate re-exports is listed again under the offered path, so those lines stay.
-fn without_internals(listings: &Listings) -> Listings {
+pub(crate) fn without_internals(listings: &Listings) -> Listings {
     let lines: Vec<&str> = listings.values().flat_map(|listing| listing.lines()).collect();
     let exposed = exposed_types(&lines);
     let is_offered =

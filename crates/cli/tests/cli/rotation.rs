@@ -4,14 +4,14 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::load::Load;
-use crate::support::process::{Running, TEST_TIMEOUT, finish, replink};
+use crate::support::process::{Running, finish, replink};
 use crate::support::scrape::Samples;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
+use replink_tests::shard_threads::wait_until;
 use replink_transport::config::Config;
 use replink_transport::handshake::Authentication;
 
@@ -20,14 +20,6 @@ const BOTH: &str = "shared_secret_file = \"new.key\"\naccept_secret_files = [\"c
 const NEW: &str = "shared_secret_file = \"new.key\"";
 
 const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
-
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
 
 /// Returns how many of a replica's links use `key`, according to its metrics.
 fn key_links(metrics: SocketAddr, key: &str, offered: bool) -> Option<f64> {

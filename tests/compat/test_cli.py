@@ -10,7 +10,19 @@ from typing import Any
 import support
 from support import CURRENT, RELEASES, ROOT, fields, free_addresses, releases_with, request, run
 
-TEST_MODULES = {"tests", "documented", "manual_tests"}
+# The manual's lists of names: the page, the start of the table's header or heading, and the column.
+NAME_LISTS = [
+    ("reference.md", "| Event |", 0),
+    ("reference.md", "| `down` reason |", 0),
+    ("reference.md", "| `unreachable` reason |", 0),
+    ("reference.md", "| `warning` kind |", 0),
+    ("reference.md", "## Statuses", 1),
+    ("reference.md", "| Metric |", 0),
+    ("configuration.md", "## `[cluster]`", 0),
+    ("configuration.md", "## `[cluster.auth]`", 0),
+    ("configuration.md", "## `[cluster.link]`", 0),
+    ("configuration.md", "## `[[cluster.nodes]]`", 0),
+]
 
 
 def documented_options(program: Path, *command: str) -> Iterator[list[str]]:
@@ -31,16 +43,11 @@ def documented_options(program: Path, *command: str) -> Iterator[list[str]]:
             yield [*command, *flag, value]
 
 
-def string_literals(checkout: Path, *patterns: str) -> set[str]:
-    """Returns the string literals that consist of one lowercase word, outside unit tests."""
-    files = [
-        file
-        for pattern in patterns
-        for file in checkout.glob(pattern)
-        if not {file.stem, file.parent.name} & TEST_MODULES
-    ]
-    sources = (re.split(r"#\[cfg\(.*test.*\)\]\nmod \w+ \{", file.read_text())[0] for file in files)
-    return {word for source in sources for word in re.findall(r'"([a-z][a-z0-9_]+)"', source)}
+def listed_names(checkout: Path, page: str, start: str, column: int) -> set[str]:
+    """Returns the code spans in one column of the first table from the line that begins with `start`."""
+    rest = (checkout / "docs" / page).read_text().split(f"\n{start}", 1)[1]
+    rows = rest.split("\n|---", 1)[1].split("\n\n")[0].splitlines()[1:]
+    return {name for row in rows for name in re.findall(r"`(.+?)`", row.split("|")[column + 1])}
 
 
 class Builds(support.TestCase):
@@ -64,13 +71,15 @@ class Options(support.TestCase):
                 with self.subTest(program=program, line=line):
                     self.assertRegex(error, r"^error: (unexpected argument '--end-of-test'|a value is required)")
 
-    def test_every_documented_word_is_still_in_the_source(self) -> None:
-        """Covers the events, reasons, statuses and warning kinds that are too rare for the scenario below."""
-        for released in (release / "source" for release in releases_with("manual")):
-            manual = "".join(page.read_text() for page in (released / "docs").glob("*.md"))
-            words = string_literals(released, "crates/*/src/**/*.rs") & set(re.findall(r"`\"?(\w+)\"?`", manual))
-            self.assertGreater(len(words), 100)
-            self.assert_kept(words, string_literals(ROOT, "crates/*/src/**/*.rs"))
+    def test_every_released_name_is_still_in_its_list(self) -> None:
+        """Covers the names that are too rare for the scenario below.
+
+        crates/cli/src/manual_tests.rs checks that today's lists equal those of the code, such as `DownReason::NAMES`.
+        """
+        for release in releases_with("reference"):
+            for place in NAME_LISTS:
+                with self.subTest(release=release.name, place=place):
+                    self.assert_kept(listed_names(release / "source", *place), listed_names(ROOT, *place))
 
 
 class Scenario(support.TestCase):

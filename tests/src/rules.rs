@@ -1,12 +1,35 @@
-//! Finds citations of the rules in `docs/internals/protocol.md` in comments and documents.
+//! Finds the rules of `docs/internals/protocol.md`, and their citations in comments and documents.
 
-/// Returns the byte offset and the name of each rule that `text` cites.
-pub fn cited(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let words = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '-');
-    words.filter(|word| is_rule(word)).map(|word| (word.as_ptr().addr() - text.as_ptr().addr(), word))
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::LazyLock;
+
+use crate::packages::root;
+
+/// The text of the protocol.
+pub static PROTOCOL: LazyLock<String> =
+    LazyLock::new(|| fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap());
+
+static PREFIXES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| defined().filter_map(prefix).collect());
+
+/// Returns the name of each rule. A definition begins with an anchor and the name in bold.
+pub fn defined() -> impl Iterator<Item = &'static str> {
+    let names = PROTOCOL.split("</a>**").skip(1).filter_map(|rest| words(rest).next());
+    names.filter(|name| prefix(name).is_some())
 }
 
-fn is_rule(word: &str) -> bool {
-    let Some((kind, number)) = word.split_at_checked(2) else { return false };
-    ["C-", "D-", "F-", "H-", "K-", "M-", "S-"].contains(&kind) && number.parse::<u8>().is_ok()
+/// Returns the byte offset and the name of each rule that `text` cites, whether or not a rule has that number.
+pub fn cited(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let names = words(text).filter(|word| prefix(word).is_some_and(|prefix| PREFIXES.contains(prefix)));
+    names.map(|name| (name.as_ptr().addr() - text.as_ptr().addr(), name))
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|char: char| !char.is_ascii_alphanumeric() && char != '-')
+}
+
+/// Returns `H` for `H-7`, and `None` for a word of another form.
+fn prefix(word: &str) -> Option<&str> {
+    let (prefix, number) = word.split_once('-')?;
+    number.parse::<u32>().is_ok().then_some(prefix)
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command};
@@ -11,13 +11,14 @@ use replink_ops::Monitor;
 use replink_tests::packages::root;
 use replink_transport::config::{Config, SecretFileError, Sources, SystemSources};
 use replink_transport::exchange::UnreachableReason;
-use replink_transport::frame::{ReplicaId, Status};
+use replink_transport::frame::{self, Flags, ReplicaId, Status};
 use replink_transport::handshake::Secret;
-use replink_transport::mesh::DownReason;
-use replink_transport::node::{Node, NodeOptions};
+use replink_transport::mesh::{DownReason, LinkId, MeshWarning};
+use replink_transport::node::{Node, NodeOptions, Warning, check_own_address};
 use zeroize::Zeroizing;
 
 use crate::completions::shown;
+use crate::serve::event::{self, kinds};
 
 /// Long options that the manual mentions but that belong to other programs, or to every command.
 const FOREIGN_OPTIONS: [&str; 1] = ["help"];
@@ -248,15 +249,50 @@ fn the_configuration_examples_load() {
     }
 }
 
+/// Returns the kinds of one example of each warning.
+fn warning_kinds() -> Vec<&'static str> {
+    let peer = ReplicaId(0);
+    let address = SocketAddr::from(([127, 0, 0, 1], 1));
+    let config = Config::builder("orders").node(peer, address);
+    let mut config = config.shared_secret(Secret::new(vec![7; 32]).unwrap()).build().unwrap();
+    config.listen = Some("[::1]:1".parse().unwrap());
+    let of_node = [
+        Warning::Mesh(MeshWarning::Duplicate { peer, kept: address, refused: address }),
+        Warning::Mesh(MeshWarning::Cloned { peer, addresses: [address; 2] }),
+        Warning::Mesh(MeshWarning::Absent { peer }),
+        Warning::Mesh(MeshWarning::LanesMissing { peer, up: 1, lanes: 2 }),
+        Warning::Mesh(MeshWarning::Weaker { peer, address, missing: Flags::SEALED }),
+        Warning::Mesh(MeshWarning::Denied { peer, address, command: frame::Command::PREPARE }),
+        Warning::Unauthenticated { peer, address },
+        Warning::Migrating { unauthenticated: 1 },
+        Warning::Declined { peer, address, flags: Flags::SEALED },
+        Warning::Accept { error: String::new() },
+        Warning::Undelivered { peer, lane: 0, link: LinkId(1), frames: 1 },
+        Warning::RefusalsUntold { count: 1 },
+        Warning::OwnAddress(check_own_address(&config, peer, &|_| None).unwrap()),
+        Warning::DescriptorLimit { needed: 2, limit: 1 },
+        Warning::ThreadLimit { needed: 2, limit: 1 },
+        Warning::VotersRemoved { removed: vec![peer], before: 1 },
+        Warning::NoPairSecret { peer },
+    ];
+    let of_serve = [
+        kinds::ACKNOWLEDGEMENTS,
+        kinds::CONFIGURATION,
+        kinds::EVENTS_DROPPED,
+        kinds::METRICS_ADDRESS,
+        kinds::NOT_RELOADED,
+    ];
+    of_node.iter().map(Warning::kind).chain(of_serve).collect()
+}
+
+/// `tests/compat/test_cli.py` relies on this test when it compares these tables with the released ones.
 #[test]
 fn every_event_reason_and_status_is_documented() {
     let reference = document("docs/reference.md");
     let listed = |header, index| column(&table(&reference, header), index);
 
-    // The event names are the string literals in `name`.
-    let source = include_str!("serve/event.rs");
-    let name_function = source.split("fn name(").nth(1).unwrap().split("fn ").next().unwrap();
-    assert_same("events", listed("| Event |", 0), name_function.split('"').skip(1).step_by(2));
+    assert_same("events", listed("| Event |", 0), event::NAMES);
+    assert_same("warning kinds", listed("| `warning` kind |", 0), warning_kinds());
     assert_same("down reasons", listed("| `down` reason |", 0), DownReason::NAMES);
     let unreachable = UnreachableReason::ALL.map(UnreachableReason::name);
     assert_same("unreachable reasons", listed("| `unreachable` reason |", 0), unreachable);

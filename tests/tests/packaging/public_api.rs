@@ -73,7 +73,7 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
 
 /// Checks that every protocol rule cited in public documentation is a link to the rule.
 fn check_rules(package: &str, documentation: &Value) {
-    let protocol = fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap();
+    let protocol = &*rules::PROTOCOL;
     for item in documentation["index"].as_object().unwrap().values().filter(|item| item["crate_id"] == 0) {
         let text = item["docs"].as_str().unwrap_or_default();
         if text == protocol.trim_end() {

@@ -46,11 +46,20 @@ fn unsafe_code_is_confined_to_sys_and_the_c_api() {
     }
 }
 
+#[test]
+fn a_citation_has_a_prefix_of_the_protocol_and_any_number() {
+    let found: Vec<_> = rules::cited("H-7, I-99 (M-300), but not UTF-8 or I-frame").collect();
+    assert_eq!(found, [(0, "H-7"), (5, "I-99"), (11, "M-300")]);
+}
+
 /// Every rule that the code cites must exist in the protocol, and every rule in the protocol must be cited.
 #[test]
 fn code_and_protocol_cite_the_same_rules() {
     let rules_in = |text: &str| rules::cited(text).map(|(_, rule)| rule.to_owned()).collect::<Vec<_>>();
-    let protocol = rules_in(&fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap());
+    let protocol: Vec<String> = rules::defined().map(str::to_owned).collect();
+    for rule in rules_in(&rules::PROTOCOL) {
+        assert!(protocol.contains(&rule), "the protocol cites {rule}, but does not define it");
+    }
     let mut cited = Vec::new();
     for (path, text) in sources() {
         for rule in rules_in(&text) {

@@ -11,6 +11,19 @@ use serde_json::{Value, json};
 use crate::labels::{incarnation_text, status_name};
 use crate::output::in_one_line;
 
+/// The name of each variant of [`Line`].
+pub(crate) const NAMES: [&str; 8] =
+    ["listening", "up", "down", "unreachable", "rejected", "frame", "warning", "reloaded"];
+
+/// The kinds of warning that `serve` adds to those of the node.
+pub(crate) mod kinds {
+    pub(crate) const ACKNOWLEDGEMENTS: &str = "acknowledgements";
+    pub(crate) const CONFIGURATION: &str = "configuration";
+    pub(crate) const EVENTS_DROPPED: &str = "events_dropped";
+    pub(crate) const METRICS_ADDRESS: &str = "metrics_address";
+    pub(crate) const NOT_RELOADED: &str = "not_reloaded";
+}
+
 /// One event, printed as one line.
 pub(super) enum Line<'a> {
     /// The node accepts connections.
@@ -55,15 +68,16 @@ impl Line<'_> {
     }
 
     fn name(&self) -> &'static str {
+        let [listening, up, down, unreachable, rejected, frame, warning, reloaded] = NAMES;
         match self {
-            Self::Listening { .. } => "listening",
-            Self::Up { .. } => "up",
-            Self::Down(_) => "down",
-            Self::Unreachable(_) => "unreachable",
-            Self::Rejected(_) => "rejected",
-            Self::Frame { .. } => "frame",
-            Self::Warning { .. } => "warning",
-            Self::Reloaded(_) => "reloaded",
+            Self::Listening { .. } => listening,
+            Self::Up { .. } => up,
+            Self::Down(_) => down,
+            Self::Unreachable(_) => unreachable,
+            Self::Rejected(_) => rejected,
+            Self::Frame { .. } => frame,
+            Self::Warning { .. } => warning,
+            Self::Reloaded(_) => reloaded,
         }
     }
 

@@ -4,7 +4,7 @@ use replink_ops::Monitor;
 use replink_transport::frame::Command;
 use replink_transport::node::{Event, Handle, Shard};
 
-use super::event::Line;
+use super::event::{Line, kinds};
 use super::printer::Printer;
 use crate::acknowledgements::Acknowledgements;
 use crate::shard_threads::Handler;
@@ -43,20 +43,20 @@ impl Handler for ShardHandler {
                     let body = frame.body();
                     let problem = self.acknowledgements.acknowledge(link, (peer, lane), header, body);
                     if let Some(problem) = problem {
-                        printer.warn("acknowledgements", &problem);
+                        printer.warn(kinds::ACKNOWLEDGEMENTS, &problem);
                     }
                 }
             }
             Event::Drained { link, peer, lane } => {
                 let problem = self.acknowledgements.drained(link, (peer, lane));
                 if let Some(problem) = problem {
-                    printer.warn("acknowledgements", &problem);
+                    printer.warn(kinds::ACKNOWLEDGEMENTS, &problem);
                 }
             }
             Event::Renewed { link, peer, lane, by } => {
                 let problem = self.acknowledgements.renewed(link, by, (peer, lane));
                 if let Some(problem) = problem {
-                    printer.warn("acknowledgements", &problem);
+                    printer.warn(kinds::ACKNOWLEDGEMENTS, &problem);
                 }
             }
             Event::Down(down) => {

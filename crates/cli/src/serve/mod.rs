@@ -3,7 +3,7 @@
 //! The main thread starts the node and then waits for signals. Each shard runs a `ShardHandler` on its own
 //! thread. `replink_ops` provides reloads, metrics and the systemd watchdog, on one thread each.
 
-mod event;
+pub(crate) mod event;
 mod handler;
 mod printer;
 mod reload;
@@ -23,7 +23,7 @@ use crate::output::{FLUSH_MAX, Output};
 use crate::shard_threads::ShardThreads;
 use crate::signals::Signals;
 use crate::{configuration, dns, log, process_memory};
-use event::Line;
+use event::{Line, kinds};
 use handler::ShardHandler;
 use printer::Printer;
 use reload::ConfigurationFile;
@@ -132,10 +132,10 @@ fn start_operations(
     let reloader = if options.watch { reloader.on_file_change() } else { reloader };
     let reloader = reloader
         .with_systemd(systemd)
-        .with_failure_handler(move |problem| reload_printer.warn("not_reloaded", problem))
+        .with_failure_handler(move |problem| reload_printer.warn(kinds::NOT_RELOADED, problem))
         .start(monitor, move |handle| file.reload(handle))?;
     if let Some(message) = &metrics.as_ref().and_then(MetricsServer::warning) {
-        printer.print(&Line::Warning { kind: "metrics_address", message });
+        printer.print(&Line::Warning { kind: kinds::METRICS_ADDRESS, message });
     }
     let metrics = metrics.map(|metrics| metrics.start(monitor)).transpose()?;
     systemd.start(monitor.handle())?;

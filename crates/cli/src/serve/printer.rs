@@ -7,7 +7,7 @@ use replink_transport::frame::ReplicaId;
 use replink_transport::node::Handle;
 use replink_transport::security::SecurityWarning;
 
-use super::event::Line;
+use super::event::{Line, kinds};
 use crate::arguments::EventFormat;
 use crate::output::{Output, Text};
 
@@ -26,7 +26,7 @@ impl Printer {
                 "{count} events were dropped because stdout was not read in time or could not be written; the \
                  metrics still count them"
             );
-            let warning = Line::Warning { kind: "events_dropped", message: &message };
+            let warning = Line::Warning { kind: kinds::EVENTS_DROPPED, message: &message };
             format_line(&warning, format, replica)
         })?;
         Ok(Self { output, format, replica })
@@ -49,7 +49,7 @@ impl Printer {
             if matches!(warning, SecurityWarning::RetiredKeyInUse { .. }) {
                 tracing::warn!("{warning}");
             }
-            self.print(&Line::Warning { kind: "configuration", message: &warning.to_string() });
+            self.print(&Line::Warning { kind: kinds::CONFIGURATION, message: &warning.to_string() });
         }
     }
 

@@ -69,16 +69,20 @@ jobs:
       - run: .ci/published | RUSTDOCFLAGS="--cfg docsrs -D warnings" xargs cargo +nightly doc --locked --no-deps --all-features
 
   # Runs weekly and on request.
-  aarch64:
+  slow:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        step: [aarch64, benchmark_features, container, verifpal_models]
     steps:
       - uses: actions/checkout@v4.2.2
         with:
           persist-credentials: false
       - run: rustup toolchain install
-      - run: .ci/run aarch64
+      - run: .ci/run ${{ matrix.step }}
 
   # Runs weekly and on request. The job `gate` builds only the oldest and the newest release.
   releases:

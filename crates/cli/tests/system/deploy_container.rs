@@ -1,5 +1,5 @@
 //! Tests `deploy/container` without building an image: the build context is complete, and the binary runs in
-//! a minimal read-only root, as an unnamed user, without `io_uring`.
+//! a minimal read-only root, as an unnamed user, without `io_uring`. `.ci/run container` builds and runs the real image.
 
 use std::fmt::Write;
 use std::fs;
@@ -65,12 +65,12 @@ fn containerfile_copies_a_complete_workspace_and_uses_the_pinned_toolchain() {
     let pinned =
         toolchain.lines().find_map(|line| line.strip_prefix("channel = ")).unwrap().trim_matches('"');
     assert!(
-        text.contains(&format!("rust:{pinned}-alpine"))
+        text.contains(&format!("rust:{pinned}-bookworm"))
             && text.contains(&format!("RUSTUP_TOOLCHAIN={pinned}\n"))
     );
 }
 
-/// Copies the binary into `image`, with its shared libraries. The real image has a static binary instead.
+/// Copies the binary into `image`, with its shared libraries. The real image gets them from its base.
 fn fill(image: &Path) {
     let copy = |from: &Path, to: &str| {
         let to = image.join(to.trim_start_matches('/'));

@@ -2,7 +2,6 @@
 //! not to, and weakened variants in which an attack must be found.
 
 use std::fs;
-use std::io::{Write, stderr};
 use std::path::Path;
 use std::process::Command;
 
@@ -148,13 +147,9 @@ const PAIR_SECRETS: &[Case] = &[
 ];
 
 #[test]
+#[ignore = "needs Verifpal: `.ci/run verifpal_models` runs it"]
 #[allow(clippy::print_stdout, reason = "the queries and verdicts are the test's output")]
 fn every_query_has_the_expected_answer() {
-    if Command::new("verifpal").arg("--version").output().is_err() {
-        // Write to stderr directly, because the test harness hides the output of passing tests.
-        let _ = writeln!(stderr(), "skipped: verifpal is not installed (cargo install verifpal --locked)");
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     for case in VERSION_2.iter().chain(VERSION_1).chain(PAIR_SECRETS) {
         let mut text = fs::read_to_string(format!("{MODELS}/{}.vp", case.model)).unwrap();
@@ -196,7 +191,7 @@ fn broken<'a>(file: &Path, sessions: u8, queries: &[&'a str]) -> Vec<&'a str> {
         "--sessions",
         &sessions.to_string(),
     ]);
-    let output = verifpal.arg(file).output().unwrap();
+    let output = verifpal.arg(file).output().expect("verifpal is on PATH");
     let [code, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
     assert!(output.status.success(), "{error}");
     // The result code has a letter and a digit per query; 1 means an attack.

@@ -1,9 +1,5 @@
 //! The replicated log in a turmoil simulation. `--nocapture` shows the time that each seed takes.
-#![allow(clippy::print_stdout, clippy::unwrap_used, unreachable_pub, reason = "this is a test")]
-
-#[allow(dead_code, reason = "the simulation replaces `main`")]
-#[path = "../src/main.rs"]
-mod replica;
+#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "this is a test")]
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -60,7 +56,7 @@ async fn host(id: u8, seed: u64, trace: Trace) -> turmoil::Result {
         let printed = Printed { time: turmoil::elapsed(), replica: id, line };
         trace.borrow_mut().push(printed);
     };
-    replica::run(cluster, incoming, input, print).await
+    replicated_log::run(cluster, incoming, input, print).await
 }
 
 /// Runs the scenario until the leader stops, and returns what the replicas have printed.

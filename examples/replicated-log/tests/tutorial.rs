@@ -10,7 +10,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_replicated-log");
 #[test]
 fn the_tutorial_matches_its_sources() {
     // The tutorial omits the module comments and the lint attributes.
-    let sources = [include_str!("../src/main.rs"), include_str!("seeded.rs")];
+    let sources = [include_str!("../src/lib.rs"), include_str!("../src/main.rs"), include_str!("seeded.rs")];
     let sources = sources.map(|source| source.split_once("\n\n").unwrap().1);
     assert_eq!(blocks("rust").join("\n"), sources.join("\n"));
 }

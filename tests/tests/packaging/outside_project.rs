@@ -116,7 +116,7 @@ fn fetch_repository(outside: &Path, git: &str) {
 /// Writes the tutorial's project, with replink from `source` and with `more` at the end of its manifest.
 fn write_project(outside: &Path, name: &str, source: &str, more: &str) -> PathBuf {
     let project = outside.join(name);
-    for file in ["src/main.rs", "tests/seeded.rs"] {
+    for file in ["src/lib.rs", "src/main.rs", "tests/seeded.rs"] {
         fs::create_dir_all(project.join(file).parent().unwrap()).unwrap();
         fs::copy(root().join("examples/replicated-log").join(file), project.join(file)).unwrap();
     }
@@ -125,7 +125,9 @@ fn write_project(outside: &Path, name: &str, source: &str, more: &str) -> PathBu
     let dependencies: String =
         blocks("toml").into_iter().filter(|block| block.contains(PATH_SOURCE)).collect();
     let dependencies = dependencies.replace(PATH_SOURCE, source);
-    let manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n{dependencies}{more}");
+    let manifest = format!(
+        "[package]\nname = \"{name}\"\nedition = \"2024\"\n[lib]\nname = \"replicated_log\"\n{dependencies}{more}"
+    );
     fs::write(project.join("Cargo.toml"), manifest).unwrap();
     project
 }

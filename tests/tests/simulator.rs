@@ -1,5 +1,4 @@
-//! Tests of the public API of `replink-sim`. They are here because that crate is optimized, and compiling the node
-//! into its own tests would take a minute.
+//! Tests of the public API of `replink-sim`.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;

@@ -288,7 +288,9 @@ fn late_shard_loses_only_its_own_links() {
         let (given, kept): (Vec<&LinkDown>, Vec<&LinkDown>) =
             old.downs().partition(|down| down.reason == DownReason::HandedOver);
         assert_eq!((given.len(), given[0].peer.replica), (1, ReplicaId(2)), "{given:?}");
-        assert_eq!((kept[0].reason, kept[0].undelivered), (DownReason::Lost(Loss::Unserved), 1), "{kept:?}");
+        assert_eq!(kept[0].reason, DownReason::Lost(Loss::Unserved), "{kept:?}");
+        // The count includes any ping that became due behind the large frame.
+        assert!(kept[0].undelivered >= 1, "{kept:?}");
     });
 }
 

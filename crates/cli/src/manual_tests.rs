@@ -23,6 +23,9 @@ use crate::serve::event::{self, kinds};
 /// Long options that the manual mentions but that belong to other programs, or to every command.
 const FOREIGN_OPTIONS: [&str; 1] = ["help"];
 
+/// Options of the example store that the manual mentions without their command.
+const STORE_OPTIONS: [&str; 3] = ["advertise", "from", "join"];
+
 fn document(name: &str) -> String {
     fs::read_to_string(root().join(name)).unwrap()
 }
@@ -123,7 +126,7 @@ fn the_manual_names_no_unknown_command_or_option() {
             let context = format!("{}: {code}", path.display());
             if let Some(option) = long_option(code.split(' ').next().unwrap()) {
                 let exists = cli.get_subcommands().any(|command| has_option(command, option));
-                assert!(exists, "no command has --{option} in {context}");
+                assert!(exists || STORE_OPTIONS.contains(&option), "no command has --{option} in {context}");
             }
             for words in invocations(&code, &cli) {
                 let name = words[0];
@@ -209,7 +212,8 @@ fn every_configuration_key_is_documented() {
     for (path, text) in manual() {
         for code in text.lines().flat_map(code_spans).filter(|code| code.starts_with("cluster.")) {
             let key = code.split([' ', '[', '=']).next().unwrap();
-            assert!(valid_names.contains(key), "{}: unknown key {code}", path.display());
+            let is_method_call = key.contains('(');
+            assert!(is_method_call || valid_names.contains(key), "{}: unknown key {code}", path.display());
         }
     }
 }

@@ -13,12 +13,15 @@ use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, expect_no_link_timeout, heartbeats, poll_until,
     poll_while, prepare, replaced,
 };
-use replink_tests::timeouts::{Rounds, timed_out, with_growing_times};
+use replink_tests::timeouts::{Rounds, racing, timed_out, with_growing_times};
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::config::Address;
-use replink_transport::mesh::{DownReason, MeshWarning};
+use replink_transport::mesh::{DownReason, LEAVE_MAX, MeshWarning};
 use replink_transport::node::{Node, NodeOptions, Placement, ReloadError, Warning};
+
+/// For a replica that is polled so rarely that a handshake could exceed the default timeout.
+const SLOW_HANDSHAKES: &str = "handshake_timeout = \"1h\"";
 
 const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
                     accept_secrets = [\"a secret for tests, 32 bytes or more\"]";
@@ -122,8 +125,10 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
         for view in 0..LARGE {
             replicas[0].handle().send(ReplicaId(1), &prepare(view, body.len()), body.clone()).unwrap();
         }
+        // A link that is not renewed in time is closed.
+        let renewal_deadline = Instant::now() + leave_max.max(LEAVE_MAX);
         for replica in &replicas {
-            replica.handle().reload(fixture.config(NEW, &link)).unwrap();
+            replica.handle().reload(fixture.config(&format!("{NEW}\n{SLOW_HANDSHAKES}"), &link)).unwrap();
         }
         // The kernel decides how much each poll reads, and gives slow readers small windows. So bound this
         // phase by time.
@@ -146,7 +151,9 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
                 expect_no_timeout(&replicas);
                 // Once the new link is up, these frames use it, and are delivered after everything on the old
                 // link.
-                replicas[0].handle().send(ReplicaId(1), &prepare(sent, 0), Bytes::new()).unwrap();
+                racing(renewal_deadline, "the renewal", || {
+                    replicas[0].handle().send(ReplicaId(1), &prepare(sent, 0), Bytes::new()).unwrap();
+                });
                 sent += 1;
             }
         }
@@ -186,7 +193,10 @@ fn successive_renewals_are_reported_in_order() {
         let both = format!("{LAST}\naccept_secrets = [\"the new secret, which is long enough\"]");
         for (reloads, auth, ups) in [(2, NEW, 4), (3, &both, 4), (4, LAST, 6)] {
             for replica in &replicas {
-                replica.handle().reload(fixture.config(auth, &link)).unwrap();
+                replica
+                    .handle()
+                    .reload(fixture.config(&format!("{auth}\n{SLOW_HANDSHAKES}"), &link))
+                    .unwrap();
             }
             let done = |one: &Replica| {
                 one.count(|seen| matches!(seen, Seen::Reloaded)) == reloads && one.ups().count() == ups

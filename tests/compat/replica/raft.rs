@@ -14,7 +14,6 @@
 )]
 
 mod script;
-#[path = "../../../examples/raft-log/src/storage.rs"]
 mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 
-use crate::GatherWrite;
+use crate::codec::{GatherWrite, Inbound, Outbound};
+use crate::memory::SLICES_MAX;
 #[cfg(any(feature = "node", feature = "blocking"))]
 use crate::{SocketOptions, connecting};
 
@@ -256,6 +257,47 @@ pub(crate) const SEND_NONBLOCKING: libc::c_int = NO_SIGNAL | libc::MSG_DONTWAIT;
 impl GatherWrite for Link {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.send_gathered(slices)
+    }
+}
+
+// These two methods are here so that `codec` knows no socket.
+impl Inbound {
+    /// Reads once from `link` into the codec, retrying after a signal. Returns the number of bytes read. Zero
+    /// means end of stream.
+    ///
+    /// # Errors
+    ///
+    /// See [`Link::receive`].
+    #[deprecated(note = "use `Link::receive` with `Inbound::room` and `Inbound::received`")]
+    pub fn read_from(&mut self, link: &Link) -> io::Result<usize> {
+        loop {
+            match link.receive(self.room()) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result.inspect(|&len| self.received(len)),
+            }
+        }
+    }
+}
+
+impl Outbound {
+    /// Writes once to `link`, retrying after a signal. Returns the number of bytes written.
+    ///
+    /// # Errors
+    ///
+    /// Returns the socket's error.
+    #[deprecated(note = "use `GatherWrite::write_gathered` with `Outbound::slices` and `Outbound::advance`")]
+    pub fn write_to(&mut self, link: &Link) -> io::Result<usize> {
+        loop {
+            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+            let count = self.slices(&mut slices);
+            if count == 0 {
+                return Ok(0);
+            }
+            match link.write_gathered(&slices[..count]) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result.inspect(|&len| self.advance(len)),
+            }
+        }
     }
 }
 

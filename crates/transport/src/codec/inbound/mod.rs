@@ -635,23 +635,6 @@ impl Inbound {
         in_body + in_ahead
     }
 
-    /// Reads once from `link` into the codec, retrying after a signal. Returns the number of bytes read. Zero
-    /// means end of stream.
-    ///
-    /// # Errors
-    ///
-    /// See [`Link::receive`](crate::Link::receive).
-    #[cfg(feature = "sockets")]
-    #[deprecated(note = "use `Link::receive` with `Inbound::room` and `Inbound::received`")]
-    pub fn read_from(&mut self, link: &crate::Link) -> std::io::Result<usize> {
-        loop {
-            match link.receive(self.room()) {
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                result => return result.inspect(|&len| self.received(len)),
-            }
-        }
-    }
-
     /// Returns whether [`Inbound::next`] has a frame to return.
     ///
     /// # Errors

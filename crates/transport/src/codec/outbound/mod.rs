@@ -393,27 +393,6 @@ impl Outbound {
         self.count_written(completed);
     }
 
-    /// Writes once to `link`, retrying after a signal. Returns the number of bytes written.
-    ///
-    /// # Errors
-    ///
-    /// Returns the socket's error.
-    #[cfg(feature = "sockets")]
-    #[deprecated(note = "use `GatherWrite::write_gathered` with `Outbound::slices` and `Outbound::advance`")]
-    pub fn write_to(&mut self, link: &crate::Link) -> io::Result<usize> {
-        loop {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let count = self.slices(&mut slices);
-            if count == 0 {
-                return Ok(0);
-            }
-            match link.write_gathered(&slices[..count]) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result.inspect(|&len| self.advance(len)),
-            }
-        }
-    }
-
     /// Accounts for `len` written frame bytes, and returns the number of frames that this completes.
     fn count_written(&mut self, len: usize) -> usize {
         self.written += len as u64;

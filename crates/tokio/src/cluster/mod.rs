@@ -87,7 +87,9 @@ const HAND_OFF_FLUSH_MAX: Duration = Duration::from_secs(2);
 /// lost, usually because the link has failed, both ends get [`Received::PeerDown`]. A key rotation loses nothing.
 /// Nothing is queued for a peer that is down: resend what it lacks after [`Received::PeerUp`].
 ///
-/// Every queue is bounded, and each peer has its own. Every future is cancel-safe.
+/// Every queue is bounded, and each peer has its own. The futures are cancel-safe, with three exceptions: a dropped
+/// [`Responder::reply`] fails the request, a dropped [`pause`](Self::pause) leaves the cluster paused, and a dropped
+/// `hand_over` continues.
 ///
 /// # Order
 ///

@@ -68,7 +68,7 @@ fn joiner_is_ready_only_as_a_voter() {
     enable_metrics(&cluster, 1);
     // Without its proxy, the leader cannot reach it.
     cluster.launch_joining(1, 0);
-    wait_until_not_ready(&cluster, 1, "not a voter");
+    wait_until_not_ready(&cluster, 1, "catching up");
     cluster.start_proxy(1);
     wait_until_ready(&cluster, 1);
     assert_ne!(cluster.status(1).unwrap()["replicas"][1]["state"], "learner");

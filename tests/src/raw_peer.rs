@@ -247,8 +247,9 @@ impl RawLink {
 
     /// Waits for one byte. Returns true if the peer closes or resets the connection instead.
     pub fn is_over(&mut self) -> bool {
-        match self.0.read(&mut [0]) {
-            Ok(len) => len == 0,
+        // Unlike `read`, this continues after an interruption, such as a pause of the process.
+        match self.0.read_exact(&mut [0]) {
+            Ok(()) => false,
             Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
         }
     }
@@ -269,6 +270,7 @@ impl RawLink {
                 Ok(_) => {}
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
                 }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => return sent + 1,
             }
         }

@@ -25,6 +25,8 @@ mod readiness;
 mod recovery;
 mod store;
 mod upgrade;
+#[cfg(target_os = "linux")]
+mod upgrade_under_load;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;

@@ -4,12 +4,12 @@
 //! is held rather than dropped, as with TCP retransmission: it arrives after the partition heals if the
 //! connection is still open.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often the proxy's threads check whether the test has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,6 +22,8 @@ pub(crate) struct Partitions(Arc<(Mutex<State>, Condvar)>);
 struct State {
     held: HashSet<(u8, u8)>,
     latency: Duration,
+    /// For each direction, when data last passed, and the longest time without any.
+    silences: HashMap<(u8, u8), (Instant, Duration)>,
     stop: bool,
 }
 
@@ -42,6 +44,13 @@ impl Partitions {
         self.state().latency = latency;
     }
 
+    /// Returns the longest time for which replica `from` has sent nothing to replica `to`, and starts to measure anew.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn take_longest_silence(&self, from: u8, to: u8) -> Duration {
+        let silence = self.state().silences.insert((from, to), (Instant::now(), Duration::ZERO));
+        silence.map_or(Duration::ZERO, |(last, longest)| longest.max(last.elapsed()))
+    }
+
     /// Stops the proxies.
     pub(crate) fn end(&self) {
         self.state().stop = true;
@@ -55,6 +64,10 @@ impl Partitions {
         let mut state = self.state();
         while !state.stop && state.held.contains(&(from, to)) {
             state = self.0.1.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
+        if let Some((last, longest)) = state.silences.get_mut(&(from, to)) {
+            *longest = last.elapsed().max(*longest);
+            *last = Instant::now();
         }
         !state.stop
     }

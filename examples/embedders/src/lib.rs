@@ -6,6 +6,7 @@
 
 pub mod compio_handshakes;
 pub mod compio_link;
+pub mod monoio_shard;
 pub mod protocol;
 
 use std::collections::BTreeMap;

@@ -329,6 +329,8 @@ fn every_metric_is_documented_and_no_other_is_named() {
         "replink_requests",
         "replink_c",
         "replink_ops",
+        "replink_openraft",
+        "replink_openraft_09",
     ];
     let rules = ["alerts.yml", "alerts_test.yml"].map(|name| root().join("deploy/observability").join(name));
     let rules = rules.map(|path| (path.clone(), fs::read_to_string(path).unwrap()));

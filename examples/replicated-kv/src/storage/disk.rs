@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 
 use super::database_file::{Cause, DatabaseFile};
 use super::pending_io::PendingIo;
-use super::{decoded, encoded};
+use super::{LOST_DATA_REMEDY, decoded, encoded};
 
 /// A table of named single values, such as the vote. Both databases have one.
 pub(super) const METADATA: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
@@ -62,7 +62,15 @@ impl Database {
         match opened {
             Ok(redb) => Ok(Self { redb, cause, pending }),
             Err(error) => {
-                Err(io::Error::other(format!("{}: {}", path.display(), cause.explain(db_error(error)))))
+                let is_corrupt = matches!(error, DatabaseError::Storage(redb::StorageError::Corrupted(_)));
+                let error = cause.explain(db_error(error));
+                let problem = format!("{}: {error}", path.display());
+                if is_corrupt
+                    || matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+                {
+                    return Err(io::Error::other(format!("{problem}; {LOST_DATA_REMEDY}")));
+                }
+                Err(io::Error::other(problem))
             }
         }
     }

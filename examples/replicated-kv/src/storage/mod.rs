@@ -55,6 +55,10 @@ const LOG: &str = "log.redb";
 /// The database that holds the state machine.
 const STATE: &str = "state.redb";
 
+/// What to do about a database that is missing or damaged.
+const LOST_DATA_REMEDY: &str =
+    "if the other replicas have the data, start this one with an empty directory; otherwise restore a backup";
+
 /// Opens the log and the state machine in `directory`, creating whatever is missing.
 ///
 /// # Errors
@@ -71,10 +75,7 @@ pub fn open(directory: &Path, medium: Medium) -> io::Result<(LogStore, StateMach
 /// Runs `open` and turns a panic into an error that names the file. redb panics on some damaged pages.
 fn catch_corruption<T>(path: &Path, open: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| {
-        let problem = format!(
-            "{} is corrupt; remove this replica from the cluster and add a replica with a new id",
-            path.display()
-        );
+        let problem = format!("{} is corrupt; {LOST_DATA_REMEDY}", path.display());
         Err(io::Error::new(io::ErrorKind::InvalidData, problem))
     })
 }
@@ -111,8 +112,7 @@ pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Re
             for file in [LOG, STATE].map(|name| directory.join(name)) {
                 if !file.try_exists()? {
                     return Err(io::Error::other(format!(
-                        "{} is missing, so this replica has lost its Raft state; remove it from the cluster \
-                         and add a replica with a new id",
+                        "{} is missing, so this replica has lost its Raft state; {LOST_DATA_REMEDY}",
                         file.display()
                     )));
                 }

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::snapshot::SnapshotReader;
-use super::{LOG, LogStore, Medium, STATE, StateMachine, claim, is_claimed, open};
+use super::{LOG, LOST_DATA_REMEDY, LogStore, Medium, STATE, StateMachine, claim, is_claimed, open};
 use crate::types::{Entry, LogId, Snapshot, StorageError, TypeConfig, Vote, Write};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -117,7 +117,10 @@ fn empty_database_file_is_refused() {
         drop(open(directory.path(), Medium::Disk).unwrap());
         fs::write(directory.path().join(name), "").unwrap();
         let error = open(directory.path(), Medium::Disk).unwrap_err().to_string();
-        assert!(error.contains(name) && error.contains("empty"), "{error}");
+        assert!(
+            error.contains(name) && error.contains("is empty") && error.contains(LOST_DATA_REMEDY),
+            "{error}"
+        );
     }
 }
 
@@ -126,7 +129,7 @@ fn open_databases_are_locked() {
     let directory = TempDir::new().unwrap();
     let _first = open(directory.path(), Medium::Disk).unwrap();
     let error = open(directory.path(), Medium::Disk).unwrap_err().to_string();
-    assert!(error.contains("already open"), "{error}");
+    assert!(error.contains("already open") && !error.contains(LOST_DATA_REMEDY), "{error}");
 }
 
 /// Moves the database `name` into a memory file, and returns a function that makes every later write fail.
@@ -448,7 +451,7 @@ fn missing_log_or_state_is_an_error() {
         assert!(is_claimed(directory.path(), "orders", ReplicaId(3)).unwrap());
         fs::remove_file(directory.path().join(lost)).unwrap();
         let refused = is_claimed(directory.path(), "orders", ReplicaId(3)).unwrap_err().to_string();
-        assert!(refused.contains("add a replica with a new id"), "{refused}");
+        assert!(refused.contains(LOST_DATA_REMEDY), "{refused}");
     }
 }
 
@@ -472,6 +475,6 @@ fn database_with_damaged_pages_gets_an_error_that_names_it() {
         bytes[4096..].fill(0xa5);
         fs::write(&path, bytes).unwrap();
         let error = open(directory.path(), Medium::Disk).unwrap_err().to_string();
-        assert!(error.contains(name), "{error}");
+        assert!(error.contains(name) && error.contains(LOST_DATA_REMEDY), "{error}");
     }
 }

@@ -1,6 +1,6 @@
 //! Collects the status of all replicas for `GET /cluster` and the status page.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -61,8 +61,9 @@ impl StatusObserver {
     pub(crate) fn own(&self) -> ReplicaStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
+        let voter_sets = metrics.membership_config.membership().get_joint_config();
         ReplicaStatus {
-            state: state_name(metrics.state).to_owned(),
+            state: state_name(shown_state(metrics.state, metrics.id, voter_sets)).to_owned(),
             term: metrics.current_term,
             leader: live_leader(&metrics),
             last_log: metrics.last_log_index,
@@ -137,6 +138,13 @@ fn view(id: u64, address: String, reported: Option<ReplicaStatus>) -> ReplicaVie
     }
 }
 
+/// Shows a follower as a learner until its promotion is complete. While the membership is joint, the cluster still needs a
+/// majority of the old voters, so an operator must not count on the new one.
+fn shown_state(state: ServerState, id: u64, voter_sets: &[BTreeSet<u64>]) -> ServerState {
+    let is_new = voter_sets.first().is_some_and(|old| !old.contains(&id));
+    if state == ServerState::Follower && is_new { ServerState::Learner } else { state }
+}
+
 fn state_name(state: ServerState) -> &'static str {
     match state {
         ServerState::Leader => "leader",
@@ -163,5 +171,19 @@ fn link_status(link: &LinkStats) -> LinkStatus {
         round_trip_us: link
             .round_trip
             .map(|round_trip| u64::try_from(round_trip.smoothed.as_micros()).unwrap_or(u64::MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_voter_is_a_learner_while_the_membership_is_joint() {
+        let joint = [BTreeSet::from([0, 1]), BTreeSet::from([0, 1, 2])];
+        assert_eq!(shown_state(ServerState::Follower, 2, &joint), ServerState::Learner);
+        assert_eq!(shown_state(ServerState::Follower, 1, &joint), ServerState::Follower);
+        assert_eq!(shown_state(ServerState::Leader, 2, &joint), ServerState::Leader);
+        assert_eq!(shown_state(ServerState::Follower, 2, &joint[1..]), ServerState::Follower);
     }
 }

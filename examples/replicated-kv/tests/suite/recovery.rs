@@ -157,10 +157,6 @@ fn wiped_founder_replays_its_time_as_the_only_voter() {
         join(&mut cluster, *members.last().unwrap());
         cluster.wait_until_healthy(members);
     }
-    // A joint membership still needs the founder. Repeating the addition returns once that has ended.
-    let replica = serde_json::json!({ "id": 2, "address": cluster.address(2).to_string() }).to_string();
-    let add = || cluster.send(0, "POST", "/cluster/replicas", replica.as_bytes());
-    wait_for("the promotion", TIMEOUT, || (add().status == 204).then_some(()));
     cluster.wipe(0);
     put(&cluster, 1, "second");
     cluster.launch_with(0, &["--replica-id", "0", "--no-founding"]);

@@ -8,6 +8,7 @@ mod common;
 mod only_09 {
     mod calls;
     mod mixed;
+    mod moving;
     mod restored_leader;
     mod slow;
 }

@@ -29,7 +29,7 @@ impl<D, S> Group<D, S> {
     where
         S: SnapshotBytes<C::SnapshotData>,
     {
-        let service = RaftService::new(raft.clone(), Arc::clone(&self.snapshots));
+        let service = RaftService::new(raft.clone(), self.router.clone(), Arc::clone(&self.snapshots));
         drop(C::AsyncRuntime::spawn(serve(self.router.clone(), self.id, service)));
     }
 

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::{Instant, LogId, Raft, RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
-use replink_openraft_core::internals::{Answer, Append, Appended, Rejection, Service, Types};
+use openraft::{Instant, LogId, LogIdOptionExt, Raft, RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
+use replink_openraft_core::internals::{
+    Answer, Append, Appended, PeerLog, Rejection, Router, Service, Topic, Types,
+};
 use replink_tokio::Body;
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::sync::Mutex;
@@ -19,14 +21,33 @@ use crate::version::Version;
 pub(crate) struct RaftService<C: RaftTypeConfig, S> {
     id: C::NodeId,
     raft: Raft<C>,
+    router: Router,
     snapshots: Arc<S>,
     /// The snapshot that is being received, or whose transfer was replaced by a newer one.
     partial: Mutex<Option<Box<C::SnapshotData>>>,
 }
 
 impl<C: RaftTypeConfig, S> RaftService<C, S> {
-    pub(crate) fn new(raft: Raft<C>, snapshots: Arc<S>) -> Self {
-        Self { id: node_id(&raft), raft, snapshots, partial: Mutex::new(None) }
+    pub(crate) fn new(raft: Raft<C>, router: Router, snapshots: Arc<S>) -> Self {
+        Self { id: node_id(&raft), raft, router, snapshots, partial: Mutex::new(None) }
+    }
+
+    /// Returns whether this node's log is empty, although the candidate's shows that the cluster has had a leader.
+    ///
+    /// The node may have lost entries that the candidate lacks. This protects a server that skips `check_empty_log`.
+    async fn must_abstain(&self, request: &VoteRequest<C::NodeId>) -> Option<bool> {
+        let is_empty = self
+            .raft
+            .with_raft_state(|state| state.membership_state.effective().log_id().is_none())
+            .await
+            .ok()?;
+        let must_abstain = is_empty && PeerLog::ending_at(request.last_log_id.index()) == PeerLog::Written;
+        if must_abstain {
+            let message = "this node's log is empty, so it does not vote in the existing cluster; start the other voters \
+                 with their logs";
+            self.router.warn(Topic::EmptyLog, self.router.cluster.replica(), message);
+        }
+        Some(must_abstain)
     }
 
     async fn append_one(&self, append: Append<Version<C>>) -> Option<Appended<Version<C>>> {
@@ -77,6 +98,9 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> Service for RaftServi
     }
 
     async fn vote(&self, request: Self::VoteRequest) -> Option<Self::VoteResponse> {
+        if self.must_abstain(&request).await? {
+            return Some(VoteResponse::new(self.own_vote(), None, false));
+        }
         self.raft.vote(request).await.ok()
     }
 
@@ -93,7 +117,8 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> Service for RaftServi
         let last_log_id = self.raft.data_metrics().borrow().last_log.clone();
         let vote_granted = !has_leader
             && request.last_log_id >= last_log_id
-            && !Version::<C>::is_higher(&vote, &request.vote);
+            && !Version::<C>::is_higher(&vote, &request.vote)
+            && !self.must_abstain(&request).await?;
         Some(VoteResponse { vote, vote_granted, last_log_id })
     }
 

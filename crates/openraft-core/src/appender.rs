@@ -17,11 +17,16 @@ use crate::sender::Sender;
 use crate::types::{Append, Appended, Rejection, Types};
 use crate::wire::Kind;
 
+/// The number of calls in a row that may run out of time before a warning.
+const LATE_CALLS_MAX: u32 = 30;
+
 pub struct Appender<T: Types> {
     /// The batch whose response no caller has got.
     unreported: Option<Unreported<T>>,
     /// The last entry that the follower has acknowledged.
     acknowledged: Option<T::LogId>,
+    /// The number of calls since the last one that was neither dropped nor timed out.
+    late_calls: u32,
 }
 
 struct Unreported<T: Types> {
@@ -38,7 +43,7 @@ enum State {
 
 impl<T: Types> Default for Appender<T> {
     fn default() -> Self {
-        Self { unreported: None, acknowledged: None }
+        Self { unreported: None, acknowledged: None, late_calls: 0 }
     }
 }
 
@@ -50,11 +55,19 @@ impl<T: Types> Appender<T> {
         rpc: &Append<T>,
         suggested: Duration,
     ) -> Result<Appended<T>, CallError> {
-        let response = if rpc.entries.is_empty() {
-            heartbeat(sender, rpc, suggested).await?
+        if self.late_calls >= LATE_CALLS_MAX {
+            sender.target.report_late_responses(self.late_calls, suggested);
+        }
+        self.late_calls = self.late_calls.saturating_add(1);
+        let result = if rpc.entries.is_empty() {
+            heartbeat(sender, rpc, suggested).await
         } else {
-            self.send_entries(sender, rpc, suggested).await?
+            self.send_entries(sender, rpc, suggested).await
         };
+        if !result.as_ref().is_err_and(CallError::is_timeout) {
+            self.late_calls = 0;
+        }
+        let response = result?;
         match &response {
             Ok(matching) => self.acknowledged.clone_from(matching),
             // A heartbeat follows the last entry that the node has acknowledged, perhaps to an earlier client.

@@ -37,6 +37,10 @@ pub enum Failure {
 }
 
 impl CallError {
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(self, Self::Peer(error) if error.kind() == ErrorKind::Timeout)
+    }
+
     /// Classifies the error of the RPC `action` to the node `target`.
     pub fn failure(&self, action: impl Display, target: impl Display) -> Failure {
         let message = || format!("{action} to node {target}: {self}");

@@ -52,11 +52,12 @@ macro_rules! define_group {
                 }
             }
 
-            /// Finds out whether the founder `id`, whose log is empty, may start. It may have lost its disk, and would then found
+            /// Finds out whether the node `id`, whose log is empty, may start. It may have lost its disk, and would then found
             /// a second cluster or help to elect a leader that lacks a committed entry.
             ///
             /// Call this on the group that will [drive the roster](Self::drive_roster), while the network is being
             /// [served](crate::Network::serve) and before `Raft::new`. A node that has a log, or has just joined, needs no check.
+            /// One that has joined at an earlier start does, and its cluster must have `ClusterOptions::joined_in`.
             ///
             /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise it waits for a
             /// majority of the founders, and for at least `listen`. That gives members outside the configuration the time to

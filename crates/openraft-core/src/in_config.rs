@@ -13,6 +13,7 @@ use crate::replica::Replica;
 ///
 /// Give all replicas the same table. A node that it lacks gets no link, so restart each replica with the new node in
 /// its table before `Raft::add_learner`. It refuses nodes that ask to join. Never give a removed node's slot to another.
+/// A reload of the configuration does not change the table.
 #[derive(Clone, Debug)]
 pub struct InConfig<Id> {
     replicas: BTreeMap<Id, Replica>,

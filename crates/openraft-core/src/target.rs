@@ -80,6 +80,16 @@ impl<Id: Serialize + Display> Target<Id> {
         self.warn(Topic::LogReversion, &message);
     }
 
+    /// Logs that the node's last `count` responses have missed openraft's `limit`.
+    pub(crate) fn report_late_responses(&self, count: u32, limit: Duration) {
+        let Self { group, id, .. } = self;
+        let message = format!(
+            "node {id} in group {group} has answered none of the last {count} appends within {limit:?}; if its link or \
+             its disk is that slow, raise openraft's heartbeat_interval"
+        );
+        self.warn(Topic::LateResponses, &message);
+    }
+
     /// Logs that the entry `log_id` cannot be encoded, which stops replication at that entry.
     pub(crate) fn report_unsendable_entry(&self, log_id: &impl Display, error: &CodecError) {
         let Self { group, id, .. } = self;

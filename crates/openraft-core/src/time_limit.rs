@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use replink_tokio::ErrorKind;
-
 use crate::error::CallError;
 
 /// The least time that an append may take, or a snapshot may make no progress.
@@ -32,7 +30,7 @@ impl TimeLimit {
     }
 
     pub(crate) fn handle_error(&mut self, error: &CallError) {
-        if matches!(error, CallError::Peer(error) if error.kind() == ErrorKind::Timeout) {
+        if error.is_timeout() {
             self.factor = FACTOR_MAX.min(2 * self.factor);
         }
     }

@@ -19,6 +19,7 @@ pub enum Topic {
     /// `SnapshotBytes::send` has failed.
     SnapshotSource,
     SnapshotTransfer,
+    LateResponses,
     LogReversion,
     UnsendableEntry,
     LeaderRestore,

@@ -101,6 +101,9 @@ async fn change_membership(raft: &Raft, command: &str) -> Result {
         }
         Some(("/remove", id)) => {
             let id = id.parse()?;
+            if metrics.membership_config.membership().get_node(&id).is_none() {
+                return Err(format!("node {id} is not a member").into());
+            }
             if metrics.membership_config.voter_ids().any(|voter| voter == id) {
                 ChangeMembers::RemoveVoters([id].into())
             } else {

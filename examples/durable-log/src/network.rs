@@ -22,10 +22,12 @@ const JOINED_FILE: &str = "joined.json";
 pub(crate) async fn start(id: u64, config: Config, files: Files, first_start: FirstStart) -> Result<Node> {
     // A joiner stores the leader's answer, because every later start needs it.
     let mut joined: Option<Joined> = files.read(JOINED_FILE).await?;
+    let mut has_just_joined = false;
     if let (None, FirstStart::Join(join)) = (&joined, &first_start) {
         let answer = replink_tokio::join(&config, join_as(&id, join.clone())?).await?;
         files.write(JOINED_FILE, &answer).await?;
         joined = Some(answer);
+        has_just_joined = true;
     }
     let (cluster, incoming) = if let Some(Joined { member, roster, .. }) = &joined {
         let options = ClusterOptions::new(member.id).joined_in(roster.clone());
@@ -43,8 +45,8 @@ pub(crate) async fn start(id: u64, config: Config, files: Files, first_start: Fi
 
     let (mut log, machine) = storage::open(files).await?;
     let mut is_new_cluster = false;
-    if joined.is_none() && log.get_log_state().await?.last_log_id.is_none() {
-        // This founder may have lost its disk.
+    if !has_just_joined && log.get_log_state().await?.last_log_id.is_none() {
+        // This node may have lost its log.
         let listen = 2 * config.link.reconnect_max;
         is_new_cluster = group.check_empty_log(&id, listen).await? == Discovery::NoCluster;
     }

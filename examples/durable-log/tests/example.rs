@@ -44,7 +44,8 @@ impl Nodes {
         wait_until(line, || {
             node.enter(line);
             outcome = node.wait_for(subject);
-            !outcome.contains("not confirmed")
+            // An earlier attempt at a removal may have committed.
+            !outcome.contains("not confirmed") || outcome.contains("is not a member")
         });
         outcome
     }
@@ -136,6 +137,14 @@ fn no_acknowledged_write_is_lost_through_kills_a_snapshot_a_join_a_removal_and_a
     nodes.start(1, &[]);
     nodes.write_on_each();
     nodes.restart_and_check();
+
+    // A joiner that keeps its place but loses its log must not vote.
+    nodes.running.clear();
+    for file in ["log.json", "snapshot.json"] {
+        fs::remove_file(nodes.directory.path().join(format!("node-{JOINER}/{file}"))).unwrap();
+    }
+    nodes.start(JOINER, &[]);
+    nodes.running[&JOINER].wait_for("waits for a leader of the existing cluster");
 }
 
 #[test]

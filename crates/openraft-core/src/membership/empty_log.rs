@@ -1,8 +1,8 @@
-//! [`Check`]: finds out whether a founder with an empty log may start, and the peers' side of that.
+//! [`Check`]: finds out whether a node with an empty log may start, and the peers' side of that.
 //!
-//! A founder that starts late and one that has lost its disk look the same. But a lost log does no harm once a leader has
+//! A node that starts late and one that has lost its disk look the same. But a lost log does no harm once a leader has
 //! committed an entry of its own term without that node: a majority of the others then has every committed entry. So if a
-//! cluster exists, the founder waits for the word of such a leader.
+//! cluster exists, the node waits for the word of such a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -38,7 +38,7 @@ pub enum Discovery {
     Leader,
 }
 
-/// Why a founder with an empty log must not start, from `Group::check_empty_log`.
+/// Why a node with an empty log must not start, from `Group::check_empty_log`.
 #[derive(Error)]
 #[non_exhaustive]
 pub enum EmptyLogError {
@@ -47,7 +47,7 @@ pub enum EmptyLogError {
         "this node's log is empty, but it has stored entries before; start it with its log, or remove it and join with a new node ID"
     )]
     LostLog,
-    /// A cluster exists, and this founder is not in it.
+    /// A cluster exists, and this node is not in it.
     #[error("this node's log is empty, and the cluster exists without it; join with a new node ID")]
     NotMember,
     /// The node ID cannot be serialized.
@@ -150,6 +150,7 @@ impl<'a> Check<'a> {
     async fn ask_until_decided(&self, listen: Duration) -> Result<Discovery, EmptyLogError> {
         let start = Instant::now();
         let own = self.router.cluster.replica();
+        let joined = self.own_joined();
         let mut founding = Founding::default();
         loop {
             let has_listened = start.elapsed() >= listen;
@@ -169,10 +170,11 @@ impl<'a> Check<'a> {
                 logs.insert(peer, log);
             }
             let announced = self.announced();
-            let verdict = founding.judge(&self.other_founders(), &logs, announced.is_some());
+            let verdict = founding.judge(&self.other_founders(), &logs, joined > 0 || announced.is_some());
             if has_listened {
                 // No member links with a replica that the roster lacks, so no leader could answer.
-                if announced.is_some_and(|roster| roster.get(own).is_none_or(|member| member.joined > 0)) {
+                if announced.is_some_and(|roster| roster.get(own).is_none_or(|member| member.joined > joined))
+                {
                     return Err(EmptyLogError::NotMember);
                 }
                 let reason = match verdict {
@@ -188,6 +190,13 @@ impl<'a> Check<'a> {
             }
             sleep(ROUND_INTERVAL).await;
         }
+    }
+
+    /// Returns this node's `joined` in the roster from `ClusterOptions::joined_in`, or 0 for a founder.
+    fn own_joined(&self) -> u64 {
+        let cluster = &self.router.cluster;
+        let Some(membership) = cluster.stats().membership else { return 0 };
+        membership.roster.get(cluster.replica()).map_or(0, |own| own.joined)
     }
 
     fn other_founders(&self) -> BTreeSet<ReplicaId> {

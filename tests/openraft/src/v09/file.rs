@@ -3,10 +3,11 @@
 use std::io::{self, Cursor, SeekFrom, Write};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 
 /// How long a write goes on after its file has been dropped.
 const LATE_WRITE_DELAY: Duration = Duration::from_millis(50);
@@ -19,9 +20,14 @@ pub struct File {
     path: Arc<Mutex<Vec<u8>>>,
     offset: u64,
     unflushed: Vec<u8>,
+    /// Ends when a slow write has finished.
+    slow_write: Option<Pin<Box<Sleep>>>,
 }
 
 impl File {
+    /// A write that ends with this character takes a second to flush.
+    pub const SLOW: &str = "~";
+
     /// Returns a file that has just been written, and is therefore at its end.
     pub fn with(bytes: Vec<u8>) -> Self {
         let mut file = Self::default();
@@ -60,7 +66,7 @@ impl Drop for File {
         {
             let write = self.take_write();
             runtime.spawn(async {
-                tokio::time::sleep(LATE_WRITE_DELAY).await;
+                sleep(LATE_WRITE_DELAY).await;
                 write();
             });
         }
@@ -71,10 +77,15 @@ impl AsyncWrite for File {
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.take_write()();
         self.unflushed = bytes.to_vec();
+        self.slow_write =
+            bytes.ends_with(Self::SLOW.as_bytes()).then(|| Box::pin(sleep(Duration::from_secs(1))));
         Poll::Ready(Ok(bytes.len()))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(write) = &mut self.slow_write {
+            ready!(write.as_mut().poll(context));
+        }
         self.take_write()();
         Poll::Ready(Ok(()))
     }

@@ -1,8 +1,9 @@
 //! Servers that keep their records, and add nodes with openraft's own `add_learner`. The test is host 0, and leads.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use adapter::{Directory, InConfig, InRecord, Network, Replica};
+use adapter::{Directory, Discovery, InConfig, InRecord, Network, Replica};
 use replink_tokio::ReplicaId;
 use replink_tokio::turmoil::start_cluster;
 use tokio::time::sleep;
@@ -13,12 +14,18 @@ use crate::node::{
     simulation, until,
 };
 
+/// When the leader adds the third node.
+const ADDITION_TIME: Duration = Duration::from_secs(15);
+
 /// Starts the node `n` with a file that lists `count` replicas.
 async fn start(n: u8, count: u8, disk: &Disk, directory: impl Directory<Types>) -> Raft {
     let (cluster, incoming) = start_cluster(config(count).build().unwrap(), ReplicaId(n), 0).await.unwrap();
     let network = Network::new(cluster);
     let group = network.group(0).directory(directory);
     tokio::spawn(network.serve(incoming, drop));
+    if turmoil::elapsed() > ADDITION_TIME {
+        assert_eq!(group.check_empty_log(&node_id(n), 4 * SECOND).await.unwrap(), Discovery::Leader);
+    }
     let raft = disk.start(node_id(n), raft_config(), &group).await;
     group.drive_roster(&raft);
     raft
@@ -42,7 +49,7 @@ fn replace_a_voter(directory: impl Directory<Types> + Clone, record: fn(u8) -> R
         raft.initialize(BTreeMap::from([0, 1].map(|n| (node_id(n), record(n))))).await.unwrap();
         until(|| leads(&raft)).await;
         raft.client_write("first".to_owned()).await.unwrap();
-        sleep(15 * SECOND).await;
+        sleep(ADDITION_TIME).await;
         raft.add_learner(node_id(2), record(2), true).await.unwrap();
         until(|| disks[1].lines() == ["first"]).await;
         raft.change_membership([node_id(0), node_id(2)], false).await.unwrap();

@@ -74,7 +74,7 @@ impl Host {
         let group = network.group(0);
         spawn_local(serve(network.clone(), incoming, Rc::clone(&self.is_halted)));
         let mut may_found = false;
-        if self.joined.is_none() && self.disk.get_log_state().await.unwrap().last_log_id.is_none() {
+        if self.disk.get_log_state().await.unwrap().last_log_id.is_none() {
             may_found = group.check_empty_log(&self.id, 4 * SECOND).await.unwrap() == Discovery::NoCluster;
         }
         follow_history(network, &self.disk);
@@ -319,5 +319,23 @@ fn a_restored_cluster_takes_a_late_member_and_a_joiner_but_no_leftover() {
             assert_eq!(host.disk.lines(), ["history 1", "kept", "history 2", "new"]);
             until(|| node.history() == Some(2) && node.cluster.may_serve().is_ok()).await;
         }
+    });
+}
+
+#[test]
+fn a_joined_voter_that_has_lost_only_its_log_waits_for_a_leader() {
+    with_hosts(async |mut hosts| {
+        for node in grow(&mut hosts, &["first"]).await {
+            node.stop().await;
+        }
+        let [founder, wiped, other, _] = &mut hosts;
+        wiped.disk = Disk::default();
+        let other = other.start().await;
+        tokio::join!(wiped.start(), async {
+            sleep(10 * SECOND).await;
+            assert!(!leads(&other.raft));
+            founder.start().await
+        });
+        wiped.applies("first").await;
     });
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use adapter::{Client, InStore, Network};
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use openraft::{Entry, EntryPayload, RaftNetwork, RaftNetworkFactory, Snapshot};
 use replink_tokio::transport::config::ConfigBuilder;
 use tokio::time::{sleep, timeout};
@@ -144,7 +144,8 @@ fn a_store_that_reads_its_own_file_gets_no_byte_of_a_replaced_snapshot() {
         let mut first = client(&network).await;
         let mut second = client(&network).await;
         let line = "b".repeat(200 << 10);
-        let replaced = first.full_snapshot(vote(1), snapshot(&"a".repeat(2 << 20)), pending(), option());
+        let replaced =
+            first.full_snapshot(vote(1), snapshot(&File::SLOW.repeat(2 << 20)), pending(), option());
         let (replaced, installed) = tokio::join!(replaced, async {
             sleep(5 * SECOND).await;
             second.full_snapshot(vote(2), snapshot(&line), pending(), option()).await
@@ -153,5 +154,18 @@ fn a_store_that_reads_its_own_file_gets_no_byte_of_a_replaced_snapshot() {
         assert_eq!(installed.unwrap().vote, vote(2));
         assert!(disk.lines() == [line]);
         assert_eq!(disk.machine.snapshot().unwrap().meta.snapshot_id, "own");
+    });
+}
+
+#[test]
+fn an_empty_log_votes_only_in_a_cluster_that_is_being_founded() {
+    with_follower(config(2), async |network, _| {
+        let mut client = client(&network).await;
+        for (last, is_granted) in [(log_id(1), false), (LogId::default(), true)] {
+            let request = VoteRequest::new(Vote::new(2, node_id(0)), Some(last));
+            let response = client.vote(request.clone(), option()).await.unwrap();
+            assert_eq!(response.vote_granted, is_granted);
+            assert_eq!(response.is_granted_to(&request.vote), is_granted);
+        }
     });
 }

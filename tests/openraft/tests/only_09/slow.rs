@@ -3,6 +3,7 @@
 use openraft::Config;
 use tokio::time::{Instant, sleep};
 
+use crate::logs;
 use crate::node::{
     Disk, LATENCY, SECOND, config, connect, founders, leads, metrics, node_id, raft_config, run_host,
     run_test, simulation, until,
@@ -69,4 +70,23 @@ fn a_voter_starts_no_election_while_it_receives_a_long_snapshot() {
         assert_eq!(metrics(&raft).vote, vote);
         assert!(disks[1].machine.snapshot().is_some());
     });
+}
+
+#[test]
+fn a_leader_warns_only_if_a_round_trip_exceeds_the_heartbeat_interval() {
+    for (heartbeat_interval, warnings) in [(10, 1), (50, 0)] {
+        logs::capture();
+        let mut sim = simulation();
+        run_host(&mut sim, 1, async || {
+            Disk::default().start(node_id(1), raft_config(), &connect(config(2), 1).await.0.group(0)).await;
+        });
+        run_test(sim, 0, async move || {
+            let settings = Config { heartbeat_interval, ..raft_config() };
+            let raft =
+                Disk::default().start(node_id(0), settings, &connect(config(2), 0).await.0.group(0)).await;
+            raft.initialize(founders(2)).await.unwrap();
+            sleep(5 * SECOND).await;
+            assert_eq!(logs::count("raise openraft's heartbeat_interval"), warnings);
+        });
+    }
 }

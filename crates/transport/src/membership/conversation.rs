@@ -16,7 +16,7 @@ use crate::exchange::{DialFailure, Exchange, Want};
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The peer holds the key, but treats the Hello as one for a link (I-1).
+    /// The peer holds the key, but treats the Hello as one for a link ([I-1](crate::protocol#i-1)).
     #[error(
         "the replica there answers no introductions: it runs an older release, or has not called set_roster"
     )]

@@ -11,8 +11,8 @@ pub enum NotServing {
     CatchingUp,
     /// The replica [is contested](crate::node::MembershipStats::is_contested).
     #[error(
-        "another history of this cluster counts this replica as a member; if this replica has lost its disk, stop it, \
-         and otherwise stop the replicas of the other history"
+        "another history of this cluster counts this replica as a member; if you have restored this replica, stop the \
+         replicas of the other history; if it has founded a second cluster on an empty disk, stop it"
     )]
     Contested,
     /// The replica's own log or a peer has shown that it was removed.

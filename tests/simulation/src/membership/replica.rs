@@ -52,11 +52,11 @@ impl World {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Start {
     /// With `NodeOptions::follow_log` and `NodeOptions::joined_in`. Only such a process calls `follow_log`.
-    WithLog,
+    Log,
     /// With `NodeOptions::roster` and `NodeOptions::joined_in`.
-    WithRosters,
+    Rosters,
     /// With `NodeOptions::joined_at`, and a call of `set_roster` at this time, unless it has made one.
-    WithFile { roster_at: Option<u64> },
+    File { roster_at: Option<u64> },
 }
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl Replica {
             member,
             joined_in: None,
             node: None,
-            start: Start::WithRosters,
+            start: Start::Rosters,
             restart_at: 0,
             file,
             key_step,
@@ -158,7 +158,7 @@ impl Replica {
     }
 
     fn has_started_with_rosters(&self) -> bool {
-        matches!(self.start, Start::WithLog | Start::WithRosters)
+        matches!(self.start, Start::Log | Start::Rosters)
     }
 
     /// Returns the number of entries on a new disk. A founder makes the first from its file.
@@ -199,11 +199,11 @@ impl Replica {
         if self.replay.is_none() && (needs_file || world.random.once_in(3)) {
             let delay =
                 if plan.has(Defect::FirstRosterLate) { 3_000 } else { world.random.pick(&[0, 50, 300]) };
-            self.start = Start::WithFile { roster_at: Some(world.now() + delay * MILLISECOND) };
+            self.start = Start::File { roster_at: Some(world.now() + delay * MILLISECOND) };
             return options;
         }
         let follows_log = self.replay.is_some() || world.random.once_in(2);
-        self.start = if follows_log { Start::WithLog } else { Start::WithRosters };
+        self.start = if follows_log { Start::Log } else { Start::Rosters };
         let is_forgotten = world.restore_rule.is_some() && world.plan.has(Defect::IdentityForgotten);
         if let Some(roster) = self.joined_in.as_ref().filter(|_| !is_forgotten) {
             self.known.extend(roster.members().iter().map(|member| member.id));
@@ -252,7 +252,7 @@ impl Replica {
 
     /// Calls `set_roster` if the process has started without rosters, and has read its log by now.
     pub(super) fn set_first_roster(&mut self, world: &mut World) {
-        if matches!(self.start, Start::WithFile { roster_at: Some(at) } if at <= world.now()) {
+        if matches!(self.start, Start::File { roster_at: Some(at) } if at <= world.now()) {
             self.set_roster(world);
         }
     }
@@ -299,7 +299,7 @@ impl Replica {
     /// applied one.
     pub(super) fn linked(&self, log: &Log) -> Vec<NodeConfig> {
         let mut linked = log.after(self.stored).nodes();
-        if self.start == Start::WithLog {
+        if self.start == Start::Log {
             return linked;
         }
         for node in log.after(self.applied).nodes() {
@@ -316,7 +316,7 @@ impl Replica {
     }
 
     fn set_roster(&mut self, world: &mut World) {
-        if let Start::WithFile { roster_at } = &mut self.start {
+        if let Start::File { roster_at } = &mut self.start {
             *roster_at = None;
         }
         let mut committed = world.log.after(self.applied);
@@ -350,7 +350,7 @@ impl Replica {
         } else if self.applied > 0 || !world.plan.has(Defect::EmptyLogUnannounced) {
             let has_joined = committed.version() >= self.member.joined && self.applied > 0;
             let knows_join = has_started_with_rosters && self.joined_in.is_some();
-            let standing = unless_stopping(if self.start == Start::WithLog {
+            let standing = unless_stopping(if self.start == Start::Log {
                 node.handle.follow_log(rosters)
             } else {
                 node.handle.set_roster(linked, committed)

@@ -100,7 +100,7 @@ fn group(row: &Row, axis: &Axis, top: f64) -> String {
     for (column, ratio) in row.bars() {
         let end = axis.x(ratio);
         group += &rectangle(PLOT_LEFT, y, end - PLOT_LEFT, BAR_HEIGHT - 1.0, COLORS[column]);
-        group += &text(end + 4.0, y + 9.0, r#"font-size="10""#, &format!("{ratio:.2}"));
+        group += &text(end + 4.0, y + 9.0, r#"font-size="10""#, &format!("{ratio:.1}"));
         y += BAR_HEIGHT;
     }
     group + &text(PLOT_LEFT - 8.0, f64::midpoint(top, y) + 4.0, r#"text-anchor="end""#, &row.label)

@@ -25,6 +25,8 @@ pub(crate) enum Workload {
     Quorum { size: usize, in_flight: usize },
     /// One end keeps `in_flight` requests of [`REQUEST_SIZE`] unanswered, and the other end echoes them.
     Request { in_flight: usize },
+    /// Both ends open and authenticate one connection after another.
+    Handshake,
     /// One end makes a small request every millisecond, while its bulk transfers saturate a shaped link.
     Bulk { lanes: u16 },
     /// An endless reply in parts of `size` crosses the delay line. tokio-rustls sends a stream of such messages.
@@ -36,8 +38,24 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
+    /// Returns whether only the CPU limits the rate.
+    pub(crate) fn is_cpu_bound(self) -> bool {
+        matches!(self, Self::Stream { .. } | Self::Quorum { .. } | Self::Request { .. } | Self::Handshake)
+    }
+
     pub(crate) fn is_distant(self) -> bool {
         matches!(self, Self::DistantReply { .. } | Self::DistantBulk)
+    }
+
+    /// Names a [CPU-bound](Self::is_cpu_bound) workload with its parameters.
+    pub(crate) fn title(self) -> Option<String> {
+        Some(match self {
+            Self::Stream { .. } => format!("Stream of {}", self.label()),
+            Self::Quorum { .. } => format!("Commits of {}", self.label()),
+            Self::Request { .. } => format!("Requests of {}", self.label()),
+            Self::Handshake => "Handshakes, against mutual TLS".to_owned(),
+            _ => return None,
+        })
     }
 
     /// Describes the parameters.
@@ -54,6 +72,7 @@ impl Workload {
             Self::DistantReply { size } => format!("{} parts", bytes(size)),
             Self::Bulk { lanes: 1 } | Self::DistantBulk => "1 lane".to_owned(),
             Self::Bulk { lanes } => format!("{lanes} lanes"),
+            Self::Handshake => "one at a time".to_owned(),
             Self::Idle => "idle".to_owned(),
         }
     }
@@ -156,7 +175,7 @@ impl Driver {
 /// The result of a window.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// Messages, commits, replies or parts per second. For the bulk workloads, bytes on the wire per second.
+    /// Messages, commits, replies, handshakes or parts per second. For the bulk workloads, bytes on the wire per second.
     pub(crate) rate: f64,
     /// The median latency of a commit or request, in seconds. Zero for other workloads.
     pub(crate) p50: f64,

@@ -15,7 +15,7 @@ const SIZE_MAX: usize = 1 << 20;
 #[command(name = "workloads")]
 pub(crate) struct Options {
     /// The workloads to run
-    #[arg(value_delimiter = ',', default_value = "stream,quorum,request,bulk,distance,idle")]
+    #[arg(value_delimiter = ',', default_value = "stream,quorum,request,handshake,bulk,distance,idle")]
     kinds: Vec<Kind>,
     /// The transports to measure
     #[arg(
@@ -35,13 +35,13 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', default_value = "1,2", value_parser = value_parser!(u16).range(1..=2))]
     lanes: Vec<u16>,
     /// The number of rounds. The idle workload runs only once
-    #[arg(short, long, default_value_t = 15, value_parser = value_parser!(u16).range(1..))]
+    #[arg(short, long, default_value_t = 7, value_parser = value_parser!(u16).range(1..))]
     pub(crate) rounds: u16,
     /// The most rounds that include the distance workload
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     pub(crate) distance_rounds: u16,
-    /// The length of a window. Bulk windows are twice as long, and distance windows four times
-    #[arg(short, long, default_value = "300ms", value_parser = parse_duration)]
+    /// The length of a window. Distance windows are twice as long
+    #[arg(short, long, default_value = "1s", value_parser = parse_duration)]
     pub(crate) window: Duration,
     /// How long the links of the idle workload stay idle
     #[arg(long, default_value = "60s", value_parser = parse_duration)]
@@ -80,6 +80,8 @@ enum Kind {
     Quorum,
     /// Requests and replies of 128 B over loopback
     Request,
+    /// Handshakes over loopback, against mutual TLS
+    Handshake,
     /// Small requests under bulk transfers at 1 Gbit/s. Needs iproute2, and root or user namespaces
     Bulk,
     /// Streamed replies and bulk transfers at 1 Gbit/s with a round trip of 50 ms. Also needs /dev/net/tun
@@ -106,6 +108,9 @@ impl Options {
         if self.kinds.contains(&Kind::Request) {
             workloads
                 .extend(self.in_flight.iter().map(|&count| Workload::Request { in_flight: count.into() }));
+        }
+        if self.kinds.contains(&Kind::Handshake) {
+            workloads.push(Workload::Handshake);
         }
         if self.kinds.contains(&Kind::Bulk) {
             workloads.extend(self.lanes.iter().map(|&lanes| Workload::Bulk { lanes }));

@@ -4,6 +4,7 @@ use std::iter;
 
 use replink_benches::Spread;
 
+use crate::contenders::TLS_PROVIDER;
 use crate::job::{Contender, Outcome};
 use crate::rounds::Series;
 
@@ -12,6 +13,11 @@ use crate::rounds::Series;
 pub(crate) fn base(all: &[Series]) -> Option<Contender> {
     let was_measured = |contender: &Contender| all.iter().any(|series| series.job.contender == *contender);
     [Contender::RustlsTuned, Contender::Rustls].into_iter().find(was_measured)
+}
+
+pub(crate) fn describe_base(all: &[Series]) -> String {
+    let tuned = if base(all) == Some(Contender::Rustls) { "" } else { "tuned " };
+    format!("{tuned}tokio-rustls with {TLS_PROVIDER}")
 }
 
 /// Returns the per-round ratios of `series` to tokio-rustls on the same kind of runtime. Returns `None` for a base

@@ -9,8 +9,19 @@ use crate::delay_line::ROUND_TRIP;
 use crate::job::{Contender, Driver, IDLE_LINKS, Outcome, Workload};
 use crate::options::Options;
 use crate::ratios;
-use crate::rounds::{Series, is_disturbed};
+use crate::rounds::{Series, glibc_tunables, is_disturbed};
 use crate::summary::{COLUMNS, Summary};
+
+/// The rows of the README's table: small and large items, alone and pipelined.
+const HEADLINES: [Workload; 7] = [
+    Workload::Stream { size: 64 },
+    Workload::Stream { size: 64 << 10 },
+    Workload::Quorum { size: 128, in_flight: 1 },
+    Workload::Quorum { size: 128, in_flight: 64 },
+    Workload::Quorum { size: 16 << 10, in_flight: 64 },
+    Workload::Request { in_flight: 1 },
+    Workload::Handshake,
+];
 
 /// A part of the report.
 pub(crate) struct Section {
@@ -40,6 +51,7 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
     let distant = select(|workload| workload == Workload::DistantBulk);
     let sections = [
         section("method", [Some(preamble(options, all))]),
+        section("headlines", [headlines(all)]),
         section("summary", [summary(all)]),
         section("streams", [grid("Stream", &streams, rate), grid("CPU µs per message", &streams, cpu)]),
         section(
@@ -49,6 +61,10 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
         section(
             "requests",
             [grid("Requests", &requests, rate), grid("Request p50 / p99, µs", &requests, latency)],
+        ),
+        section(
+            "handshakes",
+            [grid("Handshakes", &select(|workload| workload == Workload::Handshake), rate)],
         ),
         section("bulk", [bulk(&shaped, all)]),
         section("distance", [distant_replies, distant_bulk(&distant, all)]),
@@ -63,11 +79,26 @@ fn section(name: &'static str, parts: impl IntoIterator<Item = Option<String>>) 
     (!parts.is_empty()).then(|| Section { name, text: parts.join("\n") })
 }
 
+fn headlines(all: &[Series]) -> Option<String> {
+    let rows = HEADLINES.into_iter().filter_map(|workload| {
+        let cells = [Contender::Async, Contender::AsyncThreads].map(|contender| {
+            let series = all.iter().find(|s| s.job.workload == workload && s.job.contender == contender)?;
+            ratio(series, all, |outcome| outcome.rate)
+        });
+        if cells.iter().all(Option::is_none) {
+            return None;
+        }
+        Some(iter::once(workload.title()?).chain(cells.map(Option::unwrap_or_default)).collect())
+    });
+    let title = format!("Rate relative to {}", ratios::describe_base(all));
+    table(&[&title, "Current-thread runtime", "Multi-thread runtime"], rows)
+}
+
 fn summary(all: &[Series]) -> Option<String> {
     let summary = Summary::of(all)?;
     let title = format!("Rate relative to {}", summary.base);
     let header: Vec<_> = iter::once(title.as_str()).chain(COLUMNS.map(|column| column.title)).collect();
-    let cell = |ratio: Option<f64>| ratio.map(|ratio| format!("{ratio:.2}×")).unwrap_or_default();
+    let cell = |ratio: Option<f64>| ratio.map(|ratio| format!("{ratio:.1}×")).unwrap_or_default();
     let rows = summary.rows.into_iter();
     table(&header, rows.map(|row| iter::once(row.label).chain(row.ratios.map(cell)).collect()))
 }
@@ -91,12 +122,13 @@ fn preamble(options: &Options, all: &[Series]) -> String {
         format!("At a distance, medians of {} rounds with {length} windows.\n", series.outcomes.len())
     });
     let base = ratios::base(all).map(|base| format!("Ratios are to {}. ", base.name()));
-    let notes: String = distance.into_iter().chain(base).collect();
+    let tunables = glibc_tunables().map(|value| format!("Every contender has `GLIBC_TUNABLES={value}`.\n"));
+    let notes: String = distance.into_iter().chain(tunables).chain(base).collect();
     format!(
         "{model}, {cores} cores, Linux {}. Medians of {} rounds with {} windows{settings}.\n\
          {notes}TLS and QUIC use {TLS_PROVIDER}.\n\
          Other processes disturbed {disturbed} of {} windows.\n",
-        kernel.trim(),
+        kernel.trim().split('-').next().unwrap_or_default(),
         options.rounds,
         humantime::format_duration(options.window),
         windows().count(),
@@ -172,7 +204,7 @@ fn idle(series: &[&Series]) -> Option<String> {
         vec![
             format!("{}, `{}`", own.name, own.job.tuning.driver.map_or("auto", Driver::name)),
             number(mebibytes(own)),
-            poll.map(|poll| format!("{:.2}×", mebibytes(own) / mebibytes(poll))).unwrap_or_default(),
+            poll.map(|poll| format!("{:.1}×", mebibytes(own) / mebibytes(poll))).unwrap_or_default(),
         ]
     });
     let time = humantime::format_duration(series.first()?.job.length);
@@ -192,7 +224,9 @@ fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Option<Str
 /// Formats the [ratios](ratios::of) of `series`, if it has any.
 fn ratio(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<String> {
     let Spread { lowest, median, highest } = ratios::of(series, all, figure)?;
-    Some(format!("**{median:.2}×** ({lowest:.2}–{highest:.2})"))
+    // Rounds differ in the first decimal, so only a very small ratio gets a second.
+    let decimals = if median < 0.2 { 2 } else { 1 };
+    Some(format!("**{median:.decimals$}×** ({lowest:.decimals$}–{highest:.decimals$})"))
 }
 
 fn total_of(series: &Series, count: fn(&Outcome) -> u64) -> String {
@@ -237,7 +271,7 @@ mod tests {
     #[test]
     fn ratios_pair_windows_of_the_same_round_and_workload() {
         let all = [
-            stream(Contender::Shard, 64, [10.0, 1.0, 6.0]),
+            stream(Contender::Shard, 64, [10.0, 1.2, 6.0]),
             stream(Contender::Rustls, 64, [10.0, 4.0, 2.0]),
             stream(Contender::Shard, 4096, [1.0; 3]),
             stream(Contender::Rustls, 4096, [0.5; 3]),
@@ -245,7 +279,7 @@ mod tests {
         let expected = "\
             | Stream | 64 B | 4 KiB |\n\
             |---|---:|---:|\n\
-            | replink, shard API | 6.00 M/s, **1.00×** (0.25–3.00) | 4.10 GB/s, **2.00×** (2.00–2.00) |\n\
+            | replink, shard API | 6.00 M/s, **1.0×** (0.3–3.0) | 4.10 GB/s, **2.0×** (2.0–2.0) |\n\
             | tokio-rustls | 4.00 M/s | 2.05 GB/s |\n";
         let report = text("streams", &all);
         assert!(report.contains(expected), "{report}");
@@ -260,6 +294,8 @@ mod tests {
             stream(Contender::RustlsThreads, 64, [2.0; 3]),
         ];
         let summary = text("summary", &all);
-        assert!(summary.ends_with("| Stream of 64 B | 1.50× | 0.50× |  |  |\n"), "{summary}");
+        assert!(summary.ends_with("| Stream of 64 B | 1.5× | 0.5× |  |  |\n"), "{summary}");
+        let headlines = text("headlines", &all);
+        assert!(headlines.ends_with("| **1.5×** (1.5–1.5) | **0.5×** (0.5–0.5) |\n"), "{headlines}");
     }
 }

@@ -1,10 +1,10 @@
 //! Runs the windows in child processes, round by round.
 
-use std::env;
 use std::os::unix::process::parent_id;
 use std::path::PathBuf;
 use std::process::{self, Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::prctl::set_pdeathsig;
@@ -15,6 +15,16 @@ use crate::options::Options;
 
 /// A window is repeated if other processes took more than this share of one core.
 const INTERFERENCE_MAX: f64 = 0.15;
+
+/// Keeps glibc's `memcpy` from using `rep movsb`. On AMD Zen 3, that instruction is so slow for the copies in rustls that
+/// the ratios of streams would favor replink by up to 1.8 times.
+const AMD_TUNABLES: &str = "glibc.cpu.x86_rep_movsb_threshold=100000000";
+
+/// Returns the value of `GLIBC_TUNABLES` for every window. The caller's own value takes precedence.
+pub(crate) fn glibc_tunables() -> Option<String> {
+    let is_amd = fs::read_to_string("/proc/cpuinfo").is_ok_and(|info| info.contains("AuthenticAMD"));
+    env::var("GLIBC_TUNABLES").ok().or_else(|| is_amd.then(|| AMD_TUNABLES.to_owned()))
+}
 
 /// Tells a window the process ID of its parent.
 const PARENT_VARIABLE: &str = "REPLINK_WORKLOADS_PARENT";
@@ -43,6 +53,9 @@ impl Series {
         let mut command = Command::new(&self.program);
         command.arg("--job").arg(serde_json::to_string(&self.job)?).stdout(Stdio::piped());
         command.env(PARENT_VARIABLE, process::id().to_string());
+        if let Some(tunables) = glibc_tunables() {
+            command.env("GLIBC_TUNABLES", tunables);
+        }
         command.spawn().with_context(|| format!("cannot run {}", self.program.display()))
     }
 
@@ -71,8 +84,7 @@ impl Series {
 
 /// Only loopback windows can be judged: the kernel's work for a shaped link is not charged to this process.
 pub(crate) fn is_disturbed(workload: Workload, outcome: &Outcome) -> bool {
-    matches!(workload, Workload::Stream { .. } | Workload::Quorum { .. } | Workload::Request { .. })
-        && outcome.interference > INTERFERENCE_MAX
+    workload.is_cpu_bound() && outcome.interference > INTERFERENCE_MAX
 }
 
 /// Runs everything that `options` selects.
@@ -130,13 +142,14 @@ fn probe_delay_line() -> Result<()> {
 /// Returns an empty series for each contender on `workload`.
 fn plan(options: &Options, workload: Workload) -> Result<Vec<Series>> {
     let (warm_up, length) = match workload {
-        Workload::Stream { .. } | Workload::Quorum { .. } | Workload::Request { .. } => {
-            (options.window / 3, options.window)
-        }
+        Workload::Stream { .. }
+        | Workload::Quorum { .. }
+        | Workload::Request { .. }
+        | Workload::Handshake => (options.window / 5, options.window),
         // Congestion control needs longer to settle on a shaped link.
-        Workload::Bulk { .. } => (options.window, options.window * 2),
-        // By default, the warm-up lasts 30 round trips, in which the congestion and flow-control windows grow.
-        Workload::DistantReply { .. } | Workload::DistantBulk => (options.window * 5, options.window * 4),
+        Workload::Bulk { .. } => (options.window / 2, options.window),
+        // By default, the warm-up lasts 40 round trips, in which the congestion and flow-control windows grow.
+        Workload::DistantReply { .. } | Workload::DistantBulk => (options.window * 2, options.window * 2),
         Workload::Idle => (Duration::ZERO, options.idle),
     };
     let tuning = options.tuning();

@@ -1,6 +1,5 @@
-//! The ratios of replink's APIs on loopback, for the README's table and the chart.
+//! The ratios of replink's APIs on loopback, for the chart and its table.
 
-use crate::contenders::TLS_PROVIDER;
 use crate::job::{Contender, Workload};
 use crate::ratios;
 use crate::rounds::Series;
@@ -37,8 +36,7 @@ impl Summary {
     pub(crate) fn of(all: &[Series]) -> Option<Self> {
         let workloads = all.chunk_by(|a, b| a.job.workload == b.job.workload);
         let rows: Vec<_> = workloads.filter_map(|series| Row::of(series, all)).collect();
-        let tuned = if ratios::base(all) == Some(Contender::Rustls) { "" } else { "tuned " };
-        let base = format!("{tuned}tokio-rustls with {TLS_PROVIDER}");
+        let base = ratios::describe_base(all);
         (!rows.is_empty()).then_some(Self { base, rows })
     }
 }
@@ -47,19 +45,17 @@ impl Row {
     /// Summarizes the `series` of one workload.
     fn of(series: &[Series], all: &[Series]) -> Option<Self> {
         let workload = series[0].job.workload;
-        let kind = match workload {
-            Workload::Stream { .. } => "Stream",
-            Workload::Quorum { .. } => "Commits",
-            Workload::Request { .. } => "Requests",
-            _ => return None,
-        };
+        // Handshakes are the same for all APIs.
+        if workload == Workload::Handshake {
+            return None;
+        }
+        let label = workload.title()?;
         let ratios = COLUMNS.map(|column| {
             let own = series.iter().find(|series| series.job.contender == column.contender)?;
             let ratio = ratios::of(own, all, |outcome| outcome.rate)?.median;
             // The base of a very short window may have made no progress.
             ratio.is_finite().then_some(ratio)
         });
-        let label = format!("{kind} of {}", workload.label());
         ratios.iter().any(Option::is_some).then_some(Self { label, ratios })
     }
 

@@ -27,7 +27,11 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
     let link = match job.workload {
         Workload::Bulk { .. } => Some(ShapedLink::without_delay()?),
         Workload::DistantReply { .. } | Workload::DistantBulk => Some(ShapedLink::with_delay()?),
-        Workload::Stream { .. } | Workload::Quorum { .. } | Workload::Request { .. } | Workload::Idle => None,
+        Workload::Stream { .. }
+        | Workload::Quorum { .. }
+        | Workload::Request { .. }
+        | Workload::Handshake
+        | Workload::Idle => None,
     };
     contenders::start(&Testbed::new(link, job.contender)?, job)?;
 

@@ -78,6 +78,14 @@ fn requests_are_echoed() {
 }
 
 #[test]
+fn handshakes_are_compared_with_mutual_tls() {
+    let report = report(&["handshake"]);
+    let rows = rows(&report, "Handshakes | one at a time |");
+    assert_eq!([rows[0][0], rows[1][0]], ["replink, async API", "tokio-rustls, tuned"], "{report}");
+    assert!(rows[0][1].contains("k/s") && rows[0][1].contains('×'), "{report}");
+}
+
+#[test]
 fn replies_and_bulk_cross_the_delay_line() {
     if !can_run_in_namespace("ip tuntap add mode tun") {
         writeln!(stderr(), "skipped: the distance workload: it needs user namespaces, iproute2 and TUN")

@@ -6,6 +6,7 @@ mod connections;
 mod framed;
 mod grpc;
 mod grpc_service;
+mod handshakes;
 mod messages;
 mod messenger;
 mod raw;
@@ -25,6 +26,7 @@ use crate::testbed::Testbed;
 pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
     let Job { workload, tuning, .. } = job;
     match job.contender {
+        Contender::Async if workload == Workload::Handshake => handshakes::start_replink(testbed, tuning),
         Contender::Async | Contender::AsyncThreads => cluster::start(testbed, workload, tuning),
         Contender::Shard => shard::start(testbed, workload, tuning, Proposals::AfterEachEvent),
         Contender::ShardBatched => shard::start(testbed, workload, tuning, Proposals::AfterEachPoll),

@@ -3,10 +3,11 @@
 use std::net::TcpListener;
 
 use anyhow::Result;
-use replink_tokio::{Cluster, ClusterOptions, Incoming};
+use replink_tokio::{Cluster, ClusterOptions, Incoming, StreamEndpoint};
 use replink_transport::config::{Config, DriverChoice};
 use replink_transport::frame::ReplicaId;
 use replink_transport::handshake::Secret;
+use replink_transport::incarnation;
 use replink_transport::node::{Node, NodeOptions};
 
 use crate::job::{Driver, IDLE_LINKS, Tuning, Workload};
@@ -24,6 +25,10 @@ pub(super) struct Replica {
 }
 
 impl Replica {
+    pub(super) fn endpoint(&self) -> Result<StreamEndpoint> {
+        Ok(StreamEndpoint::of(&self.config, self.id, None, incarnation()?)?)
+    }
+
     pub(super) fn into_node(self) -> Result<Node> {
         Ok(Node::with_listener(self.config, NodeOptions::new(self.id), self.listener)?)
     }
@@ -42,6 +47,7 @@ pub(super) fn configure(
     let (receivers, lanes) = match workload {
         Workload::Stream { .. }
         | Workload::Request { .. }
+        | Workload::Handshake
         | Workload::DistantReply { .. }
         | Workload::DistantBulk => (&[RECEIVER][..], 1),
         Workload::Quorum { .. } => (&FOLLOWERS[..], 1),

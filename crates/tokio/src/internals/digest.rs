@@ -9,6 +9,7 @@
 //! `Append { term, commands: vec![Put(1), Get(2), Put(3)] }` has three: "an `Append` with some commands", "a `Put` among
 //! its commands" and "a `Get` among its commands". So a type with 30 commands has about 30 shapes, however they are batched.
 
+use std::any::type_name;
 use std::cell::Cell;
 use std::hash::{BuildHasher, Hash};
 
@@ -20,13 +21,28 @@ use serde::ser::{self, Serialize};
 struct Walk<'a> {
     on_shape: &'a dyn Fn(u64),
     ignores_text_order: bool,
+    /// Whether a shape includes the tags of internally tagged enums. Otherwise they count as text.
+    includes_tags: bool,
     has_skipped_field: Cell<bool>,
+    tags: Cell<usize>,
+    /// Whether a tag is a value in a map, where the map's own keys may collide with it.
+    has_tag_in_map: Cell<bool>,
+    /// Whether a type has asked if the format is human-readable.
+    has_text_form: Cell<bool>,
 }
 
 impl Walk<'_> {
     #[inline]
     fn new() -> Self {
-        Self { on_shape: &|_| {}, ignores_text_order: false, has_skipped_field: Cell::new(false) }
+        Self {
+            on_shape: &|_| {},
+            ignores_text_order: false,
+            includes_tags: false,
+            has_skipped_field: Cell::new(false),
+            tags: Cell::new(0),
+            has_tag_in_map: Cell::new(false),
+            has_text_form: Cell::new(false),
+        }
     }
 
     fn digest<const CONTENT: bool>(&self, value: &impl Serialize) -> Result<u64, Error> {
@@ -56,6 +72,26 @@ pub(super) fn for_each_shape(value: &impl Serialize, on_shape: impl Fn(u64)) -> 
     let outer = Walk { on_shape: &on_shape, ..Walk::new() }.digest::<false>(value)?;
     on_shape(outer);
     Ok(())
+}
+
+/// Like [`for_each_shape`], but the shapes tell the variants of an internally tagged enum apart. Returns the number of tags,
+/// or `None` if another value with these shapes might not survive the buffer from which serde decodes such an enum.
+#[cfg(feature = "cbor")]
+pub(super) fn for_each_tagged_shape(
+    value: &impl Serialize,
+    on_shape: impl Fn(u64),
+) -> Result<Option<usize>, Error> {
+    let walk = Walk { on_shape: &on_shape, includes_tags: true, ..Walk::new() };
+    on_shape(walk.digest::<false>(value)?);
+    // That buffer claims to be human-readable, so a type with two forms would write one and read the other.
+    let depends_on_content = walk.has_text_form.get() || walk.has_tag_in_map.get();
+    Ok((!depends_on_content).then(|| walk.tags.get()))
+}
+
+/// Returns whether a field of the type `T` is a tag. In derived code, no other field is an unsized `str`.
+#[inline]
+fn is_tag<T: ?Sized>() -> bool {
+    type_name::<T>() == type_name::<str>()
 }
 
 /// The types of serde's data model. The four kinds of variants differ by their names and fields.
@@ -90,14 +126,22 @@ enum Kind {
 impl Kind {
     #[inline]
     fn digest(self) -> u64 {
-        mix(0, self as u64)
+        mix::<true>(0, self as u64)
     }
 }
 
-/// Adds `word` to `state`, with the finalizer of `SplitMix64`.
+/// Adds `word` to `state`.
+///
+/// Content digests are summed, so they need the thorough finalizer of `SplitMix64`. Shapes are hashed for every send and only
+/// compared, so they get one wide multiplication.
 #[inline]
-fn mix(state: u64, word: u64) -> u64 {
+#[expect(clippy::cast_possible_truncation, reason = "both halves of the product are used")]
+fn mix<const CONTENT: bool>(state: u64, word: u64) -> u64 {
     let mut bits = (state.rotate_left(23) ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
+    if !CONTENT {
+        let product = u128::from(bits) * 0xbf58_476d_1ce4_e5b9;
+        return product as u64 ^ (product >> 64) as u64;
+    }
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ (bits >> 31)
@@ -115,7 +159,7 @@ impl<'a, const CONTENT: bool> Digest<'a, CONTENT> {
     /// Returns the serializer for a part of this value. `step` tells that part from the others.
     #[inline]
     fn enter(self, step: u64) -> Self {
-        if CONTENT { self } else { Self { place: mix(self.place, step), ..self } }
+        if CONTENT { self } else { Self { place: mix::<CONTENT>(self.place, step), ..self } }
     }
 
     #[inline]
@@ -123,7 +167,7 @@ impl<'a, const CONTENT: bool> Digest<'a, CONTENT> {
         if CONTENT && self.walk.ignores_text_order {
             return Self::leaf(
                 kind,
-                bytes.iter().map(|&byte| mix(0, byte.into())).fold(0, u64::wrapping_add),
+                bytes.iter().map(|&byte| mix::<CONTENT>(0, byte.into())).fold(0, u64::wrapping_add),
             );
         }
         Self::leaf(kind, bytes)
@@ -136,7 +180,7 @@ impl<'a, const CONTENT: bool> Digest<'a, CONTENT> {
 
     #[inline]
     fn leaf(kind: Kind, content: impl Hash) -> u64 {
-        if CONTENT { mix(kind.digest(), FxBuildHasher.hash_one(content)) } else { kind.digest() }
+        if CONTENT { mix::<CONTENT>(kind.digest(), FxBuildHasher.hash_one(content)) } else { kind.digest() }
     }
 
     #[inline]
@@ -145,18 +189,18 @@ impl<'a, const CONTENT: bool> Digest<'a, CONTENT> {
         if CONTENT {
             FxBuildHasher.hash_one(name)
         } else {
-            FxBuildHasher.hash_one((name.as_ptr().addr(), name.len()))
+            name.as_ptr().addr() as u64 ^ ((name.len() as u64) << 48)
         }
     }
 
     #[inline]
     fn structure(self, name: &'static str) -> Fields<'a, CONTENT> {
-        self.fields(mix(Kind::Struct.digest(), Self::name(name)))
+        self.fields(mix::<CONTENT>(Kind::Struct.digest(), Self::name(name)))
     }
 
     #[inline]
     fn variant(self, name: &'static str, index: u32) -> Fields<'a, CONTENT> {
-        self.fields(mix(Kind::Variant.digest() ^ u64::from(index), Self::name(name)))
+        self.fields(mix::<CONTENT>(mix::<CONTENT>(Kind::Variant.digest(), index.into()), Self::name(name)))
     }
 }
 
@@ -294,6 +338,7 @@ impl<'a, const CONTENT: bool> ser::Serializer for Digest<'a, CONTENT> {
 
     /// Types must take the same form here as in CBOR and postcard.
     fn is_human_readable(&self) -> bool {
+        self.walk.has_text_form.set(true);
         false
     }
 }
@@ -308,7 +353,12 @@ impl<const CONTENT: bool> Fields<'_, CONTENT> {
     /// Adds a field, and returns the digest so far.
     #[inline]
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<u64, Error> {
-        self.digest = mix(self.digest, value.serialize(self.parent.enter(self.digest))?);
+        let walk = self.parent.walk;
+        if is_tag::<T>() && walk.includes_tags {
+            walk.tags.set(walk.tags.get() + 1);
+            self.digest ^= walk.digest::<true>(&value)?;
+        }
+        self.digest = mix::<CONTENT>(self.digest, value.serialize(self.parent.enter(self.digest))?);
         Ok(self.digest)
     }
 }
@@ -326,7 +376,7 @@ macro_rules! fields {
 
             $(fn skip_field(&mut self, $name: &'static str) -> Result<(), Error> {
                 self.parent.walk.has_skipped_field.set(true);
-                self.digest = mix(self.digest, Digest::<CONTENT>::name($name));
+                self.digest = mix::<CONTENT>(self.digest, Digest::<CONTENT>::name($name));
                 Ok(())
             })?
 
@@ -370,13 +420,13 @@ impl<'a, const CONTENT: bool> Elements<'a, CONTENT> {
         } else if element != self.last_shape {
             // Usually all elements have one shape, which is then reported only once.
             self.last_shape = element;
-            (self.serializer.walk.on_shape)(mix(self.serializer.place, element));
+            (self.serializer.walk.on_shape)(mix::<CONTENT>(self.serializer.place, element));
         }
     }
 
     fn finish(&self) -> u64 {
         let has_elements = self.last_shape != 0;
-        mix(self.kind.digest(), if CONTENT { self.sum } else { has_elements.into() })
+        mix::<CONTENT>(self.kind.digest(), if CONTENT { self.sum } else { has_elements.into() })
     }
 }
 
@@ -404,7 +454,10 @@ impl<const CONTENT: bool> ser::SerializeMap for Elements<'_, CONTENT> {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.add(mix(self.key, value.serialize(self.serializer.enter(self.key))?));
+        if is_tag::<T>() {
+            self.serializer.walk.has_tag_in_map.set(true);
+        }
+        self.add(mix::<CONTENT>(self.key, value.serialize(self.serializer.enter(self.key))?));
         Ok(())
     }
 

@@ -82,24 +82,57 @@ pub fn check_round_trip<T: Serialize, E: Display>(
 /// # Errors
 ///
 /// Fails if `decode` fails or returns another value.
+#[inline]
 pub fn check_round_trip_cached<T: Serialize + 'static, E: Display>(
     value: &T,
     format: &'static str,
     decode: impl FnOnce() -> Result<Decoded<T>, E>,
 ) -> Result<(), Changed> {
-    let type_hash = FxBuildHasher.hash_one((TypeId::of::<T>(), format));
+    if !is_known(value, format)? {
+        check_unknown(value, format, decode)?;
+    }
+    Ok(())
+}
+
+/// Which values a successful check speaks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Passed {
+    /// All values with the same shapes.
+    Shapes,
+    OnlyThisValue,
+}
+
+#[inline]
+pub(super) fn type_hash<T: 'static>(format: &'static str) -> u64 {
+    FxBuildHasher.hash_one((TypeId::of::<T>(), format))
+}
+
+/// Returns whether every shape of `value` has passed before.
+#[inline]
+pub(super) fn is_known<T: Serialize + 'static>(value: &T, format: &'static str) -> Result<bool, Changed> {
+    let type_hash = type_hash::<T>(format);
     let is_known = Cell::new(true);
     digest::for_each_shape(value, |shape| is_known.set(is_known.get() && has_passed(type_hash ^ shape)))?;
-    if is_known.get() {
-        return Ok(());
-    }
+    Ok(is_known.get())
+}
 
+/// Decodes and compares `value`, and remembers its shapes if they alone decide the result.
+#[inline(never)]
+pub(super) fn check_unknown<T: Serialize + 'static, E: Display>(
+    value: &T,
+    format: &'static str,
+    decode: impl FnOnce() -> Result<Decoded<T>, E>,
+) -> Result<Passed, Changed> {
     let copy = decode().map_err(|error| Changed::undecodable::<T>(format, &error))?;
     // A format keeps every number and string that is read with its own type and from its own position.
     let keeps_content =
         !copy.depends_on_content && (copy.has_field_names || !digest::has_skipped_field(value)?);
     if !keeps_content {
-        return if is_equal(value, &copy.value)? { Ok(()) } else { Err(Changed::different::<T>(format)) };
+        return if is_equal(value, &copy.value)? {
+            Ok(Passed::OnlyThisValue)
+        } else {
+            Err(Changed::different::<T>(format))
+        };
     }
     // Any difference in content then comes from the type's own code, which may read a clock or an atomic counter. The shapes
     // of equal values can differ too, because they hash the addresses of names.
@@ -108,9 +141,9 @@ pub fn check_round_trip_cached<T: Serialize + 'static, E: Display>(
         return Err(Changed::different::<T>(format));
     }
     for shape in shapes {
-        remember(type_hash ^ shape);
+        remember(type_hash::<T>(format) ^ shape);
     }
-    Ok(())
+    Ok(Passed::Shapes)
 }
 
 /// Returns whether two values have the same content.
@@ -129,12 +162,12 @@ fn shapes_of(value: &impl Serialize) -> Result<FxHashSet<u64>, Changed> {
 }
 
 #[inline]
-fn has_passed(key: u64) -> bool {
+pub(super) fn has_passed(key: u64) -> bool {
     // The cache is gone if a destructor sends while its thread exits.
     PASSED.try_with(|passed| passed.borrow().contains(&key)).unwrap_or(false)
 }
 
-fn remember(key: u64) {
+pub(super) fn remember(key: u64) {
     let _ = PASSED.try_with(|passed| {
         let mut passed = passed.borrow_mut();
         if passed.len() >= SHAPES_MAX {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::CodecError;
-use crate::internals::check_round_trip_cached;
+use super::{CodecError, scratch};
+use crate::internals::check_cbor;
 
 /// The size of the buffer that `ciborium::from_reader` keeps on the stack.
 const DEFAULT_SCRATCH_LEN: usize = 4096;
@@ -16,8 +16,10 @@ const DEFAULT_SCRATCH_LEN: usize = 4096;
 /// [CBOR](https://www.rfc-editor.org/rfc/rfc8949) format.
 ///
 /// Fields and variants are identified by name. A replica ignores fields that it does not know, so a new field needs
-/// only `#[serde(default)]`. A variant that it does not know is an error for that payload. For fields of bytes, use a
-/// type that serde treats as bytes, such as `Bytes`: a `Vec<u8>` is encoded as a list of numbers.
+/// only `#[serde(default)]`. A variant that it does not know is an error for that payload.
+///
+/// **For fields of bytes, use `Bytes`**, with the `serde` feature of its crate. serde treats a `Vec<u8>` as a list of
+/// numbers, so one of 4 KiB streams about 55 times slower.
 ///
 /// # Values that fail at the sender
 ///
@@ -32,8 +34,10 @@ const DEFAULT_SCRATCH_LEN: usize = 4096;
 /// | Nesting deeper than 256 levels | Use a list. |
 ///
 /// The sender finds them by decoding its own payload, and logs a warning. It decodes when the value, or an element of one of its
-/// lists or maps, has a new combination of variants, fields and options. It decodes every value with an internally tagged,
-/// untagged or flattened part.
+/// lists or maps, has a new combination of variants, fields and options. It decodes every value with an untagged or
+/// flattened part, which costs several times as much as encoding it. The same goes for a value with an internally tagged
+/// part, if it also has an ignored field or a type with a separate text form. To tell these cases apart, the sender now and
+/// then decodes an altered copy of its payload, so `Deserialize` must return errors and not panic.
 ///
 /// The check sees only what `Serialize` shows. It misses the value of an omitted field, and two untagged variants with
 /// identical contents. It can miss what hand-written serde code does to a number or a string. It calls `Serialize` more
@@ -45,10 +49,9 @@ pub struct Cbor<Message, Request = (), Reply = ()>(PhantomData<(Message, Request
 serde_codec!(Cbor);
 
 fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Bytes, CodecError> {
-    let mut payload = Vec::new();
-    ciborium::into_writer(value, &mut payload).map_err(CodecError::new)?;
-    check_round_trip_cached(value, "CBOR", || decode(&payload)).map_err(CodecError::new)?;
-    Ok(payload.into())
+    let payload = scratch::encode(|buffer| ciborium::into_writer(value, buffer)).map_err(CodecError::new)?;
+    check_cbor(value, &payload, decode).map_err(CodecError::new)?;
+    Ok(payload)
 }
 
 fn decode<T: DeserializeOwned>(mut payload: &[u8]) -> Result<T, CodecError> {

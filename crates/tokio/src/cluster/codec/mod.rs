@@ -33,7 +33,8 @@ pub trait Codec: 'static {
 
 /// The codec whose messages, requests and replies are [`Bytes`].
 ///
-/// Small payloads that arrive together share a buffer of up to 64 KiB. Copy one that you keep for long.
+/// Payloads below 16 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for long. The link
+/// reuses the buffers of payloads up to about 1 MiB, so converting one to a `Vec` or a `BytesMut` copies it.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Raw;
@@ -115,6 +116,8 @@ macro_rules! serde_codec {
 mod cbor;
 #[cfg(feature = "postcard")]
 mod postcard;
+#[cfg(any(feature = "cbor", feature = "postcard"))]
+mod scratch;
 
 #[cfg(feature = "cbor")]
 pub use self::cbor::Cbor;

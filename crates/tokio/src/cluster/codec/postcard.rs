@@ -7,11 +7,12 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use bytes::Bytes;
+use postcard::ser_flavors::Flavor;
 use replink_requests::internals::Throttle;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::CodecError;
+use super::{CodecError, scratch};
 use crate::cluster::node::lock;
 use crate::internals::{Decoded, check_round_trip_cached};
 
@@ -31,9 +32,37 @@ pub struct Postcard<Message, Request = (), Reply = ()>(PhantomData<(Message, Req
 serde_codec!(Postcard);
 
 fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Bytes, CodecError> {
-    let payload = postcard::to_stdvec(value).map_err(CodecError::new)?;
+    let payload = scratch::encode(|buffer| postcard::serialize_with_flavor(value, Append(buffer)))
+        .map_err(CodecError::new)?;
     check_round_trip_cached(value, "postcard", || decode_own(&payload)).map_err(CodecError::new)?;
-    Ok(payload.into())
+    Ok(payload)
+}
+
+/// Makes postcard write to an existing buffer.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl Flavor for Append<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        match bytes {
+            // Most lengths and variants take one byte, which is not worth a call of `memcpy`.
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
 }
 
 /// Decodes the sender's own payload.

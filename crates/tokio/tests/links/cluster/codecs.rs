@@ -1,6 +1,7 @@
 //! Tests of the serde codecs with types that differ between the two ends.
 
 mod round_trips;
+mod tagged;
 
 use std::fmt;
 

@@ -1,0 +1,119 @@
+//! Extends the [sender's check](super::round_trip) in CBOR, so that it also remembers the shapes of tagged enums.
+//!
+//! serde reads an internally tagged enum into a buffer, and decodes the variant from there, where [`Decoded`] cannot watch.
+//! The variant may hold an untagged enum or an ignored field, for which one value says nothing about the next. A [`Probe`]
+//! rules that out. Until one has succeeded, every value is decoded and compared.
+//!
+//! A probe decodes its payload once for each item in it, and for some types it never succeeds. So each thread runs one probe
+//! at a time, in steps, and pays for those with a share of the work of the full checks.
+
+use std::cell::{Cell, RefCell};
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use rustc_hash::FxHashSet;
+use serde::Serialize;
+
+use super::probe::{Probe, Progress};
+use super::round_trip::{Passed, check_unknown, has_passed, is_known, remember, type_hash};
+use super::{Changed, Decoded, digest};
+
+const FORMAT: &str = "CBOR";
+
+/// Keeps the shapes that include tags apart from the others.
+const TAGGED_FORMAT: &str = "tagged CBOR";
+
+/// The bytes that a thread's first probes may decode at once. That covers a few small messages.
+const INITIAL_CREDIT: usize = 32 * 1024;
+
+/// After that, probes decode one byte for this many bytes of full checks.
+const CHECKED_PER_PROBED: usize = 8;
+
+/// The largest payload that a thread keeps for a probe.
+const PAYLOAD_MAX: usize = 128 * 1024;
+
+thread_local! {
+    /// `None` while it is in use, and after a decoder has panicked.
+    static LEARNER: Cell<Option<Learner>> = const { Cell::new(Some(Learner { credit: INITIAL_CREDIT, candidate: None })) };
+}
+
+struct Learner {
+    /// The bytes that probes may decode now.
+    credit: usize,
+    candidate: Option<Candidate>,
+}
+
+/// A value that has passed the full check, and whose shapes are remembered if its probe succeeds.
+struct Candidate {
+    probe: Probe,
+    shapes: FxHashSet<u64>,
+}
+
+/// Checks that `decode` turns `payload`, the CBOR encoding of `value`, into the same value.
+pub(crate) fn check_cbor<T: Serialize + 'static, E: Display + 'static>(
+    value: &T,
+    payload: &Bytes,
+    decode: fn(&[u8]) -> Result<Decoded<T>, E>,
+) -> Result<(), Changed> {
+    if is_known(value, FORMAT)? || is_known_with_tags(value)? {
+        return Ok(());
+    }
+    if check_unknown(value, FORMAT, || decode(payload))? == Passed::OnlyThisValue
+        && let Ok(Some(mut learner)) = LEARNER.try_with(Cell::take)
+    {
+        learner.candidate = learner.candidate.or_else(|| Candidate::new(value, payload, decode));
+        // The value is valid, so its send must succeed even if a decoder panics on an altered payload.
+        if catch_unwind(AssertUnwindSafe(|| learner.advance(payload.len()))).is_ok() {
+            LEARNER.set(Some(learner));
+        }
+    }
+    Ok(())
+}
+
+fn is_known_with_tags<T: Serialize + 'static>(value: &T) -> Result<bool, Changed> {
+    let type_hash = type_hash::<T>(TAGGED_FORMAT);
+    let is_known = Cell::new(true);
+    let tags = digest::for_each_tagged_shape(value, |shape| {
+        is_known.set(is_known.get() && has_passed(type_hash ^ shape));
+    })?;
+    Ok(tags.is_some() && is_known.get())
+}
+
+impl Candidate {
+    fn new<T: Serialize + 'static, E: Display + 'static>(
+        value: &T,
+        payload: &Bytes,
+        decode: fn(&[u8]) -> Result<Decoded<T>, E>,
+    ) -> Option<Self> {
+        if payload.len() > PAYLOAD_MAX {
+            return None;
+        }
+        let shapes = RefCell::new(FxHashSet::default());
+        let add_shape = |shape: u64| _ = shapes.borrow_mut().insert(type_hash::<T>(TAGGED_FORMAT) ^ shape);
+        let tags = digest::for_each_tagged_shape(value, add_shape).ok()??;
+        let error_of = move |altered: &[u8]| decode(altered).err().map(|error| error.to_string());
+        Some(Self {
+            probe: Probe::new(payload.clone(), tags, Box::new(error_of)),
+            shapes: shapes.into_inner(),
+        })
+    }
+}
+
+impl Learner {
+    /// Continues the probe, after a full check of `checked_len` bytes.
+    fn advance(&mut self, checked_len: usize) {
+        self.credit = (self.credit + checked_len.div_ceil(CHECKED_PER_PROBED)).min(PAYLOAD_MAX);
+        while let Some(candidate) = &mut self.candidate
+            && let Some(left) = self.credit.checked_sub(candidate.probe.payload_len())
+        {
+            self.credit = left;
+            match candidate.probe.step() {
+                Progress::Unfinished => continue,
+                Progress::Succeeded => candidate.shapes.drain().for_each(remember),
+                Progress::Failed => {}
+            }
+            self.candidate = None;
+        }
+    }
+}

@@ -12,7 +12,7 @@ use replink_transport::internals::{HandOffStep, ShardHost, Unconfirmed};
 use replink_transport::node::{Event, Events, Shard};
 
 use crate::internals::{
-    COMMAND, CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Reason, Token, deadline_after,
+    COMMAND, CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Reason, Run, Token, deadline_after,
 };
 use crate::{PeerError, RequestId};
 
@@ -112,6 +112,9 @@ pub struct Messenger {
     is_batch_full: bool,
     /// The number of flushes since `last_flush`.
     full_batches: u32,
+    /// The next small messages of the inbox, which `recv` yields without calling the layer for each. An event, a flush or a
+    /// shutdown may put another item first, so each of them ends the run.
+    run: Option<Run>,
 }
 
 /// An item from [`Messenger::recv`].
@@ -160,6 +163,7 @@ impl Messenger {
             last_flush: None,
             is_batch_full: false,
             full_batches: 0,
+            run: None,
         }
     }
 
@@ -193,6 +197,7 @@ impl Messenger {
     /// free for your own frames.
     #[inline]
     pub fn handle_event<'a>(&mut self, event: Event<'a>) -> Option<Event<'a>> {
+        self.end_run();
         let event = self.layer.handle_event(event, self.layer.node_time());
         self.request_flush();
         event
@@ -204,6 +209,23 @@ impl Messenger {
     /// with the later items of that class, until half of those replies have been sent. The other classes continue.
     #[inline]
     pub fn recv(&mut self) -> Option<Received> {
+        if let Some((peer, payload)) = self.run.as_mut().and_then(Run::take_message) {
+            return Some(Received::Message(peer, payload));
+        }
+        self.end_run();
+        self.take_from_layer()
+    }
+
+    /// Tells the layer which messages of the run the application has taken.
+    #[inline]
+    fn end_run(&mut self) {
+        if let Some(run) = self.run.take() {
+            self.layer.end_run(run);
+            self.request_flush(); // The peer may be due more credit.
+        }
+    }
+
+    fn take_from_layer(&mut self) -> Option<Received> {
         self.ready.extend(self.layer.take_ready());
         while let Some(token) = self.ready.pop_front() {
             if token == Token::capacity(token.peer()) {
@@ -222,7 +244,10 @@ impl Messenger {
             };
             self.request_flush(); // The peer may be due more credit.
             return Some(match delivery {
-                Delivery::Message(peer, payload) => Received::Message(peer, payload),
+                Delivery::Message(peer, payload) => {
+                    self.run = self.layer.begin_run();
+                    Received::Message(peer, payload)
+                }
                 // A reply would tell the caller that its body has been read.
                 Delivery::Request(token, Mode::Push, _) => {
                     self.layer.refuse(token, Reason::BadRequest);
@@ -240,6 +265,7 @@ impl Messenger {
     ///
     /// Returns the longest time for which that poll may wait. It is zero if there are new results to receive.
     pub fn flush(&mut self) -> Option<Duration> {
+        self.end_run();
         let now = self.layer.node_time();
         let deliveries = self.layer.delivery_count();
         self.record_input_read(now);
@@ -325,8 +351,8 @@ impl Messenger {
     /// class already wait for the peer, it fails with `QueueFull`, and [`Received::Drained`] or
     /// [`Received::PeerDown`] follows.
     #[inline]
-    pub fn send(&mut self, peer: ReplicaId, class: Class, message: Bytes) -> Result<(), PeerError> {
-        let result = self.layer.try_send(peer, class, message);
+    pub fn send(&mut self, peer: ReplicaId, class: Class, mut message: Bytes) -> Result<(), PeerError> {
+        let result = self.layer.try_send_from(peer, class, &mut message);
         self.unconfirmed.add(result.is_ok().into());
         self.request_flush();
         result
@@ -389,6 +415,7 @@ impl Messenger {
     /// One call on any shard is enough. Keep running each loop until its shard has stopped. Links do not move
     /// between shards meanwhile.
     pub fn shutdown(&mut self, grace: Duration) {
+        self.end_run();
         let now = self.layer.node_time();
         self.layer.shutdown_all(deadline_after(now, grace), now);
     }

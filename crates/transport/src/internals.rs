@@ -11,6 +11,7 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, ReplicaId};
 
 use crate::SendCause;
+pub use crate::memory::pool::BufferPool;
 use crate::mesh::{LinkId, Role};
 
 // For `replink rotate` and the file watcher of `replink-ops`.
@@ -176,6 +177,11 @@ pub trait LinkQueue: Send + Sync {
 
     /// Returns the round trip of the last heartbeat.
     fn round_trip(&self) -> Option<Duration>;
+
+    /// Returns the pool for the bodies that the layer builds. The link frees its buffers when they are no longer used.
+    fn pool(&self) -> BufferPool {
+        BufferPool::default()
+    }
 
     /// Adds a frame. It is written after the next [`LinkQueue::write`] or [`LinkQueue::request_write`].
     ///

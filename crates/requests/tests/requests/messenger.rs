@@ -23,6 +23,7 @@ use replink_transport::node::{Event, Handle, Node, NodeOptions, Placement, Shard
 
 #[cfg(target_os = "linux")]
 mod hand_off;
+mod streams;
 
 /// What each test reserves. It has up to six shards, so under a limit of 256 descriptors it must run alone.
 const DESCRIPTORS: usize = 192;

@@ -10,6 +10,7 @@ use replink_transport::frame::ReplicaId;
 use tokio::task::coop;
 
 use super::CodecError;
+use super::send_budget::SendBudget;
 use super::shared::{Shared, WaitingSender};
 
 /// It is written by hand, because nested `async fn`s would cost more than packing a small message does.
@@ -51,11 +52,15 @@ impl Future for Sending<'_> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { sender, payload, error, peer, class } = &mut *self;
         if error.is_none() {
+            let len = payload.len();
             let offer = |layer: &mut Layer, waiter: &mut Waiter| {
                 layer.poll_send(*peer, *class, payload, Some(waiter))
             };
             match ready!(sender.shared.poll_enqueue(&mut sender.waiter, context, offer)) {
-                Ok(()) => return Poll::Ready(Ok(())),
+                Ok(()) => {
+                    SendBudget::charge_bytes(len, context);
+                    return Poll::Ready(Ok(()));
+                }
                 Err(failure) => *error = Some(Box::new(failure)),
             }
         }

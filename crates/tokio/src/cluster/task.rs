@@ -10,6 +10,7 @@ use std::{io, thread};
 use replink_requests::internals::{Layer, PeerLink, Phase, is_layer_command};
 use replink_transport::Admitted;
 use replink_transport::driver::Driver;
+use replink_transport::internals::BufferPool;
 use replink_transport::node::Event;
 
 use super::options::EventHook;
@@ -24,6 +25,10 @@ const PAUSED_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The bytes after which the task lets the application run. The application then takes the payloads while they are in the cache,
 /// and the allocator reuses their memory. Reading a whole window at once takes three times the CPU.
 const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
+
+/// How many times larger a batch may be if its bodies come from the link's pool, which keeps their memory in any case. Each
+/// yield wakes another worker of a multi-thread runtime.
+const POOLED_BATCH_FACTOR: usize = 4;
 
 /// How late the task must run before it assumes that its thread was blocked, and that replies wait in the sockets.
 const BLOCKED_AFTER: Duration = Duration::from_millis(10);
@@ -120,7 +125,9 @@ async fn step<D: Driver>(
             flusher.handle_other(event, now);
             continue;
         };
-        received += frame.header().size.get() as usize;
+        let size = frame.header().size.get() as usize;
+        let is_pooled = frame.body().len() >= *BufferPool::SIZES.start();
+        received += if is_pooled { size / POOLED_BATCH_FACTOR } else { size };
         if is_layer_command(frame.header().command) {
             flusher.handle_frame(PeerLink { peer, lane, link }, frame, now);
         }

@@ -5,6 +5,8 @@ use std::fmt;
 use bytes::Bytes;
 use replink_frame::{GenericHeader, HEADER_SIZE};
 
+use super::pool::BufferPool;
+
 /// Extra space at the end of a [`FrameBuffer`]. On a sealed link, the last record of a body may also contain
 /// the next header, which is decrypted into this space.
 const TRAILING_SPACE: usize = HEADER_SIZE;
@@ -223,6 +225,16 @@ impl BodyMemory {
         let shared = Bytes::from(self.memory);
         // Slicing would allocate a reference count, so avoid it if possible.
         if is_all { shared } else { shared.slice(body) }
+    }
+
+    /// Like [`BodyMemory::into_shared`], but memory that the codec has allocated goes to `pool` after its use.
+    pub(crate) fn into_pooled(self, pool: &BufferPool) -> Bytes {
+        if self.alignment.is_some() {
+            return self.into_shared();
+        }
+        let mut body = pool.share(self.memory);
+        body.truncate(self.end);
+        body
     }
 
     /// Writes `header` before the body and returns the original [`FrameBuffer`]. Fails if the memory did not

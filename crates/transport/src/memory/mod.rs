@@ -7,6 +7,7 @@
 //! [`FrameMemory`] lets the application supply the buffers in which received frames are stored.
 
 mod frame;
+pub(crate) mod pool;
 mod receive;
 mod send;
 

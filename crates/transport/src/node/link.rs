@@ -41,7 +41,7 @@ use super::stats::ReceiveCounters;
 use super::wait::Waiters;
 use crate::codec::OwnerRequest;
 use crate::driver::{Registration, Socket};
-use crate::internals::Waiting;
+use crate::internals::{BufferPool, Waiting};
 use crate::mesh::{DownReason, LinkId, Loss, PINGS_IN_FLIGHT_MAX, RoundTrip};
 use crate::{Inbound, Outbound, OutboundLimits, SendCause, SharedOutbound, sync};
 
@@ -83,6 +83,8 @@ pub(super) struct SharedLink<S> {
     pub(super) max_frame_size: u32,
     /// The items that the message layer has not passed to the send queue yet.
     pub(super) waiting: Mutex<Waiting>,
+    /// The pool of the receiving codec, from which the message layer also takes the buffers that it sends.
+    pub(super) pool: BufferPool,
     pub(super) owner: Arc<LinkOwner>,
     pub(super) activity: Activity,
     pub(super) up_since: Instant,
@@ -352,6 +354,7 @@ impl<S: Socket> OwnedLink<S> {
             address,
             max_frame_size: outbound.max_frame_size(),
             waiting: Mutex::default(),
+            pool: inbound.pool().clone(),
             outbound: SharedOutbound::new(outbound, socket, request_flush),
             owner,
             activity,
@@ -391,6 +394,8 @@ impl<S: Socket> OwnedLink<S> {
             return;
         }
         self.idle_check = (now, bytes);
+        // The application's own heartbeats keep a link from being idle, but they need no large buffers.
+        self.shared.pool.clear_if_unused();
         if bytes.iter().zip(bytes_before).all(|(bytes, before)| bytes - before <= IDLE_BYTES_MAX) {
             self.inbound.relax();
             self.shared.outbound.relax();

@@ -236,7 +236,7 @@ impl Layer {
         self.cx.has_stale_settings()
     }
 
-    /// Returns whether an accepted item should be written at once, because no other is likely to join its packet.
+    /// Returns whether accepted items should be written at once, because they fill a batch or no other is likely to follow.
     #[inline]
     pub fn needs_immediate_flush(&self) -> bool {
         self.peers.has_immediate()
@@ -307,7 +307,8 @@ impl Layer {
         payload: &mut Bytes,
         waiter: Option<&mut Waiter>,
     ) -> Poll<Result<(), PeerError>> {
-        if waiter.as_deref().is_none_or(Waiter::may_proceed) && self.try_pack(id, class, payload) {
+        let can_wait = waiter.is_some();
+        if waiter.as_deref().is_none_or(Waiter::may_proceed) && self.try_pack(id, class, payload, can_wait) {
             return Poll::Ready(Ok(()));
         }
         self.offer_message(id, class, payload, waiter)
@@ -315,11 +316,11 @@ impl Layer {
 
     /// Accepts a message by copying it, if it is small and ordered, and nothing holds it up. Most messages are.
     #[inline]
-    fn try_pack(&mut self, id: ReplicaId, class: Class, payload: &[u8]) -> bool {
+    fn try_pack(&mut self, id: ReplicaId, class: Class, payload: &[u8], can_wait: bool) -> bool {
         class == Class::Ordered
             && self.cx.phase().accepts_items()
             && self.cx.may_send(Kind::Message)
-            && self.peers.try_pack(id, payload, &self.cx)
+            && self.peers.try_pack(id, payload, can_wait, &self.cx)
     }
 
     fn offer_message(
@@ -343,7 +344,11 @@ impl Layer {
                 session.note_message(); // The main lane must report it if this lane ends before the message has arrived.
             }
         }
-        self.after_offer(id, offered.map_ok(|()| class != Class::Bulk))
+        ready!(self.after_offer(id, offered.map_ok(|()| class != Class::Bulk)))?;
+        if class == Class::Ordered {
+            self.peers.count_message(id, len, &self.cx);
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Queues a message without waiting.
@@ -376,7 +381,7 @@ impl Layer {
             let (id, _) = self.cx.settings().members[index];
             // The caller's `payload` outlives each clone, so dropping one here runs no destructor.
             if id != self.cx.replica()
-                && !self.try_pack(id, class, payload)
+                && !self.try_pack(id, class, payload, false)
                 && let Err(error) = self.try_send_from(id, class, &mut payload.clone())
             {
                 errors.push(error);

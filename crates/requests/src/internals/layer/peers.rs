@@ -26,6 +26,14 @@ struct PeerEntry {
     is_dirty: bool,
 }
 
+impl PeerEntry {
+    /// Counts a message that waits for the next flush. Returns whether its sender should write the batch instead.
+    #[inline]
+    fn fills_batch(&mut self, len: usize, cx: &Context) -> bool {
+        self.batching.count_bytes(len) && !self.peer.is_draining(cx)
+    }
+}
+
 impl Peers {
     #[inline]
     pub(super) fn get(&self, id: ReplicaId) -> Option<&Peer> {
@@ -49,17 +57,28 @@ impl Peers {
 
     /// Accepts an ordered message by copying it, if it is small and can go straight into a pack.
     #[inline]
-    pub(super) fn try_pack(&mut self, id: ReplicaId, payload: &[u8], cx: &Context) -> bool {
+    pub(super) fn try_pack(&mut self, id: ReplicaId, payload: &[u8], can_wait: bool, cx: &Context) -> bool {
         let Some(Some(entry)) = self.entries.get_mut(usize::from(id.0)) else { return false };
-        if !entry.peer.try_pack(payload, cx) {
+        if !entry.peer.try_pack(payload, can_wait, cx) {
             return false;
         }
         if entry.is_dirty {
             entry.batching.count();
+            if entry.fills_batch(payload.len(), cx) {
+                self.immediate.push(id);
+            }
         } else {
             self.schedule_item(id, true, cx);
         }
         true
+    }
+
+    /// Counts the bytes of an ordered message that a queue has accepted without [`Peers::try_pack`].
+    pub(super) fn count_message(&mut self, id: ReplicaId, len: usize, cx: &Context) {
+        let entry = Self::entry(&mut self.entries, id);
+        if entry.is_dirty && entry.fills_batch(len, cx) {
+            self.immediate.push(id);
+        }
     }
 
     /// Passes input to a peer. `handle` returns whether a flush must follow.

@@ -359,9 +359,12 @@ impl Peer {
 
     /// Accepts an ordered message by copying it, if it is small and can go straight into a pack.
     #[inline]
-    pub(crate) fn try_pack(&mut self, payload: &[u8], cx: &Context) -> bool {
+    pub(crate) fn try_pack(&mut self, payload: &[u8], can_wait: bool, cx: &Context) -> bool {
         self.is_member()
-            && self.lanes.session_mut(self.lanes.main(cx)).is_some_and(|session| session.try_pack(payload))
+            && self
+                .lanes
+                .session_mut(self.lanes.main(cx))
+                .is_some_and(|session| session.try_pack(payload, can_wait))
     }
 
     /// Runs the timers, admits waiting senders, and passes frames to the links.

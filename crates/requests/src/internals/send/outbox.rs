@@ -404,7 +404,8 @@ impl Outbox {
         }
         let pack = self[QueueId::Ordered].pop_pack();
         self.count_pack(pack.messages, pack.body.len());
-        framing.transmitter.send(Outgoing::pack(cx.cluster(), Class::Ordered, pack.body), cx).map(Some)
+        let body = framing.transmitter.pool().share(pack.body);
+        framing.transmitter.send(Outgoing::pack(cx.cluster(), Class::Ordered, body), cx).map(Some)
     }
 
     #[inline]
@@ -428,13 +429,13 @@ impl Outbox {
         let frame = if count < 2 {
             Outgoing::whole(cx.cluster(), class, self.take_first(id, framing))
         } else {
-            let mut pack = Vec::with_capacity(len);
+            let mut pack = framing.transmitter.pool().buffer(len);
             for _ in 0..count {
                 let item = self.take_first(id, framing);
                 wire::pack_into(&mut pack, &item);
                 cx.discard(item.payload);
             }
-            Outgoing::pack(cx.cluster(), class, pack)
+            Outgoing::pack(cx.cluster(), class, framing.transmitter.pool().share(pack))
         };
         framing.transmitter.send(frame, cx).map(Some)
     }

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use replink_transport::internals::BufferPool;
 
 use crate::internals::wire::{self, Item, Kind, cost_of};
 
@@ -49,10 +50,10 @@ impl Packs {
 
     /// Appends a message, which must fit in a pack of `len_max` bytes. Returns its cost.
     #[inline]
-    pub(super) fn push(&mut self, payload: &[u8], len_max: usize) -> u64 {
+    pub(super) fn push(&mut self, payload: &[u8], len_max: usize, pool: &BufferPool) -> u64 {
         let len = wire::PREFIX_SIZE + payload.len();
         if self.open.body.len() + len > self.open.body.capacity().min(len_max) {
-            self.make_room(len, len_max);
+            self.make_room(len, len_max, pool);
         }
         self.open.body.extend_from_slice(&wire::prefix(Kind::Message, payload.len()));
         self.open.body.extend_from_slice(payload);
@@ -61,13 +62,18 @@ impl Packs {
         cost_of(payload.len())
     }
 
-    fn make_room(&mut self, len: usize, len_max: usize) {
+    fn make_room(&mut self, len: usize, len_max: usize, pool: &BufferPool) {
         if self.open.body.len() + len > len_max {
             self.last_len = self.open.body.len();
             self.full.push_back(std::mem::take(&mut self.open));
         }
         let body = &mut self.open.body;
-        if body.is_empty() {
+        if self.last_len.max(body.len() + len) >= *BufferPool::SIZES.start() {
+            // With the largest size, this pack never grows again, and its buffer suits any later pack.
+            let mut largest = pool.buffer(len_max);
+            largest.extend_from_slice(body);
+            *body = largest;
+        } else if body.is_empty() {
             *body = Vec::with_capacity(self.last_len.min(len_max).max(len));
         } else {
             body.reserve_exact(body.len().min(len_max - body.len()).max(len));
@@ -114,10 +120,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn large_packs_reuse_one_buffer_and_show_none_of_its_old_contents() {
+        let pool = BufferPool::default();
+        let mut packs = Packs::default();
+        for count in [15, 5, 9] {
+            let payloads: Vec<_> = (0..count).map(|index| vec![count + index; 4096]).collect();
+            for payload in &payloads {
+                packs.push(payload, wire::CHUNK_SIZE, &pool);
+            }
+            assert_eq!(pool.free_bytes(), 0);
+            let mut body = pool.share(packs.pop().body);
+            for payload in &payloads {
+                assert_eq!(wire::unpack_message(&mut body), payload);
+            }
+            assert!(body.is_empty());
+            drop(body);
+            assert_eq!(pool.free_bytes(), wire::CHUNK_SIZE);
+        }
+    }
+
+    #[test]
     fn messages_keep_their_order_and_cost_across_packs() {
         let payloads: Vec<_> = (0..40).map(|len| Bytes::from(vec![len; usize::from(len)])).collect();
         let mut packs = Packs::default();
-        let cost: u64 = payloads.iter().map(|payload| packs.push(payload, 100)).sum();
+        let pool = BufferPool::default();
+        let cost: u64 = payloads.iter().map(|payload| packs.push(payload, 100, &pool)).sum();
         assert_eq!(packs.cost(), cost);
         assert!(packs.full.iter().all(|pack| pack.body.len() <= 100));
 

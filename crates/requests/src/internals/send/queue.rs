@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
+use replink_transport::internals::BufferPool;
 
 use super::packs::{Pack, Packs};
 use crate::ErrorKind;
@@ -230,25 +231,32 @@ impl Queue {
     }
 
     /// Accepts a message by copying it into a pack of at most `len_max` bytes. Returns `false` if it is too large, if
-    /// its sender would have to wait, or if it would pass another item.
+    /// the queue is full for its sender, or if it would pass another item.
     #[inline]
-    pub(crate) fn try_pack(&mut self, payload: &[u8], len_max: usize) -> bool {
+    pub(crate) fn try_pack(
+        &mut self,
+        payload: &[u8],
+        can_wait: bool,
+        len_max: usize,
+        pool: &BufferPool,
+    ) -> bool {
+        let full_at = if can_wait { self.capacity.wait_at } else { self.capacity.refuse_at };
         let is_next = self.items.is_empty() && self.places_cost == 0;
-        let is_accepted = is_next && self.has_capacity() && fits_in_pack(payload, len_max);
+        let is_accepted = is_next && self.items_cost < full_at && fits_in_pack(payload, len_max);
         if is_accepted {
-            self.items_cost += self.packs.push(payload, len_max);
+            self.items_cost += self.packs.push(payload, len_max, pool);
         }
         is_accepted
     }
 
     /// Moves the small messages that directly follow the packs into them, so that [`Queue::try_pack`] succeeds again.
-    pub(crate) fn pack_leading(&mut self, len_max: usize, cx: &mut Context) {
+    pub(crate) fn pack_leading(&mut self, len_max: usize, pool: &BufferPool, cx: &mut Context) {
         while let Some(Queued { item, .. }) = self.items.front()
             && item.tag == Tag::Message
             && fits_in_pack(&item.payload, len_max)
             && let Some(Queued { item, .. }) = self.items.pop_front()
         {
-            self.packs.push(&item.payload, len_max);
+            self.packs.push(&item.payload, len_max, pool);
             cx.discard(item.payload);
         }
     }
@@ -488,7 +496,8 @@ impl Queue {
     }
 }
 
+/// A message is packed if a frame of its own would be too small for the receiver's pool.
 #[inline]
 fn fits_in_pack(payload: &[u8], len_max: usize) -> bool {
-    payload.len() <= PACKED_PAYLOAD_MAX && PREFIX_SIZE + payload.len() <= len_max
+    payload.len() < *BufferPool::SIZES.start() && PREFIX_SIZE + payload.len() <= len_max
 }

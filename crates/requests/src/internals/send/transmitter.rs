@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replink_frame::{GenericHeader, HEADER_SIZE};
-use replink_transport::internals::{LinkQueue, Waiting};
+use replink_transport::internals::{BufferPool, LinkQueue, Waiting};
 use replink_transport::mesh::LinkId;
 
 use crate::internals::base::Loss;
@@ -20,6 +20,7 @@ pub(crate) struct Transmitter {
     /// `None` if the link had already ended or been replaced when its `Up` event was handled.
     queue: Option<Arc<dyn LinkQueue>>,
     payload_max: usize,
+    pool: BufferPool,
     /// A frame that the link has refused. Nothing may pass it.
     unsent: Option<Outgoing>,
     /// An upper bound of the bytes in the link's send queue.
@@ -38,6 +39,7 @@ impl Transmitter {
         let payload_max = queue.as_ref().map_or(cx.settings().payload_max, |queue| queue.payload_max());
         Self {
             link,
+            pool: queue.as_ref().map(|queue| queue.pool()).unwrap_or_default(),
             queue,
             payload_max,
             unsent: None,
@@ -54,6 +56,11 @@ impl Transmitter {
     #[inline]
     pub(crate) fn payload_max(&self) -> usize {
         self.payload_max
+    }
+
+    #[inline]
+    pub(crate) fn pool(&self) -> &BufferPool {
+        &self.pool
     }
 
     pub(crate) fn round_trip(&self) -> Option<Duration> {

@@ -383,14 +383,15 @@ impl Session {
 
     /// Accepts an ordered message by copying it, if it is small and can go straight into a pack.
     #[inline]
-    pub(crate) fn try_pack(&mut self, payload: &[u8]) -> bool {
-        self.pack_len_max().is_some_and(|len_max| self.outbox[QueueId::Ordered].try_pack(payload, len_max))
+    pub(crate) fn try_pack(&mut self, payload: &[u8], can_wait: bool) -> bool {
+        let Some(len_max) = self.pack_len_max() else { return false };
+        self.outbox[QueueId::Ordered].try_pack(payload, can_wait, len_max, self.transmitter.pool())
     }
 
     /// Packs the ordered messages that were accepted after a wait.
     pub(crate) fn pack_leading(&mut self, cx: &mut Context) {
         if let Some(len_max) = self.pack_len_max() {
-            self.outbox[QueueId::Ordered].pack_leading(len_max, cx);
+            self.outbox[QueueId::Ordered].pack_leading(len_max, self.transmitter.pool(), cx);
         }
     }
 

@@ -13,7 +13,7 @@ use crate::mark;
 /// The largest body of a pack (M-5). Pieces are sent in this size too.
 pub(crate) const CHUNK_SIZE: usize = 64 * 1024;
 
-/// The largest payload that is copied into a pack. Above this, a header of its own adds little.
+/// The largest payload that is copied into a pack when it leaves its queue. Above this, a header of its own adds little.
 pub(crate) const PACKED_PAYLOAD_MAX: usize = 4096;
 
 /// The size of the length and kind that precede an item in a pack.
@@ -229,8 +229,8 @@ impl Outgoing {
 
     /// Returns the frame for a body that [`pack_into`] has filled.
     #[inline]
-    pub(crate) fn pack(cluster: ClusterId, class: Class, body: Vec<u8>) -> Self {
-        Self { header: pack_header(cluster, class, body.len()), body: body.into(), has_user_body: false }
+    pub(crate) fn pack(cluster: ClusterId, class: Class, body: Bytes) -> Self {
+        Self { header: pack_header(cluster, class, body.len()), body, has_user_body: false }
     }
 
     #[inline]
@@ -464,7 +464,7 @@ mod tests {
     #[test]
     fn oversized_pack_is_malformed() {
         let decode = |len| {
-            let Outgoing { header, body, .. } = Outgoing::pack(CLUSTER, Class::Ordered, vec![0; len]);
+            let Outgoing { header, body, .. } = Outgoing::pack(CLUSTER, Class::Ordered, vec![0; len].into());
             Frame::decode(&header, body)
         };
         assert!(matches!(

@@ -1,5 +1,6 @@
 //! Tests of the async API on real sockets.
 
+mod batches;
 mod codecs;
 mod losses;
 mod order;

@@ -1,13 +1,15 @@
 //! The buffers of the receiving codec: read-ahead, undecrypted records, and a spare body buffer.
 
 use std::mem;
+use std::sync::Arc;
 
 use replink_frame::HEADER_SIZE;
 use replink_handshake::{
     RECORD_CIPHERTEXT_MAX, RECORD_HEAD_LEN, RECORD_OVERHEAD, RECORD_TAG_LEN, RecordError, RecordOpener,
 };
 
-use crate::memory::{BLOCK_SIZE, Block, BodyMemory, Window};
+use crate::memory::pool::BufferPool;
+use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, Window};
 
 /// The size from which an incomplete body gets its own buffer, so that the rest is received without a copy.
 /// Smaller bodies wait in the read-ahead buffer.
@@ -264,6 +266,14 @@ impl RecordReader {
     }
 }
 
+/// Where the buffers of received frames come from.
+#[derive(Default)]
+pub(super) struct Allocators {
+    pub(super) application: Option<Arc<dyn FrameMemory>>,
+    /// Stays empty unless a message layer uses the link.
+    pub(super) pool: BufferPool,
+}
+
 /// The largest buffer that is kept for reuse.
 const SPARE_MAX: usize = 1024 * 1024;
 
@@ -275,10 +285,11 @@ pub(super) struct Spare(Vec<u8>);
 impl Spare {
     /// Returns an initialized buffer for a body of `len` bytes. The caller must have validated `len`. The
     /// capacity is at most twice `len`, so a body that the application keeps retains little extra memory.
-    pub(super) fn room_for(&mut self, len: usize) -> Vec<u8> {
+    pub(super) fn room_for(&mut self, len: usize, pool: &BufferPool) -> Vec<u8> {
         let mut room = mem::take(&mut self.0);
         if !(len..=len.saturating_mul(2)).contains(&room.capacity()) {
-            return vec![0; len];
+            let Some(pooled) = pool.reuse(len) else { return vec![0; len] };
+            room = pooled;
         }
         room.resize(len, 0);
         room
@@ -303,14 +314,15 @@ mod tests {
 
     #[test]
     fn spare_buffer_is_reused_only_if_it_fits() {
+        let pool = BufferPool::default();
         let mut spare = Spare::default();
         let kept = vec![1; 100_000];
         let address = kept.as_ptr();
         spare.keep(kept);
-        let again = spare.room_for(90_000);
+        let again = spare.room_for(90_000, &pool);
         assert_eq!((again.as_ptr(), again.len()), (address, 90_000));
         spare.keep(again);
-        assert_eq!(spare.room_for(100_001).capacity(), 100_001);
+        assert_eq!(spare.room_for(100_001, &pool).capacity(), 100_001);
         assert_eq!(spare.0.capacity(), 0);
         for len in [50_000, SPARE_MAX + 1, 0, 40_000, SPARE_MAX + 1] {
             spare.keep(vec![0; len]);
@@ -320,10 +332,11 @@ mod tests {
 
     #[test]
     fn oversized_spare_buffer_is_not_reused() {
+        let pool = BufferPool::default();
         let mut spare = Spare::default();
         spare.keep(vec![0; SPARE_MAX]);
-        assert_eq!(spare.room_for(16 * 1024).capacity(), 16 * 1024);
+        assert_eq!(spare.room_for(16 * 1024, &pool).capacity(), 16 * 1024);
         spare.keep(vec![0; 32 * 1024]);
-        assert_eq!(spare.room_for(16 * 1024).capacity(), 32 * 1024);
+        assert_eq!(spare.room_for(16 * 1024, &pool).capacity(), 32 * 1024);
     }
 }

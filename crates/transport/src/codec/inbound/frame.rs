@@ -5,7 +5,9 @@ use std::fmt;
 use bytes::Bytes;
 use replink_frame::GenericHeader;
 
-use crate::memory::{BodyMemory, FrameBuffer, FrameMemory, copied};
+use super::buffer::Allocators;
+use crate::memory::pool::BufferPool;
+use crate::memory::{BodyMemory, FrameBuffer, copied};
 
 /// A frame from an authenticated peer, borrowed from an [`Inbound`](super::Inbound) until its next call.
 ///
@@ -14,7 +16,7 @@ use crate::memory::{BodyMemory, FrameBuffer, FrameMemory, copied};
 pub struct Admitted<'a> {
     header: &'a GenericHeader,
     body: BorrowedBody<'a>,
-    memory: Option<&'a dyn FrameMemory>,
+    allocators: &'a Allocators,
 }
 
 enum BorrowedBody<'a> {
@@ -26,20 +28,16 @@ enum BorrowedBody<'a> {
 
 impl<'a> Admitted<'a> {
     #[inline]
-    pub(super) fn ahead(
-        header: &'a GenericHeader,
-        body: &'a [u8],
-        memory: Option<&'a dyn FrameMemory>,
-    ) -> Self {
-        Self { header, body: BorrowedBody::Ahead(body), memory }
+    pub(super) fn ahead(header: &'a GenericHeader, body: &'a [u8], allocators: &'a Allocators) -> Self {
+        Self { header, body: BorrowedBody::Ahead(body), allocators }
     }
 
     pub(super) fn direct(
         header: &'a GenericHeader,
         body: &'a mut BodyMemory,
-        memory: Option<&'a dyn FrameMemory>,
+        allocators: &'a Allocators,
     ) -> Self {
-        Self { header, body: BorrowedBody::Direct(body), memory }
+        Self { header, body: BorrowedBody::Direct(body), allocators }
     }
 
     /// Returns the header as the peer sent it.
@@ -67,11 +65,25 @@ impl<'a> Admitted<'a> {
         }
     }
 
-    /// Like [`Admitted::into_owned`], but does not copy the header.
+    /// Like [`Admitted::into_owned`], but does not copy the header, and the link reuses the buffer of a large body once
+    /// that is dropped. In return, converting such a body to a `Vec` copies it.
     #[doc(hidden)]
     #[inline]
     pub fn into_parts(self) -> (&'a GenericHeader, Bytes) {
-        (self.header, self.into_body())
+        if self.body().len() < *BufferPool::SIZES.start() {
+            (self.header, Bytes::copy_from_slice(self.body()))
+        } else {
+            (self.header, self.into_pooled_body())
+        }
+    }
+
+    fn into_pooled_body(self) -> Bytes {
+        let pool = &self.allocators.pool;
+        match self.body {
+            BorrowedBody::Ahead(body) => pool.copy(body),
+            BorrowedBody::Direct(body) if body.is_oversized() => pool.copy(body.body()),
+            BorrowedBody::Direct(body) => std::mem::take(body).into_pooled(pool),
+        }
     }
 
     /// Returns the header and body in one contiguous buffer.
@@ -81,11 +93,12 @@ impl<'a> Admitted<'a> {
     /// [`Inbound::with_memory`](super::Inbound::with_memory). A large frame was then received directly into
     /// it and is not copied.
     pub fn into_buffer(self) -> FrameBuffer {
+        let memory = self.allocators.application.as_deref();
         match self.body {
-            BorrowedBody::Ahead(body) => copied(self.header, body, self.memory),
+            BorrowedBody::Ahead(body) => copied(self.header, body, memory),
             BorrowedBody::Direct(body) => std::mem::take(body)
                 .into_buffer(self.header)
-                .unwrap_or_else(|body| copied(self.header, body.body(), self.memory)),
+                .unwrap_or_else(|body| copied(self.header, body.body(), memory)),
         }
     }
 

@@ -19,7 +19,7 @@ use replink_handshake::{
 use thiserror::Error;
 
 use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, ReceiveMemory, Window};
-use buffer::{DIRECT_BODY_MIN, Next, ReadAhead, RecordReader, Spare};
+use buffer::{Allocators, DIRECT_BODY_MIN, Next, ReadAhead, RecordReader, Spare};
 
 pub use frame::{Admitted, OwnedFrame};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
@@ -112,8 +112,7 @@ pub struct Inbound {
     direct_header: GenericHeader,
     /// A complete direct body. It stays here until the call after the one that returned it.
     direct_body: BodyMemory,
-    /// The application's allocator for frames, if any.
-    memory: Option<Arc<dyn FrameMemory>>,
+    allocators: Allocators,
     /// Whether any frame has been received. A late reject can only be the first frame (H-9).
     begun: bool,
     expects_large: bool,
@@ -189,7 +188,7 @@ impl Inbound {
             spare: Spare::default(),
             direct_header: GenericHeader::view(&[0; HEADER_SIZE]).to_owned(),
             direct_body: BodyMemory::default(),
-            memory: None,
+            allocators: Allocators::default(),
             begun: false,
             expects_large: false,
             ready: None,
@@ -202,8 +201,14 @@ impl Inbound {
 
     /// Makes the codec allocate frame buffers from `memory`.
     pub fn with_memory(mut self, memory: Arc<dyn FrameMemory>) -> Self {
-        self.memory = Some(memory);
+        self.allocators.application = Some(memory);
         self
+    }
+
+    /// Returns the pool for the link's large bodies.
+    #[cfg(feature = "node")]
+    pub(crate) fn pool(&self) -> &crate::memory::pool::BufferPool {
+        &self.allocators.pool
     }
 
     /// Returns the peer's identity.
@@ -267,13 +272,13 @@ impl Inbound {
                 self.taken = Taken::Ahead { size };
                 let (header, rest) = split(self.ahead.unread());
                 let body = &rest[..size - HEADER_SIZE];
-                Some(Received::Frame(Admitted::ahead(header, body, self.memory.as_deref())))
+                Some(Received::Frame(Admitted::ahead(header, body, &self.allocators)))
             }
             Ready::Direct => {
                 self.ready = None;
                 self.taken = Taken::Direct;
                 let body = &mut self.direct_body;
-                Some(Received::Frame(Admitted::direct(&self.direct_header, body, self.memory.as_deref())))
+                Some(Received::Frame(Admitted::direct(&self.direct_header, body, &self.allocators)))
             }
             Ready::Control(control) => {
                 self.ready = None;
@@ -322,7 +327,7 @@ impl Inbound {
     }
 
     fn reuse_direct(&mut self) {
-        match (mem::take(&mut self.direct_body).into_unused(), &self.memory) {
+        match (mem::take(&mut self.direct_body).into_unused(), &self.allocators.application) {
             (Ok(memory), _) => self.spare.keep(memory),
             (Err(buffer), Some(memory)) => memory.give_back(buffer),
             (Err(_), None) => {}
@@ -422,9 +427,11 @@ impl Inbound {
             self.direct_header = *header;
             // The body's last record may also hold the next header, which is decrypted into the same buffer.
             let more = if self.records.is_some() { HEADER_SIZE } else { 0 };
-            let mut direct = match &self.memory {
+            let mut direct = match &self.allocators.application {
                 Some(memory) => BodyMemory::from_allocator(&**memory, body_len),
-                None => BodyMemory::plain(self.spare.room_for(body_len + more), body_len),
+                None => {
+                    BodyMemory::plain(self.spare.room_for(body_len + more, &self.allocators.pool), body_len)
+                }
             };
             direct.append(rest);
             self.direct = Some(direct);
@@ -606,6 +613,7 @@ impl Inbound {
             self.ahead.relax();
         }
         self.spare.clear();
+        self.allocators.pool.clear();
     }
 
     /// Copies as much of `chunk` as fits and returns the number of bytes copied. Push the rest after

@@ -22,7 +22,9 @@ use super::mailbox::ControlCommand;
 use super::shard::Shard;
 use super::shared::Shared;
 use crate::driver::{Driver, Socket};
-use crate::internals::{HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting};
+use crate::internals::{
+    BufferPool, HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting,
+};
 use crate::mesh::LinkId;
 use crate::sync::lock;
 use crate::{DURATION_MAX, SendCause};
@@ -260,6 +262,10 @@ impl<S: Socket> LinkQueue for NodeLink<S> {
 
     fn round_trip(&self) -> Option<Duration> {
         self.link.round_trip().map(|round_trip| round_trip.last)
+    }
+
+    fn pool(&self) -> BufferPool {
+        self.link.pool.clone()
     }
 
     fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {

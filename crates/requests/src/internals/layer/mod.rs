@@ -541,7 +541,7 @@ impl Layer {
     /// Queues the reply to a request, even if the queue is full. If this fails, the request is refused.
     ///
     /// To bound the queue, a class whose replies fill it has the peer's further requests held back, until
-    /// [`Layer::release_requests`] (M-59).
+    /// [`Layer::release_requests`] ([M-59](replink_frame::protocol#m-59)).
     #[inline]
     pub fn send_reply(&mut self, request: Token, mut payload: Bytes) -> Result<(), PeerError> {
         let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();

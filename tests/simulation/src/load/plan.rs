@@ -50,8 +50,6 @@ impl Plan {
             _ => Action::HandOff,
         };
         let frozen = random.once_in(5).then_some(third);
-        // A frozen peer uses up most of the grace period, and the rest must cover the work that began meanwhile.
-        let answer_millis: &[u64] = if frozen.is_some() { &[0, 20, 100] } else { &[0, 20, 20, 100, 700] };
         let may_flood = frozen.is_none() && !matches!(action, Action::Snapshot { .. });
         Self {
             subject,
@@ -61,7 +59,7 @@ impl Plan {
             lanes: random.pick(&[1, 2]),
             callers: random.pick(&[&[partner][..], &[subject], &[partner, subject]]).to_vec(),
             flooder: (may_flood && random.once_in(20)).then(|| random.pick(&[subject, partner])),
-            answer_time: random.pick(answer_millis) * MILLISECOND,
+            answer_time: random.pick(&[0, 20, 20, 100, 700]) * MILLISECOND,
             defect,
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! | Stage | The peers send | The layer waits for | With 8 s of grace, it ends by |
 //! |---|---|---|---|
-//! | `Backlog` | everything | the work that was accepted before the pause | 6 s |
+//! | `Backlog` | everything | the work that was accepted before the pause | 6 s, or 4 s for a stalled peer |
 //! | `Quiet` | no bulk, and only urgent requests | the work that began during `Backlog` | 7.5 s |
 //! | `Announce` | only replies | the peers to be ready, and the last requests | 7.75 s, or after about 250 ms |
 //! | `Answer` | what the successor will read | its application's last replies | 8 s, or after 1 s |
@@ -12,9 +12,6 @@
 use std::time::{Duration, Instant};
 
 use super::Token;
-
-/// The most time that `Backlog` leaves to the later stages.
-const BACKLOG_RESERVE_MAX: Duration = Duration::from_secs(2);
 
 /// The most time that `Quiet` leaves to the later stages.
 const QUIET_RESERVE_MAX: Duration = Duration::from_millis(500);
@@ -52,10 +49,16 @@ impl Pause {
         Self { deadline, grace, stage_began: now, first_token, precedes_hand_off }
     }
 
+    /// Returns when the pause stops waiting for a stalled peer. The other half of the grace period is for the requests that
+    /// the healthy peers have sent meanwhile.
+    pub(crate) fn stall_deadline(&self) -> Instant {
+        self.deadline.checked_sub(self.grace / 2).expect("the pause began earlier")
+    }
+
     /// Returns when `stage` ends even if its work is unfinished.
     pub(crate) fn deadline(&self, stage: Stage) -> Instant {
         let reserve = match stage {
-            Stage::Backlog => BACKLOG_RESERVE_MAX.min(self.grace / 4),
+            Stage::Backlog => self.grace / 4,
             Stage::Quiet => QUIET_RESERVE_MAX.min(self.grace / 8),
             Stage::Announce => QUIET_RESERVE_MAX.min(self.grace / 8) / 2,
             Stage::Answer => return self.deadline.min(self.stage_began + ANSWER_MAX),

@@ -115,6 +115,9 @@ impl Drain {
             && stage != Stage::Answer
         {
             lanes.sessions_mut().for_each(|session| session.watch(cx, now));
+            if now < cx.pause().stall_deadline() {
+                cx.wake_at(cx.pause().stall_deadline());
+            }
             let patience_end = patience_end(lanes, cx);
             if stage == Stage::Announce && cx.input_time(now) < patience_end {
                 cx.wake_at(patience_end);
@@ -157,17 +160,18 @@ impl Drain {
         let has_unsent_items = lanes.sessions().any(|session| session.outbox().has_accepted());
         let is_clear = !is_serving && !must_keep_reading && !has_unsent_items;
         match stage {
+            Stage::Backlog | Stage::Quiet | Stage::Announce
+                if is_stalled && cx.pause().stall_deadline() <= now =>
+            {
+                true
+            }
             // This stage delays no other peer, so it waits for a stalled one as long as that may lack anything.
             Stage::Backlog if is_stalled => {
                 is_clear
                     && exchanges.is_idle()
                     && lanes.sessions().all(|session| session.lost_with_link() == 0)
             }
-            Stage::Quiet | Stage::Announce
-                if is_stalled && (is_clear || cx.pause().deadline(Stage::Backlog) <= now) =>
-            {
-                true
-            }
+            Stage::Quiet | Stage::Announce if is_stalled && is_clear => true,
             Stage::Backlog | Stage::Quiet => self.is_round_done(),
             Stage::Announce if patience_end(lanes, cx) <= cx.input_time(now) => !must_keep_reading,
             Stage::Announce => {

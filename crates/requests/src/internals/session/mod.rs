@@ -277,15 +277,13 @@ impl Session {
             self.watchdog = Watchdog::Idle;
             return;
         }
-        let pong = self.remote.extension().map_or(0, |extension| extension.pong);
-        let input =
-            self.items_received.wrapping_add(pong.into()).wrapping_sub(self.reassembly.missing() as u64);
+        let input = self.items_received.wrapping_sub(self.reassembly.missing() as u64);
         if let Some(stalls_at) = self.watchdog.wait(input, self.patience(), cx.input_time(now), now) {
             cx.wake_at(stalls_at);
         }
     }
 
-    /// Returns whether the peer has left a ping of this pause unanswered, and sent no item, for its whole patience.
+    /// Returns whether the peer has left a ping of this pause unanswered, and sent nothing, for its whole patience.
     pub(crate) fn is_stalled(&self) -> bool {
         matches!(self.watchdog, Watchdog::Stalled { .. })
     }
@@ -559,6 +557,7 @@ impl Session {
     ) -> Result<Continuity, Loss> {
         let previous = self.remote.status().copied();
         self.remote = Remote::Known(status);
+        self.watchdog = Watchdog::Idle; // On a slow link, new credit arrives long before the pong.
         let items_sent = status.extension.map(|extension| extension.items_sent);
         let is_new = previous.is_none_or(|previous| previous.session != status.session);
         // M-23: `sent` covers exactly the frames before the status.

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) enum Watchdog {
-    /// The peer owes no answer to a ping.
+    /// The peer owes no answer to a ping, or has just sent a status.
     #[default]
     Idle,
     /// The peer owes an answer, and its count of input has stood at `input` since this time.
@@ -18,7 +18,7 @@ pub(super) enum Watchdog {
 }
 
 impl Watchdog {
-    /// Records that the peer owes an answer. `input` is any number that changes when it sends something.
+    /// Records that the peer owes an answer. `input` is any number that changes when an item or a piece arrives.
     ///
     /// Returns the time at which the peer will count as stalled, unless it does already. Only `read_until` can show that,
     /// because the answer may be in a socket that the shell has not read.

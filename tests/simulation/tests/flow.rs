@@ -620,3 +620,22 @@ fn pause_answers_a_peer_that_never_holds_its_requests_back() {
     }
     assert_eq!(open, []);
 }
+
+#[test]
+fn hand_off_aborts_a_stream_although_the_bulk_rate_is_used_up() {
+    let mut pair = connected(1, Options::default());
+    pair.set_bulk_rate(4 * KIB as u64);
+    inbox_text(pair.layer(1));
+    pair.layer(1).try_send(ReplicaId(0), Class::Bulk, vec![7; 64 * KIB].into()).unwrap();
+    let now = pair.now();
+    let options = call_options(Class::Ordered, Mode::Stream);
+    let call = pair.layer(0).request(ReplicaId(1), Bytes::new(), &options, now).unwrap();
+    pair.run(100 * MILLISECOND, |_| false);
+    let Some(Delivery::Request(request, ..)) = pair.layer(1).take_delivery() else { panic!("no request") };
+    pair.layer(1).stream_reply(request).unwrap();
+
+    pair.hand_off(1, Options::default());
+    pair.run(100 * MILLISECOND, |_| false);
+    let now = pair.now();
+    assert!(matches!(pair.layer(0).poll_read(call, now), Poll::Ready(Err(_))));
+}

@@ -475,7 +475,12 @@ impl Outbox {
         // A layer that is handing off may stop reading before the credit for the last piece has arrived.
         let may_split = framing.splits_bulk && framing.support.has_credit() && !cx.phase().is_handing_off();
         let in_pieces = self.transfer.is_some() || may_split;
-        if in_pieces && !self.credit.is_open(Account::Pieces) || !framing.pacer.is_open(cx, framing.now) {
+        if in_pieces && !self.credit.is_open(Account::Pieces) {
+            return Ok(None);
+        }
+        // The abort of a stream is not a counted item, so a hand-off that left it behind would report no loss.
+        let skips_pacer = cx.phase().is_handing_off() && !self[id].items()[0].item.tag.is_counted();
+        if !skips_pacer && !framing.pacer.is_open(cx, framing.now) {
             return Ok(None);
         }
         if self.transfer.is_none() {

@@ -54,11 +54,11 @@ pub(super) fn start_mutual_tls(testbed: &Testbed, protocol: Protocol) -> Result<
     Ok(())
 }
 
-async fn open_links(dialer: StreamEndpoint, acceptor: StreamEndpoint) -> Result<()> {
+async fn open_links(client: StreamEndpoint, server: StreamEndpoint) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     loop {
         let [dialed, accepted] = socket_pair(&listener).await?;
-        let handshake = join(connect(&dialer, dialed, RECEIVER), accept(&acceptor, accepted));
+        let handshake = join(connect(&client, dialed, RECEIVER), accept(&server, accepted));
         let (dialed, accepted) = Box::pin(handshake).await;
         let mut dialed = dialed?;
         let mut accepted = accepted?;

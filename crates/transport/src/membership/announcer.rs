@@ -128,6 +128,10 @@ impl Announcer {
                 Source::File => !has_majority,
                 Source::Former => false,
             });
+            // A linked member may be the only one left that can show this replica the present roster.
+            if !has_majority && schedule.source == Source::Roster {
+                schedule.attempts = schedule.attempts.max(1);
+            }
             if schedule.attempts == 0 || self.calls.contains(&schedule.contact) {
                 schedule.due = None;
                 continue;

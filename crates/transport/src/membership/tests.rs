@@ -379,3 +379,22 @@ fn a_reload_does_not_end_a_contest_with_a_plain_copy() {
     bench.run(1, silence);
     assert!(bench.tracker.findings().is_contested);
 }
+
+#[test]
+fn a_replica_without_a_majority_keeps_asking_a_linked_member() {
+    let mut bench = Bench::new(0..5);
+    let mut asked = 0;
+    for _ in 0..60 {
+        bench.now += Duration::from_secs(1);
+        let view = View { config: &bench.config, rosters: &bench.rosters };
+        bench.tracker.poll(view, |id| id == ReplicaId(1), bench.now, 0);
+        while let Some(Action::Announce(contact)) = bench.tracker.next_action() {
+            if contact.replica == ReplicaId(1) {
+                asked += 1;
+                let reply = Ok((bench.sender(1), Reply::Confirmed(roster(1, 0..5))));
+                bench.tracker.handle_announced(&contact, reply, view, bench.now);
+            }
+        }
+    }
+    assert!(asked > 10, "it has asked {asked} times");
+}

@@ -102,6 +102,11 @@ impl Operator {
         {
             return;
         }
+        let voters = voters_of(world.log.latest());
+        let others: Vec<_> = voters.iter().copied().filter(|&id| id != replica.member.id).collect();
+        if !is_majority(&others, &voters) {
+            return;
+        }
         let empty = replica.empty_log_len();
         let backup = empty.max(world.random.below(replica.applied));
         let count = world.random.pick(&[empty, backup]);

@@ -14,7 +14,7 @@ const FULL_BYTES: usize = 3 * (CHUNK_SIZE - 4096);
 #[derive(Debug)]
 pub(crate) struct Batching {
     /// The items that were accepted since the shard last served the peer.
-    accepted: u32,
+    accepted: u64,
     was_single: bool,
     /// The bytes of the ordered messages since the last write.
     bytes: usize,
@@ -28,7 +28,7 @@ impl Batching {
     /// Counts an item. Returns whether it should be written at once.
     #[inline]
     pub(crate) fn count(&mut self) -> bool {
-        self.accepted = self.accepted.saturating_add(1);
+        self.accepted += 1;
         self.was_single && self.accepted == 1
     }
 

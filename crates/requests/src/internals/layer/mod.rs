@@ -299,7 +299,8 @@ impl Layer {
     // Operations: sending.
 
     /// Queues a message. If that succeeds, it has taken or copied `payload`. Without a `waiter`, a full queue is an error.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call would add a fifth to the cost of packing a message")]
+    #[inline(always)]
     pub fn poll_send(
         &mut self,
         id: ReplicaId,
@@ -315,7 +316,8 @@ impl Layer {
     }
 
     /// Accepts a message by copying it, if it is small and ordered, and nothing holds it up. Most messages are.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call would add a fifth to the cost of packing a message")]
+    #[inline(always)]
     fn try_pack(&mut self, id: ReplicaId, class: Class, payload: &[u8], can_wait: bool) -> bool {
         class == Class::Ordered
             && self.cx.phase().accepts_items()

@@ -56,7 +56,8 @@ impl Peers {
     }
 
     /// Accepts an ordered message by copying it, if it is small and can go straight into a pack.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call would add a fifth to the cost of packing a message")]
+    #[inline(always)]
     pub(super) fn try_pack(&mut self, id: ReplicaId, payload: &[u8], can_wait: bool, cx: &Context) -> bool {
         let Some(Some(entry)) = self.entries.get_mut(usize::from(id.0)) else { return false };
         if !entry.peer.try_pack(payload, can_wait, cx) {

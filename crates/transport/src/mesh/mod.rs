@@ -64,6 +64,7 @@ pub use limits::{
 };
 pub use pings::RoundTrip;
 pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
+#[cfg(feature = "node")]
 pub(crate) use warnings::Warned;
 
 use close::down_reason;

@@ -209,8 +209,10 @@ impl Messenger {
     /// with the later items of that class, until half of those replies have been sent. The other classes continue.
     #[inline]
     pub fn recv(&mut self) -> Option<Received> {
-        if let Some((peer, payload)) = self.run.as_mut().and_then(Run::take_message) {
-            return Some(Received::Message(peer, payload));
+        if let Some(run) = &mut self.run
+            && run.has_message()
+        {
+            return Some(Received::Message(run.peer(), run.take_message()));
         }
         self.end_run();
         self.take_from_layer()

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_core::Stream;
 use replink_requests::PeerError;
 use replink_requests::internals::{Delivery, Phase, Reason, Run};
@@ -15,7 +16,7 @@ use replink_transport::membership::JoinRequest;
 use tokio::task::coop;
 
 use super::notices::Notice;
-use super::shared::ShutdownOnDrop;
+use super::shared::{Shared, ShutdownOnDrop};
 use super::{Codec, Raw, Responder};
 
 /// The number of items that cost one unit of the task's cooperative budget. Yielding after every 128 small messages
@@ -99,10 +100,11 @@ impl<C: Codec> Incoming<C> {
         }
         let shared = &*self.guard.0;
         if shared.may_continue_run()
-            && let Some((peer, payload)) = self.run.as_mut().and_then(Run::take_message)
+            && let Some(run) = &mut self.run
+            && run.has_message()
         {
             self.prepaid -= 1;
-            return Poll::Ready(Some(self.decode(Delivery::Message(peer, payload))));
+            return Poll::Ready(Some(Self::decode_message(shared, run.peer(), run.take_message())));
         }
         let mut other = Poll::Pending;
         let delivery = shared.with_inbox(|state| {
@@ -140,16 +142,20 @@ impl<C: Codec> Incoming<C> {
         }
     }
 
+    #[inline]
+    fn decode_message(shared: &Shared, peer: ReplicaId, payload: Bytes) -> Received<C> {
+        match C::decode_message(payload) {
+            Ok(message) => Received::Message(peer, message),
+            Err(error) => Received::Undecodable(shared.decode_error(peer, error)),
+        }
+    }
+
     #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
     #[inline(always)]
     fn decode(&self, delivery: Delivery) -> Received<C> {
         let shared = &self.guard.0;
-        let undecodable = |peer, error| Received::Undecodable(shared.decode_error(peer, error));
         match delivery {
-            Delivery::Message(peer, payload) => match C::decode_message(payload) {
-                Ok(message) => Received::Message(peer, message),
-                Err(error) => undecodable(peer, error),
-            },
+            Delivery::Message(peer, payload) => Self::decode_message(shared, peer, payload),
             Delivery::Request(request, mode, payload) => {
                 // Create the responder first, so that the peer gets an answer even if the codec panics.
                 let responder = Responder::new(Arc::clone(shared), request, mode);
@@ -157,7 +163,7 @@ impl<C: Codec> Incoming<C> {
                     Ok(request) => Received::Request(request, responder),
                     Err(error) => {
                         responder.refuse(Reason::BadRequest);
-                        undecodable(request.peer(), error)
+                        Received::Undecodable(shared.decode_error(request.peer(), error))
                     }
                 }
             }

@@ -137,7 +137,8 @@ impl Application {
     fn take_run(cx: &mut Context<'_>) -> Result<(), Broken> {
         let Some(mut run) = cx.shell.layer.begin_run() else { return Ok(()) };
         let count = cx.random.pick(&[0, 1, 3, usize::MAX]);
-        for (peer, payload) in std::iter::from_fn(|| run.take_message()).take(count) {
+        let peer = run.peer();
+        for payload in std::iter::from_fn(|| run.has_message().then(|| run.take_message())).take(count) {
             deliver(peer, None, &payload, cx)?;
         }
         cx.shell.layer.end_run(run);

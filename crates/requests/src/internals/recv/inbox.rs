@@ -465,7 +465,8 @@ mod tests {
             let mut inbox = Inbox::default();
             fill(&mut inbox, 0, "p");
             let mut run = inbox.begin_run().unwrap();
-            assert!(run.take_message().is_some());
+            assert!(run.has_message());
+            run.take_message();
             fill(&mut inbox, peer, entry);
             assert_eq!(inbox.may_continue_run(), may_continue, "{entry} of {peer}");
             assert_eq!(inbox.end_run(run), (ReplicaId(0), 0, wire::cost_of(0)));

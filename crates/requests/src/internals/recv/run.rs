@@ -23,14 +23,26 @@ impl Run {
         Self { peer, rest: pack, taken_cost: 0 }
     }
 
-    /// Takes the next message, and returns it with its sender.
+    /// Returns the sender of the messages.
     #[inline]
-    pub fn take_message(&mut self) -> Option<(ReplicaId, Bytes)> {
-        if self.rest.is_empty() || self.taken_cost >= COST_MAX {
-            return None;
-        }
-        let payload = wire::unpack_message(&mut self.rest);
-        self.taken_cost += wire::cost_of(payload.len());
-        Some((self.peer, payload))
+    pub fn peer(&self) -> ReplicaId {
+        self.peer
+    }
+
+    /// Returns whether the run has another message.
+    #[inline]
+    pub fn has_message(&self) -> bool {
+        !self.rest.is_empty() && self.taken_cost < COST_MAX
+    }
+
+    /// Takes the next message, which must [exist](Run::has_message).
+    ///
+    /// The result is not wrapped in an `Option` or a tuple. Each wrapper is one more copy of a value that has just been written,
+    /// which stalls the CPU.
+    #[inline]
+    pub fn take_message(&mut self) -> Bytes {
+        let len = wire::unpack_message_prefix(&mut self.rest);
+        self.taken_cost += wire::cost_of(len);
+        self.rest.split_to(len)
     }
 }

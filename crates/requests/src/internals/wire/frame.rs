@@ -297,9 +297,16 @@ pub(crate) fn cost_of_messages(len: usize, count: usize) -> u64 {
 /// Removes the first message from the rest of a pack that [`count_messages`] accepts.
 #[inline]
 pub(crate) fn unpack_message(pack: &mut Bytes) -> Bytes {
+    let len = unpack_message_prefix(pack);
+    pack.split_to(len)
+}
+
+/// Like [`unpack_message`], but removes only the prefix, and returns the length of the payload that follows it.
+#[inline]
+pub(crate) fn unpack_message_prefix(pack: &mut Bytes) -> usize {
     let prefix = *pack.first_chunk().expect("the pack was checked when it arrived");
     pack.advance(PREFIX_SIZE);
-    pack.split_to(payload_len(prefix))
+    payload_len(prefix)
 }
 
 /// Removes the first item from the body of a pack.

@@ -53,7 +53,7 @@ const CATCH_UP_BATCHES: u32 = 64;
 ///
 /// # Lanes and shards
 ///
-/// Set `cluster.link.lanes` to the largest number of shards that any replica has. Every shard then reaches every peer.
+/// Set `cluster.link.lanes` to at least the largest number of shards that any replica has. Every shard then reaches every peer.
 ///
 /// A messenger owns the lanes whose links are on its shard. With several lanes, lane *i* is on shard *i* modulo the
 /// number of shards, at each end. The messenger receives on all its lanes, and a reply uses the lane of its request. It

@@ -1,5 +1,5 @@
-# Prometheus alerts for the metrics of `replink serve --metrics`. docs/operating.md explains how to respond to
-# each. Test the rules with `promtool test rules alerts_test.yml`.
+# Prometheus alerts for the metrics of `replink serve --metrics`. docs/reference.md explains the metrics, and
+# docs/operating.md how to find a cause. Test the rules with `promtool test rules alerts_test.yml`.
 #
 # Counters start at 0, so `increase` sees the first event. But a replica that has just started may already
 # report more than 0 in its first scrape, so some rules also fire on a nonzero counter in a young process.

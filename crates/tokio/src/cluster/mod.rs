@@ -231,7 +231,7 @@ impl<C: Codec> Cluster<C> {
     /// Sends a vote or a heartbeat of at most 16 KiB ahead of other traffic. Otherwise like [`send`](Self::send).
     ///
     /// Urgent items overtake queued ones at both ends, and keep their order among themselves. They have a window of
-    /// their own, so they arrive even if the peer has stopped taking others. A peer with an earlier release
+    /// their own, so they arrive even if the peer has stopped taking others. A peer with version 0.1.0
     /// receives them as ordinary items.
     ///
     /// # Errors
@@ -453,7 +453,7 @@ impl<C: Codec> Cluster<C> {
     /// Returns the peers that may lack something after the last drain: a shutdown, a pause, a hand-off, or their
     /// removal. It is empty if everything was delivered. During a drain, it lists the peers that are behind.
     ///
-    /// A peer with an earlier release confirms nothing. An item for it counts as delivered once the socket has taken it.
+    /// A peer with version 0.1.0 confirms nothing. An item for it counts as delivered once the socket has taken it.
     pub fn undelivered(&self) -> Vec<Undelivered> {
         self.shared.with(|state| {
             state.layer.undelivered().map(|(peer, items)| Undelivered { peer, items }).collect()

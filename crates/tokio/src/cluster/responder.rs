@@ -43,7 +43,7 @@ impl<C: Codec> Responder<C> {
     /// The value may be too high, by the time that the request spent in the network. Zero therefore means that the
     /// requester has given up. A requester that has its quorum may still rely on the request's effect, though.
     /// Returns `None` if the requester did not say: for a stream, whose time limit starts again with each wait, in the
-    /// first round trip of a link, during this replica's hand-off, or if the requester runs an earlier release.
+    /// first round trip of a link, during this replica's hand-off, or if the requester runs version 0.1.0.
     pub fn remaining(&self) -> Option<Duration> {
         self.shared.with_time(|layer, now| layer.remaining(self.request, now))
     }

@@ -173,7 +173,8 @@ impl Poller for RuntimePoller {
 impl Socket {
     /// Takes the socket's readiness and re-arms its waker.
     fn take_readiness(&mut self) -> io::Result<Option<Readiness>> {
-        self.notifier.queued.store(false, Ordering::SeqCst);
+        // The runtime gets the waker only below, under its own lock, so its next notification sees this store.
+        self.notifier.queued.store(false, Ordering::Release);
         let mut context = Context::from_waker(&self.waker);
         let readable = self.reading.take_readiness(|| {
             self.registered.poll_read_ready(&mut context).map_ok(|mut guard| {

@@ -632,7 +632,10 @@ impl Waker {
     /// Ends the wait and consumes all wake-ups so far.
     #[inline]
     fn finish_wait(&self) {
-        self.0.asleep.store(false, Ordering::SeqCst);
+        // Only this thread writes `asleep`. It stays false under a runtime, which does the sleeping.
+        if self.0.asleep.load(Ordering::Relaxed) {
+            self.0.asleep.store(false, Ordering::SeqCst);
+        }
         if self.was_woken() {
             self.0.woken.swap(false, Ordering::SeqCst);
         }

@@ -4,8 +4,9 @@
 //! The variant may hold an untagged enum or an ignored field, for which one value says nothing about the next. A [`Probe`]
 //! rules that out. Until one has succeeded, every value is decoded and compared.
 //!
-//! A probe decodes its payload once for each item in it, and for some types it never succeeds. So each thread runs one probe
-//! at a time, in steps, and pays for those with a share of the work of the full checks.
+//! A probe decodes its payload once for each item in it, and for some types it never succeeds. So a thread runs its probes
+//! in steps, and pays for those with a share of the work of the full checks. It has one [`Learner`] for each class of payload
+//! sizes, because small values would need millions of checks to pay for the probe of a large one.
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
@@ -24,7 +25,7 @@ const FORMAT: &str = "CBOR";
 /// Keeps the shapes that include tags apart from the others.
 const TAGGED_FORMAT: &str = "tagged CBOR";
 
-/// The bytes that a thread's first probes may decode at once. That covers a few small messages.
+/// The bytes that a learner's first probes may decode at once. That covers a few small messages.
 const INITIAL_CREDIT: usize = 32 * 1024;
 
 /// After that, probes decode one byte for this many bytes of full checks.
@@ -33,11 +34,16 @@ const CHECKED_PER_PROBED: usize = 8;
 /// The largest payload that a thread keeps for a probe.
 const PAYLOAD_MAX: usize = 128 * 1024;
 
+/// The sizes in each class are four times those in the class before. The last class begins at 64 KiB.
+const SIZE_CLASSES: usize = 9;
+
 thread_local! {
-    /// `None` while it is in use, and after a decoder has panicked.
-    static LEARNER: Cell<Option<Learner>> = const { Cell::new(Some(Learner { credit: INITIAL_CREDIT, candidate: None })) };
+    /// An entry is `None` while it is in use, and after a decoder has panicked.
+    static LEARNERS: [Cell<Option<Learner>>; SIZE_CLASSES] =
+        const { [const { Cell::new(Some(Learner { credit: INITIAL_CREDIT, candidate: None })) }; SIZE_CLASSES] };
 }
 
+/// Runs one probe at a time.
 struct Learner {
     /// The bytes that probes may decode now.
     credit: usize,
@@ -59,16 +65,21 @@ pub(crate) fn check_cbor<T: Serialize + 'static, E: Display + 'static>(
     if is_known(value, FORMAT)? || is_known_with_tags(value)? {
         return Ok(());
     }
+    let class = size_class(payload.len());
     if check_unknown(value, FORMAT, || decode(payload))? == Passed::OnlyThisValue
-        && let Ok(Some(mut learner)) = LEARNER.try_with(Cell::take)
+        && let Ok(Some(mut learner)) = LEARNERS.try_with(|learners| learners[class].take())
     {
         learner.candidate = learner.candidate.or_else(|| Candidate::new(value, payload, decode));
         // The value is valid, so its send must succeed even if a decoder panics on an altered payload.
         if catch_unwind(AssertUnwindSafe(|| learner.advance(payload.len()))).is_ok() {
-            LEARNER.set(Some(learner));
+            LEARNERS.with(|learners| learners[class].set(Some(learner)));
         }
     }
     Ok(())
+}
+
+fn size_class(len: usize) -> usize {
+    (len.max(1).ilog(4) as usize).min(SIZE_CLASSES - 1)
 }
 
 fn is_known_with_tags<T: Serialize + 'static>(value: &T) -> Result<bool, Changed> {

@@ -84,6 +84,13 @@ fn the_sender_stops_decoding_tagged_enums_with_ordinary_fields() {
 }
 
 #[test]
+fn one_large_value_does_not_keep_small_ones_expensive() {
+    Cbor::<Tagged<Vec<u64>>>::encode_message(&field((0..1000).collect())).unwrap();
+    assert!(decodings(field) > 0);
+    assert_eq!(decodings(field), 0);
+}
+
+#[test]
 fn a_type_that_must_always_be_decoded_costs_little_more() {
     let message = |number| field(("padding".repeat(100), Either::<(), _>::Second(number)));
     let count = decodings(message);
@@ -174,7 +181,7 @@ fn a_decoder_that_panics_on_other_data_does_not_fail_a_send() {
         }
     }
 
-    // The thread runs no probe after the panic, which must not affect other tests.
+    // The thread runs no probe of this size after the panic, which must not affect other tests.
     let sender = std::thread::spawn(|| decodings(|number| field(Trusting(number))));
     assert!(sender.join().unwrap() >= SENDS);
 }

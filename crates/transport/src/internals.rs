@@ -178,6 +178,13 @@ pub trait LinkQueue: Send + Sync {
     /// Returns the round trip of the last heartbeat.
     fn round_trip(&self) -> Option<Duration>;
 
+    /// Returns the bytes that the link had received when its input last ended within a frame.
+    ///
+    /// This grows while a large frame arrives. A heartbeat that arrives whole does not change it.
+    fn partial_frame_offset(&self) -> u64 {
+        0
+    }
+
     /// Returns the pool for the bodies that the layer builds. The link frees its buffers when they are no longer used.
     fn pool(&self) -> BufferPool {
         BufferPool::default()

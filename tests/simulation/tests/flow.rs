@@ -639,3 +639,24 @@ fn hand_off_aborts_a_stream_although_the_bulk_rate_is_used_up() {
     let now = pair.now();
     assert!(matches!(pair.layer(0).poll_read(call, now), Poll::Ready(Err(_))));
 }
+
+/// M-58: the pong is behind a frame that takes longer than the patience.
+#[test]
+fn pause_waits_for_a_peer_whose_large_frame_is_still_arriving() {
+    let begin_transfer = || {
+        let mut testbed = Testbed::new(2, FAR, 64 * KIB, Options::default());
+        testbed.layer(0).try_send(ReplicaId(1), Class::Ordered, vec![7; 4 * MIB].into()).unwrap();
+        testbed
+    };
+    let mut testbed = begin_transfer();
+    let start = testbed.now();
+    assert!(testbed.run(TIMEOUT, |testbed| testbed.layer(1).has_deliveries()));
+    // The transfer ends after the half of the grace period that a stalled peer gets.
+    let grace = (testbed.now() - start) * 3 / 2;
+
+    let mut testbed = begin_transfer();
+    let now = testbed.now();
+    testbed.layer(1).pause(now + grace, now);
+    assert!(testbed.run(grace, |testbed| testbed.layer(1).phase() == Phase::Paused));
+    assert_eq!(take_messages(&mut testbed, 1), 4 * MIB);
+}

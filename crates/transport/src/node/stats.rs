@@ -289,6 +289,8 @@ pub(super) struct ReceiveCounters {
     bytes: AtomicU64,
     frames: AtomicU64,
     reads: AtomicU64,
+    /// The value of `bytes` when the input last ended within a frame.
+    partial_frame_offset: AtomicU64,
 }
 
 impl ReceiveCounters {
@@ -301,6 +303,15 @@ impl ReceiveCounters {
     #[inline]
     pub(super) fn count_frame(&self) {
         self.frames.store(self.frames.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+
+    /// Records that the input so far ends within a frame.
+    pub(super) fn record_partial_frame(&self) {
+        self.partial_frame_offset.store(self.bytes.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    pub(super) fn partial_frame_offset(&self) -> u64 {
+        self.partial_frame_offset.load(Ordering::Relaxed)
     }
 
     pub(super) fn stats(&self) -> InboundStats {

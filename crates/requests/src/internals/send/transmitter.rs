@@ -63,6 +63,11 @@ impl Transmitter {
         &self.pool
     }
 
+    /// See [`LinkQueue::partial_frame_offset`].
+    pub(crate) fn partial_frame_offset(&self) -> u64 {
+        self.queue.as_ref().map_or(0, |queue| queue.partial_frame_offset())
+    }
+
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.queue.as_ref()?.round_trip()
     }

@@ -277,7 +277,9 @@ impl Session {
             self.watchdog = Watchdog::Idle;
             return;
         }
-        let input = self.items_received.wrapping_sub(self.reassembly.missing() as u64);
+        let whole_input = self.items_received.wrapping_sub(self.reassembly.missing() as u64);
+        // On a slow link, one frame can take longer than the patience, and the pong waits behind it.
+        let input = whole_input.wrapping_add(self.transmitter.partial_frame_offset());
         if let Some(stalls_at) = self.watchdog.wait(input, self.patience(), cx.input_time(now), now) {
             cx.wake_at(stalls_at);
         }

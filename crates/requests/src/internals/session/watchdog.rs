@@ -18,7 +18,7 @@ pub(super) enum Watchdog {
 }
 
 impl Watchdog {
-    /// Records that the peer owes an answer. `input` is any number that changes when an item or a piece arrives.
+    /// Records that the peer owes an answer. `input` is any number that changes when a part of an item arrives.
     ///
     /// Returns the time at which the peer will count as stalled, unless it does already. Only `read_until` can show that,
     /// because the answer may be in a socket that the shell has not read.

@@ -264,6 +264,10 @@ impl<S: Socket> LinkQueue for NodeLink<S> {
         self.link.round_trip().map(|round_trip| round_trip.last)
     }
 
+    fn partial_frame_offset(&self) -> u64 {
+        self.link.received.partial_frame_offset()
+    }
+
     fn pool(&self) -> BufferPool {
         self.link.pool.clone()
     }

@@ -742,7 +742,11 @@ impl<D: Driver> Shard<D> {
         // `self.now` is too old: the embedder may have spent longer on a frame than a peer may be silent.
         let now = self.shared.nanos(self.driver.now());
         let OwnedLink { inbound, shared, .. } = &mut self.links[index];
-        if shared.activity.input_decoded(inbound.take_liveness(), !inbound.is_at_frame_boundary(), now) {
+        let has_partial_frame = !inbound.is_at_frame_boundary();
+        if has_partial_frame {
+            shared.received.record_partial_frame();
+        }
+        if shared.activity.input_decoded(inbound.take_liveness(), has_partial_frame, now) {
             let id = shared.id();
             self.report(id, LinkReport::PartialFrame);
         }

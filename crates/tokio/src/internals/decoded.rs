@@ -16,8 +16,8 @@ use serde::de::{
 #[derive(Debug)]
 pub struct Decoded<T> {
     pub(super) value: T,
-    /// Whether `T` has read or ignored data without naming its type. Another value of the same shape may then decode
-    /// differently.
+    /// Whether `T` has read or ignored data without naming its type, or has read a tuple that lacks a field. Another value of
+    /// the same shape may then decode differently.
     pub(crate) depends_on_content: bool,
     /// Whether the format has named a field. If it identifies fields by position instead, an omitted one shifts the others.
     pub(super) has_field_names: bool,
@@ -29,7 +29,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {
         let value = T::deserialize(Watch::new(deserializer, &seen))?;
         Ok(Self {
             value,
-            depends_on_content: seen.untyped_data.get(),
+            depends_on_content: seen.untyped_data.get() || seen.ends.get() > seen.lists.get(),
             has_field_names: seen.field_name.get(),
         })
     }
@@ -41,6 +41,10 @@ struct Seen {
     untyped_data: Cell<bool>,
     /// Set by `deserialize_identifier`, except for the name of a variant.
     field_name: Cell<bool>,
+    /// The calls of `deserialize_seq`.
+    lists: Cell<usize>,
+    /// How often there was no next element. That happens once for each list, and for a tuple only if it lacks a field.
+    ends: Cell<usize>,
 }
 
 /// Forwards every call to `inner`, and records some in `seen`.
@@ -92,6 +96,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
         self.inner.deserialize_identifier(visitor)
     }
 
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.seen.lists.update(|lists| lists + 1);
+        self.inner.deserialize_seq(Watch::new(visitor, self.seen))
+    }
+
     forward_leaves! {
         deserialize_bool deserialize_char deserialize_f32 deserialize_f64
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
@@ -110,7 +119,6 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
 
     forward_containers! {
         deserialize_option()
-        deserialize_seq()
         deserialize_map()
         deserialize_tuple(len: usize)
         deserialize_newtype_struct(name: &'static str)
@@ -169,7 +177,11 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Watch<'_, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.inner.next_element_seed(Watch::new(seed, self.seen))
+        let element = self.inner.next_element_seed(Watch::new(seed, self.seen))?;
+        if element.is_none() {
+            self.seen.ends.update(|ends| ends + 1);
+        }
+        Ok(element)
     }
 
     fn size_hint(&self) -> Option<usize> {

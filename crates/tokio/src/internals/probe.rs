@@ -10,10 +10,16 @@
 //! | ignored, or read as any type | nothing | fails |
 //!
 //! Only the text of an error shows its kind. If serde or ciborium rewords one, probes fail, which costs only speed.
+//!
+//! It then gives the item another value of its own type, which must come back in the same place. That finds a field that is
+//! read into another, even if both happen to be equal in this payload.
 
 use std::ops::Range;
 
 use bytes::Bytes;
+use ciborium::Value;
+
+use super::digest;
 
 /// The encodings of `true` and `1.5`. No fixed type accepts both.
 const REPLACEMENTS: [&[u8]; 2] = [&[0xf5], &[0xf9, 0x3e, 0x00]];
@@ -23,28 +29,19 @@ const REPLACEMENTS: [&[u8]; 2] = [&[0xf5], &[0xf9, 0x3e, 0x00]];
 const INTEGER_TYPES: &[&str] =
     &["integer", "u8", "u16", "u32", "u64", "usize", "i8", "i16", "i32", "i64", "isize"];
 
-/// The same for text, which includes the names of fields and variants.
-const TEXT_TYPES: &[&str] = &[
-    "a string",
-    "string",
-    "str",
-    "path string",
-    "a character",
-    "char",
-    "field identifier",
-    "`secs` or `nanos`",
-    "variant identifier",
-    "str or bytes",
-    "string or map",
-    "enum",
-];
+/// The same for text.
+const TEXT_TYPES: &[&str] = &["a string", "string", "str", "path string", "a character", "char"];
 
-/// Decodes a payload, and returns the text of the error if there is one.
-type ErrorOf = Box<dyn Fn(&[u8]) -> Option<String>>;
+/// The same for the names of fields and variants.
+const NAME_TYPES: &[&str] =
+    &["field identifier", "`secs` or `nanos`", "variant identifier", "str or bytes", "string or map", "enum"];
+
+/// Decodes a payload and encodes the value again, or returns the text of the error.
+type Recode = Box<dyn Fn(&[u8]) -> Result<Vec<u8>, String>>;
 
 pub(super) struct Probe {
     payload: Bytes,
-    error_of: ErrorOf,
+    recode: Recode,
     /// The start of the next item.
     offset: usize,
     /// The number of tags that the value's shapes include. The decoder must read exactly as many.
@@ -69,32 +66,44 @@ enum Kind {
     Integer,
     /// With the place of its characters.
     Text(Range<usize>),
-    Other,
+    Bytes,
+    Bool,
+    Float,
+    /// `null`, or an empty list or map.
+    Empty,
+}
+
+/// How the decoder has read a leaf.
+enum Reading {
+    /// As a value of one fixed type.
+    Value,
+    /// As the name of a field or a variant.
+    Name,
+    KeyOfTag,
 }
 
 impl Probe {
-    pub(super) fn new(payload: Bytes, tags_written: usize, error_of: ErrorOf) -> Self {
-        Self { payload, error_of, offset: 0, tags_written, tags_read: 0 }
+    pub(super) fn new(payload: Bytes, tags_written: usize, recode: Recode) -> Self {
+        Self { payload, recode, offset: 0, tags_written, tags_read: 0 }
     }
 
-    pub(super) fn payload_len(&self) -> usize {
-        self.payload.len()
+    /// Returns about how many bytes one step decodes.
+    pub(super) fn step_cost(&self) -> usize {
+        2 * self.payload.len()
     }
 
     /// Tests the next item.
     pub(super) fn step(&mut self) -> Progress {
         let Some(leaf) = next_leaf(&self.payload, self.offset) else { return Progress::Failed };
-        let before = &self.payload[..leaf.range.start];
-        let after = &self.payload[leaf.range.end..];
-        let error =
-            REPLACEMENTS.into_iter().find_map(|item| (self.error_of)(&[before, item, after].concat()));
-        match error {
-            Some(error) if leaf.has_fixed_type(&error) => {}
-            Some(error) if leaf.is_key_of_tag(&self.payload, &error) => self.tags_read += 1,
+        let error = REPLACEMENTS.into_iter().find_map(|item| (self.recode)(&self.replace(&leaf, item)).err());
+        match error.and_then(|error| leaf.reading(&self.payload, &error)) {
+            Some(Reading::Value) if self.keeps_other_value(&leaf) => {}
+            Some(Reading::Name) => {}
+            Some(Reading::KeyOfTag) => self.tags_read += 1,
             _ => return Progress::Failed,
         }
         self.offset = leaf.range.end;
-        if !after.is_empty() {
+        if self.offset < self.payload.len() {
             Progress::Unfinished
         } else if self.tags_read == self.tags_written {
             Progress::Succeeded
@@ -102,21 +111,60 @@ impl Probe {
             Progress::Failed
         }
     }
+
+    /// Returns the payload with `item` in place of `leaf`.
+    fn replace(&self, leaf: &Leaf, item: &[u8]) -> Vec<u8> {
+        [&self.payload[..leaf.range.start], item, &self.payload[leaf.range.end..]].concat()
+    }
+
+    fn keeps_other_value(&self, leaf: &Leaf) -> bool {
+        let present = &self.payload[leaf.range.clone()];
+        let Some(other) = leaf.kind.samples().iter().find(|&&sample| sample != present) else { return true };
+        let altered = self.replace(leaf, other);
+        // A type that validates its data may refuse the sample.
+        let Ok(recoded) = (self.recode)(&altered) else { return true };
+        recoded == altered || unordered_digest(&recoded) == unordered_digest(&altered)
+    }
+}
+
+/// Returns a digest of `payload` that does not depend on the order of a `HashMap`.
+fn unordered_digest(payload: &[u8]) -> Option<u64> {
+    digest::of_content(&ciborium::from_reader::<Value, _>(payload).ok()?).ok()
+}
+
+impl Kind {
+    /// Returns the encodings of values that fit every type of this kind. None is a default, which the type might omit.
+    fn samples(&self) -> &'static [&'static [u8]] {
+        match self {
+            Self::Integer => &[&[0x18, 101], &[0x18, 102]],
+            Self::Text(_) => &[b"\x61P", b"\x61Q"],
+            Self::Bytes => &[b"\x41P", b"\x41Q"],
+            Self::Bool => &[&[0xf5]],
+            Self::Float => &[&[0xf9, 0x3e, 0x00], &[0xf9, 0x41, 0x00]],
+            Self::Empty => &[],
+        }
+    }
 }
 
 impl Leaf {
-    /// `error` has the form `Semantic(None, "invalid type: …, expected u64")`.
-    fn has_fixed_type(&self, error: &str) -> bool {
-        let Some((complaint, expected)) = error.split_once("expected ") else { return false };
+    /// Interprets the error for an item of another type, such as `Semantic(None, "invalid type: …, expected u64")`.
+    fn reading(&self, payload: &[u8], error: &str) -> Option<Reading> {
+        if self.is_key_of_tag(payload, error) {
+            return Some(Reading::KeyOfTag);
+        }
+        let (complaint, expected) = error.split_once("expected ")?;
         let expected = expected.trim_end_matches(['"', ')']);
         // For a `bool`, ciborium says only what it has expected.
-        let is_type_error = complaint.contains("\"invalid type: ") || expected == "bool";
-        is_type_error
-            && match self.kind {
-                Kind::Integer => INTEGER_TYPES.contains(&expected.trim_start_matches("a nonzero ")),
-                Kind::Text(_) => TEXT_TYPES.contains(&expected),
-                Kind::Other => true,
-            }
+        if !complaint.contains("\"invalid type: ") && expected != "bool" {
+            return None;
+        }
+        let has_fixed_type = match self.kind {
+            Kind::Text(_) if NAME_TYPES.contains(&expected) => return Some(Reading::Name),
+            Kind::Text(_) => TEXT_TYPES.contains(&expected),
+            Kind::Integer => INTEGER_TYPES.contains(&expected.trim_start_matches("a nonzero ")),
+            Kind::Bytes | Kind::Bool | Kind::Float | Kind::Empty => true,
+        };
+        has_fixed_type.then_some(Reading::Value)
     }
 
     fn is_key_of_tag(&self, payload: &[u8], error: &str) -> bool {
@@ -136,6 +184,8 @@ fn next_leaf(payload: &[u8], mut start: usize) -> Option<Leaf> {
     const ARRAY: u8 = 4;
     const MAP: u8 = 5;
     const SIMPLE: u8 = 7;
+    const FALSE: u64 = 20;
+    const TRUE: u64 = 21;
     loop {
         let (&initial, rest) = payload.get(start..)?.split_first()?;
         let (argument, argument_len) = match initial & 0x1f {
@@ -156,8 +206,10 @@ fn next_leaf(payload: &[u8], mut start: usize) -> Option<Leaf> {
             }
             UNSIGNED | NEGATIVE => (Kind::Integer, head_end),
             TEXT => (Kind::Text(head_end..string_end()?), string_end()?),
-            BYTES => (Kind::Other, string_end()?),
-            ARRAY | MAP | SIMPLE => (Kind::Other, head_end),
+            BYTES => (Kind::Bytes, string_end()?),
+            SIMPLE if argument_len >= 2 => (Kind::Float, head_end),
+            SIMPLE if matches!(argument, FALSE | TRUE) => (Kind::Bool, head_end),
+            ARRAY | MAP | SIMPLE => (Kind::Empty, head_end),
             _ => return None,
         };
         return Some(Leaf { kind, range: start..end });

@@ -4,7 +4,7 @@
 //! The variant may hold an untagged enum or an ignored field, for which one value says nothing about the next. A [`Probe`]
 //! rules that out. Until one has succeeded, every value is decoded and compared.
 //!
-//! A probe decodes its payload once for each item in it, and for some types it never succeeds. So a thread runs its probes
+//! A probe decodes its payload twice for each item in it, and for some types it never succeeds. So a thread runs its probes
 //! in steps, and pays for those with a share of the work of the full checks. It has one [`Learner`] for each class of payload
 //! sizes, because small values would need millions of checks to pay for the probe of a large one.
 
@@ -26,13 +26,16 @@ const FORMAT: &str = "CBOR";
 const TAGGED_FORMAT: &str = "tagged CBOR";
 
 /// The bytes that a learner's first probes may decode at once. That covers a few small messages.
-const INITIAL_CREDIT: usize = 32 * 1024;
+const INITIAL_CREDIT: usize = 64 * 1024;
 
 /// After that, probes decode one byte for this many bytes of full checks.
 const CHECKED_PER_PROBED: usize = 8;
 
 /// The largest payload that a thread keeps for a probe.
 const PAYLOAD_MAX: usize = 128 * 1024;
+
+/// The cost of one step for that payload.
+const CREDIT_MAX: usize = 2 * PAYLOAD_MAX;
 
 /// The sizes in each class are four times those in the class before. The last class begins at 64 KiB.
 const SIZE_CLASSES: usize = 9;
@@ -103,20 +106,22 @@ impl Candidate {
         let shapes = RefCell::new(FxHashSet::default());
         let add_shape = |shape: u64| _ = shapes.borrow_mut().insert(type_hash::<T>(TAGGED_FORMAT) ^ shape);
         let tags = digest::for_each_tagged_shape(value, add_shape).ok()??;
-        let error_of = move |altered: &[u8]| decode(altered).err().map(|error| error.to_string());
-        Some(Self {
-            probe: Probe::new(payload.clone(), tags, Box::new(error_of)),
-            shapes: shapes.into_inner(),
-        })
+        let recode = move |altered: &[u8]| {
+            let decoded = decode(altered).map_err(|error| error.to_string())?;
+            let mut encoded = Vec::with_capacity(altered.len());
+            ciborium::into_writer(&decoded.value, &mut encoded).map_err(|error| error.to_string())?;
+            Ok(encoded)
+        };
+        Some(Self { probe: Probe::new(payload.clone(), tags, Box::new(recode)), shapes: shapes.into_inner() })
     }
 }
 
 impl Learner {
     /// Continues the probe, after a full check of `checked_len` bytes.
     fn advance(&mut self, checked_len: usize) {
-        self.credit = (self.credit + checked_len.div_ceil(CHECKED_PER_PROBED)).min(PAYLOAD_MAX);
+        self.credit = (self.credit + checked_len.div_ceil(CHECKED_PER_PROBED)).min(CREDIT_MAX);
         while let Some(candidate) = &mut self.candidate
-            && let Some(left) = self.credit.checked_sub(candidate.probe.payload_len())
+            && let Some(left) = self.credit.checked_sub(candidate.probe.step_cost())
         {
             self.credit = left;
             match candidate.probe.step() {

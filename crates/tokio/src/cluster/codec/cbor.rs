@@ -36,13 +36,14 @@ const DEFAULT_SCRATCH_LEN: usize = 4096;
 /// The sender finds them by decoding its own payload, and logs a warning. It decodes when the value, or an element of one of its
 /// lists or maps, has a new combination of variants, fields and options. It decodes every value with an untagged or
 /// flattened part, which costs several times as much as encoding it. The same goes for a value with an internally tagged
-/// part, if it also has an ignored field or a type with a separate text form. To tell these cases apart, the sender now and
-/// then decodes an altered copy of its payload, so `Deserialize` must return errors and not panic.
+/// part, if it exceeds 128 KiB, or also has an ignored field, a type with a separate text form, or a variant that directly
+/// wraps a map or an enum. To tell these cases apart, the sender now and then decodes an altered copy of its payload, so
+/// `Deserialize` must return errors and not panic.
 ///
 /// The check sees only what `Serialize` shows. It misses the value of an omitted field, and two untagged variants with
-/// identical contents. It can miss what hand-written serde code does to a number or a string. It calls `Serialize` more
-/// than once, so a value whose output varies, such as a clock reading, may fail beside a tagged, untagged or flattened
-/// part.
+/// identical contents. It can miss what hand-written serde code does to a number or a string, and a field that `rename` or
+/// `alias` directs into another of the same type. It calls `Serialize` more than once, so a value whose output varies, such as
+/// a clock reading, may fail beside a tagged, untagged or flattened part.
 #[derive(Debug)]
 pub struct Cbor<Message, Request = (), Reply = ()>(PhantomData<(Message, Request, Reply)>);
 

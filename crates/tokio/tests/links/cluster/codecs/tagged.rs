@@ -1,7 +1,7 @@
 //! Tests that `Cbor` stops decoding its own tagged enums, unless their contents decide whether they arrive unchanged.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use replink_tokio::{Cbor, Codec};
 use serde::de::DeserializeOwned;
@@ -130,6 +130,54 @@ fn variants_with_the_same_fields_are_checked_separately() {
 
     assert_refused_after(&Twins::Kept { term: 1 }, &Twins::Reset { term: 1 });
     assert_refused_after(&Twins::Reset { term: 0 }, &Twins::Reset { term: 1 });
+}
+
+#[test]
+fn a_tuple_with_an_omitted_field_is_always_checked() {
+    /// Without its first field, the second is read in its place.
+    #[derive(Serialize, Deserialize, Default)]
+    struct Shifting<T: Default + PartialEq>(
+        #[serde(default, skip_serializing_if = "is_default")] T,
+        #[serde(default)] T,
+    );
+
+    fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+        *value == T::default()
+    }
+
+    fn check<T: Default + PartialEq + Serialize + DeserializeOwned + 'static>(second: T) {
+        let changed = Shifting(T::default(), second);
+        assert_refused_after(&Shifting::default(), &changed);
+        assert_refused_after(&field(Shifting::default()), &field(changed));
+    }
+
+    check(5_u64);
+    check(0.5_f64);
+    check(true);
+    check('a');
+    check("text".to_owned());
+}
+
+#[test]
+fn a_field_that_is_read_into_another_is_always_checked() {
+    #[derive(Serialize, Deserialize)]
+    struct Crossed {
+        #[serde(rename(serialize = "index"))]
+        term: u64,
+        #[serde(rename(serialize = "term"))]
+        index: u64,
+    }
+
+    for term in [1, 101] {
+        assert_refused_after(&field(Crossed { term, index: term }), &field(Crossed { term, index: 2 }));
+    }
+}
+
+#[test]
+fn the_order_of_a_hash_map_does_not_keep_it_expensive() {
+    let message = |number| field((0..8_u8).map(|key| (key, number)).collect::<HashMap<_, _>>());
+    assert!(decodings(message) > 0);
+    assert_eq!(decodings(message), 0);
 }
 
 #[test]

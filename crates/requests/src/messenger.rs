@@ -88,9 +88,9 @@ const CATCH_UP_BATCHES: u32 = 64;
 ///
 /// Call `Handle::hand_over` on another thread, and keep running each loop until its shard has stopped. Once the
 /// successor has connected, each messenger finishes the work that has begun, for at most half of the time until the
-/// deadline. Later traffic does not prolong that, and urgent items keep flowing until the last round trips. Near the
-/// end, bulk fails with `QueueFull`, and then new requests and messages fail with `Stopped`. What arrives afterwards goes
-/// to the successor, and the peers notice nothing.
+/// deadline. It empties its queues up to three times, so on a saturated link, allow for that or send less meanwhile.
+/// Urgent items keep flowing until the last round trips. Near the end, bulk fails with `QueueFull`, and then new requests and
+/// messages fail with `Stopped`. What arrives afterwards goes to the successor, and the peers notice nothing.
 ///
 /// Items that [`recv`](Self::recv) still yields belong to this process, so take them before you pass on your state. A
 /// peer that is too slow for the drain may see a reconnect, and `HandedOver::undelivered` counts its items. If the
@@ -118,6 +118,8 @@ pub struct Messenger {
 }
 
 /// An item from [`Messenger::recv`].
+///
+/// Payloads below 16 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for long.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Received {

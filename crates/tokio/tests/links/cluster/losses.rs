@@ -451,3 +451,30 @@ fn member_that_is_removed_and_added_at_a_new_address_is_reached_there() {
         }
     });
 }
+
+#[test]
+fn a_member_that_is_removed_when_its_dial_is_due_is_not_reported_as_unresolved() {
+    run(|| async {
+        let fixture = ClusterFixture::new(2, "");
+        let (sender, mut reasons) = tokio::sync::mpsc::unbounded_channel();
+        let options = options(&fixture, A).on_event(move |event| {
+            if let Event::Unreachable(unreachable) = event {
+                sender.send(unreachable.reason.name()).ok();
+            }
+        });
+        let listener = fixture.listener(B.0);
+        listener.set_nonblocking(true).unwrap();
+        let listener = tokio::net::TcpListener::from_std(listener).unwrap();
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        let (a, _incoming) = Cluster::<Raw>::start(config(&fixture, ""), options).await.unwrap();
+        reasons.recv().await.unwrap();
+
+        // With one thread, the next dial becomes due before the cluster's task sees the removal.
+        std::thread::sleep(config(&fixture, "").link.reconnect_max);
+        a.set_members([member(&fixture, A)]).unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        while let Ok(reason) = reasons.try_recv() {
+            assert_ne!(reason, "name");
+        }
+    });
+}

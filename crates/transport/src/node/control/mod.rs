@@ -389,7 +389,10 @@ impl<D: Driver> Control<D> {
         if self.state.is_stopping_or_stopped() {
             return;
         }
-        if self.departures.contains(target.peer) || self.settings.lacks_secret_for(target.peer) {
+        // The mesh also dials a departing member, and may have queued this dial just before that departure ended.
+        if !self.settings.mesh.has_place(target.peer, target.lane)
+            || self.settings.lacks_secret_for(target.peer)
+        {
             return self.mesh.handle_dial_failure(
                 target.peer,
                 target.lane,

@@ -209,7 +209,6 @@ impl Messenger {
     ///
     /// Once 8 MiB of replies to one class of a peer's requests are unsent, its next request of that class is held back,
     /// with the later items of that class, until half of those replies have been sent. The other classes continue.
-    #[inline]
     pub fn recv(&mut self) -> Option<Received> {
         if let Some(run) = &mut self.run
             && run.has_message()

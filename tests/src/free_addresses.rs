@@ -4,8 +4,9 @@
 //! ports. A process claims a block of TCP ports by binding the UDP port with the block's first number. That lock works
 //! between users, and the kernel releases it however the process ends.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::ops::Range;
+use std::os::fd::OwnedFd;
 use std::process;
 use std::sync::Mutex;
 
@@ -45,7 +46,8 @@ impl ClaimedPorts {
             for port in &mut self.unused {
                 let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
                 // Programs other than tests know nothing of the locks.
-                if TcpListener::bind(address).is_ok() {
+                if let Ok(listener) = TcpListener::bind(address) {
+                    release(listener);
                     return address;
                 }
             }
@@ -69,6 +71,14 @@ impl ClaimedPorts {
     }
 }
 
+/// Frees the port of `listener` at once.
+///
+/// Closing it is not enough: a child that another thread is starting holds a copy of each descriptor until its `exec`.
+fn release(listener: TcpListener) {
+    // macOS refuses to shut down a listener.
+    let _ = TcpStream::from(OwnedFd::from(listener)).shutdown(Shutdown::Both);
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -79,6 +89,16 @@ mod tests {
     fn no_address_is_given_twice() {
         let given: BTreeSet<_> = (0..200).flat_map(|_| free_addresses(2)).collect();
         assert_eq!(given.len(), 400);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_port_is_free_although_a_child_has_a_copy_of_its_listener() {
+        let address = free_addresses(1)[0];
+        let listener = TcpListener::bind(address).unwrap();
+        let _inherited = listener.try_clone().unwrap();
+        release(listener);
+        TcpListener::bind(address).unwrap();
     }
 
     /// Each `ClaimedPorts` stands in for a process.

@@ -88,7 +88,9 @@ const CATCH_UP_BATCHES: u32 = 64;
 ///
 /// Call `Handle::hand_over` on another thread, and keep running each loop until its shard has stopped. Once the
 /// successor has connected, each messenger finishes the work that has begun, for at most half of the time until the
-/// deadline. It empties its queues up to three times, so on a saturated link, allow for that or send less meanwhile.
+/// deadline. It empties its queues up to three times. If the application keeps a slow link saturated, choose a deadline
+/// that leaves time for that, or send less during the hand-off.
+///
 /// Urgent items keep flowing until the last round trips. Near the end, bulk fails with `QueueFull`, and then new requests and
 /// messages fail with `Stopped`. What arrives afterwards goes to the successor, and the peers notice nothing.
 ///

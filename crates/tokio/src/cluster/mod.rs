@@ -463,7 +463,10 @@ impl<C: Codec> Cluster<C> {
     /// Prepares for [`hand_over`](Self::hand_over): finishes the work that has begun, for at most `grace`, and then stops
     /// reading the links. This replica can still send and reply.
     ///
-    /// Later traffic does not prolong the drain, so a request that this replica starts meanwhile may get no reply. Urgent
+    /// The queues are emptied up to three times. If the application keeps a slow link saturated, give `grace` enough time for
+    /// that, or send less during the pause.
+    ///
+    /// The drain does not wait until the cluster is idle, so a request that this replica starts meanwhile may get no reply. Urgent
     /// items keep arriving until the last round trips, even if one peer is stalled. Near the end, the queues take no bulk,
     /// and no more of the other classes than the peer has granted credit for.
     ///

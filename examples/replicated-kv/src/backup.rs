@@ -7,7 +7,7 @@ use tokio::runtime::Builder;
 
 use crate::serve::print_line;
 use crate::staging::Staging;
-use crate::storage::{WorkingCopy, holds_data};
+use crate::storage::WorkingCopy;
 
 /// The command line of `backup`.
 #[derive(Clone, Debug, clap::Args)]
@@ -30,14 +30,7 @@ pub struct BackupArguments {
 pub fn backup(arguments: &BackupArguments) -> Result<(), Box<dyn Error + Send + Sync>> {
     let BackupArguments { from, to } = arguments;
     let staging = Staging::new(to)?;
-    if let Some(outer) = staging.parent().ancestors().find(|ancestor| holds_data(ancestor)) {
-        return Err(format!(
-            "{} would be inside the data directory or backup {}; give --to a directory outside it",
-            to.display(),
-            outer.display()
-        )
-        .into());
-    }
+    staging.refuse_inside_data()?;
     let runtime = Builder::new_current_thread().build()?;
     let copy = runtime.block_on(WorkingCopy::new(from, &staging.output()))?;
     if copy.is_incomplete() {

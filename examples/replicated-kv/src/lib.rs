@@ -17,7 +17,7 @@
 //! | `upgrade` | Hot upgrade: hands the links to a new process |
 //! | `compat` | What a cluster with earlier releases of the store needs |
 //! | [`serve`], [`local`] | The `serve` and `local` commands |
-//! | [`backup`], [`restore`], `staging` | The `backup` and `restore` commands |
+//! | [`backup`], [`restore`], [`replace`], `staging` | The `backup`, `restore` and `replace` commands |
 //! | [`bench`](mod@bench) | The `bench` command, which compares replink with other transports |
 
 mod address;
@@ -37,6 +37,7 @@ mod operations;
 mod peers;
 mod probation;
 mod readiness;
+pub mod replace;
 pub mod restore;
 mod roster;
 pub mod serve;

@@ -8,6 +8,7 @@ use clap::{Parser, Subcommand};
 use replicated_kv::backup::{BackupArguments, backup};
 use replicated_kv::bench::bench;
 use replicated_kv::local::{LOG_VARIABLE, local};
+use replicated_kv::replace::{ReplaceArguments, replace};
 use replicated_kv::restore::{RestoreArguments, restore};
 use replicated_kv::serve::{ServeArguments, serve_with};
 use tracing_subscriber::EnvFilter;
@@ -43,6 +44,8 @@ enum Command {
     Backup(BackupArguments),
     /// Makes the data directories of a new cluster from a backup of one replica.
     Restore(RestoreArguments),
+    /// Empties the data directory of a stopped replica, or moves its part of a restore there. Keeps the old files.
+    Replace(ReplaceArguments),
 }
 
 fn main() -> ExitCode {
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
         Command::Serve(arguments) => serve_with(arguments),
         Command::Backup(arguments) => backup(&arguments),
         Command::Restore(arguments) => restore(&arguments),
+        Command::Replace(arguments) => replace(&arguments),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

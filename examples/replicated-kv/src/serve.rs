@@ -106,6 +106,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     }
 
     let mut predecessor = if is_successor { Some(upgrade::connect(&directory).await?) } else { None };
+    let _directory_lock = storage::hold(&directory)?;
     let open = async || storage::open(&directory, Medium::Disk);
     let (mut log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
     let Identity { replica, config, options, roster, founders, is_on_probation } = tokio::select! {
@@ -204,6 +205,7 @@ fn known_replica(
     cluster: &str,
 ) -> Result<Option<ReplicaId>, Failure> {
     storage::refuse_backup(&settings.directory)?;
+    storage::refuse_unfinished(&settings.directory)?;
     let replica = settings.replica.or_else(|| storage::owner_id(&settings.directory));
     match replica {
         Some(replica) => drop(storage::is_claimed(&settings.directory, cluster, replica)?),

@@ -13,7 +13,7 @@ use replink_transport::config::open_file;
 use super::{LOG, OWNER, OWNER_SLACK_BYTES, STATE, read_owner};
 
 /// The BLAKE3 hashes of the databases, in the format of `b3sum`.
-const CHECKSUMS: &str = "checksums";
+pub(super) const CHECKSUMS: &str = "checksums";
 
 /// What follows the replica's ID in the `owner` file of a backup. This text is a stored format and must not change.
 const OWNER_SUFFIX: &str = "as a backup, which needs replicated-kv restore\n";
@@ -74,8 +74,8 @@ pub(crate) fn nested_copies(directory: &Path) -> impl Iterator<Item = PathBuf> {
 pub(crate) fn refuse_backup(directory: &Path) -> io::Result<()> {
     if is_backup(directory) {
         return Err(io::Error::other(format!(
-            "{} is a backup, and no replica may start from it; to replace one disk, start with an empty directory; to \
-             restore the whole store, run replicated-kv restore",
+            "{} is a backup, and no replica may start from it; to replace one disk, empty it with replicated-kv \
+             replace; to restore the whole store, run replicated-kv restore",
             directory.display()
         )));
     }

@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::panic::catch_unwind;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::backends::InMemoryBackend;
 use redb::{
@@ -113,12 +115,21 @@ impl Reading {
 }
 
 /// Verifies the checksum of every page of a closed database. An ordinary read does not.
-pub(super) fn check_integrity(directory: &Path, name: &str) -> io::Result<()> {
+///
+/// Returns whether redb had to repair it. That is so after every crash, and redb then drops a last transaction that is damaged.
+pub(super) fn check_integrity(directory: &Path, name: &str) -> io::Result<bool> {
     let check = || {
-        redb::Database::builder().set_cache_size(CACHE_BYTES).open(directory.join(name))?.check_integrity()
+        let has_repaired = Arc::new(AtomicBool::new(false));
+        let reported = Arc::clone(&has_repaired);
+        let mut database = redb::Database::builder()
+            .set_cache_size(CACHE_BYTES)
+            .set_repair_callback(move |_| reported.store(true, Ordering::Relaxed))
+            .open(directory.join(name))?;
+        let is_intact = database.check_integrity()?;
+        Ok::<_, DatabaseError>(!is_intact || has_repaired.load(Ordering::Relaxed))
     };
     match catch_unwind(check) {
-        Ok(Ok(_)) => Ok(()),
+        Ok(Ok(has_repaired)) => Ok(has_repaired),
         Ok(Err(error)) => Err(io::Error::other(format!("{name} fails its integrity check: {error}"))),
         // redb panics on some damaged pages.
         Err(_) => Err(io::Error::other(format!("{name} fails its integrity check"))),

@@ -14,7 +14,9 @@ mod ending;
 mod log;
 mod log_job;
 mod log_writer;
+mod new_data;
 mod pending_io;
+mod replacement;
 mod restored;
 mod shared_log;
 mod snapshot;
@@ -23,7 +25,7 @@ mod state;
 mod tests;
 mod working_copy;
 
-use std::fs::{DirBuilder, File};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -39,7 +41,9 @@ pub use self::disk::Medium;
 pub use self::ending::Ending;
 pub(crate) use self::log::LogProgress;
 pub use self::log::{LogStore, Votes};
+pub(crate) use self::new_data::NewData;
 pub(crate) use self::pending_io::PendingIo;
+pub(crate) use self::replacement::{Replacement, create_behind_link};
 pub(crate) use self::restored::Restored;
 pub use self::state::{StateMachine, StateReader};
 pub(crate) use self::working_copy::WorkingCopy;
@@ -48,6 +52,10 @@ pub(crate) use self::working_copy::WorkingCopy;
 const OWNER: &str = "owner";
 /// How far `OWNER` is read beyond its expected length, so that an error can quote another owner's name.
 const OWNER_SLACK_BYTES: usize = 256;
+/// What follows the replica's ID in `OWNER` while `replace` is at work. This text is a stored format and must not change.
+const UNFINISHED: &str = "in the middle of replicated-kv replace, which must be repeated\n";
+/// The file that names the result of `restore` that `replace` has moved into this directory, or out of it.
+const RESTORED: &str = "restored";
 /// An empty file that exists while the replica is on [probation](crate::probation).
 const PROBATION: &str = "probation";
 /// The database that holds the log and the vote.
@@ -65,11 +73,43 @@ const LOST_DATA_REMEDY: &str =
 ///
 /// Fails if the directory cannot be created, or its databases are unreadable or open in another process.
 pub fn open(directory: &Path, medium: Medium) -> io::Result<(LogStore, StateMachine)> {
-    // Mode 0700 keeps other users away from the data and the upgrade socket.
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    create_directory(directory)?;
     let state = catch_corruption(&directory.join(STATE), || StateMachine::open(directory, medium))?;
     let log = catch_corruption(&directory.join(LOG), || LogStore::open(directory, medium, state.durable()))?;
     Ok((log, state))
+}
+
+/// Creates `directory` if it is missing. Mode 0700 keeps other users away from the data and the upgrade socket.
+fn create_directory(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
+}
+
+/// Keeps `replace` out of `directory` until the result is dropped. Creates the directory if it is missing.
+///
+/// The locks of the databases are not enough, because they vanish with their files. This lock is shared, so that the
+/// successor in a hot upgrade can take it too.
+pub(crate) fn hold(directory: &Path) -> io::Result<File> {
+    create_directory(directory)?;
+    let lock = File::open(directory)?;
+    if matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        let problem = "is being changed by replicated-kv replace; start the replica when that has finished";
+        return Err(io::Error::other(format!("{} {problem}", directory.display())));
+    }
+    refuse_unfinished(directory)?;
+    Ok(lock)
+}
+
+/// Fails if `replace` has begun to change `directory`, and has not finished.
+pub(crate) fn refuse_unfinished(directory: &Path) -> io::Result<()> {
+    if is_unfinished(directory) {
+        let problem = "is incomplete, because replicated-kv replace has not finished; repeat that command";
+        return Err(io::Error::other(format!("{} {problem}", directory.display())));
+    }
+    Ok(())
+}
+
+fn is_unfinished(directory: &Path) -> bool {
+    read_owner(directory, OWNER_SLACK_BYTES).is_ok_and(|owner| owner.contains(UNFINISHED))
 }
 
 /// Runs `open` and turns a panic into an error that names the file. redb panics on some damaged pages.

@@ -40,7 +40,7 @@ const USED_IDS: &str = "used_ids";
 const CHECKPOINT_ENTRIES: usize = 2000;
 
 /// The file name of the latest snapshot.
-const SNAPSHOT: &str = "snapshot";
+pub(super) const SNAPSHOT: &str = "snapshot";
 
 /// A replica's state machine.
 #[derive(Debug)]

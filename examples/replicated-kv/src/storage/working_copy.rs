@@ -2,8 +2,8 @@
 //!
 //! redb writes to every database that it opens, so neither command opens its source.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
-use std::os::unix::fs::DirBuilderExt;
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -12,16 +12,22 @@ use openraft::{LogIdOptionExt, RaftLogReader};
 use replink_tokio::{HistoryId, ReplicaId};
 use replink_transport::config::open_file;
 
-use super::{LOG, Medium, PROBATION, STATE, backup, disk, open, owner_id};
+use super::{
+    LOG, Medium, PROBATION, STATE, backup, create_directory, disk, open, owner_id, refuse_unfinished,
+};
 use crate::types::data::LogId;
 
 /// What a copy holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Summary {
     pub(crate) history: Option<HistoryId>,
     /// The last entry. Within one history, the copy with the greater ID is newer.
     pub(crate) last: LogId,
     keys: u64,
+    /// The voters of the latest membership. During a change, Raft needs a majority of each set.
+    pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    /// Whether the log is empty and the state ends with a membership, as in a result of `restore`.
+    pub(super) ends_at_restore: bool,
 }
 
 impl fmt::Display for Summary {
@@ -48,12 +54,13 @@ impl WorkingCopy {
     /// Copies `source`, which is a backup or the data of a stopped replica, into `directory`.
     pub(crate) async fn new(source: &Path, directory: &Path) -> io::Result<Self> {
         refuse_dangling_link(source)?;
+        refuse_unfinished(source)?;
         copy_databases(source, directory, &[STATE, LOG])?;
         let unusable = |error| io::Error::other(format!("cannot use {}: {error}", source.display()));
         if backup::is_backup(source) {
             backup::verify(source, directory).map_err(unusable)?;
         }
-        let summary = check_and_replay(directory).await.map_err(unusable)?;
+        let summary = check_and_replay(source, directory).await.map_err(unusable)?;
         Ok(Self { source: source.to_owned(), directory: directory.to_owned(), summary })
     }
 
@@ -62,9 +69,14 @@ impl WorkingCopy {
         self.source.join(PROBATION).exists()
     }
 
+    /// Returns the source's replica, if the copy has every entry that it has acknowledged.
+    pub(crate) fn complete_replica(&self) -> Option<ReplicaId> {
+        owner_id(&self.source).filter(|_| !self.is_incomplete())
+    }
+
     /// Reads the copy back, and makes a backup of it.
     pub(crate) async fn into_backup(self) -> io::Result<Summary> {
-        let read = check_and_replay(&self.directory).await?;
+        let read = check_and_replay(&self.source, &self.directory).await?;
         if read != self.summary {
             let written = self.summary;
             return Err(io::Error::other(format!("wrote {written}, but read back {read}; use another disk")));
@@ -92,18 +104,25 @@ fn refuse_dangling_link(source: &Path) -> io::Result<()> {
     }
 }
 
-/// Verifies every page of the databases in `directory`, and applies the rest of the log.
+/// Verifies every page of the databases in `directory`, which are copies from `source`, and applies the rest of the log.
 ///
 /// A replica learns late that an entry has committed, so this applies every entry. One that was never committed
 /// belongs to a write whose client was told that the outcome is unknown.
-async fn check_and_replay(directory: &Path) -> io::Result<Summary> {
+async fn check_and_replay(source: &Path, directory: &Path) -> io::Result<Summary> {
     // This comes first, because a write would give a damaged page a correct checksum.
     for name in [STATE, LOG] {
-        disk::check_integrity(directory, name)?;
+        if disk::check_integrity(directory, name)? {
+            tracing::warn!(
+                "redb had to repair the copy of {}, as it does after a crash; if the last write in that file is damaged, \
+                 the copy lacks it; prefer a replica that has stopped cleanly",
+                source.join(name).display()
+            );
+        }
     }
     let (mut log, state) = open(directory, Medium::Disk)?;
     let mut applied = state.applied()?.0;
-    let end = log.get_log_state().await?.last_log_id.next_index();
+    let log_state = log.get_log_state().await?;
+    let end = log_state.last_log_id.next_index();
     while applied.next_index() < end {
         let entries = log.limited_get_log_entries(applied.next_index(), end).await?;
         if entries.first().is_none_or(|first| first.log_id.index != applied.next_index()) {
@@ -116,12 +135,19 @@ async fn check_and_replay(directory: &Path) -> io::Result<Summary> {
     let last =
         applied.filter(|applied| applied.index > 0).ok_or_else(|| io::Error::other("it holds no data"))?;
     let reader = state.reader();
-    Ok(Summary { history: reader.history(), last, keys: reader.key_count()? })
+    let (_, membership) = state.applied()?;
+    Ok(Summary {
+        history: reader.history(),
+        last,
+        keys: reader.key_count()?,
+        voter_sets: membership.membership().get_joint_config().clone(),
+        ends_at_restore: log_state.last_purged_log_id == Some(last) && *membership.log_id() == Some(last),
+    })
 }
 
 /// Creates the directory `to`, and copies the databases `names` into it. Fails if a replica has them open.
 pub(super) fn copy_databases(from: &Path, to: &Path, names: &[&str]) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+    create_directory(to)?;
     // Each lock is held to the end, so that no replica starts between two copies.
     let mut locked = Vec::new();
     for name in names {

@@ -2,92 +2,9 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::PathBuf;
-use std::process::{Command, Output};
 
-use replink_tests::children::Guard;
-
+use super::stopped::Stopped;
 use super::{Cluster, TIMEOUT, exclusive, wait_for};
-
-const VALUE: &[u8] = b"a value that a test can find in a file";
-
-/// A store of one replica, whose data is in `data-0`. It has crashed, so its last write is only in its log.
-struct Stopped {
-    cluster: Cluster,
-    history: String,
-}
-
-impl Stopped {
-    fn new() -> Self {
-        let cluster = Cluster::start(1);
-        let history =
-            wait_for("a history", TIMEOUT, || Some(cluster.status(0)?["history"].as_str()?.to_owned()));
-        let mut store = Self { cluster, history };
-        store.write_and_crash("/kv/first");
-        store
-    }
-
-    fn write_and_crash(&mut self, path: &str) {
-        if !self.cluster.replica(0).is_running() {
-            self.cluster.launch(0);
-        }
-        wait_for("a write", TIMEOUT, || {
-            (self.cluster.send(0, "PUT", path, VALUE).status == 204).then_some(())
-        });
-        self.cluster.kill(0);
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.cluster.directory.path().join(name)
-    }
-
-    fn copy(&self, from: &str, to: &str) {
-        assert!(
-            Command::new("cp")
-                .arg("-a")
-                .args([self.path(from), self.path(to)])
-                .status_guarded()
-                .unwrap()
-                .success()
-        );
-    }
-
-    fn run(&self, arguments: &str) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_replicated-kv"));
-        command.args(arguments.split(' ')).current_dir(&self.cluster.directory);
-        if !arguments.starts_with("backup") {
-            command.arg("--config").arg(self.cluster.config_path(0));
-        }
-        command.output_guarded().unwrap()
-    }
-
-    fn succeeds(&self, arguments: &str) -> String {
-        let output = self.run(arguments);
-        assert!(output.status.success(), "{arguments}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    /// Also checks that the command leaves nothing behind.
-    fn fails(&self, arguments: &str, expected: &str) {
-        let files = || fs::read_dir(&self.cluster.directory).unwrap().count();
-        let before = files();
-        let output = self.run(arguments);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(1) && error.contains(expected), "{arguments}: {error}");
-        assert_eq!(files(), before, "{arguments}");
-    }
-
-    /// Flips a bit in every copy of [`VALUE`] in a file.
-    fn damage(&self, name: &str) {
-        let mut bytes = fs::read(self.path(name)).unwrap();
-        let offsets: Vec<_> = (0..bytes.len()).filter(|&offset| bytes[offset..].starts_with(VALUE)).collect();
-        assert!(!offsets.is_empty());
-        for offset in offsets {
-            bytes[offset] ^= 1;
-        }
-        fs::write(self.path(name), bytes).unwrap();
-    }
-}
 
 #[test]
 fn restore_prints_the_facts_of_the_backup_and_needs_no_key() {
@@ -183,4 +100,52 @@ fn restore_refuses_a_plain_copy_that_hides_a_newer_one() {
     // An older copy inside the source is no reason to refuse.
     store.copy("copy", "data-0/old");
     store.succeeds("restore --from data-0 --to b");
+}
+
+#[test]
+fn repair_of_a_source_causes_a_warning() {
+    let _exclusive = exclusive();
+    let mut store = Stopped::new();
+    for command in ["backup --from data-0 --to a", "restore --from data-0 --to b"] {
+        assert!(
+            store.warnings(command).contains("redb had to repair the copy of data-0/log.redb"),
+            "{command}"
+        );
+    }
+    store.cluster.launch(0);
+    store.cluster.stop(0);
+    assert_eq!(store.warnings("backup --from data-0 --to c"), "");
+    assert_eq!(store.warnings("restore --from c --to d"), "");
+}
+
+#[test]
+fn remains_of_a_killed_command_are_named() {
+    let _exclusive = exclusive();
+    let store = Stopped::new();
+    fs::create_dir(store.path(".partial-killed")).unwrap();
+    for command in
+        ["backup --from data-0 --to a", "restore --from a --to b", "replace --dir data-0 --keep-in ."]
+    {
+        assert!(store.warnings(command).contains("/.partial-killed is the incomplete result"), "{command}");
+    }
+}
+
+#[test]
+fn restore_counts_each_complete_replica_once_towards_a_majority() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    for id in 0..3 {
+        wait_for("a read", TIMEOUT, || (cluster.send(id, "GET", "/kv", b"").status == 200).then_some(()));
+    }
+    (0..3).for_each(|id| cluster.stop(id));
+    let store = Stopped { cluster, history: String::new() };
+    store.succeeds("backup --from data-0 --to backup-0");
+    fs::write(store.path("data-2/probation"), "").unwrap();
+    for sources in ["backup-0", "backup-0 data-0", "backup-0 data-2"] {
+        let problem = "replicas {0}, which are no majority of the voters {0, 1, 2}";
+        store.fails(&format!("restore --require-majority --from {sources} --to out"), problem);
+        assert!(store.warnings(&format!("restore --from {sources} --to out")).contains(problem), "{sources}");
+        fs::remove_dir_all(store.path("out")).unwrap();
+    }
+    assert_eq!(store.warnings("restore --require-majority --from backup-0 data-1 --to out"), "");
 }

@@ -23,6 +23,8 @@ mod page;
 mod proxy;
 mod readiness;
 mod recovery;
+mod replace;
+mod stopped;
 mod store;
 mod upgrade;
 #[cfg(target_os = "linux")]

@@ -46,3 +46,8 @@ fn replacing_every_disk_in_turn_keeps_the_data() {
 fn move_keeps_a_write_that_one_disk_lacks() {
     run("move_keeps_a_write_that_one_disk_lacks");
 }
+
+#[test]
+fn second_try_of_a_move_uses_no_backup_of_the_first() {
+    run("second_try_of_a_move_uses_no_backup_of_the_first");
+}

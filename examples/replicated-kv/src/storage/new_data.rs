@@ -1,0 +1,88 @@
+//! [`NewData`]: one replica's directory in the result of `restore`, on its way to the data directory.
+//!
+//! It may be used only once. A replica that got it again would have forgotten its votes and entries since the restore.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use replink_transport::config::open_file;
+
+use super::{LOG, OWNER, RESTORED, STATE, WorkingCopy, backup, disk, is_unfinished, owner_id};
+
+/// More than the length of a [`RESTORED`] file.
+const RECORD_BYTES_MAX: u64 = 128;
+
+/// A directory that `restore` has written.
+pub(crate) struct NewData {
+    pub(super) directory: PathBuf,
+    /// Names the replica and the history that the restore has begun. This text is the contents of [`RESTORED`].
+    pub(crate) record: String,
+    is_used: bool,
+}
+
+impl NewData {
+    /// Verifies `directory`, with a temporary copy in `scratch`.
+    pub(crate) async fn check(directory: &Path, scratch: &Path) -> io::Result<Self> {
+        let replica = owner_id(directory);
+        if let (None, Some(record)) = (replica, read_record(directory)) {
+            return Ok(Self { directory: directory.to_owned(), record, is_used: true });
+        }
+        let copy = WorkingCopy::new(directory, scratch).await?;
+        let is_from_restore = copy.summary.ends_at_restore && !backup::is_backup(directory);
+        let history = copy.summary.history.filter(|_| is_from_restore);
+        copy.delete()?;
+        let Some((replica, history)) = replica.zip(history) else {
+            return Err(io::Error::other(format!(
+                "{} is not a directory that restore has written, or a replica has run on it; run replicated-kv restore, \
+                 and pass this replica's part of the result",
+                directory.display()
+            )));
+        };
+        let record = format!("replica {replica} of the history {history}");
+        Ok(Self { directory: directory.to_owned(), record, is_used: false })
+    }
+
+    /// Returns whether `replace` has already put this data into `directory`.
+    pub(crate) fn is_in(&self, directory: &Path) -> bool {
+        read_record(directory).as_ref() == Some(&self.record) && !is_unfinished(directory)
+    }
+
+    /// Fails if the data has been moved already.
+    pub(crate) fn refuse_used(&self) -> io::Result<()> {
+        if !self.is_used {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "{} has been moved to a data directory already; if that is lost, replace this replica's disk, or run \
+             restore again for all replicas",
+            self.directory.display()
+        )))
+    }
+
+    /// Deletes the data, and leaves only its record.
+    pub(crate) fn use_up(&self) -> io::Result<()> {
+        let delete = || {
+            let mut file = disk::temp_file(&self.directory)?;
+            file.write_all(self.record.as_bytes())?;
+            file.as_file().sync_all()?;
+            file.persist(self.directory.join(RESTORED))?;
+            // `check` takes the directory for used once the owner has gone.
+            for name in [OWNER, STATE, LOG] {
+                disk::remove(&self.directory.join(name))?;
+            }
+            File::open(&self.directory)?.sync_all()
+        };
+        delete().map_err(|error: io::Error| {
+            io::Error::other(format!(
+                "the data is in place, but cannot be deleted from {}: {error}; delete it, so that it is never used again",
+                self.directory.display()
+            ))
+        })
+    }
+}
+
+fn read_record(directory: &Path) -> Option<String> {
+    let file = open_file(directory.join(RESTORED)).ok()?;
+    io::read_to_string(file.take(RECORD_BYTES_MAX)).ok()
+}

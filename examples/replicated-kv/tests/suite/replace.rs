@@ -1,0 +1,182 @@
+//! Tests of what `replace` keeps and refuses, and of repeating it. `manual` tests it within the procedures.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, chown, symlink};
+use std::path::PathBuf;
+
+use replink_tests::skip::skipped;
+
+use super::stopped::Stopped;
+use super::{TIMEOUT, exclusive, wait_for};
+
+const EMPTY: &str = "replace --dir data-0 --keep-in kept";
+const FILL: &str = "replace --dir data-0 --keep-in kept --with restored/replica-0";
+const SERVE: &str = "serve --http 127.0.0.1:0 --dir data-0 --replica-id 0";
+
+/// Returns a store that has the keys `first` and `second`, and a result of `restore` that has only `first`.
+fn restorable() -> Stopped {
+    let mut store = Stopped::new();
+    fs::create_dir(store.path("kept")).unwrap();
+    store.succeeds("restore --from data-0 --to restored");
+    store.write_and_crash("/kv/second");
+    store
+}
+
+/// Starts the replica, and returns its keys.
+fn keys(store: &mut Stopped) -> Vec<String> {
+    store.cluster.launch(0);
+    wait_for("a read", TIMEOUT, || {
+        serde_json::from_slice(&store.cluster.send(0, "GET", "/kv", b"").body).ok()
+    })
+}
+
+fn kept(store: &Stopped) -> Vec<PathBuf> {
+    fs::read_dir(store.path("kept")).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+#[test]
+fn running_replica_is_refused() {
+    let _exclusive = exclusive();
+    let mut store = restorable();
+    store.cluster.launch(0);
+    for command in [EMPTY, FILL] {
+        store.fails(command, "stop its replica first");
+    }
+    store.cluster.kill(0);
+    // A replica that runs 0.1.3 locks only its databases.
+    let database = File::open(store.path("data-0/log.redb")).unwrap();
+    database.lock().unwrap();
+    store.fails(FILL, "stop its replica first");
+    drop(database);
+    assert_eq!(keys(&mut store), ["first", "second"]);
+
+    for name in ["log.redb", "state.redb"] {
+        fs::remove_file(store.path("data-0").join(name)).unwrap();
+    }
+    store.fails(FILL, "stop its replica first");
+    assert!(kept(&store).is_empty());
+}
+
+#[test]
+fn replica_does_not_start_during_a_replacement() {
+    let _exclusive = exclusive();
+    let store = Stopped::new();
+    let directory = File::open(store.path("data-0")).unwrap();
+    directory.lock().unwrap();
+    store.fails(SERVE, "is being changed");
+}
+
+#[test]
+fn damaged_files_are_kept_and_other_files_stay() {
+    let _exclusive = exclusive();
+    let mut store = restorable();
+    fs::write(store.path("data-0/log.redb"), "damaged").unwrap();
+    fs::write(store.path("data-0/state.redb"), "").unwrap();
+    fs::write(store.path("data-0/owner"), [0xff; 1000]).unwrap();
+    fs::create_dir(store.path("data-0/lost+found")).unwrap();
+    store.succeeds(FILL);
+    assert_eq!(fs::read(kept(&store)[0].join("log.redb")).unwrap(), b"damaged");
+    assert!(store.path("data-0/lost+found").exists());
+    assert_eq!(keys(&mut store), ["first"]);
+}
+
+#[test]
+fn old_files_can_be_restored() {
+    let _exclusive = exclusive();
+    let store = restorable();
+    store.succeeds(EMPTY);
+    // The second run finds nothing to keep.
+    store.succeeds(EMPTY);
+    let [old] = &kept(&store)[..] else { panic!("expected one directory with old files") };
+    assert!(store.succeeds(&format!("restore --from {} --to out", old.display())).ends_with("keys 2\n"));
+}
+
+#[test]
+fn unfinished_directory_is_refused_until_the_command_is_repeated() {
+    let _exclusive = exclusive();
+    let mut store = restorable();
+    // The command cannot delete this temporary file, and stops just after it has marked the directory.
+    fs::create_dir(store.path("data-0/part-obstacle")).unwrap();
+    store.fails(FILL, "repeat this command");
+    fs::remove_dir(store.path("data-0/part-obstacle")).unwrap();
+    let join = format!("serve --http 127.0.0.1:0 --dir data-0 --join {}", store.cluster.address(0));
+    for command in [SERVE, &join, "backup --from data-0 --to out", "restore --from data-0 --to out"] {
+        store.fails(command, "replace has not finished");
+    }
+    store.succeeds(FILL);
+    assert_eq!(kept(&store).len(), 1);
+    assert_eq!(keys(&mut store), ["first"]);
+}
+
+#[test]
+fn repeating_a_finished_replacement_loses_no_later_write() {
+    let _exclusive = exclusive();
+    let mut store = restorable();
+    store.copy("restored", "spare");
+    store.succeeds(FILL);
+    store.write_and_crash("/kv/third");
+    for command in [FILL.to_owned(), FILL.replace("restored", "spare")] {
+        assert!(store.succeeds(&command).contains("already has the data of replica 0"));
+    }
+    assert_eq!(keys(&mut store), ["first", "third"]);
+
+    // On a new disk, the restored data would be an old copy.
+    store.cluster.wipe(0);
+    store.succeeds(EMPTY);
+    store.fails(FILL, "has been moved to a data directory already");
+}
+
+#[test]
+fn only_an_intact_result_of_restore_is_accepted() {
+    let _exclusive = exclusive();
+    let mut store = restorable();
+    store.succeeds("backup --from data-0 --to backup");
+    store.copy("data-0", "copy");
+    for source in ["backup", "copy"] {
+        store.fails(&format!("{EMPTY} --with {source}"), "is not a directory that restore has written");
+    }
+    store.fails(&format!("{EMPTY} --with restored"), "cannot read");
+    store.fails("replace --dir restored/replica-0 --with restored/replica-0/ --keep-in kept", "are both");
+    store.fails("replace --dir data-0 --keep-in data-0", "would be inside");
+    store.damage("restored/replica-0/state.redb");
+    store.fails(FILL, "fails its integrity check");
+    assert_eq!(keys(&mut store), ["first", "second"]);
+}
+
+#[test]
+fn link_of_systemd_is_kept_or_created() {
+    let _exclusive = exclusive();
+    let store = restorable();
+    let (link, target) = (store.path("data-0"), store.path("private/data-0"));
+    fs::create_dir(store.path("private")).unwrap();
+    fs::rename(&link, &target).unwrap();
+    let is_linked = || link.is_symlink() && link.canonicalize().unwrap() == target.canonicalize().unwrap();
+    store.succeeds(FILL);
+    assert!(is_linked());
+
+    fs::remove_file(&link).unwrap();
+    fs::create_dir(&link).unwrap();
+    store.succeeds("replace --dir data-0/ --keep-in kept");
+    assert!(is_linked() && !target.join("log.redb").exists());
+
+    fs::remove_file(&link).unwrap();
+    fs::remove_dir_all(store.path("private")).unwrap();
+    symlink("private/data-0", &link).unwrap();
+    store.succeeds(EMPTY);
+    assert!(is_linked());
+}
+
+#[test]
+fn new_files_belong_to_the_owner_of_the_directory() {
+    const NOBODY: u32 = 65534;
+    let _exclusive = exclusive();
+    let store = restorable();
+    if chown(store.path("data-0"), Some(NOBODY), Some(NOBODY)).is_err() {
+        return skipped("this user cannot give a file to another");
+    }
+    store.succeeds(FILL);
+    for name in ["log.redb", "state.redb", "owner", "restored"] {
+        let file = fs::metadata(store.path("data-0").join(name)).unwrap();
+        assert_eq!((file.uid(), file.gid()), (NOBODY, NOBODY), "{name}");
+    }
+}

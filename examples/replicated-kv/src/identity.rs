@@ -7,7 +7,7 @@ use replink_tokio::{ClusterOptions, Config, ReplicaId};
 use replink_transport::config::{Address, NodeConfig};
 
 use crate::address::is_same_address;
-use crate::join::{Admitted, JoinData, join};
+use crate::join::{JoinData, join};
 use crate::leader::Joiner;
 use crate::roster::Roster;
 use crate::settings::{ServeArguments, Settings};
@@ -45,15 +45,16 @@ impl Identity {
         let mut stored = log.last_membership(applied)?.unwrap_or_else(|| applied_membership.clone());
         let is_member = replica.is_some_and(|replica| stored.get_node(&replica.0.into()).is_some());
         let mut founders = Vec::new();
+        let mut is_new = false;
         let (replica, options) = match &arguments.join {
             // A predecessor has stopped by now, so its successor must not wait for the other members.
             Some(member) if !is_member && !arguments.take_over => {
                 let joiner = Joiner { id: replica.map(|replica| replica.0), has_log: !log.is_pristine() };
                 let owns_id = replica.is_some() && storage::owner_id(directory) == replica;
                 let data = JoinData { joiner, owns_id };
-                let Admitted { joined, has_lost_disk } =
-                    join(&file, member, arguments.advertise.as_ref(), data).await?;
-                is_on_probation |= has_lost_disk;
+                let admitted = join(&file, member, arguments.advertise.as_ref(), data).await?;
+                let joined = admitted.joined;
+                is_new = admitted.is_new;
                 file = file.with_nodes(joined.roster.nodes()).map_err(|errors| errors.to_string())?;
                 // The members from the join are newer than any in the log.
                 stored = StoredMembership::default();
@@ -71,16 +72,15 @@ impl Identity {
                     )
                     .into());
                 }
-                if arguments.join.is_none() {
-                    // No leader has checked that this replica is new, so it may have lost its disk.
-                    is_on_probation |= log.is_pristine();
-                    if stored.log_id().is_none() && file.node(replica).is_some() {
-                        founders.clone_from(&file.nodes);
-                    }
+                if arguments.join.is_none() && stored.log_id().is_none() && file.node(replica).is_some() {
+                    founders.clone_from(&file.nodes);
                 }
                 (replica, ClusterOptions::new(replica))
             }
         };
+        // Only a leader can tell a new replica from one that has lost its log. The state machine proves nothing: it may
+        // have outlived that log, and it holds neither votes nor the entries that were only acknowledged.
+        is_on_probation |= log.is_pristine() && !is_new;
         warn_of_ignored_address(arguments, &file, replica, &stored);
         let roster = Roster::new(replica, &file, &stored).ok_or_else(|| {
             format!(

@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::address::{canonical_address, is_same_address};
 use crate::leader::{CHANGE_STEP_TIMEOUT, Joiner, Leader};
+use crate::leadership::Leadership;
 use crate::peers::{OperationError, encode};
 use crate::storage::StateReader;
 use crate::store::Store;
@@ -52,8 +53,8 @@ impl JoinData {
 /// How a join has succeeded.
 pub(crate) struct Admitted {
     pub(crate) joined: Joined,
-    /// Whether the replica was a member already, and has lost its disk. It must then serve a probation.
-    pub(crate) has_lost_disk: bool,
+    /// Whether the joiner has asked without a log, and the leader has found that it never had one.
+    pub(crate) is_new: bool,
 }
 
 /// Asks the replica at `member` to add this one, which its peers reach at `advertised` or else at `cluster.listen`.
@@ -82,14 +83,14 @@ pub(crate) async fn join(
         replink_tokio::join(config, Join::new(own.clone(), member.clone()).data(bytes)).await
     };
     let mut error = match ask(data).await {
-        Ok(joined) => return Ok(Admitted { joined, has_lost_disk: false }),
+        Ok(joined) => return Ok(Admitted { joined, is_new: !data.joiner.has_log }),
         Err(error) => error,
     };
     // The leader refuses a member that asks as a new replica. It accepts one that has had a log only if a member has
     // exactly this ID and address, and changes nothing then.
     if matches!(error, JoinError::Refused(_)) && data.joiner.id.is_some() && !data.joiner.has_log {
         match ask(JoinData { joiner: Joiner { has_log: true, ..data.joiner }, owns_id: false }).await {
-            Ok(joined) => return Ok(Admitted { joined, has_lost_disk: true }),
+            Ok(joined) => return Ok(Admitted { joined, is_new: false }),
             Err(JoinError::Refused(_)) => {}
             Err(other) => error = other,
         }
@@ -130,13 +131,14 @@ pub(crate) async fn become_voter(store: Store) {
 pub(crate) struct Admission {
     pub(crate) raft: Raft,
     pub(crate) leader: Leader,
+    pub(crate) leadership: Leadership,
     pub(crate) state: StateReader,
 }
 
 impl Admission {
     /// Answers a joiner. Dropping the request makes it ask again.
     pub(crate) async fn answer(&self, request: JoinRequest) {
-        let leader = self.raft.metrics().borrow_watched().current_leader;
+        let leader = self.leadership.leader(&self.raft.metrics().borrow_watched());
         let Some(leader) = leader.and_then(|leader| u8::try_from(leader).ok()) else { return };
         if u64::from(leader) != *self.raft.node_id() {
             return request.redirect(ReplicaId(leader));

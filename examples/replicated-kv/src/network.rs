@@ -12,6 +12,7 @@ use crate::compat::{MixedNetwork, RaftServer, Releases};
 use crate::history::stamp_raft_traffic;
 use crate::join::Admission;
 use crate::leader::Leader;
+use crate::leadership::Leadership;
 use crate::peers::{Peers, RequestHandler, answer_requests};
 use crate::probation::Trusted;
 use crate::status::StatusObserver;
@@ -26,6 +27,7 @@ pub(crate) struct Services {
     pub(crate) raft: Raft,
     pub(crate) group: Group<IdAsSlot, InFile>,
     pub(crate) leader: Leader,
+    pub(crate) leadership: Leadership,
     pub(crate) observer: StatusObserver,
 }
 
@@ -50,9 +52,15 @@ pub(crate) async fn start(
     group.serve(&raft);
 
     let leader = Leader::new(raft.clone(), previous_leadership).with_group(group.clone());
-    let observer = StatusObserver::new(raft.clone(), peers, http);
+    let leadership = Leadership::watch(raft.clone());
+    let observer = StatusObserver::new(raft.clone(), leadership.clone(), peers, http);
     let compat = RaftServer::new(raft.clone(), releases, directory);
-    let admission = Admission { raft: raft.clone(), leader: leader.clone(), state: reader.clone() };
+    let admission = Admission {
+        raft: raft.clone(),
+        leader: leader.clone(),
+        leadership: leadership.clone(),
+        state: reader.clone(),
+    };
     let handler = RequestHandler {
         network,
         compat,
@@ -63,5 +71,5 @@ pub(crate) async fn start(
         trusted,
     };
     tokio::spawn(answer_requests(incoming, handler));
-    Ok(Services { raft, group, leader, observer })
+    Ok(Services { raft, group, leader, leadership, observer })
 }

@@ -8,7 +8,8 @@
 //!   does the replica write the founders in its file as entry 0. Every founder's entry 0 has the same log ID, so no leader
 //!   would replace one from a file that has changed since the first start.
 //! - **Catching up.** A majority confirms a leader without this replica. That leader has every committed entry. The
-//!   replica takes requests from it alone, until it has stored the leader's log.
+//!   replica takes requests from it alone, until it has stored the leader's log. In a cluster of two there is no such
+//!   majority, but nothing commits without the other voter, so that one takes the leader's place.
 //!
 //! A file in the data directory makes probation last through a restart.
 //!
@@ -30,8 +31,8 @@ use replink_transport::config::NodeConfig;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::compat::first_append;
-use crate::peers::{CallError, Operation, PeerRequest, PeerResponse, ReplicaStatus, call};
+use crate::compat::{first_append, has_only_voters};
+use crate::peers::{CallError, Operation, PeerRequest, PeerResponse, ReplicaStatus, call, call_stamped};
 use crate::storage::{self, LogProgress};
 use crate::store::Store;
 
@@ -184,12 +185,14 @@ impl Probation {
         let announced = roster.iter().flat_map(CommittedRoster::members).map(|member| member.id);
         let mut ids: BTreeSet<_> = peers.peers().iter().map(|peer| peer.id).chain(announced).collect();
         ids.remove(&peers.replica());
-        let ask =
-            async |id: ReplicaId| (id, call(peers, id.0.into(), &PeerRequest::Status, CALL_TIMEOUT).await);
+        // Only the response to a stamped request names the peer's voters.
+        let ask = async |id: ReplicaId| {
+            (id, call_stamped(peers, id.0.into(), &PeerRequest::Status, None, CALL_TIMEOUT).await)
+        };
         let mut survey = Survey { statuses: BTreeMap::new(), logs: BTreeMap::new(), roster };
         for (id, response) in join_all(ids.into_iter().map(ask)).await {
             match response {
-                Ok(PeerResponse::Status(status)) => {
+                Ok((PeerResponse::Status(status), _)) => {
                     survey.logs.insert(id, PeerLog::ending_at(status.last_log));
                     survey.statuses.insert(id.0.into(), status);
                 }
@@ -203,33 +206,41 @@ impl Probation {
     /// Looks for a peer that is sure to have every committed entry. Trusts it, and returns the next stage.
     async fn find_source(&self, survey: &Survey, stage: Stage) -> Option<Stage> {
         let leaders = survey.statuses.iter().filter(|&(&id, status)| status.leader == Some(id));
-        let partner = self.only_partner(survey);
-        let (&source, status) = leaders
-            .max_by_key(|(_, status)| status.term)
-            .or_else(|| survey.statuses.get_key_value(&partner?))?;
-        if matches!(stage, Stage::CatchingUp { source: present, .. } if present == source) {
-            return None;
+        let leader = leaders.max_by_key(|(_, status)| status.term).map(|(&id, _)| id);
+        let present = if let Stage::CatchingUp { source, .. } = stage { Some(source) } else { None };
+        // If there is a leader, no other peer is a candidate.
+        let is_candidate = |id| Some(id) != present && leader.is_none_or(|leader| leader == id);
+        for (&source, status) in survey.statuses.iter().filter(|&(&id, _)| is_candidate(id)) {
+            let mut until = status.last_log;
+            if !self.is_only_partner(source, status, survey).await {
+                if leader.is_none() {
+                    continue;
+                }
+                // This replica ignores `source` so far, so the majority that confirms it consists of other replicas.
+                let request = PeerRequest::Leader(Operation::ReadIndex);
+                let response = call(&self.store.peers, source, &request, CALL_TIMEOUT).await;
+                let Ok(PeerResponse::Leader(Ok(read))) = response else { return None };
+                until = until.max(read.index);
+            }
+            self.trusted.send_replace(Trusted::Only(source));
+            return Some(Stage::CatchingUp { source, until });
         }
-        let mut until = status.last_log;
-        if partner != Some(source) {
-            // This replica ignores `source` so far, so the majority that confirms it consists of other replicas.
-            let request = PeerRequest::Leader(Operation::ReadIndex);
-            let response = call(&self.store.peers, source, &request, CALL_TIMEOUT).await;
-            let Ok(PeerResponse::Leader(Ok(read))) = response else { return None };
-            until = until.max(read.index);
-        }
-        self.trusted.send_replace(Trusted::Only(source));
-        Some(Stage::CatchingUp { source, until })
+        None
     }
 
-    /// Returns the other member of a cluster of two. No majority can confirm it, but nothing commits without it.
-    fn only_partner(&self, survey: &Survey) -> Option<u64> {
-        let members = survey.roster.as_ref()?.members().iter();
-        let voters = members.filter(|member| member.role == Role::Voter);
-        match voters.map(|member| u64::from(member.id.0)).collect::<Vec<_>>()[..] {
-            [own, other] | [other, own] if own == self.store.id => Some(other),
-            _ => None,
-        }
+    /// Returns whether the latest membership in the log of `peer` has just two voters: that peer and this replica.
+    ///
+    /// No third voter can be added unless the peer stores that change first. It need not learn that the change has
+    /// committed, though, so its committed roster would prove nothing.
+    async fn is_only_partner(&self, peer: u64, status: &ReplicaStatus, survey: &Survey) -> bool {
+        let pair = BTreeSet::from([self.store.id, peer]);
+        let Some(voter_sets) = &status.voter_sets else {
+            let Some(announced) = &survey.roster else { return false };
+            return has_only_voters(&self.store.peers, peer, status, announced, &pair).await;
+        };
+        let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
+        // If the change removes the peer, this replica may have completed it and committed alone.
+        voters == pair && voter_sets.last().is_some_and(|new| new.contains(&peer))
     }
 
     /// Returns the remedy if the members have another address for this replica than it has started with.
@@ -278,7 +289,7 @@ impl Probation {
             }
             Stage::Searching => {
                 "the other replicas have no leader; start those that are down, or restore a backup if a majority has \
-                 lost its data"
+                 lost its data; in a store of two, upgrade the other replica if it runs 0.1.3 or older"
             }
             Stage::CatchingUp { .. } => {
                 "it is still catching up; if it makes no progress, restart the leader, or remove this replica and \

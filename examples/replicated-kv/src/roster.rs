@@ -17,10 +17,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::compat::{ExtraPeers, Search};
-use crate::leadership::live_leader;
-use crate::peers::Peers;
 use crate::probation::Trusted;
-use crate::types::{Raft, StoredMembership, TypeConfig};
+use crate::store::Store;
+use crate::types::{StoredMembership, TypeConfig};
 
 /// How often the search is advanced while Raft reports no change.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -102,12 +101,12 @@ pub(crate) struct Reload {
 /// Has `group` drive the roster, tells it of the search and the probation, and applies each of `reloads`.
 pub(crate) async fn follow(
     mut roster: Roster,
-    raft: Raft,
+    store: Store,
     group: Group<IdAsSlot, InFile>,
-    peers: Peers,
     mut trusted: watch::Receiver<Trusted>,
     mut reloads: mpsc::Receiver<Reload>,
 ) {
+    let Store { raft, peers, .. } = &store;
     // Until Raft's task has answered, its metrics show no membership.
     if raft.is_initialized().await.is_err() {
         return;
@@ -118,16 +117,14 @@ pub(crate) async fn follow(
     loop {
         let metrics = changes.borrow_and_update().clone();
         let effective = metrics.membership_config;
-        let leader = live_leader(&raft.metrics().borrow_watched());
-        // A replica on probation starts no election, so Raft never forgets a leader that is gone.
-        let leader = leader.filter(|&leader| is_reachable(&peers, leader));
+        let leader = store.live_leader();
         search.update(leader.map(|leader| effective.get_node(&leader).is_some()), Instant::now());
         let is_on_probation = *trusted.borrow_and_update() != Trusted::Everybody;
         let logged = [&*effective, &*metrics.committed_membership_config];
         let overrides = roster.overrides(logged, search.extra_peers(), is_on_probation);
         match &driver {
             Some(driver) => drop(driver.send_replace(overrides)),
-            None => group.drive_roster_with(&raft, driver.insert(watch::Sender::new(overrides)).subscribe()),
+            None => group.drive_roster_with(raft, driver.insert(watch::Sender::new(overrides)).subscribe()),
         }
         tokio::select! {
             result = changes.changed() => if result.is_err() { return },
@@ -144,12 +141,6 @@ pub(crate) async fn follow(
             }
         }
     }
-}
-
-/// Returns whether `id` is this replica, or a peer whose link is up.
-fn is_reachable(peers: &Peers, id: u64) -> bool {
-    let is_up = || peers.peers().iter().any(|peer| u64::from(peer.id.0) == id && peer.is_up);
-    id == u64::from(peers.replica().0) || is_up()
 }
 
 #[cfg(test)]

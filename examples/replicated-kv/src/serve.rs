@@ -135,21 +135,21 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let progress = log.progress();
     let databases = [log.pending_io(), state.pending_io()];
     let cluster = (peers.clone(), incoming);
-    let Services { raft, group, leader, observer } =
+    let Services { raft, group, leader, leadership, observer } =
         network::start(cluster, config, (log, state), &directory, address.to_string(), trusted.subscribe())
             .await?;
     tokio::spawn(leader.clone().report_reverted_logs());
     tokio::spawn(leader.clone().complete_abandoned_changes(CHANGE_STEP_TIMEOUT));
     let (reloads, requested_reloads) = mpsc::channel(1);
-    tokio::spawn(follow(roster, raft.clone(), group, peers.clone(), trusted.subscribe(), requested_reloads));
-    let store = Store { id, raft: raft.clone(), peers: peers.clone(), leader, state: reader };
+    let store = Store { id, raft: raft.clone(), peers: peers.clone(), leader, leadership, state: reader };
+    tokio::spawn(follow(roster, store.clone(), group, trusted.subscribe(), requested_reloads));
     if arguments.join.is_some() {
         tokio::spawn(become_voter(store.clone()));
     }
     tokio::spawn(history::establish(store.clone(), started_empty));
     let trust = trusted.subscribe();
-    let readiness =
-        Readiness::start(monitor.handle(), &raft, databases, move || *trust.borrow() != Trusted::Everybody);
+    let is_distrustful = move || *trust.borrow() != Trusted::Everybody;
+    let readiness = Arc::new(Readiness::new(monitor.handle(), &raft, databases, is_distrustful));
     let probation = is_on_probation.then(|| Probation {
         store: store.clone(),
         log: progress,
@@ -160,12 +160,13 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     });
     let (stop_http, http_stop) = oneshot::channel::<()>();
     let http_stop = async { drop(http_stop.await) };
-    let http = Http { store, observer, readiness: Arc::clone(&readiness) };
+    let http = Http { store: store.clone(), observer, readiness: Arc::clone(&readiness) };
     let mut http_task = tokio::spawn(http::run(listener, http, http_stop));
 
     let systemd = Systemd::from_environment();
     let file = ConfigFile { arguments, settings, reloads };
-    let monitor = monitor.with_readiness(move || readiness.may_serve());
+    let reported = Arc::clone(&readiness);
+    let monitor = monitor.with_readiness(move || reported.may_serve());
     let operations = Operations::start(&monitor, &systemd, metrics, reloader, file)?;
     let upgrades = UpgradeListener::listen(&directory, address);
     print_line(&format!("replica {replica}: http://{address}/"))?;
@@ -176,6 +177,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
         successor = upgrades.accept() => StopReason::HandOver(successor),
         failure = failed(&raft) => StopReason::Failed(failure),
         failure = serve_probation(probation) => StopReason::Failed(failure),
+        never = readiness.follow_leader(&store) => match never {},
         () = peers.stopped() => return Err("the node stopped".into()),
         result = &mut http_task => StopReason::Failed(http_failure(result)),
     };
@@ -289,6 +291,8 @@ fn raft_config(
         // have written them all. After a crash, a leader that resumed its term could reuse their log IDs.
         enable_leader_restore: Some(is_successor),
         enable_elect: !is_on_probation,
+        // A follower that hears the leader late must not depose it while the majority still follows it.
+        enable_pre_vote: Some(true),
         // A follower that has lost its disk needs the log again. Its probation keeps it from voting meanwhile.
         allow_log_reversion: Some(true),
         install_snapshot_timeout: SNAPSHOT_INSTALL_TIMEOUT_MS,

@@ -10,7 +10,7 @@ use replink_transport::node::LinkStats;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::leadership::live_leader;
+use crate::leadership::Leadership;
 use crate::peers::{LinkStatus, PeerRequest, PeerResponse, Peers, ReplicaStatus, call};
 use crate::types::Raft;
 
@@ -48,13 +48,14 @@ struct ReplicaView {
 #[derive(Clone)]
 pub(crate) struct StatusObserver {
     raft: Raft,
+    leadership: Leadership,
     peers: Peers,
     http: String,
 }
 
 impl StatusObserver {
-    pub(crate) fn new(raft: Raft, peers: Peers, http: String) -> Self {
-        Self { raft, peers, http }
+    pub(crate) fn new(raft: Raft, leadership: Leadership, peers: Peers, http: String) -> Self {
+        Self { raft, leadership, peers, http }
     }
 
     /// Returns this replica's status.
@@ -65,11 +66,12 @@ impl StatusObserver {
         ReplicaStatus {
             state: state_name(shown_state(metrics.state, metrics.id, voter_sets)).to_owned(),
             term: metrics.current_term,
-            leader: live_leader(&metrics),
+            leader: self.leadership.leader(&metrics),
             last_log: metrics.last_log_index,
             applied: metrics.last_applied.map(|applied| applied.index),
             http: self.http.clone(),
             links: links(&self.peers),
+            voter_sets: Some(voter_sets.clone()),
         }
     }
 

@@ -8,6 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::leader::{CHANGE_TIMEOUT, Leader, WRITE_TIMEOUT, check};
+use crate::leadership::Leadership;
 use crate::peers::{
     CallError, Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Peers, call_stamped,
 };
@@ -31,6 +32,7 @@ pub(crate) struct Store {
     pub(crate) raft: Raft,
     pub(crate) peers: Peers,
     pub(crate) leader: Leader,
+    pub(crate) leadership: Leadership,
     pub(crate) state: StateReader,
 }
 
@@ -69,10 +71,20 @@ impl Store {
         self.on_leader(Operation::Remove { id }).await.map(drop)
     }
 
+    /// Returns the leader, unless it has lost its majority or this replica no longer hears from it.
+    pub(crate) fn live_leader(&self) -> Option<u64> {
+        self.leadership.leader(&self.raft.metrics().borrow_watched())
+    }
+
+    /// Returns an index that covers every write that was acknowledged before the call.
+    pub(crate) async fn read_index(&self) -> Result<Option<u64>, OperationError> {
+        Ok(self.on_leader(Operation::ReadIndex).await?.index)
+    }
+
     /// Waits until this replica has applied everything that was committed before the call. It can then serve
     /// the read from its own state, and no value has to cross a link.
     async fn catch_up(&self) -> Result<(), OperationError> {
-        let OperationOutput { index } = self.on_leader(Operation::ReadIndex).await?;
+        let index = self.read_index().await?;
         let wait = self.raft.wait(Some(LEADER_TIMEOUT));
         let applied = wait.applied_index_at_least(index, "a read").await;
         applied
@@ -85,8 +97,7 @@ impl Store {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let retry_at = Instant::now() + RETRY_INTERVAL;
-            let leader = self.raft.metrics().borrow_watched().current_leader;
-            let result = match leader {
+            let result = match self.live_leader() {
                 Some(id) if id == self.id => self.execute_locally(&operation, deadline).await,
                 Some(id) => self.forward(id, &operation).await,
                 None => Err(OperationError::NotLeader),

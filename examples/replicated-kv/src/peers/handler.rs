@@ -67,7 +67,13 @@ impl RequestHandler {
             PeerRequest::Leader(operation) => {
                 PeerResponse::Leader(Box::pin(self.leader.execute(operation)).await)
             }
-            PeerRequest::Status => PeerResponse::Status(self.observer.own()),
+            PeerRequest::Status => {
+                let mut status = self.observer.own();
+                if *self.trusted.borrow() != Trusted::Everybody {
+                    status.voter_sets = Some(Vec::new());
+                }
+                PeerResponse::Status(status)
+            }
         }
     }
 }

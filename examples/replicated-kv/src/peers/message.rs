@@ -3,6 +3,8 @@
 //! postcard identifies variants and fields by position, so reordering them breaks compatibility with running
 //! replicas.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
 use replink_tokio::HistoryId;
@@ -51,15 +53,25 @@ pub(crate) fn encode(message: &impl Serialize) -> postcard::Result<Bytes> {
 
 /// Encodes a response, with the mark. Pass a `stamp` only if the request had one: other callers expect the mark last.
 pub(super) fn encode_response(response: &PeerResponse, stamp: Option<Stamp>) -> postcard::Result<Bytes> {
-    match stamp {
-        Some(stamp) => encode(&(response, MARK, stamp)),
-        None => encode(&(response, MARK)),
+    match (response, stamp) {
+        (PeerResponse::Status(status), Some(stamp)) => encode(&(response, MARK, stamp, &status.voter_sets)),
+        (_, Some(stamp)) => encode(&(response, MARK, stamp)),
+        (_, None) => encode(&(response, MARK)),
     }
 }
 
-/// Returns the stamp in the bytes that follow a response, if the peer's release sends one.
-pub(super) fn decode_stamp(rest: &[u8]) -> Option<Stamp> {
-    postcard::from_bytes(rest.strip_prefix(&MARK)?).ok()
+/// Decodes the response to a request that had a stamp. Also returns the peer's stamp, if its release sends one.
+pub(super) fn decode_stamped(body: &[u8]) -> postcard::Result<(PeerResponse, Option<Stamp>)> {
+    let (mut response, rest) = postcard::take_from_bytes(body)?;
+    let Some(Ok((stamp, rest))) = rest.strip_prefix(&MARK).map(postcard::take_from_bytes) else {
+        return Ok((response, None));
+    };
+    if let PeerResponse::Status(status) = &mut response
+        && !rest.is_empty()
+    {
+        status.voter_sets = postcard::from_bytes(rest)?;
+    }
+    Ok((response, Some(stamp)))
 }
 
 /// An operation that only the leader can execute.
@@ -104,6 +116,12 @@ pub(crate) struct ReplicaStatus {
     /// The address of the replica's HTTP API.
     pub(crate) http: String,
     pub(crate) links: Vec<LinkStatus>,
+    /// The voters of the latest membership in the log, committed or not. During a change, the old ones come first.
+    /// The list is empty while the replica is on probation, because its log may end at an old membership.
+    ///
+    /// This field follows the stamp, where 0.1.3 and older versions ignore it. It is `None` if the peer runs one of them.
+    #[serde(skip)]
+    pub(crate) voter_sets: Option<Vec<BTreeSet<u64>>>,
 }
 
 /// The status of one end of a link.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use replink_tokio::{Cluster, HistoryId, ReplicaId};
 use thiserror::Error;
 
-use super::message::decode_stamp;
-use super::{PeerRequest, PeerResponse, Stamp, encode};
+use super::message::decode_stamped;
+use super::{Operation, PeerRequest, PeerResponse, Stamp, encode};
 
 /// The connection to all other replicas. Clones share their state.
 pub(crate) type Peers = Cluster;
@@ -46,8 +46,7 @@ pub(crate) async fn call_stamped(
     time_limit: Duration,
 ) -> Result<(PeerResponse, Option<Stamp>), CallError> {
     let body = exchange(peers, peer, request, Some(Stamp::new(history)), time_limit).await?;
-    let (response, rest) = postcard::take_from_bytes(&body).map_err(|_| CallError::Malformed)?;
-    Ok((response, decode_stamp(rest)))
+    decode_stamped(&body).map_err(|_| CallError::Malformed)
 }
 
 /// Like [`call`], but does not decode the response.
@@ -62,7 +61,12 @@ pub(crate) async fn exchange(
     let body = stamp.map_or_else(|| encode(request), |stamp| encode(&(request, stamp)));
     let body = body.map_err(|_| CallError::NotSent)?;
     let call = peers.request(peer, &body).timeout(time_limit);
-    // A snapshot must not delay votes and heartbeats.
-    let call = if matches!(request, PeerRequest::Snapshot(_)) { call.bulk() } else { call };
+    let call = match request {
+        // A snapshot must not delay votes and heartbeats.
+        PeerRequest::Snapshot(_) => call.bulk(),
+        // Readiness depends on the reply, which must not wait behind the leader's entries.
+        PeerRequest::Leader(Operation::ReadIndex) => call.urgent(),
+        _ => call,
+    };
     call.await.map_err(|error| if error.may_have_arrived() { CallError::Lost } else { CallError::NotSent })
 }

@@ -91,6 +91,26 @@ fn survives_partitions() {
     load.finish(&cluster);
 }
 
+/// With a later term, it would depose the leader as soon as that heard from it.
+#[test]
+fn follower_that_hears_no_leader_says_so_and_begins_no_term() {
+    let _exclusive = exclusive();
+    let cluster = Cluster::start(3);
+    let cut_off = cluster.follower();
+    for other in (0..3).filter(|&id| id != cut_off) {
+        cluster.partitions.hold(other, cut_off);
+    }
+    let term_without_leader = || {
+        let status = || cluster.status(cut_off).filter(|status| status["leader"].is_null());
+        wait_for("a status without a leader", TIMEOUT, status)["term"].clone()
+    };
+    let term = term_without_leader();
+    thread::sleep(2 * FAULT_DURATION);
+    assert_eq!(term_without_leader(), term);
+    cluster.partitions.heal();
+    cluster.wait_until_healthy(&[0, 1, 2]);
+}
+
 /// Stops each replica gracefully and restarts it, as a rolling upgrade would.
 #[test]
 fn survives_a_rolling_restart() {

@@ -60,6 +60,37 @@ fn new_store_that_loses_a_voter_before_its_last_founder_votes_is_not_ready() {
     (1..3).for_each(|id| wait_until_ready(&cluster, id));
 }
 
+/// The follower links with the other follower, which makes a majority, but gets no entries from it.
+#[test]
+fn restarted_follower_is_ready_only_once_it_has_the_earlier_writes() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    let late = cluster.follower();
+    cluster.stop(late);
+    let other = (late + 1) % 3;
+    for _ in 0..10 {
+        wait_for_response(cluster.http(other), "PUT", "/kv/a", 204, "");
+    }
+    let applied = |cluster: &Cluster, id: u8| {
+        wait_for("a status", TIMEOUT, || cluster.status(id)?["replicas"][usize::from(id)]["applied"].as_u64())
+    };
+    wait_for_response(cluster.http(other), "GET", "/kv/a", 200, "");
+    let written = applied(&cluster, other);
+    cluster.partitions.hold(cluster.leader(), late);
+    enable_metrics(&cluster, late);
+    cluster.launch(late);
+    // On a busy machine, the other follower may become the leader and send the entries.
+    let is_ready = wait_for("a verdict", TIMEOUT, || {
+        let response = request(metrics(&cluster, late), "GET", "/readyz", b"", TIMEOUT).ok()?;
+        (response.status == 200 || response.text().contains("no leader")).then_some(response.status == 200)
+    });
+    assert!(!is_ready || applied(&cluster, late) >= written);
+
+    cluster.partitions.heal();
+    wait_until_ready(&cluster, late);
+    assert!(applied(&cluster, late) >= written);
+}
+
 #[test]
 fn joiner_is_ready_only_as_a_voter() {
     let _exclusive = exclusive();

@@ -1,11 +1,16 @@
 //! Tests of lost disks, backups, and processes that are left over from another history.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::thread;
 
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::{BasicNode, EntryPayload, Membership};
+use replicated_kv::storage::{self, Medium};
+use replicated_kv::types::{Entry, LogId};
 use replink_tests::children::Guard;
 
 use super::membership::KEY;
@@ -53,6 +58,34 @@ fn replace_data(cluster: &Cluster, id: u8, with: &Path) {
     fs::rename(with, cluster.data(id)).unwrap();
 }
 
+/// Appends a membership for each of `changes` to the log of the stopped replica `id`. It does not learn that they commit.
+fn append_memberships(cluster: &Cluster, id: u8, changes: &[&[&[u8]]]) {
+    let (mut log, _state) = storage::open(&cluster.data(id), Medium::Disk).unwrap();
+    let append = async {
+        for &change in changes {
+            let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
+            let to_set = |voters: &&[u8]| voters.iter().copied().map(u64::from).collect::<BTreeSet<_>>();
+            let node = |id: u8| (u64::from(id), BasicNode::new(cluster.address(id)));
+            let nodes: BTreeMap<_, _> = change.concat().into_iter().map(node).collect();
+            let membership = Membership::new(change.iter().map(to_set).collect(), nodes).unwrap();
+            let log_id = LogId::new(last.leader_id, last.index + 1);
+            log.blocking_append([Entry { log_id, payload: EntryPayload::Membership(membership) }])
+                .await
+                .unwrap();
+        }
+    };
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(append);
+}
+
+/// Waits until replica `id` has ended its probation, or has said that it finds no leader. Returns whether it votes.
+fn votes_without_a_leader(cluster: &Cluster, id: u8) -> bool {
+    wait_for("the end of a probation, or the reason for it", TIMEOUT, || {
+        let is_waiting = cluster.log(id).contains("the other replicas have no leader");
+        let is_voting = !cluster.data(id).join("probation").exists();
+        (is_waiting || is_voting).then_some(is_voting)
+    })
+}
+
 fn restore(config: &Path, from: &Path, to: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_replicated-kv"));
     command.arg("restore").arg("--config").arg(config).arg("--from").arg(from).arg("--to").arg(to);
@@ -89,6 +122,62 @@ fn wiped_voter_does_not_elect_a_replica_that_lacks_a_write() {
     for id in [1, 2] {
         assert_eq!(keys(&cluster, id), ["first", "paid"]);
     }
+}
+
+/// Replicas 0 and 2 may have committed writes, but the committed roster of replica 1 has only two voters.
+#[test]
+fn wiped_voter_does_not_trust_a_partner_whose_log_has_a_third_voter() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(2);
+    put(&cluster, 1, "first");
+    cluster.wipe(0);
+    cluster.stop(1);
+    append_memberships(&cluster, 1, &[&[&[0, 1], &[0, 1, 2]], &[&[0, 1, 2]]]);
+    cluster.launch(1);
+    cluster.launch_with(0, &["--replica-id", "0", "--no-founding"]);
+    assert!(!votes_without_a_leader(&cluster, 0));
+}
+
+/// The committed roster of replica 1 has three voters.
+#[test]
+fn wiped_voter_copies_a_partner_whose_log_has_removed_the_third_voter() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(3);
+    put(&cluster, 1, "first");
+    keys(&cluster, 1);
+    cluster.kill(2);
+    cluster.wipe(0);
+    cluster.stop(1);
+    append_memberships(&cluster, 1, &[&[&[0, 1, 2], &[0, 1]], &[&[0, 1]]]);
+    cluster.launch(1);
+    cluster.launch_with(0, &["--replica-id", "0", "--no-founding"]);
+    cluster.wait_until_voting(0);
+    assert_eq!(keys(&cluster, 0), ["first"]);
+}
+
+/// Its state machine names it as a member, so it does not ask to join.
+#[test]
+fn joiner_that_has_lost_only_its_log_serves_a_probation() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(2);
+    join(&mut cluster, 2);
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    keys(&cluster, 2);
+    cluster.stop(1);
+    put(&cluster, 0, "paid");
+    cluster.stop(2);
+    cluster.kill(0);
+    for name in ["log.redb", "owner"] {
+        fs::remove_file(cluster.data(2).join(name)).unwrap();
+    }
+    let [member, own] = [0, 2].map(|id| cluster.address(id).to_string());
+    cluster.launch_with(2, &["--replica-id", "2", "--join", &member, "--advertise", &own]);
+    cluster.launch(1);
+    assert!(!votes_without_a_leader(&cluster, 2));
+
+    cluster.launch(0);
+    cluster.wait_until_voting(2);
+    assert_eq!(keys(&cluster, 2), ["paid"]);
 }
 
 /// Its file lists no other replica, so it depends on their announcements.

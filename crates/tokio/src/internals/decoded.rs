@@ -1,10 +1,9 @@
-//! [`Decoded`]: decodes a value, and notes whether its type has looked at the data to decide what to read.
+//! [`Decoded`]: decodes a value, and notes how its type has read the data.
 //!
-//! Most types tell the format what they expect next. Tagged and untagged enums and flattened structs call
-//! `deserialize_any` instead, and interpret the data later. To see that call at any depth, [`Watch`] wraps each object
-//! through which serde reaches a nested value.
+//! Most types tell the format what they expect next. Tagged and untagged enums and flattened structs look at the data to
+//! decide. To see that at any depth, [`Watch`] wraps each object through which serde reaches a nested value.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 
 use serde::de::{
@@ -16,46 +15,73 @@ use serde::de::{
 #[derive(Debug)]
 pub struct Decoded<T> {
     pub(super) value: T,
-    /// Whether `T` has read or ignored data without naming its type, or has read a tuple that lacks a field. Another value of
-    /// the same shape may then decode differently.
+    /// Whether `T` has let the data decide what it reads. Another value of the same shape may then decode differently.
     pub(crate) depends_on_content: bool,
-    /// Whether the format has named a field. If it identifies fields by position instead, an omitted one shifts the others.
-    pub(super) has_field_names: bool,
+    /// The fields that `T` has asked for, in order. The list is incomplete if `depends_on_content` is set.
+    pub(super) fields: Vec<Field>,
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let seen = Seen::default();
         let value = T::deserialize(Watch::new(deserializer, &seen))?;
-        Ok(Self {
-            value,
-            depends_on_content: seen.untyped_data.get() || seen.ends.get() > seen.lists.get(),
-            has_field_names: seen.field_name.get(),
-        })
+        Ok(Self { value, depends_on_content: seen.depends_on_content.get(), fields: seen.fields.take() })
+    }
+}
+
+/// A field of a struct or a tuple, or the name of a variant, as the decoder asks for it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Field {
+    /// The number of fields that the same struct or tuple has read before.
+    position: usize,
+    /// All names that the struct or the enum declares, with their aliases. A tuple has none.
+    names: &'static [&'static str],
+}
+
+impl Field {
+    /// Returns whether this can be the field that was written at `position` as `name`.
+    pub(super) fn matches(self, position: usize, name: Option<&str>) -> bool {
+        // Aliases and omitted fields put a name later in `names`. Only a field that has changed its place comes earlier.
+        let is_declared = |name| self.names.iter().skip(position).any(|&declared| declared == name);
+        position == self.position && name.is_none_or(is_declared)
     }
 }
 
 #[derive(Default)]
 struct Seen {
-    /// Set by `deserialize_any` and `deserialize_ignored_any`.
-    untyped_data: Cell<bool>,
-    /// Set by `deserialize_identifier`, except for the name of a variant.
-    field_name: Cell<bool>,
-    /// The calls of `deserialize_seq`.
-    lists: Cell<usize>,
-    /// How often there was no next element. That happens once for each list, and for a tuple only if it lacks a field.
-    ends: Cell<usize>,
+    depends_on_content: Cell<bool>,
+    fields: RefCell<Vec<Field>>,
 }
 
 /// Forwards every call to `inner`, and records some in `seen`.
 struct Watch<'a, T> {
     inner: T,
     seen: &'a Seen,
+    /// What `inner` reads next, if it belongs to a struct, a tuple or an enum. Lists and maps have no fields.
+    next_field: Option<Field>,
 }
 
 impl<'a, T> Watch<'a, T> {
     fn new(inner: T, seen: &'a Seen) -> Self {
-        Self { inner, seen }
+        Self { inner, seen, next_field: None }
+    }
+
+    fn with_fields(self, names: Option<&'static [&'static str]>) -> Self {
+        Self { next_field: names.map(|names| Field { position: 0, names }), ..self }
+    }
+
+    /// Watches `inner`, which reads the parts of the same value.
+    fn pass_to<U>(&self, inner: U) -> Watch<'a, U> {
+        Watch { inner, seen: self.seen, next_field: self.next_field }
+    }
+
+    fn record_field(&mut self) {
+        if let Some(field) = &mut self.next_field
+            && !self.seen.depends_on_content.get()
+        {
+            self.seen.fields.borrow_mut().push(*field);
+            field.position += 1;
+        }
     }
 }
 
@@ -68,11 +94,12 @@ macro_rules! forward_leaves {
     )*};
 }
 
-/// Forwards the methods for values that contain others, and watches their visitors.
+/// Forwards the methods for values that contain others, and watches their visitors. After the arrow come the names of the
+/// fields, or `None` for a value without fields.
 macro_rules! forward_containers {
-    ($($method:ident($($argument:ident: $type:ty),*))*) => {$(
+    ($($method:ident($($argument:ident: $type:ty),*) => $names:expr,)*) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Self::Error> {
-            self.inner.$method($($argument,)* Watch::new(visitor, self.seen))
+            self.inner.$method($($argument,)* Watch::new(visitor, self.seen).with_fields($names))
         }
     )*};
 }
@@ -81,24 +108,21 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
     type Error = D::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.seen.untyped_data.set(true);
+        self.seen.depends_on_content.set(true);
         self.inner.deserialize_any(visitor)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         // An ignored field keeps its value only if that happens to be the default.
-        self.seen.untyped_data.set(true);
+        self.seen.depends_on_content.set(true);
         self.inner.deserialize_ignored_any(visitor)
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.seen.field_name.set(true);
+        // The names of ordinary fields and variants bypass this. A struct with a flattened part is a map, and its keys decide
+        // where each value goes. They are text, which no shape includes.
+        self.seen.depends_on_content.set(true);
         self.inner.deserialize_identifier(visitor)
-    }
-
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.seen.lists.update(|lists| lists + 1);
-        self.inner.deserialize_seq(Watch::new(visitor, self.seen))
     }
 
     forward_leaves! {
@@ -118,13 +142,14 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
     }
 
     forward_containers! {
-        deserialize_option()
-        deserialize_map()
-        deserialize_tuple(len: usize)
-        deserialize_newtype_struct(name: &'static str)
-        deserialize_tuple_struct(name: &'static str, len: usize)
-        deserialize_struct(name: &'static str, fields: &'static [&'static str])
-        deserialize_enum(name: &'static str, variants: &'static [&'static str])
+        deserialize_option() => None,
+        deserialize_seq() => None,
+        deserialize_map() => None,
+        deserialize_newtype_struct(name: &'static str) => None,
+        deserialize_tuple(len: usize) => Some(&[]),
+        deserialize_tuple_struct(name: &'static str, len: usize) => Some(&[]),
+        deserialize_struct(name: &'static str, fields: &'static [&'static str]) => Some(fields),
+        deserialize_enum(name: &'static str, variants: &'static [&'static str]) => Some(variants),
     }
 
     fn is_human_readable(&self) -> bool {
@@ -153,15 +178,18 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Watch<'_, V> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_seq(Watch::new(access, self.seen))
+        let access = self.pass_to(access);
+        self.inner.visit_seq(access)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_map(Watch::new(access, self.seen))
+        let access = self.pass_to(access);
+        self.inner.visit_map(access)
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_enum(Watch::new(access, self.seen))
+        let access = self.pass_to(access);
+        self.inner.visit_enum(access)
     }
 }
 
@@ -177,11 +205,9 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Watch<'_, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        let element = self.inner.next_element_seed(Watch::new(seed, self.seen))?;
-        if element.is_none() {
-            self.seen.ends.update(|ends| ends + 1);
-        }
-        Ok(element)
+        // A field also counts if it turns out to be missing, because a later one has then taken the place of the omitted one.
+        self.record_field();
+        self.inner.next_element_seed(Watch::new(seed, self.seen))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -193,10 +219,14 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Watch<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        if self.next_field.is_some() {
+            return self.inner.next_key_seed(seed);
+        }
         self.inner.next_key_seed(Watch::new(seed, self.seen))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+        self.record_field();
         self.inner.next_value_seed(Watch::new(seed, self.seen))
     }
 
@@ -209,7 +239,11 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Watch<'a, A> {
     type Error = A::Error;
     type Variant = Watch<'a, A::Variant>;
 
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
+    fn variant_seed<S: DeserializeSeed<'de>>(
+        mut self,
+        seed: S,
+    ) -> Result<(S::Value, Self::Variant), A::Error> {
+        self.record_field();
         let (name, variant) = self.inner.variant_seed(seed)?;
         Ok((name, Watch::new(variant, self.seen)))
     }
@@ -227,7 +261,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Watch<'_, A> {
     }
 
     forward_containers! {
-        tuple_variant(len: usize)
-        struct_variant(fields: &'static [&'static str])
+        tuple_variant(len: usize) => Some(&[]),
+        struct_variant(fields: &'static [&'static str]) => Some(fields),
     }
 }

@@ -9,52 +9,29 @@
 //! `Append { term, commands: vec![Put(1), Get(2), Put(3)] }` has three: "an `Append` with some commands", "a `Put` among
 //! its commands" and "a `Get` among its commands". So a type with 30 commands has about 30 shapes, however they are batched.
 
-use std::any::type_name;
-use std::cell::Cell;
 use std::hash::{BuildHasher, Hash};
 
 use rustc_hash::FxBuildHasher;
 use serde::de::value::Error;
 use serde::ser::{self, Serialize};
 
-/// The options and the findings of one walk through a value.
+/// The options of one walk through a value.
 struct Walk<'a> {
     on_shape: &'a dyn Fn(u64),
+    /// Only a walk through the content calls this.
+    on_field: &'a dyn Fn(usize, Option<&'static str>),
     ignores_text_order: bool,
-    /// Whether a shape includes the tags of internally tagged enums. Otherwise they count as text.
-    includes_tags: bool,
-    has_skipped_field: Cell<bool>,
-    tags: Cell<usize>,
-    /// Whether a tag is a value in a map, where the map's own keys may collide with it.
-    has_tag_in_map: Cell<bool>,
-    /// Whether a type has asked if the format is human-readable.
-    has_text_form: Cell<bool>,
 }
 
 impl Walk<'_> {
     #[inline]
     fn new() -> Self {
-        Self {
-            on_shape: &|_| {},
-            ignores_text_order: false,
-            includes_tags: false,
-            has_skipped_field: Cell::new(false),
-            tags: Cell::new(0),
-            has_tag_in_map: Cell::new(false),
-            has_text_form: Cell::new(false),
-        }
+        Self { on_shape: &|_| {}, on_field: &|_, _| {}, ignores_text_order: false }
     }
 
     fn digest<const CONTENT: bool>(&self, value: &impl Serialize) -> Result<u64, Error> {
         value.serialize(Digest::<CONTENT> { walk: self, place: 0 })
     }
-}
-
-/// Returns whether `skip_serializing_if` omits a field anywhere in `value`.
-pub(super) fn has_skipped_field(value: &impl Serialize) -> Result<bool, Error> {
-    let walk = Walk::new();
-    walk.digest::<false>(value)?;
-    Ok(walk.has_skipped_field.get())
 }
 
 /// Returns the digest of all of `value`.
@@ -74,24 +51,15 @@ pub(super) fn for_each_shape(value: &impl Serialize, on_shape: impl Fn(u64)) -> 
     Ok(())
 }
 
-/// Like [`for_each_shape`], but the shapes tell the variants of an internally tagged enum apart. Returns the number of tags,
-/// or `None` if another value with these shapes might not survive the buffer from which serde decodes such an enum.
-#[cfg(feature = "cbor")]
-pub(super) fn for_each_tagged_shape(
+/// Calls `on_field` for each field that `value` writes, at any depth and in the order of the encoding.
+///
+/// It gets the number of fields that the same struct or tuple has written before, and the field's name if it has one. The
+/// name of a variant counts as a first field.
+pub(super) fn for_each_field(
     value: &impl Serialize,
-    on_shape: impl Fn(u64),
-) -> Result<Option<usize>, Error> {
-    let walk = Walk { on_shape: &on_shape, includes_tags: true, ..Walk::new() };
-    on_shape(walk.digest::<false>(value)?);
-    // That buffer claims to be human-readable, so a type with two forms would write one and read the other.
-    let depends_on_content = walk.has_text_form.get() || walk.has_tag_in_map.get();
-    Ok((!depends_on_content).then(|| walk.tags.get()))
-}
-
-/// Returns whether a field of the type `T` is a tag. In derived code, no other field is an unsized `str`.
-#[inline]
-fn is_tag<T: ?Sized>() -> bool {
-    type_name::<T>() == type_name::<str>()
+    on_field: impl Fn(usize, Option<&'static str>),
+) -> Result<(), Error> {
+    Walk { on_field: &on_field, ..Walk::new() }.digest::<true>(value).map(drop)
 }
 
 /// The types of serde's data model. The four kinds of variants differ by their names and fields.
@@ -147,6 +115,13 @@ fn mix<const CONTENT: bool>(state: u64, word: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
+/// Hashes the text of a name, and not its address. The compiler may give each copy of an inlined `serialize` its own copy of
+/// a name, and a shape that one of them has stored would then be unknown to the other.
+#[inline]
+fn hash_name(name: &str) -> u64 {
+    FxBuildHasher.hash_one(name)
+}
+
 /// The serializer whose output is a digest: of the content, or only of the shape.
 #[derive(Clone, Copy)]
 struct Digest<'a, const CONTENT: bool> {
@@ -175,7 +150,7 @@ impl<'a, const CONTENT: bool> Digest<'a, CONTENT> {
 
     #[inline]
     fn fields(self, digest: u64) -> Fields<'a, CONTENT> {
-        Fields { parent: self, digest }
+        Fields { parent: self, digest, count: 0 }
     }
 
     #[inline]
@@ -184,23 +159,17 @@ impl<'a, const CONTENT: bool> Digest<'a, CONTENT> {
     }
 
     #[inline]
-    fn name(name: &'static str) -> u64 {
-        // The address is quicker to hash than the text. A name with two addresses only costs one more check of a shape.
-        if CONTENT {
-            FxBuildHasher.hash_one(name)
-        } else {
-            name.as_ptr().addr() as u64 ^ ((name.len() as u64) << 48)
-        }
-    }
-
-    #[inline]
     fn structure(self, name: &'static str) -> Fields<'a, CONTENT> {
-        self.fields(mix::<CONTENT>(Kind::Struct.digest(), Self::name(name)))
+        self.fields(mix::<CONTENT>(Kind::Struct.digest(), hash_name(name)))
     }
 
     #[inline]
-    fn variant(self, name: &'static str, index: u32) -> Fields<'a, CONTENT> {
-        self.fields(mix::<CONTENT>(mix::<CONTENT>(Kind::Variant.digest(), index.into()), Self::name(name)))
+    fn variant(self, name: &'static str, index: u32, variant: &'static str) -> Fields<'a, CONTENT> {
+        if CONTENT {
+            (self.walk.on_field)(0, Some(variant));
+        }
+        let digest = mix::<CONTENT>(Kind::Variant.digest() ^ hash_name(name), index.into());
+        self.fields(digest ^ hash_name(variant))
     }
 }
 
@@ -274,8 +243,13 @@ impl<'a, const CONTENT: bool> ser::Serializer for Digest<'a, CONTENT> {
         Ok(self.structure(name).digest)
     }
 
-    fn serialize_unit_variant(self, name: &'static str, index: u32, _: &'static str) -> Result<u64, Error> {
-        Ok(self.variant(name, index).digest)
+    fn serialize_unit_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+    ) -> Result<u64, Error> {
+        Ok(self.variant(name, index, variant).digest)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -290,10 +264,10 @@ impl<'a, const CONTENT: bool> ser::Serializer for Digest<'a, CONTENT> {
         self,
         name: &'static str,
         index: u32,
-        _: &'static str,
+        variant: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        self.variant(name, index).add(value)
+        self.variant(name, index, variant).add(value)
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Elements<'a, CONTENT>, Error> {
@@ -320,25 +294,24 @@ impl<'a, const CONTENT: bool> ser::Serializer for Digest<'a, CONTENT> {
         self,
         name: &'static str,
         index: u32,
-        _: &'static str,
+        variant: &'static str,
         _: usize,
     ) -> Result<Fields<'a, CONTENT>, Error> {
-        Ok(self.variant(name, index))
+        Ok(self.variant(name, index, variant))
     }
 
     fn serialize_struct_variant(
         self,
         name: &'static str,
         index: u32,
-        _: &'static str,
+        variant: &'static str,
         _: usize,
     ) -> Result<Fields<'a, CONTENT>, Error> {
-        Ok(self.variant(name, index))
+        Ok(self.variant(name, index, variant))
     }
 
     /// Types must take the same form here as in CBOR and postcard.
     fn is_human_readable(&self) -> bool {
-        self.walk.has_text_form.set(true);
         false
     }
 }
@@ -347,17 +320,28 @@ impl<'a, const CONTENT: bool> ser::Serializer for Digest<'a, CONTENT> {
 struct Fields<'a, const CONTENT: bool> {
     parent: Digest<'a, CONTENT>,
     digest: u64,
+    /// The fields that were reported to `on_field`.
+    count: usize,
 }
 
 impl<const CONTENT: bool> Fields<'_, CONTENT> {
-    /// Adds a field, and returns the digest so far.
+    #[inline]
+    fn add_field<T: Serialize + ?Sized>(
+        &mut self,
+        name: Option<&'static str>,
+        value: &T,
+    ) -> Result<(), Error> {
+        if CONTENT {
+            (self.parent.walk.on_field)(self.count, name);
+            self.count += 1;
+        }
+        self.digest ^= name.map_or(0, hash_name);
+        self.add(value).map(drop)
+    }
+
+    /// Adds `value`, and returns the digest so far.
     #[inline]
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<u64, Error> {
-        let walk = self.parent.walk;
-        if is_tag::<T>() && walk.includes_tags {
-            walk.tags.set(walk.tags.get() + 1);
-            self.digest ^= walk.digest::<true>(&value)?;
-        }
         self.digest = mix::<CONTENT>(self.digest, value.serialize(self.parent.enter(self.digest))?);
         Ok(self.digest)
     }
@@ -369,14 +353,13 @@ macro_rules! fields {
             type Ok = u64;
             type Error = Error;
 
+            #[inline]
             fn $method<T: Serialize + ?Sized>(&mut self, $($name: &'static str,)? value: &T) -> Result<(), Error> {
-                $(self.digest ^= Digest::<CONTENT>::name($name);)?
-                self.add(value).map(drop)
+                self.add_field(None $(.or(Some($name)))?, value)
             }
 
             $(fn skip_field(&mut self, $name: &'static str) -> Result<(), Error> {
-                self.parent.walk.has_skipped_field.set(true);
-                self.digest = mix::<CONTENT>(self.digest, Digest::<CONTENT>::name($name));
+                self.digest = mix::<CONTENT>(self.digest, hash_name($name));
                 Ok(())
             })?
 
@@ -454,9 +437,6 @@ impl<const CONTENT: bool> ser::SerializeMap for Elements<'_, CONTENT> {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        if is_tag::<T>() {
-            self.serializer.walk.has_tag_in_map.set(true);
-        }
         self.add(mix::<CONTENT>(self.key, value.serialize(self.serializer.enter(self.key))?));
         Ok(())
     }

@@ -6,6 +6,9 @@
 //!
 //! That costs several times as much as encoding. But for most types the result depends only on the value's *shapes*: its
 //! variants, fields and options, without the numbers and the text. So each thread remembers the shapes that have passed.
+//!
+//! One value speaks for its shapes only if the decoder has read exactly the fields that were written, and has named the type
+//! of each. Any other value may have passed by chance, for example because two fields that swap places were equal.
 
 use std::any::{TypeId, type_name};
 use std::cell::{Cell, RefCell};
@@ -16,7 +19,7 @@ use rustc_hash::{FxBuildHasher, FxHashSet};
 use serde::Serialize;
 use thiserror::Error;
 
-use super::decoded::Decoded;
+use super::decoded::{Decoded, Field};
 use super::digest;
 
 /// The number of shapes that a thread remembers, in about 150 KB. With one more, it forgets them all.
@@ -88,62 +91,45 @@ pub fn check_round_trip_cached<T: Serialize + 'static, E: Display>(
     format: &'static str,
     decode: impl FnOnce() -> Result<Decoded<T>, E>,
 ) -> Result<(), Changed> {
-    if !is_known(value, format)? {
-        check_unknown(value, format, decode)?;
-    }
-    Ok(())
-}
-
-/// Which values a successful check speaks for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Passed {
-    /// All values with the same shapes.
-    Shapes,
-    OnlyThisValue,
-}
-
-#[inline]
-pub(super) fn type_hash<T: 'static>(format: &'static str) -> u64 {
-    FxBuildHasher.hash_one((TypeId::of::<T>(), format))
-}
-
-/// Returns whether every shape of `value` has passed before.
-#[inline]
-pub(super) fn is_known<T: Serialize + 'static>(value: &T, format: &'static str) -> Result<bool, Changed> {
-    let type_hash = type_hash::<T>(format);
+    let type_hash = FxBuildHasher.hash_one((TypeId::of::<T>(), format));
     let is_known = Cell::new(true);
     digest::for_each_shape(value, |shape| is_known.set(is_known.get() && has_passed(type_hash ^ shape)))?;
-    Ok(is_known.get())
+    if is_known.get() { Ok(()) } else { check_unknown(value, format, type_hash, decode) }
 }
 
 /// Decodes and compares `value`, and remembers its shapes if they alone decide the result.
 #[inline(never)]
-pub(super) fn check_unknown<T: Serialize + 'static, E: Display>(
+fn check_unknown<T: Serialize, E: Display>(
     value: &T,
     format: &'static str,
+    type_hash: u64,
     decode: impl FnOnce() -> Result<Decoded<T>, E>,
-) -> Result<Passed, Changed> {
+) -> Result<(), Changed> {
     let copy = decode().map_err(|error| Changed::undecodable::<T>(format, &error))?;
-    // A format keeps every number and string that is read with its own type and from its own position.
-    let keeps_content =
-        !copy.depends_on_content && (copy.has_field_names || !digest::has_skipped_field(value)?);
-    if !keeps_content {
-        return if is_equal(value, &copy.value)? {
-            Ok(Passed::OnlyThisValue)
-        } else {
-            Err(Changed::different::<T>(format))
-        };
+    if copy.depends_on_content || !has_same_fields(value, &copy.fields)? {
+        return if is_equal(value, &copy.value)? { Ok(()) } else { Err(Changed::different::<T>(format)) };
     }
-    // Any difference in content then comes from the type's own code, which may read a clock or an atomic counter. The shapes
-    // of equal values can differ too, because they hash the addresses of names.
+    // A format keeps every number and string that is read with its own type and into its own field. So any difference in
+    // content comes from the type's own code, which may read a clock or an atomic counter.
     let shapes = shapes_of(value)?;
-    if shapes != shapes_of(&copy.value)? && !is_equal(value, &copy.value)? {
+    if shapes != shapes_of(&copy.value)? {
         return Err(Changed::different::<T>(format));
     }
     for shape in shapes {
-        remember(type_hash::<T>(format) ^ shape);
+        remember(type_hash ^ shape);
     }
-    Ok(Passed::Shapes)
+    Ok(())
+}
+
+/// Returns whether the fields that `value` writes are those that the decoder has `read`.
+fn has_same_fields(value: &impl Serialize, read: &[Field]) -> Result<bool, Changed> {
+    // This becomes `None` at the first difference.
+    let unmatched = Cell::new(Some(read));
+    digest::for_each_field(value, |position, name| {
+        let next = unmatched.get().and_then(<[Field]>::split_first);
+        unmatched.set(next.and_then(|(field, rest)| field.matches(position, name).then_some(rest)));
+    })?;
+    Ok(unmatched.get().is_some_and(<[Field]>::is_empty))
 }
 
 /// Returns whether two values have the same content.
@@ -162,12 +148,12 @@ fn shapes_of(value: &impl Serialize) -> Result<FxHashSet<u64>, Changed> {
 }
 
 #[inline]
-pub(super) fn has_passed(key: u64) -> bool {
+fn has_passed(key: u64) -> bool {
     // The cache is gone if a destructor sends while its thread exits.
     PASSED.try_with(|passed| passed.borrow().contains(&key)).unwrap_or(false)
 }
 
-pub(super) fn remember(key: u64) {
+fn remember(key: u64) {
     let _ = PASSED.try_with(|passed| {
         let mut passed = passed.borrow_mut();
         if passed.len() >= SHAPES_MAX {

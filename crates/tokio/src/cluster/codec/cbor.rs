@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{CodecError, scratch};
-use crate::internals::check_cbor;
+use crate::internals::check_round_trip_cached;
 
 /// The size of the buffer that `ciborium::from_reader` keeps on the stack.
 const DEFAULT_SCRATCH_LEN: usize = 4096;
@@ -34,16 +34,14 @@ const DEFAULT_SCRATCH_LEN: usize = 4096;
 /// | Nesting deeper than 256 levels | Use a list. |
 ///
 /// The sender finds them by decoding its own payload, and logs a warning. It decodes when the value, or an element of one of its
-/// lists or maps, has a new combination of variants, fields and options. It decodes every value with an untagged or
-/// flattened part, which costs several times as much as encoding it. The same goes for a value with an internally tagged
-/// part, if it exceeds 128 KiB, or also has an ignored field, a type with a separate text form, or a variant that directly
-/// wraps a map or an enum. To tell these cases apart, the sender now and then decodes an altered copy of its payload, so
-/// `Deserialize` must return errors and not panic.
+/// lists or maps, has a new combination of variants, fields and options. It decodes every value that has an internally tagged,
+/// untagged or flattened part, an adjacently tagged variant with named fields, or a type that reads other fields than it writes.
+/// That costs several times as much as encoding.
 ///
-/// The check sees only what `Serialize` shows. It misses the value of an omitted field, and two untagged variants with
-/// identical contents. It can miss what hand-written serde code does to a number or a string, and a field that `rename` or
-/// `alias` directs into another of the same type. It calls `Serialize` more than once, so a value whose output varies, such as
-/// a clock reading, may fail beside a tagged, untagged or flattened part.
+/// The check sees only what `Serialize` shows. It misses the value of an omitted field, two untagged variants with identical
+/// contents, and a flattened `Some` that writes no field. It can miss what hand-written serde code does to a number or a string,
+/// and a field that `rename` or `alias` directs into another of the same type. It calls `Serialize` more than once, so if a value
+/// is decoded every time and its output varies, as with a clock reading, it may fail.
 #[derive(Debug)]
 pub struct Cbor<Message, Request = (), Reply = ()>(PhantomData<(Message, Request, Reply)>);
 
@@ -51,7 +49,7 @@ serde_codec!(Cbor);
 
 fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Bytes, CodecError> {
     let payload = scratch::encode(|buffer| ciborium::into_writer(value, buffer)).map_err(CodecError::new)?;
-    check_cbor(value, &payload, decode).map_err(CodecError::new)?;
+    check_round_trip_cached(value, "CBOR", || decode(&payload)).map_err(CodecError::new)?;
     Ok(payload)
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the serde codecs with types that differ between the two ends.
 
 mod round_trips;
-mod tagged;
+mod shape_cache;
 
 use std::fmt;
 

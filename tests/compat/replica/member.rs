@@ -1,5 +1,5 @@
-//! A member or a joiner, driven by `test_cluster_joining.py`. It may use only the API of commit bf38dc8a, or
-//! with the feature `histories` that of 12a4b97d.
+//! A member or a joiner, driven by `test_cluster_joining.py`. It may use only the API of commit bf38dc8a, with
+//! the feature `histories` that of 12a4b97d, and with `identities` that of 00e0870f.
 //!
 //! ```text
 //! compat-member CONFIG
@@ -95,24 +95,27 @@ fn report_roster(event: &Event<'_>) {
     }
 }
 
-/// Loads a `Joined` from the file `from`, reports it, and stores it in the file `to`.
+/// Loads a value from the file `from`, stores it in the file `to`, and returns it.
 ///
 /// The extension selects JSON, which depends on the names of the fields, or postcard, which depends on their order and types.
 #[cfg(feature = "histories")]
-fn copy_joined(from: &std::path::Path, to: &std::path::Path) {
+fn copy_stored<T: serde::Serialize + serde::de::DeserializeOwned>(from: &str, to: &str) -> T {
+    let is_json = |path: &str| std::path::Path::new(path).extension().unwrap() == "json";
     let input = std::fs::read(from).unwrap();
-    let joined: Joined = if from.extension().unwrap() == "json" {
+    let value: T = if is_json(from) {
         serde_json::from_slice(&input).unwrap()
     } else {
         postcard::from_bytes(&input).unwrap()
     };
-    println!("loaded {} in {}", format_member(&joined.member), format_roster(&joined.roster));
-    let output = if to.extension().unwrap() == "json" {
-        serde_json::to_vec(&joined).unwrap()
-    } else {
-        postcard::to_stdvec(&joined).unwrap()
-    };
+    let output =
+        if is_json(to) { serde_json::to_vec(&value).unwrap() } else { postcard::to_stdvec(&value).unwrap() };
     std::fs::write(to, output).unwrap();
+    value
+}
+
+#[cfg(feature = "histories")]
+fn report_loaded(member: &Member, roster: &CommittedRoster) {
+    println!("loaded {} in {}", format_member(member), format_roster(roster));
 }
 
 async fn receive(mut incoming: Incoming, joins: mpsc::UnboundedSender<JoinRequest>) {
@@ -165,7 +168,15 @@ async fn main() {
             "refuse" => joins.recv().await.unwrap().refuse(&arguments.join(" ")),
             "drop" => drop(joins.recv().await),
             #[cfg(feature = "histories")]
-            "copy-joined" => copy_joined(arguments[0].as_ref(), arguments[1].as_ref()),
+            "copy-joined" => {
+                let joined: Joined = copy_stored(arguments[0], arguments[1]);
+                report_loaded(&joined.member, &joined.roster);
+            }
+            #[cfg(feature = "identities")]
+            "copy-identity" => {
+                let identity: membership::Identity = copy_stored(arguments[0], arguments[1]);
+                report_loaded(identity.member(), identity.roster());
+            }
             name => panic!("unknown command {name}"),
         }
         command.finish("ok");

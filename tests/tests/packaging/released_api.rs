@@ -10,10 +10,16 @@ use std::process::Command;
 
 use replink_tests::packages::{root, run};
 
-/// Hidden methods through which our crates reach each other's internals. A listing does not say what is hidden, so the
-/// internal types in their signatures would otherwise count as offered.
-const BRIDGES: [&str; 4] =
-    ["Handle<S>::attach_layer(", "Shard<D>::attach_layer(", "SimSocket::end(", "SimSocket::share("];
+/// Hidden methods and macros through which our crates reach each other's internals. A listing does not say what is hidden,
+/// so they and the internal types in their signatures would otherwise count as offered.
+const BRIDGES: [&str; 6] = [
+    "Group<D, S>::drive_roster_with<",
+    "Handle<S>::attach_layer(",
+    "Shard<D>::attach_layer(",
+    "SimSocket::end(",
+    "SimSocket::share(",
+    "macro replink_openraft_core::define_",
+];
 
 /// The old and new names of renamed types. The old name must still be exported.
 const RENAMED: [(&str, &str); 13] = [
@@ -101,15 +107,15 @@ fn all_breaks(released: &Listings, current: &Listings) -> Vec<String> {
     found
 }
 
-/// Removes each line that names an item of an `internals` module, unless that item is an [exposed type](exposed_types)
-/// or belongs to one.
+/// Removes the [`BRIDGES`], and each line that names an item of an `internals` module, unless that item is an
+/// [exposed type](exposed_types) or belongs to one.
 ///
 /// A type that its own crate re-exports is listed again under the offered path, so those lines stay.
 pub(crate) fn without_internals(listings: &Listings) -> Listings {
     let lines: Vec<&str> = listings.values().flat_map(|listing| listing.lines()).collect();
     let exposed = exposed_types(&lines);
-    let is_offered =
-        |line: &&str| own_paths(line).all(|path| !is_internal(path) || exposed.contains(item_name(path)));
+    let is_offered_path = |path: &str| !is_internal(path) || exposed.contains(item_name(path));
+    let is_offered = |line: &&str| !is_bridge(line) && own_paths(line).all(is_offered_path);
     let offered = |listing: &str| listing.lines().filter(is_offered).flat_map(|line| [line, "\n"]).collect();
     listings.iter().map(|(package, listing)| (package.clone(), offered(listing))).collect()
 }
@@ -118,7 +124,6 @@ pub(crate) fn without_internals(listings: &Listings) -> Listings {
 /// member of such a type uses.
 fn exposed_types<'a>(lines: &[&'a str]) -> BTreeSet<&'a str> {
     let mut exposed = reexported_internals(lines);
-    let is_bridge = |line: &str| BRIDGES.iter().any(|bridge| line.contains(bridge));
     let declarations: Vec<&str> =
         lines.iter().copied().filter(|line| line.contains("pub ") && !is_bridge(line)).collect();
     loop {
@@ -155,6 +160,10 @@ fn reexported_internals<'a>(lines: &[&'a str]) -> BTreeSet<&'a str> {
 /// Returns the paths in `line` that lead into one of our crates.
 fn own_paths(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c| !is_in_path(c)).filter(|path| path.starts_with("replink_"))
+}
+
+fn is_bridge(line: &str) -> bool {
+    BRIDGES.iter().any(|bridge| line.contains(bridge))
 }
 
 fn is_internal(path: &str) -> bool {
@@ -290,6 +299,8 @@ pub replink_x::internals::Mode::A
 impl core::marker::Send for replink_x::internals::Mode
 pub fn replink_x::membership::internals::call(replink_x::internals::Mode)
 pub fn replink_x::Handle<S>::attach_layer(&self) -> replink_x::internals::Mode
+pub fn replink_x::Group<D, S>::drive_roster_with<C>(&self, replink_x::private::Overrides)
+pub macro replink_openraft_core::define_group!
 ";
     assert_eq!(breaks_between(&[released], &[""]), [""; 0]);
     assert_eq!(

@@ -124,7 +124,8 @@ fn wiped_voter_does_not_elect_a_replica_that_lacks_a_write() {
     }
 }
 
-/// Replicas 0 and 2 may have committed writes, but the committed roster of replica 1 has only two voters.
+/// Replica 1 has stored the first step of adding replica 2, so its committed roster still has two voters. Replicas 0 and 2
+/// may have completed the change, and committed writes without it.
 #[test]
 fn wiped_voter_does_not_trust_a_partner_whose_log_has_a_third_voter() {
     let _exclusive = exclusive();
@@ -132,7 +133,7 @@ fn wiped_voter_does_not_trust_a_partner_whose_log_has_a_third_voter() {
     put(&cluster, 1, "first");
     cluster.wipe(0);
     cluster.stop(1);
-    append_memberships(&cluster, 1, &[&[&[0, 1], &[0, 1, 2]], &[&[0, 1, 2]]]);
+    append_memberships(&cluster, 1, &[&[&[0, 1], &[0, 1, 2]]]);
     cluster.launch(1);
     cluster.launch_with(0, &["--replica-id", "0", "--no-founding"]);
     assert!(!votes_without_a_leader(&cluster, 0));

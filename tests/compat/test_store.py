@@ -1,6 +1,8 @@
 """The example store keeps its routes and data format, runs beside the released store, and swaps with it."""
 
 import json
+import os
+import shutil
 import signal
 from pathlib import Path
 from typing import Any
@@ -9,6 +11,7 @@ import support
 from support import (
     CURRENT,
     FIXTURES,
+    ROOT,
     Process,
     fields,
     for_each_release,
@@ -24,6 +27,10 @@ STORED = {f"key/{number}": f"value {number} ".encode() * number for number in ra
 
 # These series exist only if a connection has failed, which depends on which replica starts first.
 AFTER_A_FAILURE = ("metric replink_peer_last_refusal_seconds", "metric replink_peer_last_down_seconds")
+
+# The scripts that follow the store's steps in the manual, and the deadline for one of their scenarios.
+MANUAL_TESTS = "examples/replicated-kv/tests/manual"
+SCENARIO_SECONDS = 600
 
 
 class StoreTest(support.TestCase):
@@ -327,3 +334,97 @@ class Probation(StoreTest):
 
     def test_a_probation_lasts_through_a_rollback(self) -> None:
         self.check_probation(CURRENT, self.RELEASE)
+
+
+@for_each_release("probation")
+class SolePartner(StoreTest):
+    def check_lost_disk(self, wiped: Path, partner: Path) -> None:
+        """In a store of two, `wiped` loses its disk while `partner` crashes."""
+        *addresses, http, other_http = free_addresses(4)
+        config = self.write_config(addresses)
+        running = [self.store(wiped, config, 0, http), self.store(partner, config, 1, other_http)]
+        for address in [http, other_http]:
+            self.put(address, "key", b"value")
+        for process in running:
+            process.kill()
+        shutil.rmtree(self.directory / "cluster-0")
+        self.store(wiped, config, 0, http, "--no-founding")
+        self.store(partner, config, 1, other_http)
+        self.assertEqual(self.contents(http), {"key": b"value"})
+        wait_for(lambda: not (self.directory / "cluster-0/probation").exists(), "the end of the probation")
+
+    def test_todays_store_copies_a_released_partner(self) -> None:
+        self.check_lost_disk(CURRENT, self.RELEASE)
+
+    def test_the_released_store_copies_todays_partner(self) -> None:
+        self.check_lost_disk(self.RELEASE, CURRENT)
+
+
+@for_each_release("backups")
+class Backups(StoreTest):
+    def succeeds(self, build: Path, *arguments: object) -> None:
+        result = run(build / "replicated-kv", *arguments)
+        self.assertEqual(result.returncode, 0, result.stderr)
+
+    def check_backup(self, writer: Path, reader: Path) -> None:
+        """`writer` makes a backup, and `reader` restores it. Today's `replace` puts the result in place for both."""
+        address, http = free_addresses(2)
+        config = self.write_config([address])
+        data, backup, restored = (self.directory / name for name in ["cluster-0", "backup", "restored"])
+        running = self.store(writer, config, 0, http, "--snapshot-entries", "42")
+        for key, value in STORED.items():
+            self.put(http, key, value)
+        replace = ["replace", "--dir", data, "--keep-in", self.directory]
+        self.assertIn("stop its replica first", run(CURRENT / "replicated-kv", *replace).stderr)
+        running.kill()
+
+        self.succeeds(writer, "backup", "--from", data, "--to", backup)
+        self.succeeds(reader, "restore", "--config", config, "--from", backup, "--to", restored)
+        self.succeeds(CURRENT, *replace, "--with", restored / "replica-0")
+        for build in [reader, writer]:
+            running = self.store(build, config, 0, http)
+            self.assertEqual(self.contents(http), STORED)
+            running.kill()
+
+    def test_todays_store_restores_a_released_backup(self) -> None:
+        self.check_backup(self.RELEASE, CURRENT)
+
+    def test_the_released_store_restores_todays_backup(self) -> None:
+        self.check_backup(CURRENT, self.RELEASE)
+
+    def test_the_released_store_refuses_an_unfinished_replacement(self) -> None:
+        address, http = free_addresses(2)
+        config, data = self.write_config([address]), self.directory / "cluster-0"
+        # `replace` cannot delete this temporary file, and stops just after it has marked the directory.
+        (data / "part-obstacle").mkdir(parents=True)
+        run(CURRENT / "replicated-kv", "replace", "--dir", data, "--keep-in", self.directory)
+        (data / "part-obstacle").rmdir()
+        result = run(self.RELEASE / "replicated-kv", "serve", "--config", config, "--http", http, "--dir", data)
+        self.assertIn("in the middle of replicated-kv replace", result.stderr)
+
+    def follow_released_manual(self, scenario: str) -> None:
+        """Runs the release's own test of its recovery page. Replica 1 runs the release, and all else is today's."""
+        tree = self.directory / "tree"
+        for name in ["docs/recovery.md", *(f"{MANUAL_TESTS}/{script}" for script in ["scenarios", "without-systemd"])]:
+            (tree / name).parent.mkdir(parents=True, exist_ok=True)
+            (tree / name).write_text(run("git", "-C", ROOT, "show", f"{self.RELEASE.name}:{name}").stdout)
+        chooser = tree / "replicated-kv"
+        chooser.write_text(
+            f'#!/bin/sh\ncase "$*" in *data-1*) build="{self.RELEASE}" ;; *) build="{CURRENT}" ;; esac\n'
+            'exec "$build/replicated-kv" "$@"\n'
+        )
+        chooser.chmod(0o755)
+        # curl would send its requests to a proxy that the environment names.
+        environment = [f"PATH={tree}:{os.environ['PATH']}", "no_proxy=*"]
+        script = [tree / MANUAL_TESTS / "without-systemd", scenario, *free_addresses(12)]
+        process = self.start("env", "--chdir", self.directory, *environment, "bash", *script)
+        self.assertEqual(process.child.wait(SCENARIO_SECONDS), 0, process.stderr.read_text())
+
+    def test_the_released_steps_back_up_and_restore_a_mixed_store(self) -> None:
+        self.follow_released_manual("each_backup_restores_its_own_day")
+
+    def test_the_released_steps_replace_the_disks_of_a_mixed_store(self) -> None:
+        self.follow_released_manual("replacing_every_disk_in_turn_keeps_the_data")
+
+    def test_the_released_steps_move_a_mixed_store(self) -> None:
+        self.follow_released_manual("move_keeps_a_write_that_one_disk_lacks")

@@ -72,7 +72,7 @@ fn a_wiped_standby_is_refused_once_its_promotion_is_stored() {
 #[test]
 fn a_wiped_founder_that_is_made_to_found_again_is_contested() {
     World::test(&FOUNDERS, |world| {
-        world.lead("b");
+        world.elect("b");
         let roster = world.roster();
         world.found(1, "a", Disk::default());
         world.run_for(AN_INQUIRY);
@@ -94,7 +94,7 @@ fn a_standby_from_a_backup_catches_up() {
         world.await_current(&["standby"]);
         let backup = world.log("standby").disk();
         world.add(9, "leader");
-        world.lead("leader");
+        world.elect("leader");
         world.remove("a");
         world.await_current(&["standby"]);
         world.restart_on("standby", backup);
@@ -125,7 +125,7 @@ fn a_cluster_whose_addresses_have_all_changed_keeps_its_history() {
                 world.log(new).override_address(ReplicaId(id), address(host));
             }
         }
-        world.lead("x");
+        world.elect("x");
         world.run_for(AN_INQUIRY);
         world.commit(|members, _| {
             for (member, (_, _, host)) in members.iter_mut().zip(moves) {
@@ -140,9 +140,8 @@ fn a_cluster_whose_addresses_have_all_changed_keeps_its_history() {
 fn diverge_from_backups(world: &mut World) -> [Disk; 3] {
     let backups = HOSTS.map(|host| world.log(host).disk());
     world.add(9, "leftover");
-    world.lead("leftover");
+    world.elect("leftover");
     world.remove("c");
-    world.leave_behind("leftover");
     for host in HOSTS {
         world.sim.crash(host);
     }
@@ -178,7 +177,7 @@ fn a_leftover_stays_out_of_a_new_history() {
 #[test]
 fn a_leftover_leader_that_has_a_link_does_not_overwrite_a_new_history() {
     World::test(&FOUNDERS, |world| {
-        world.lead("b");
+        world.elect("b");
         world.found(1, "a", Disk::default());
         world.run_for(Duration::from_secs(1));
         world.commit(|members, _| members.push(voter(2, "b", 0)));
@@ -198,7 +197,7 @@ fn a_majority_of_plain_copies_refutes_a_leftover() {
         for (host, backup) in HOSTS.into_iter().zip(backups) {
             world.restart_on(host, backup);
         }
-        world.lead("a");
+        world.elect("a");
         world.run_for(2 * AN_INQUIRY);
         for host in HOSTS {
             assert!(world.is_current(host));
@@ -213,7 +212,6 @@ fn a_majority_of_plain_copies_refutes_a_leftover() {
 fn a_minority_of_plain_copies_follows_a_leftover() {
     World::test(&FOUNDERS, |world| {
         let [backup, ..] = diverge_from_backups(world);
-        world.log("a").set_leader(None);
         world.restart_on("a", backup);
         world.await_current(&["a"]);
     });

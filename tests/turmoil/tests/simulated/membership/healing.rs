@@ -10,7 +10,7 @@ use super::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter}
 use super::world::World;
 
 /// A message of the toy log that changes nothing.
-const NO_ENTRIES: &str = r#"[null, {"Stored": 0}]"#;
+const NO_ENTRIES: &str = r#"[null, 0, {"Stored": 0}]"#;
 
 #[test]
 fn a_stale_replica_finds_a_leader_that_joined_while_it_was_down() {
@@ -18,7 +18,7 @@ fn a_stale_replica_finds_a_leader_that_joined_while_it_was_down() {
         World::test(&[(2, "b"), (3, "c"), (stale, "stale")], |world| {
             world.sim.crash("stale");
             world.add(leader, "leader");
-            world.lead("leader");
+            world.elect("leader");
             world.run_for(Duration::from_secs(10));
             world.sim.bounce("stale");
             world.await_current(&["stale"]);
@@ -33,7 +33,7 @@ fn a_stale_replica_finds_members_at_their_new_addresses() {
         world.commit(|members, _| members[1].address = address("moved"));
         world.sim.crash("b");
         world.start("moved", world.log("b").disk(), keys_only(), None);
-        world.lead("moved");
+        world.elect("moved");
         world.run_for(Duration::from_secs(10));
         world.sim.bounce("stale");
         world.await_current(&["stale"]);
@@ -45,7 +45,7 @@ fn replace_the_others(world: &mut World) {
     world.add(5, "e");
     world.add(6, "f");
     world.await_current(&["e"]);
-    world.lead("e");
+    world.elect("e");
     for host in ["b", "c"] {
         world.remove(host);
         world.sim.crash(host);
@@ -113,7 +113,7 @@ fn a_learned_member_exchanges_messages_but_is_no_peer_and_expires() {
         world.commit(|members, version| members.push(voter(1, "stale", version)));
         let first = world.roster();
         world.add(4, "leader");
-        world.lead("leader");
+        world.elect("leader");
         world.client("stale", async move {
             let (cluster, mut incoming) = start_cluster::<Raw>(file(first.nodes()), ReplicaId(1), 0).await?;
             assert_eq!(cluster.set_roster(first.nodes(), first)?, Standing::Member);

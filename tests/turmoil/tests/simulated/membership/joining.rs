@@ -80,10 +80,10 @@ fn joiners_link_after_a_full_restart_that_loses_the_commit_index() {
             world.sim.crash(host);
             world.log(host).forget_commit_index();
         }
-        world.lead("c");
         for host in hosts {
             world.sim.bounce(host);
         }
+        world.elect("c");
         world.run_until(AN_INQUIRY, |world| hosts.iter().all(|host| world.log(host).is_settled()));
         world.await_current(&hosts);
     });

@@ -1,4 +1,4 @@
-//! A toy log of rosters. The test appoints the leader.
+//! A toy log of rosters. It [elects](super::election) its leader, and keeps the rules of `docs/membership.md`.
 //!
 //! An entry reaches a follower only over a link. It commits once a majority of the previous roster's voters has stored it,
 //! and only then does the leader append the next one.
@@ -16,7 +16,9 @@ use replink_tokio::{
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-/// How often the leader looks for work.
+use super::election::Election;
+
+/// How often a replica looks for work.
 const TICK: Duration = Duration::from_millis(200);
 
 /// How often an idle leader sends its log.
@@ -30,12 +32,34 @@ pub(crate) struct Disk {
     entries: Vec<CommittedRoster>,
     /// How many entries are known to be committed.
     committed: usize,
+    term: u64,
+    /// The term of the last leader whose entries this replica has had in full. It takes the place of Raft's term per entry.
+    log_term: u64,
+}
+
+/// Orders logs by how recent they are.
+#[derive(PartialEq, PartialOrd, Serialize, Deserialize)]
+struct Recency {
+    log_term: u64,
+    entries: usize,
 }
 
 #[derive(Serialize, Deserialize)]
 enum Message {
-    Append { entries: Vec<CommittedRoster>, committed: usize },
+    Append {
+        entries: Vec<CommittedRoster>,
+        committed: usize,
+    },
     Stored(usize),
+    /// Asks for a vote in the term after the sender's. A favourite gets it although a leader is alive.
+    Ask {
+        log: Recency,
+        is_favourite: bool,
+    },
+    /// The sender's term is the candidate's next one.
+    Vote,
+    /// Tells a candidate the sender's term.
+    Refusal,
 }
 
 /// The log of one replica. The test and the simulated host share it.
@@ -45,7 +69,10 @@ pub(crate) struct Log(Rc<RefCell<State>>);
 #[derive(Default)]
 struct State {
     disk: Disk,
-    leader: Option<ReplicaId>,
+    /// Whether the replica campaigns without waiting for a timeout, until it leads.
+    is_favourite: bool,
+    /// The number of entries after which the replica stores no more.
+    stall_after: Option<usize>,
     /// The addresses that an operator has put in place of the stored ones.
     moved: BTreeMap<ReplicaId, Address>,
     process: Option<Process>,
@@ -55,6 +82,9 @@ struct State {
 struct Process {
     cluster: Cluster,
     history: Option<HistoryId>,
+    /// The version of the identity's roster.
+    member_at: u64,
+    election: Election,
     joiners: VecDeque<Member>,
     /// How many entries each follower has stored.
     stored: BTreeMap<ReplicaId, usize>,
@@ -101,7 +131,9 @@ impl Log {
     }
 
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
-        self.0.borrow().leader
+        let state = self.0.borrow();
+        let process = state.process.as_ref()?;
+        process.election.leader(process.id())
     }
 
     pub(crate) fn committed_roster(&self) -> CommittedRoster {
@@ -120,9 +152,12 @@ impl Log {
     }
 
     pub(crate) fn replicate_over(&self, cluster: Cluster, history: Option<HistoryId>) {
+        let member_at = self.load_identity().unwrap().roster().version();
         self.0.borrow_mut().process = Some(Process {
             cluster,
             history,
+            member_at,
+            election: Election::follow(None),
             joiners: VecDeque::new(),
             stored: BTreeMap::new(),
             send_at: Duration::ZERO,
@@ -134,7 +169,7 @@ impl Log {
         self.0.borrow_mut().process.as_mut().unwrap().joiners.push_back(member.clone());
     }
 
-    /// Waits until an entry is stored or committed. Meanwhile, a leader does its work.
+    /// Waits until an entry is stored or committed. Meanwhile, the replica campaigns or leads.
     pub(crate) async fn roster_changed(&self) {
         while !self.poll_changed() {
             sleep(TICK).await;
@@ -143,20 +178,37 @@ impl Log {
 
     pub(crate) fn handle(&self, received: Received<Raw>) {
         let Received::Message(from, bytes) = received else { return };
-        let State { disk, process, .. } = &mut *self.0.borrow_mut();
+        let State { disk, process, stall_after, .. } = &mut *self.0.borrow_mut();
         let process = process.as_mut().unwrap();
-        let (history, message): (Option<HistoryId>, Message) = serde_json::from_slice(&bytes).unwrap();
+        let (history, term, message): (Option<HistoryId>, u64, Message) =
+            serde_json::from_slice(&bytes).unwrap();
         if history != process.history {
             return;
         }
+        if term > disk.term && !matches!(message, Message::Ask { .. } | Message::Vote) {
+            disk.term = term;
+            process.election = Election::follow(None);
+        }
         match message {
-            Message::Append { entries, committed } => process.follow(disk, from, &entries, committed),
-            Message::Stored(count) => {
+            Message::Ask { log, is_favourite } => process.answer(disk, from, term + 1, &log, is_favourite),
+            Message::Vote => {
+                process.election.count(from, term);
+                process.lead_if_elected(disk);
+            }
+            Message::Append { .. } if term < disk.term => process.send(disk, from, &Message::Refusal),
+            Message::Append { entries, committed } => {
+                process.election = Election::follow(Some(from));
+                if stall_after.is_none_or(|limit| disk.entries.len() < limit) {
+                    process.follow(disk, from, &entries, committed);
+                }
+            }
+            Message::Stored(count) if term == disk.term => {
                 process.stored.insert(from, count);
                 if count < disk.entries.len() {
                     process.send_at = Duration::ZERO;
                 }
             }
+            Message::Stored(_) | Message::Refusal => {}
         }
     }
 }
@@ -177,8 +229,22 @@ impl Log {
         disk.committed = disk.entries.len() - 1;
     }
 
-    pub(crate) fn set_leader(&self, leader: Option<ReplicaId>) {
-        self.0.borrow_mut().leader = leader;
+    /// Makes the replica campaign until it leads. It still needs the votes.
+    pub(crate) fn favour(&self) {
+        self.0.borrow_mut().is_favourite = true;
+    }
+
+    pub(crate) fn is_favourite(&self) -> bool {
+        self.0.borrow().is_favourite
+    }
+
+    /// Whether the last process has led up to now, or up to its crash.
+    pub(crate) fn leads(&self) -> bool {
+        self.0.borrow().process.as_ref().is_some_and(Process::leads)
+    }
+
+    pub(crate) fn stall_after(&self, entries: Option<usize>) {
+        self.0.borrow_mut().stall_after = entries;
     }
 
     pub(crate) fn override_address(&self, id: ReplicaId, address: Address) {
@@ -201,10 +267,15 @@ impl Log {
     }
 
     fn poll_changed(&self) -> bool {
-        let State { disk, process, leader, .. } = &mut *self.0.borrow_mut();
+        let State { disk, process, is_favourite, .. } = &mut *self.0.borrow_mut();
         let process = process.as_mut().unwrap();
-        if *leader == Some(process.cluster.replica()) && !process.has_changed {
-            process.lead(disk);
+        if process.leads() {
+            *is_favourite = false;
+            if !process.has_changed {
+                process.lead(disk);
+            }
+        } else if *is_favourite && process.send_at <= now() || process.election.has_timed_out(process.id()) {
+            process.campaign(disk, *is_favourite);
         }
         mem::take(&mut process.has_changed)
     }
@@ -218,9 +289,72 @@ impl Disk {
     fn is_settled(&self) -> bool {
         self.committed == self.entries.len()
     }
+
+    fn latest_roster(&self) -> CommittedRoster {
+        self.entries.last().cloned().unwrap_or_default()
+    }
+
+    fn recency(&self) -> Recency {
+        Recency { log_term: self.log_term, entries: self.entries.len() }
+    }
 }
 
 impl Process {
+    fn id(&self) -> ReplicaId {
+        self.cluster.replica()
+    }
+
+    fn leads(&self) -> bool {
+        matches!(self.election, Election::Leader)
+    }
+
+    /// The manual's third rule. An older roster may list this id as a voter, but it means another replica.
+    fn may_campaign_or_vote(&self, disk: &Disk) -> bool {
+        disk.latest_roster().version() >= self.member_at
+    }
+
+    fn campaign(&mut self, disk: &mut Disk, is_favourite: bool) {
+        let is_voter = disk.latest_roster().get(self.id()).is_some_and(|own| own.role == Role::Voter);
+        if !is_voter || !self.may_campaign_or_vote(disk) {
+            self.election = Election::follow(None);
+            return;
+        }
+        self.election = Election::campaign(self.id(), disk.term + 1);
+        self.send_at = now() + TICK;
+        self.cluster.broadcast(&self.encode(disk, &Message::Ask { log: disk.recency(), is_favourite }));
+        self.lead_if_elected(disk);
+    }
+
+    /// As in Raft, a replica votes even if its own roster has it as a standby. It may have missed its promotion.
+    fn answer(
+        &mut self,
+        disk: &mut Disk,
+        candidate: ReplicaId,
+        term: u64,
+        log: &Recency,
+        is_favourite: bool,
+    ) {
+        let is_free = is_favourite || self.election.leader(self.id()).is_none();
+        if is_free && term > disk.term && *log >= disk.recency() && self.may_campaign_or_vote(disk) {
+            disk.term = term;
+            self.election = Election::follow(None);
+            self.send(disk, candidate, &Message::Vote);
+        } else {
+            self.send(disk, candidate, &Message::Refusal);
+        }
+    }
+
+    fn lead_if_elected(&mut self, disk: &mut Disk) {
+        let Election::Candidate { term, votes, .. } = &self.election else { return };
+        if is_majority(&disk.latest_roster(), |voter| votes.contains(&voter)) {
+            disk.term = *term;
+            disk.log_term = *term;
+            self.election = Election::Leader;
+            self.stored.clear();
+            self.send_at = Duration::ZERO;
+        }
+    }
+
     fn lead(&mut self, disk: &mut Disk) {
         if disk.is_settled() {
             self.admit_joiner(disk);
@@ -229,11 +363,10 @@ impl Process {
             self.has_changed = true;
             self.send_at = Duration::ZERO;
         }
-        let now = turmoil::sim_elapsed().unwrap();
-        if self.send_at <= now {
-            self.send_at = now + HEARTBEAT;
+        if self.send_at <= now() {
+            self.send_at = now() + HEARTBEAT;
             let message = Message::Append { entries: disk.entries.clone(), committed: disk.committed };
-            self.cluster.broadcast(&self.encode(&message));
+            self.cluster.broadcast(&self.encode(disk, &message));
         }
     }
 
@@ -246,6 +379,7 @@ impl Process {
     }
 
     fn append(&mut self, disk: &mut Disk, change: impl FnOnce(&mut Vec<Member>, u64)) {
+        assert!(self.leads(), "replica {} has lost the lead", self.id());
         assert!(disk.is_settled(), "one change at a time");
         let previous = disk.committed_roster();
         let version = previous.version() + 1;
@@ -257,31 +391,42 @@ impl Process {
     }
 
     fn has_majority(&self, disk: &Disk) -> bool {
-        let roster = disk.committed_roster();
-        let voters = roster.members().iter().filter(|member| member.role == Role::Voter);
-        let has_stored = |member: &&Member| {
-            member.id == self.cluster.replica() || self.stored.get(&member.id) == Some(&disk.entries.len())
-        };
-        voters.clone().filter(has_stored).count() > voters.count() / 2
+        let has_stored = |voter| voter == self.id() || self.stored.get(&voter) == Some(&disk.entries.len());
+        is_majority(&disk.committed_roster(), has_stored)
     }
 
     /// Stores one more of the leader's entries, so that a replica that is behind replays each roster.
     fn follow(&mut self, disk: &mut Disk, leader: ReplicaId, entries: &[CommittedRoster], committed: usize) {
         let common = disk.entries.iter().zip(entries).take_while(|(own, other)| own == other).count();
-        if let Some(entry) = entries.get(common) {
-            assert!(common >= disk.committed, "replica {leader} overwrites a committed entry");
-            disk.entries.truncate(common);
-            disk.entries.push(entry.clone());
-        }
+        assert!(common >= disk.committed, "replica {leader} overwrites a committed entry");
+        self.has_changed |= common < disk.entries.len();
+        disk.entries.truncate(common);
+        disk.entries.extend(entries.get(common).cloned());
         let count = entries.len().min(common + 1);
+        if disk.entries == entries {
+            disk.log_term = disk.term;
+        }
         let committed = committed.min(count).max(disk.committed);
         self.has_changed |= count > common || committed > disk.committed;
         disk.committed = committed;
-        // If the link is down, the leader's next message gets another answer.
-        self.cluster.try_send(leader, &self.encode(&Message::Stored(count))).ok();
+        self.send(disk, leader, &Message::Stored(count));
     }
 
-    fn encode(&self, message: &Message) -> Bytes {
-        serde_json::to_vec(&(self.history, message)).unwrap().into()
+    fn send(&self, disk: &Disk, peer: ReplicaId, answer: &Message) {
+        // If the link is down, the peer's next message gets another answer.
+        self.cluster.try_send(peer, &self.encode(disk, answer)).ok();
     }
+
+    fn encode(&self, disk: &Disk, message: &Message) -> Bytes {
+        serde_json::to_vec(&(self.history, disk.term, message)).unwrap().into()
+    }
+}
+
+fn is_majority(roster: &CommittedRoster, agrees: impl Fn(ReplicaId) -> bool) -> bool {
+    let voters = roster.members().iter().filter(|member| member.role == Role::Voter);
+    voters.clone().filter(|voter| agrees(voter.id)).count() > voters.count() / 2
+}
+
+fn now() -> Duration {
+    turmoil::sim_elapsed().unwrap()
 }

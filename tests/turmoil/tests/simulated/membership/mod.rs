@@ -1,7 +1,9 @@
 //! Tests of membership that changes. The seeded ones run the recipe of `docs/membership.md` under turmoil.
 
+mod catching_up;
 mod changes;
 mod disks;
+mod election;
 mod healing;
 mod hints;
 mod joining;

@@ -30,6 +30,7 @@ pub(crate) async fn run(
     let identity = log.load_identity().ok_or("the disk is empty; join through a member")?;
     let options = ClusterOptions::from_identity(&identity, address).follow_log(log.rosters());
     let (cluster, mut incoming) = Cluster::<Raw>::start(config, options).await?;
+    // The log must neither campaign nor vote until it has stored the identity's roster.
     log.replicate_over(cluster.clone(), identity.roster().history());
 
     let mut standing = cluster.follow_log(log.rosters())?;

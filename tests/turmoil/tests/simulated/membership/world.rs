@@ -17,6 +17,7 @@ use super::{recipe, released_recipe};
 pub(crate) struct World {
     pub(crate) sim: Sim<'static>,
     hosts: BTreeMap<&'static str, Host>,
+    /// The host that the test has last had elected.
     leader: &'static str,
     recipes: Recipes,
 }
@@ -33,8 +34,6 @@ enum Recipes {
 struct Host {
     log: Log,
     service: Rc<RefCell<Service>>,
-    /// Whether it has been cut off from the appointment of leaders.
-    is_leftover: bool,
 }
 
 /// The arguments with which a host starts the recipe, and how its last run has ended.
@@ -63,7 +62,7 @@ impl Simulation for World {
 }
 
 impl World {
-    /// Runs `test` with each choice of recipes, on a cluster whose first roster has these voters. The first one leads.
+    /// Runs `test` with each choice of recipes, on a cluster whose first roster has these voters. They elect the first.
     pub(crate) fn test(founders: &[(u8, &'static str)], test: impl Fn(&mut Self)) {
         for (seed, recipes) in [(0, Recipes::Current), (1, Recipes::Released), (2, Recipes::Mixed)] {
             let sim = network(seed);
@@ -75,6 +74,7 @@ impl World {
                 log.commit_with_identity(roster.clone(), identity(id, &roster));
                 world.start(host, log.disk(), file(roster.nodes()), None);
             }
+            world.elect(founders[0].1);
             world.run_for(Duration::from_secs(1));
             test(&mut world);
         }
@@ -87,14 +87,12 @@ impl World {
             self.sim.crash(host);
             known.log.replace_disk(disk);
             known.service.replace(service);
-            known.is_leftover = false;
             self.sim.bounce(host);
         } else {
             let log = Log::default();
             log.replace_disk(disk);
             let service = Rc::new(RefCell::new(service));
-            self.hosts
-                .insert(host, Host { log: log.clone(), service: Rc::clone(&service), is_leftover: false });
+            self.hosts.insert(host, Host { log: log.clone(), service: Rc::clone(&service) });
             let recipes = self.recipes;
             let turn = Cell::new(self.hosts.len());
             self.sim.host(host, move || {
@@ -104,7 +102,6 @@ impl World {
                 serve(log.clone(), Rc::clone(&service), address(host), is_released)
             });
         }
-        self.lead(self.leader);
     }
 
     /// Starts a replica that has an empty disk, the key and the address of `member`.
@@ -121,9 +118,6 @@ impl World {
 
     /// Begins a new history on `disk`, with `host` as its leader. All other hosts become leftovers.
     pub(crate) fn found(&mut self, id: u8, host: &'static str, disk: Disk) {
-        for other in self.hosts.values_mut() {
-            other.is_leftover = true;
-        }
         let log = Log::default();
         log.replace_disk(disk);
         let command = match self.recipes {
@@ -132,13 +126,8 @@ impl World {
             _ => recipe::restore,
         };
         command(&log, ReplicaId(id), address(host)).unwrap();
-        self.leader = host;
         self.start(host, log.disk(), keys_only(), None);
-    }
-
-    /// Makes a host keep its opinion of who leads.
-    pub(crate) fn leave_behind(&mut self, host: &str) {
-        self.hosts.get_mut(host).unwrap().is_leftover = true;
+        self.elect(host);
     }
 
     /// Has the leader commit the members that `change` leaves. It gets the version of the new roster.
@@ -172,12 +161,12 @@ impl World {
         self.commit(|members, _| members.retain(|member| member.address != address(host)));
     }
 
-    pub(crate) fn lead(&mut self, host: &'static str) {
+    /// Lets `host` campaign before any other replica times out, and waits until it has won.
+    #[track_caller]
+    pub(crate) fn elect(&mut self, host: &'static str) {
         self.leader = host;
-        let id = self.id(host);
-        for host in self.hosts.values().filter(|host| !host.is_leftover) {
-            host.log.set_leader(id);
-        }
+        self.log(host).favour();
+        self.run_until(AN_INQUIRY, |world| !world.log(host).is_favourite());
     }
 
     /// Returns the id on the host's disk.

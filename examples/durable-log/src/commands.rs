@@ -15,6 +15,7 @@ use replink_tokio::{Bytes, Received};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use crate::history::{check_stamp, stamp};
 use crate::{Node, Raft, Result, load_config};
 
 /// How long a command may take. A leader without a majority would wait forever.
@@ -36,8 +37,9 @@ pub(crate) async fn answer_followers(node: Node, mut others: mpsc::Receiver<Rece
         let node = node.clone();
         tokio::spawn(async move {
             let text = outcome("write", propose(&node, &String::from_utf8_lossy(&line))).await;
+            let reply = stamp(node.history.get(), &text);
             // If the reply is lost, the follower reports that the write is not confirmed.
-            let _ = responder.reply(&Bytes::from(text)).await;
+            let _ = responder.reply(&Bytes::from(reply)).await;
         });
     }
 }
@@ -69,13 +71,17 @@ async fn send_to_leader(node: &Node, line: &str) -> Result<String> {
     };
     let leader =
         metrics.membership_config.membership().get_node(&leader).ok_or("the leader is not known yet")?;
+    node.cluster.may_serve()?;
     let reply = node.cluster.request(leader.slot, &Bytes::from(line.to_owned())).await?;
-    Ok(String::from_utf8_lossy(&reply).into_owned())
+    // A leftover leader can hold the link of the real one. What it acknowledges is not in this list.
+    Ok(check_stamp(node.history.get(), &String::from_utf8_lossy(&reply))?.to_owned())
 }
 
 /// Writes a line or a membership to the log, which fails unless this node leads.
 async fn propose(node: &Node, line: &str) -> Result<String> {
-    let Node { raft, group, cluster } = node;
+    let Node { raft, group, cluster, history } = node;
+    // Until then, a leftover could overwrite what this node acknowledges.
+    history.established().await?;
     cluster.may_serve()?;
     if line.starts_with('/') {
         change_membership(raft, line).await?;

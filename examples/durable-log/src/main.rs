@@ -5,6 +5,7 @@
 
 mod commands;
 mod files;
+mod history;
 mod network;
 mod storage;
 
@@ -18,6 +19,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 use crate::files::Files;
+use crate::history::History;
 
 const USAGE: &str = "usage: durable-log ID [--found | OWN_ADDRESS MEMBER_ADDRESS]";
 
@@ -32,6 +34,7 @@ struct Node {
     raft: Raft,
     group: Group,
     cluster: Cluster,
+    history: History,
 }
 
 /// What a node may do if its directory is empty.

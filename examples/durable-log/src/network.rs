@@ -6,11 +6,12 @@ use openraft::SnapshotPolicy;
 use openraft::error::{InitializeError, RaftError};
 use openraft::storage::RaftLogStorage;
 use replink_openraft_09::{Discovery, Network, Replica, join_as};
-use replink_tokio::{Cluster, ClusterOptions, Config, Joined, ReplicaId};
+use replink_tokio::{Cluster, ClusterOptions, Config, HistoryId, Joined, ReplicaId};
 use tokio::sync::mpsc;
 
 use crate::commands::answer_followers;
 use crate::files::Files;
+use crate::history::History;
 use crate::{FirstStart, Node, Raft, Result, storage};
 
 /// The application's own items that may wait for it. Further ones are dropped, so their senders get an error.
@@ -39,11 +40,14 @@ pub(crate) async fn start(id: u64, config: Config, files: Files, first_start: Fi
 
     let network = Network::new(cluster.clone());
     let group = network.group(0);
+    // A joiner takes the history from the leader's answer. The state machine sets it when it loads or applies it.
+    network.set_history(joined.and_then(|joined| joined.roster.history()));
+    let history = History::new(network.clone());
     // The adapter keeps openraft's traffic, and passes everything else to the closure, which must not block.
     let (sender, others) = mpsc::channel(WAITING_ITEMS_MAX);
     tokio::spawn(network.serve(incoming, move |received| drop(sender.try_send(received))));
 
-    let (mut log, machine) = storage::open(files).await?;
+    let (mut log, machine) = storage::open(files, history.clone()).await?;
     let mut is_new_cluster = false;
     if !has_just_joined && log.get_log_state().await?.last_log_id.is_none() {
         // This node may have lost its log.
@@ -61,7 +65,8 @@ pub(crate) async fn start(id: u64, config: Config, files: Files, first_start: Fi
     if is_new_cluster {
         initialize(&raft, &config).await?;
     }
-    let node = Node { raft, group, cluster };
+    tokio::spawn(history.clone().establish(raft.clone(), HistoryId::random()?));
+    let node = Node { raft, group, cluster, history };
     tokio::spawn(answer_followers(node.clone(), others));
     Ok(node)
 }

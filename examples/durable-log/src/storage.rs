@@ -1,4 +1,4 @@
-//! openraft's log and state machine. Nothing here concerns the network.
+//! openraft's log and state machine. Only the [`History`] concerns the network.
 //!
 //! Each change rewrites the whole log, which snapshots keep short. A real server appends to a file.
 
@@ -18,6 +18,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::Types;
 use crate::files::Files;
+use crate::history::History;
 
 const LOG_FILE: &str = "log.json";
 const SNAPSHOT_FILE: &str = "snapshot.json";
@@ -25,13 +26,14 @@ const SNAPSHOT_FILE: &str = "snapshot.json";
 type Result<T = ()> = std::result::Result<T, StorageError<u64>>;
 
 /// Reads the log and the last snapshot. openraft applies the committed entries that follow that snapshot.
-pub(crate) async fn open(files: Files) -> io::Result<(Log, Machine)> {
+pub(crate) async fn open(files: Files, history: History) -> io::Result<(Log, Machine)> {
     let data = files.read(LOG_FILE).await?.unwrap_or_default();
     let state: State = files.read(SNAPSHOT_FILE).await?.unwrap_or_default();
+    history.find_in(&state.lines);
     state.print_from(0);
     let (saved, snapshot) = watch::channel(state.clone());
     let log = Log { files: files.clone(), data: Arc::new(Mutex::new(data)), snapshot };
-    Ok((log, Machine { files, state, saved: Arc::new(Mutex::new(saved)) }))
+    Ok((log, Machine { files, history, state, saved: Arc::new(Mutex::new(saved)) }))
 }
 
 #[derive(Clone)]
@@ -154,6 +156,7 @@ impl State {
 #[derive(Clone)]
 pub(crate) struct Machine {
     files: Files,
+    history: History,
     state: State,
     /// The snapshot that is on disk. The lock is held while the file is written.
     saved: Arc<Mutex<watch::Sender<State>>>,
@@ -194,6 +197,8 @@ impl RaftStateMachine<Types> for Machine {
                 }
             }
         }
+        // `Raft::new` applies the committed entries on the disk, so their history is set before the first RPC.
+        self.history.find_in(&lines[printed..]);
         self.state.print_from(printed);
         Ok(positions)
     }
@@ -215,6 +220,7 @@ impl RaftStateMachine<Types> for Machine {
             .map_err(|error| StorageIOError::read_snapshot(None, &error))?;
         let earlier = std::mem::replace(&mut self.state, State { meta: meta.clone(), lines });
         self.save().await?;
+        self.history.find_in(&self.state.lines);
         println!("installed the leader's snapshot");
         self.state.print_from(earlier.lines.len());
         Ok(())

@@ -1,7 +1,8 @@
 //! A list of lines, replicated with openraft 0.10. Every node appends the lines of its input, and prints the list.
 //!
 //! The storage is in memory, so a node that has stopped has lost its log. A founder that returns checks whether it may
-//! take part, and any other node must join with a new ID.
+//! take part, and any other node must join with a new ID. If a majority of the founders restarts while the others are out
+//! of reach, it founds the cluster again. The list's first line is its *history*, a random identity that keeps those others out.
 #![allow(clippy::print_stdout, reason = "this is a program, not a library")]
 
 mod network;
@@ -33,6 +34,8 @@ struct Node {
     raft: Raft,
     group: Group,
     cluster: Cluster,
+    /// The list, as far as this node has applied it.
+    lines: watch::Receiver<Vec<String>>,
 }
 
 /// The command line, and the configuration file that goes with it.
@@ -114,9 +117,8 @@ fn read_stdin() -> mpsc::Receiver<String> {
     receiver
 }
 
-/// Creates a node with empty storage, which prints each line that it applies.
-async fn new_raft(id: u64, config: openraft::Config, network: Group) -> Result<Raft> {
-    let machine = Machine::default();
+/// Creates a node with an empty log, which prints each line that it applies.
+async fn new_raft(id: u64, config: openraft::Config, network: Group, machine: Machine) -> Result<Raft> {
     tokio::spawn(print_applied_lines(machine.lines.subscribe()));
     Ok(Raft::new(id, Arc::new(config), network, Log::default(), machine).await?)
 }
@@ -140,14 +142,20 @@ async fn write(node: &Node, line: Bytes) -> Result<Bytes> {
         _ => None,
     };
     match remote_leader {
-        Some(leader) => Ok(node.cluster.request(leader.slot, &line).await?),
+        Some(leader) => {
+            node.cluster.may_serve()?;
+            Ok(node.cluster.request(leader.slot, &line).await?)
+        }
         None => Ok(write_as_leader(node, &line).await),
     }
 }
 
 /// Writes `line` on this node, which fails unless it leads. Returns the outcome as text.
 async fn write_as_leader(node: &Node, line: &[u8]) -> Bytes {
-    let Node { raft, group, .. } = node;
+    let Node { raft, group, cluster, lines } = node;
+    if let Err(error) = cluster.may_serve() {
+        return Bytes::from(format!("the write is refused: {error}"));
+    }
     let line = String::from_utf8_lossy(line).replace('\n', " ");
     // An entry that cannot be sent would block the log.
     if let Err(error) = group.check_entry(raft, &line) {
@@ -157,6 +165,9 @@ async fn write_as_leader(node: &Node, line: &[u8]) -> Bytes {
     // A new leader refuses writes until a quorum has answered it. If none does, the write reports the error.
     let wait = raft.wait(Some(Duration::from_secs(1)));
     let _ = wait.metrics(|metrics| metrics.last_quorum_acked.is_some(), "a quorum").await;
+
+    // The history must be the first line. The wait fails only if the node has stopped, which the write reports.
+    let _ = lines.clone().wait_for(|lines| !lines.is_empty()).await;
 
     let outcome = match raft.client_write(line).await {
         Ok(written) => format!("the write is committed as line {}", written.data),

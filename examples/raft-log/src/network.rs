@@ -1,13 +1,24 @@
 //! Everything that concerns the network.
 
-use replink_openraft::{Discovery, Network, join_as};
-use replink_tokio::{Cluster, ClusterOptions, Config, Incoming, Join, Received, ReplicaId};
-use tokio::sync::mpsc;
+use std::time::Duration;
 
+use openraft::ReadPolicy;
+use replink_openraft::{Discovery, Network, join_as};
+use replink_tokio::{Cluster, ClusterOptions, Config, HistoryId, Incoming, Join, Received, ReplicaId};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use crate::storage::Machine;
 use crate::{Node, Result, founders, initialize, new_raft, write_as_leader};
 
 /// How many of the application's items may wait. A further request is dropped, and fails at its sender.
 const WAITING_ITEMS_MAX: usize = 1024;
+
+/// How the list's first line starts.
+const HISTORY_PREFIX: &str = "/history ";
+
+/// How often a node with an empty list checks whether it leads, or has got the history.
+const HISTORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts the node `id`. A founder passes no `join`.
 pub(crate) async fn start(id: u64, config: Config, join: Option<Join>) -> Result<Node> {
@@ -24,7 +35,7 @@ pub(crate) async fn start(id: u64, config: Config, join: Option<Join>) -> Result
     let group = network.group(0);
     // The adapter keeps openraft's traffic, and passes everything else to the closure, which must not block.
     let (sender, others) = mpsc::channel(WAITING_ITEMS_MAX);
-    tokio::spawn(network.serve(incoming, move |received| drop(sender.try_send(received))));
+    tokio::spawn(network.clone().serve(incoming, move |received| drop(sender.try_send(received))));
 
     // This example's log is always empty at the start. A founder with a stored log skips the check.
     let mut may_found = false;
@@ -42,16 +53,37 @@ pub(crate) async fn start(id: u64, config: Config, join: Option<Join>) -> Result
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
-    let raft = new_raft(id, settings, group.clone()).await?;
+    let machine = Machine::default();
+    let lines = machine.lines.subscribe();
+    let raft = new_raft(id, settings, group.clone(), machine).await?;
     // Pass the peers' RPCs to `raft`, and make the cluster's links follow its membership.
     group.serve(&raft);
     group.drive_roster(&raft);
     if may_found {
         initialize(&raft, founders(&config)).await?;
     }
-    let node = Node { raft, group, cluster };
+    let node = Node { raft, group, cluster, lines };
+    tokio::spawn(establish_history(node.clone(), network, HistoryId::random()?));
     tokio::spawn(handle_forwarded_lines(node.clone(), others));
     Ok(node)
+}
+
+/// Waits for the list's first line, and has `network` refuse the RPCs of other histories. The first leader writes `fresh`.
+///
+/// A node with a stored log must instead set its history before `Raft::new`.
+async fn establish_history(node: Node, network: Network, fresh: HistoryId) {
+    let Node { raft, lines, .. } = node;
+    while lines.borrow().is_empty() {
+        // This succeeds only on a leader that has applied the entries of its predecessors.
+        if raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok() && lines.borrow().is_empty() {
+            // If the write fails, this node or the next leader tries again.
+            let _ = raft.client_write(format!("{HISTORY_PREFIX}{fresh}")).await;
+        } else {
+            sleep(HISTORY_CHECK_INTERVAL).await;
+        }
+    }
+    let history = lines.borrow()[0].strip_prefix(HISTORY_PREFIX).and_then(|text| text.parse().ok());
+    network.set_history(history);
 }
 
 /// Asks the leader for a slot, and starts in it with the roster from the leader's answer.

@@ -18,6 +18,7 @@ fn every_node_writes_and_a_fourth_joins() {
 
     let member = Config::load(directory.path().join("cluster.toml")).unwrap().nodes[1].address.to_string();
     let mut joiner = project.start_with(&["1000", &free_addresses(1)[0].to_string(), &member]);
+    joiner.wait_for("line 0: /history ");
     for id in 0..3 {
         joiner.wait_for(&format!(": from {id}"));
     }

@@ -70,8 +70,8 @@ fn the_example_on_stable_openraft_runs_from_git_without_a_lock_file_or_a_prerele
     let project = Project::configure(&project, &outside.join("target/debug/on-stable"));
     let [mut writer, one, two] = ["0", "1", "2"].map(|id| project.start_with(&[id, "--found"]));
     writer.enter_until_committed("hello");
-    one.wait_for("line 0: hello");
-    two.wait_for("line 0: hello");
+    one.wait_for(": hello");
+    two.wait_for(": hello");
 }
 
 /// Unpacks the packages, and returns the table that uses them in place of the registry's.
@@ -175,8 +175,8 @@ fn run_openraft_example(outside: &Path) {
     let project = Project::configure(directory.path(), &outside.join("target/debug/raft-log"));
     let [mut writer, one, two] = [0, 1, 2].map(|id| project.start(id));
     writer.enter_until_committed("hello");
-    one.wait_for("line 0: hello");
-    two.wait_for("line 0: hello");
+    one.wait_for(": hello");
+    two.wait_for(": hello");
 }
 
 fn cargo(outside: &Path, project: &Path, subcommand: &str) -> Command {

@@ -145,6 +145,8 @@ pub(crate) struct Queue {
     places_cost: u64,
     /// The number and the cost of the accepted items in `places`.
     accepted_places: (usize, u64),
+    /// The number of accepted items that are not counted (M-33), such as refusals and flow control.
+    signals: usize,
     /// The senders that later items have passed.
     overtaken: BTreeSet<Token>,
     /// The first sender and the time, if accepted items wait only for its return.
@@ -171,12 +173,7 @@ impl Queue {
 
     /// Returns the number of accepted items that an application has supplied.
     pub(crate) fn counted(&self) -> usize {
-        let in_places = self.places.values().filter_map(|place| match place {
-            Place::Accepted(queued) => Some(queued),
-            _ => None,
-        });
-        let unpacked = self.items.iter().chain(in_places).filter(|queued| queued.item.tag.is_counted());
-        self.packs.messages() + unpacked.count()
+        self.accepted().0 - self.signals
     }
 
     #[inline]
@@ -223,6 +220,7 @@ impl Queue {
     /// Accepts an item behind all others. The caller has checked the capacity.
     #[inline]
     pub(crate) fn push(&mut self, queued: Queued, peer: ReplicaId, cx: &mut Context) {
+        self.signals += usize::from(!queued.item.tag.is_counted());
         if self.places.is_empty() {
             self.push_item(queued);
         } else {
@@ -299,6 +297,7 @@ impl Queue {
     pub(crate) fn pop(&mut self) -> Option<Queued> {
         let queued = self.items.pop_front()?;
         self.items_cost -= queued.item.cost();
+        self.signals -= usize::from(!queued.item.tag.is_counted());
         shrink_deque(&mut self.items);
         Some(queued)
     }
@@ -335,6 +334,7 @@ impl Queue {
     /// Accepts the item of a sender that was notified.
     pub(crate) fn fill(&mut self, token: Token, queued: Queued) {
         self.cancel(token);
+        self.signals += usize::from(!queued.item.tag.is_counted());
         self.insert(token, Place::Accepted(queued));
         self.move_accepted();
     }
@@ -466,6 +466,12 @@ impl Queue {
         assert_eq!(self.places_cost, self.places.values().map(Place::cost).sum::<u64>());
         let accepted = self.places.values().filter(|place| matches!(place, Place::Accepted(_)));
         assert_eq!(self.accepted_places, (accepted.clone().count(), accepted.map(Place::cost).sum()));
+        let in_places = self.places.values().filter_map(|place| match place {
+            Place::Accepted(queued) => Some(queued),
+            _ => None,
+        });
+        let signals = self.items.iter().chain(in_places).filter(|queued| !queued.item.tag.is_counted());
+        assert_eq!(self.signals, signals.count());
     }
 
     #[inline]

@@ -185,6 +185,11 @@ pub trait LinkQueue: Send + Sync {
         0
     }
 
+    /// Returns the bytes in this queue, and those in the socket that the peer's host has not acknowledged.
+    fn unacknowledged_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns the pool for the bodies that the layer builds. The link frees its buffers when they are no longer used.
     fn pool(&self) -> BufferPool {
         BufferPool::default()

@@ -3,12 +3,14 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_requests::ErrorKind;
-use replink_requests::internals::{CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Token, Waiter};
+use replink_requests::internals::{
+    CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Stage, Token, Waiter,
+};
 use replink_simulation::{Pair, Testbed};
 use replink_transport::mesh::{DownReason, Loss};
 
@@ -659,4 +661,96 @@ fn pause_waits_for_a_peer_whose_large_frame_is_still_arriving() {
     testbed.layer(1).pause(now + grace, now);
     assert!(testbed.run(grace, |testbed| testbed.layer(1).phase() == Phase::Paused));
     assert_eq!(take_messages(&mut testbed, 1), 4 * MIB);
+}
+
+/// Queues `count` messages of `len` bytes from replica 0 to replica 1.
+fn send_burst(layer: &mut Layer, class: Class, count: usize, len: usize) {
+    let payload = Bytes::from(vec![7; len]);
+    (0..count).for_each(|_| layer.try_send(ReplicaId(1), class, payload.clone()).unwrap());
+}
+
+/// M-58: the ping is behind bytes that take longer than the patience, and the peer has no reason to send anything.
+#[test]
+fn drain_waits_for_a_peer_that_is_taking_its_bytes() {
+    type BeginDrain = fn(&mut Layer, Instant, Instant);
+    let drains: [(BeginDrain, Phase); 2] = [(Layer::pause, Phase::Paused), (Layer::shutdown, Phase::Stopped)];
+    for (count, len) in [(1, MIB), (128, 8 * KIB)] {
+        let begin_transfer = || {
+            let mut testbed = Testbed::new(2, FAR, 16 * KIB, Options::default());
+            send_burst(testbed.layer(0), Class::Ordered, count, len);
+            testbed.run(MILLISECOND, |_| false);
+            testbed
+        };
+        let mut testbed = begin_transfer();
+        let start = testbed.now();
+        assert!(testbed.run(60 * SECOND, |testbed| testbed.layer(1).usage(ReplicaId(0)).inbox >= MIB as u64));
+        // The transfer ends after the half of the grace period that a stalled peer gets.
+        let grace = (testbed.now() - start) * 3 / 2;
+
+        for (begin_drain, end) in drains {
+            let mut testbed = begin_transfer();
+            let now = testbed.now();
+            begin_drain(testbed.layer(0), now + grace, now);
+            assert!(testbed.run(grace, |testbed| testbed.layer(0).phase() == end));
+            assert_eq!(testbed.layer(0).undelivered().next(), None, "{count} messages, {end:?}");
+            assert!(testbed.layer(1).usage(ReplicaId(0)).inbox >= MIB as u64);
+        }
+    }
+}
+
+/// M-58: a pair's links hide their progress, as a proxy with large buffers does. Only the peer's credit shows it, at long
+/// intervals. With two lanes, the ping of the idle one waits behind the other's bulk.
+#[test]
+fn pause_waits_for_a_peer_whose_progress_shows_only_now_and_then() {
+    let setups = [(1, Class::Ordered, 2), (1, Class::Ordered, 8), (1, Class::Bulk, 8), (2, Class::Bulk, 8)];
+    for (lanes, class, window_mib) in setups {
+        let mut pair =
+            connected(lanes, Options { receive_window: Some(window_mib << 20), ..Options::default() });
+        pair.set_bandwidth(1_000_000);
+        send_burst(pair.layer(0), class, 800, 8 * KIB);
+        pair.run(MILLISECOND, |_| false);
+        let now = pair.now();
+        pair.layer(0).pause(now + 10 * SECOND, now);
+        let mut received = 0;
+        assert!(pair.run(10 * SECOND, |pair| {
+            received += serve(pair.layer(1), &Bytes::new());
+            pair.layer(0).phase() == Phase::Paused
+        }));
+        assert_eq!(received, 800 * 8 * KIB, "{class:?} on {lanes} lanes");
+        assert_eq!(pair.hand_off(0, Options::default()).undelivered().next(), None);
+    }
+}
+
+/// M-58: the host of a frozen peer acknowledges what fits in its buffer, but those bytes are behind the ping.
+#[test]
+fn heartbeats_to_a_frozen_peer_do_not_prolong_a_pause() {
+    let mut testbed = Testbed::new(2, FAR, MIB, Options::default());
+    let start = testbed.now();
+    testbed.layer(1).pause(start, start); // It reads nothing from now on.
+    testbed.run(100 * MILLISECOND, |_| false);
+    let start = testbed.now();
+    testbed.layer(0).try_send(ReplicaId(1), Class::Urgent, "heartbeat".into()).unwrap();
+    testbed.layer(0).pause(start + 2 * SECOND, start);
+    while !testbed.run(10 * MILLISECOND, |testbed| testbed.layer(0).phase() == Phase::Paused) {
+        testbed.layer(0).try_send(ReplicaId(1), Class::Urgent, "heartbeat".into()).unwrap();
+    }
+    assert_eq!(testbed.now() - start, SECOND);
+}
+
+/// M-29: the peer confirms the items from before the pause, and freezes too late to count as stalled.
+#[test]
+fn hand_off_counts_the_items_in_the_link_to_a_slow_peer_that_has_fallen_silent() {
+    let mut pair = connected(1, Options::default());
+    pair.set_bandwidth(1_000_000);
+    send_burst(pair.layer(0), Class::Ordered, 500, 8 * KIB);
+    let now = pair.now();
+    pair.layer(0).pause(now + 6 * SECOND, now);
+    assert!(pair.run(6 * SECOND, |pair| {
+        serve(pair.layer(1), &Bytes::new());
+        pair.layer(0).phase() == Phase::Pausing(Stage::Quiet)
+    }));
+    pair.stall(1, 60 * SECOND);
+    send_burst(pair.layer(0), Class::Ordered, 10, KIB);
+    assert!(pair.run(6 * SECOND, |pair| pair.layer(0).phase() == Phase::Paused));
+    assert_eq!(pair.hand_off(0, Options::default()).undelivered().next(), Some((ReplicaId(1), 10)));
 }

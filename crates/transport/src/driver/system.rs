@@ -221,6 +221,11 @@ impl Socket for Link {
         Link::unacknowledged_for(self)
     }
 
+    #[cfg(target_os = "linux")]
+    fn unacknowledged_bytes(&self) -> u64 {
+        crate::sys::unacknowledged_bytes(self.stream())
+    }
+
     fn finish(&self) {
         let _ = self.stream().shutdown(std::net::Shutdown::Write);
     }

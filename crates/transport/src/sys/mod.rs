@@ -17,6 +17,8 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 pub(crate) use environment::take_variable;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub(crate) use socket::peer_name;
+#[cfg(all(feature = "node", target_os = "linux"))]
+pub(crate) use socket::unacknowledged_bytes;
 #[cfg(feature = "sockets")]
 pub(crate) use socket::{set_receive_buffer_size, unacknowledged_for};
 #[cfg(feature = "node")]

@@ -1,4 +1,4 @@
-//! Socket options that have no safe wrapper: `TCP_INFO`, `TCP_WINDOW_CLAMP` and `SO_PEERNAME`.
+//! Socket options that have no safe wrapper: `TCP_INFO`, `SIOCOUTQ`, `TCP_WINDOW_CLAMP` and `SO_PEERNAME`.
 
 use std::io;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
@@ -46,6 +46,15 @@ fn tcp_info(stream: &TcpStream) -> Option<libc::tcp_info> {
         libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, pointer, &raw mut len)
     };
     (got == 0).then_some(info)
+}
+
+/// Returns the written bytes that the peer's host has not acknowledged, or 0 if the system cannot tell.
+#[cfg(all(feature = "node", target_os = "linux"))]
+pub(crate) fn unacknowledged_bytes(stream: &TcpStream) -> u64 {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: `TIOCOUTQ`, which is `SIOCOUTQ` on a socket, writes one `int`. `bytes` outlives the call.
+    let got = unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    if got == 0 { u64::try_from(bytes).unwrap_or(0) } else { 0 }
 }
 
 /// Sets `SO_RCVBUF`, and lets a socket that is already connected advertise a window of that size.
@@ -139,6 +148,19 @@ mod tests {
         // A sandbox with its own network stack may have no such limit.
         let limit = window_limit(&SockRef::from(&accepted));
         assert!(limit.is_none_or(|limit| limit >= 200_000), "{limit:?}");
+    }
+
+    #[cfg(all(feature = "node", target_os = "linux"))]
+    #[test]
+    fn bytes_that_the_peer_has_no_room_for_are_unacknowledged() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
+        let mut ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let _theirs = listener.accept().unwrap();
+        assert_eq!(unacknowledged_bytes(&ours), 0);
+        ours.set_nonblocking(true).unwrap();
+        let written: usize = std::iter::from_fn(|| ours.write(&[0; 4096]).ok()).sum();
+        assert!((1..=written as u64).contains(&unacknowledged_bytes(&ours)));
     }
 
     /// The peer's host is alive but its application does not read. A vanished host needs a network namespace,

@@ -11,9 +11,6 @@ use replink_transport::SendCause;
 use replink_transport::internals::{Host, HostSettings, LinkQueue, Waiting};
 use replink_transport::mesh::{DownReason, LinkId, Loss, Role};
 
-/// The time that a byte takes at 1 Gbit/s.
-const BYTE_TIME: Duration = Duration::from_nanos(8);
-
 const PAYLOAD_MAX: usize = 16 << 20;
 
 /// The layers of replicas 0 and 1 in virtual time. Their links share 1 Gbit/s in each direction, and take every frame
@@ -31,6 +28,8 @@ pub struct Pair {
 struct Path {
     now: Instant,
     delay: Duration,
+    /// The time that it takes to send one byte.
+    byte_time: Duration,
     /// The lane of every link so far, indexed by the link's ID.
     links: Vec<u16>,
     ends: [End; 2],
@@ -88,8 +87,16 @@ impl Pair {
             is_stopping: false,
             exported: Vec::new(),
         });
-        let path =
-            Path { now, delay, links: Vec::new(), ends, bulk_rate: None, settings_version: 0, random: 0 };
+        let path = Path {
+            now,
+            delay,
+            byte_time: Duration::from_nanos(8),
+            links: Vec::new(),
+            ends,
+            bulk_rate: None,
+            settings_version: 0,
+            random: 0,
+        };
         let path = Shared(Arc::new(Mutex::new(path)));
         let layers = [0, 1].map(|replica| path.start_layer(replica, 0, options));
         let mut pair = Self {
@@ -132,6 +139,11 @@ impl Pair {
         let mut path = self.path.lock();
         path.bulk_rate = Some(rate);
         path.settings_version += 1;
+    }
+
+    /// Changes the bandwidth of the path, in bytes per second.
+    pub fn set_bandwidth(&mut self, rate: u32) {
+        self.path.lock().byte_time = Duration::from_secs(1) / rate;
     }
 
     /// Keeps a replica from sending and receiving for `time`.
@@ -358,10 +370,10 @@ impl LinkQueue for Link {
     }
 
     fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
-        let Path { now, delay, ends, .. } = &mut *self.node.path.lock();
+        let Path { now, delay, byte_time, ends, .. } = &mut *self.node.path.lock();
         let peer = &mut ends[usize::from(1 - self.node.replica)];
         peer.busy_until =
-            peer.busy_until.max(*now) + BYTE_TIME * u32::try_from(HEADER_SIZE + body.len()).unwrap();
+            peer.busy_until.max(*now) + *byte_time * u32::try_from(HEADER_SIZE + body.len()).unwrap();
         peer.arriving.push_back((peer.busy_until + *delay, self.lane, *header, std::mem::take(body)));
         Ok(())
     }

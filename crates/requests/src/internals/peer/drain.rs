@@ -154,7 +154,9 @@ impl Drain {
         cx: &Context,
         now: Instant,
     ) -> bool {
-        let is_stalled = lanes.sessions().any(Session::is_stalled);
+        // The ping of one lane may wait behind the bytes of another, because they share a path.
+        let is_stalled =
+            lanes.sessions().any(Session::is_stalled) && !lanes.sessions().any(Session::is_catching_up);
         let is_serving = exchanges.is_serving(&(..));
         let must_keep_reading = lanes.all().iter().any(Lane::must_keep_reading);
         let has_unsent_items = lanes.sessions().any(|session| session.outbox().has_accepted());

@@ -25,7 +25,10 @@ pub(crate) struct Transmitter {
     unsent: Option<Outgoing>,
     /// An upper bound of the bytes in the link's send queue.
     backlog: u64,
-    has_appended: bool,
+    /// The bytes of all frames that the link has taken.
+    appended: u64,
+    /// The value of `appended` when a write was last requested.
+    requested: u64,
     published: Waiting,
 }
 
@@ -44,7 +47,8 @@ impl Transmitter {
             payload_max,
             unsent: None,
             backlog: 0,
-            has_appended: false,
+            appended: 0,
+            requested: 0,
             published: Waiting::default(),
         }
     }
@@ -66,6 +70,19 @@ impl Transmitter {
     /// See [`LinkQueue::partial_frame_offset`].
     pub(crate) fn partial_frame_offset(&self) -> u64 {
         self.queue.as_ref().map_or(0, |queue| queue.partial_frame_offset())
+    }
+
+    /// Returns the bytes of all frames so far on the current link, including one that it has refused.
+    pub(crate) fn position(&self) -> u64 {
+        self.appended + self.unsent.as_ref().map_or(0, Outgoing::size)
+    }
+
+    /// Returns about how many bytes before an earlier [`Transmitter::position`] the peer's host has not acknowledged.
+    ///
+    /// The result is too high by what the link has added since, such as heartbeats and the tags of records.
+    pub(crate) fn unacknowledged_before(&self, position: u64) -> u64 {
+        let unacknowledged = self.queue.as_ref().map_or(0, |queue| queue.unacknowledged_bytes());
+        (position + unacknowledged).saturating_sub(self.appended)
     }
 
     pub(crate) fn round_trip(&self) -> Option<Duration> {
@@ -130,7 +147,7 @@ impl Transmitter {
         match queue.append(&frame.header, &mut frame.body) {
             Ok(()) => {
                 self.backlog += size;
-                self.has_appended = true;
+                self.appended += size;
                 if frame.has_user_body {
                     cx.discard(frame.body); // The link leaves a body that it has copied.
                 }
@@ -149,8 +166,9 @@ impl Transmitter {
     pub(crate) fn try_send_copy(&mut self, header: &GenericHeader, body: &[u8]) -> bool {
         let is_appended = self.queue.as_ref().is_some_and(|queue| queue.append_copy(header, body).is_ok());
         if is_appended {
-            self.backlog += (HEADER_SIZE + body.len()) as u64;
-            self.has_appended = true;
+            let size = (HEADER_SIZE + body.len()) as u64;
+            self.backlog += size;
+            self.appended += size;
         }
         is_appended
     }
@@ -159,7 +177,7 @@ impl Transmitter {
     #[inline]
     pub(crate) fn finish(&mut self, waiting: Waiting, cx: &mut Context) {
         let Some(queue) = &self.queue else { return };
-        if std::mem::take(&mut self.has_appended) {
+        if std::mem::replace(&mut self.requested, self.appended) != self.appended {
             cx.request_write(Arc::clone(queue));
         }
         if std::mem::replace(&mut self.published, waiting) != waiting {

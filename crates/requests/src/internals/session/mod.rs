@@ -20,7 +20,7 @@ use super::wire::{
 };
 use probe::Probe;
 use remote::Remote;
-use watchdog::Watchdog;
+use watchdog::{Health, WATCH_INTERVAL, Watchdog};
 
 pub(crate) use remote::Prior;
 
@@ -116,7 +116,7 @@ impl Session {
             outbox: Outbox::default(),
             remote: Remote::new(prior, now),
             probe: Probe::new(),
-            watchdog: Watchdog::Idle,
+            watchdog: Watchdog::default(),
             receipts: Receipts { has_inherited: prior == Prior::Inherited, ..Receipts::default() },
             reassembly: Reassembly::default(),
             items_received: 0,
@@ -225,6 +225,7 @@ impl Session {
     pub(crate) fn renew(&mut self, next: Transmitter, cx: &mut Context) {
         self.transmitter.renew(next, cx);
         self.probe.restart();
+        self.watchdog.rest();
     }
 
     /// Ends this session and starts the next on the same link (M-10). Returns the number of discarded items.
@@ -257,7 +258,7 @@ impl Session {
 
     /// Forgets an earlier pause. If the new one `waits`, the peer must confirm the items that have been accepted so far.
     pub(crate) fn begin_pause(&mut self, waits: bool) {
-        self.watchdog = Watchdog::Idle;
+        self.watchdog = Watchdog::default();
         self.receipts.before_pause = if waits { self.outbox.items_sent() + self.outbox.counted() } else { 0 };
     }
 
@@ -271,30 +272,40 @@ impl Session {
         PATIENCE_MIN + 4 * self.round_trip().unwrap_or_default()
     }
 
-    /// Updates [`Session::is_stalled`], and sets a timer for its next change.
+    /// Updates [`Session::is_stalled`], and sets a timer for the next update.
     pub(crate) fn watch(&mut self, cx: &mut Context, now: Instant) {
-        if self.probe.is_answered() || self.remote.lacks_extension() {
-            self.watchdog = Watchdog::Idle;
-            return;
+        let owes_answer = !self.probe.is_answered() && !self.remote.lacks_extension();
+        self.watchdog.set_behind(owes_answer || self.outbox.has_accepted(), now);
+        if !owes_answer {
+            return self.watchdog.rest();
         }
         let whole_input = self.items_received.wrapping_sub(self.reassembly.missing() as u64);
         // On a slow link, one frame can take longer than the patience, and the pong waits behind it.
         let input = whole_input.wrapping_add(self.transmitter.partial_frame_offset());
-        if let Some(stalls_at) = self.watchdog.wait(input, self.patience(), cx.input_time(now), now) {
-            cx.wake_at(stalls_at);
-        }
+        self.watchdog.watch(input, &self.transmitter, self.patience(), cx.input_time(now), now);
+        cx.wake_at(now + WATCH_INTERVAL);
     }
 
-    /// Returns whether the peer has left a ping of this pause unanswered, and sent nothing, for its whole patience.
+    /// Returns whether the peer has left a ping of this pause unanswered, and has stopped making progress (M-58).
     pub(crate) fn is_stalled(&self) -> bool {
-        matches!(self.watchdog, Watchdog::Stalled { .. })
+        self.watchdog.health() == Health::Stalled
+    }
+
+    /// Returns whether the peer is still on its way to a ping, or to the items from before the pause.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        match self.watchdog.health() {
+            Health::Idle => self.outbox.items_sent() < self.receipts.before_pause,
+            Health::Progressing | Health::Silent => true,
+            Health::Stalled => false,
+        }
     }
 
     /// Returns the number of items that may be lost although the link goes to a successor (M-29).
     ///
     /// The successor cannot count the items in the link, so those that the pause has waited for in vain count here.
     pub(crate) fn doubtful_in_hand_off(&self) -> u64 {
-        let is_overdue = self.is_stalled() || self.receipts.confirmed < self.receipts.before_pause;
+        let is_silent = self.watchdog.health() >= Health::Silent;
+        let is_overdue = is_silent || self.receipts.confirmed < self.receipts.before_pause;
         if is_overdue { self.unconfirmed() } else { self.outbox.counted() }
     }
 
@@ -559,7 +570,7 @@ impl Session {
     ) -> Result<Continuity, Loss> {
         let previous = self.remote.status().copied();
         self.remote = Remote::Known(status);
-        self.watchdog = Watchdog::Idle; // On a slow link, new credit arrives long before the pong.
+        self.watchdog.handle_status(now);
         let items_sent = status.extension.map(|extension| extension.items_sent);
         let is_new = previous.is_none_or(|previous| previous.session != status.session);
         // M-23: `sent` covers exactly the frames before the status.

@@ -90,6 +90,10 @@ impl Socket for SimSocket {
         self.network.lock().unacknowledged_for(self.end)
     }
 
+    fn unacknowledged_bytes(&self) -> u64 {
+        self.network.lock().tcp.unacknowledged_bytes(self.end)
+    }
+
     fn finish(&self) {
         self.network.lock().finish(self.end);
     }

@@ -681,6 +681,13 @@ impl Tcp {
         owed.then(|| Duration::from_nanos(now - keepalive.last))
     }
 
+    /// Returns the bytes from `end` that have not entered the peer's receive buffer. Their acknowledgements take no time.
+    pub(crate) fn unacknowledged_bytes(&self, end: EndId) -> u64 {
+        let Some(connection) = self.connections.get(&end.connection) else { return 0 };
+        let pipe = &connection.pipes[end.side];
+        pipe.acknowledged.sent.saturating_sub(pipe.reached())
+    }
+
     /// Returns when the peer host last responded, if keepalive is on.
     pub(super) fn answered(&self, end: EndId) -> Option<u64> {
         let keepalive = &self.connections.get(&end.connection)?.ends[end.side].keepalive;

@@ -41,8 +41,8 @@ pub struct HandedOver {
     /// One error for each link that was closed instead. The peers reconnect those.
     pub lost: Vec<HandOffError>,
     /// The number of messages, requests and replies that a `Messenger` or `Cluster` had accepted, and that may not
-    /// arrive. That includes those in the link to a stalled peer, which arrive if it recovers. A peer that misses any
-    /// sees a reconnect.
+    /// arrive. That includes those in the link to a peer that has fallen silent or is too slow for the drain, which
+    /// arrive if it catches up. A peer that misses any sees a reconnect.
     pub undelivered: u64,
 }
 

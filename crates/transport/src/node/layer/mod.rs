@@ -268,6 +268,12 @@ impl<S: Socket> LinkQueue for NodeLink<S> {
         self.link.received.partial_frame_offset()
     }
 
+    fn unacknowledged_bytes(&self) -> u64 {
+        // In this order, bytes that another thread is writing count twice. Missing them would look like progress.
+        let queued = self.link.outbound.stats().queued_bytes;
+        queued + self.link.socket().unacknowledged_bytes()
+    }
+
     fn pool(&self) -> BufferPool {
         self.link.pool.clone()
     }

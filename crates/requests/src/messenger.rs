@@ -121,7 +121,7 @@ pub struct Messenger {
 
 /// An item from [`Messenger::recv`].
 ///
-/// Payloads below 16 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for long.
+/// Payloads of up to 4 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for long.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Received {

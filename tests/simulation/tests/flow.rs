@@ -754,3 +754,28 @@ fn hand_off_counts_the_items_in_the_link_to_a_slow_peer_that_has_fallen_silent()
     assert!(pair.run(6 * SECOND, |pair| pair.layer(0).phase() == Phase::Paused));
     assert_eq!(pair.hand_off(0, Options::default()).undelivered().next(), Some((ReplicaId(1), 10)));
 }
+
+/// A payload that shared the buffer of its pack would keep its neighbours' memory for as long as the application keeps it.
+#[test]
+fn message_above_four_kibibytes_has_a_buffer_of_its_own() {
+    let mut pair = connected(1, Options::default());
+    inbox_text(pair.layer(1));
+    for len in [4 * KIB + 1, 5 * KIB, 16 * KIB - 1] {
+        send_burst(pair.layer(0), Class::Ordered, 24, len);
+        pair.run(SECOND, |_| false);
+        let layer = pair.layer(1);
+        let mut kept = Vec::new();
+        while let Some(Delivery::Message(_, payload)) = layer.take_delivery() {
+            kept.push(payload);
+            if let Some(mut run) = layer.begin_run() {
+                kept.push(run.take_message());
+                layer.end_run(run);
+            }
+        }
+        assert_eq!(kept.len(), 24);
+        for payload in kept {
+            assert_eq!(payload, vec![7; len]);
+            assert_eq!(payload.try_into_mut().ok().map(|payload| payload.capacity()), Some(len));
+        }
+    }
+}

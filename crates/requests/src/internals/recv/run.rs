@@ -43,6 +43,6 @@ impl Run {
     pub fn take_message(&mut self) -> Bytes {
         let len = wire::unpack_message_prefix(&mut self.rest);
         self.taken_cost += wire::cost_of(len);
-        self.rest.split_to(len)
+        wire::unpack_payload(&mut self.rest, len)
     }
 }

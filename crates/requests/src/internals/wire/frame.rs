@@ -16,6 +16,10 @@ pub(crate) const CHUNK_SIZE: usize = 64 * 1024;
 /// The largest payload that is copied into a pack when it leaves its queue. Above this, a header of its own adds little.
 pub(crate) const PACKED_PAYLOAD_MAX: usize = 4096;
 
+/// The largest message that shares the buffer of its pack with the others. A larger one is copied when the application takes
+/// it, because it would keep the whole buffer alive.
+const SHARED_PAYLOAD_MAX: usize = 4096;
+
 /// The size of the length and kind that precede an item in a pack.
 pub(crate) const PREFIX_SIZE: usize = 4;
 
@@ -298,7 +302,7 @@ pub(crate) fn cost_of_messages(len: usize, count: usize) -> u64 {
 #[inline]
 pub(crate) fn unpack_message(pack: &mut Bytes) -> Bytes {
     let len = unpack_message_prefix(pack);
-    pack.split_to(len)
+    unpack_payload(pack, len)
 }
 
 /// Like [`unpack_message`], but removes only the prefix, and returns the length of the payload that follows it.
@@ -307,6 +311,19 @@ pub(crate) fn unpack_message_prefix(pack: &mut Bytes) -> usize {
     let prefix = *pack.first_chunk().expect("the pack was checked when it arrived");
     pack.advance(PREFIX_SIZE);
     payload_len(prefix)
+}
+
+/// Removes the payload of `len` bytes that follows [`unpack_message_prefix`].
+#[inline]
+pub(crate) fn unpack_payload(pack: &mut Bytes, len: usize) -> Bytes {
+    if len <= SHARED_PAYLOAD_MAX { pack.split_to(len) } else { copy_out(pack, len) }
+}
+
+#[inline(never)]
+fn copy_out(pack: &mut Bytes, len: usize) -> Bytes {
+    let payload = Bytes::copy_from_slice(&pack[..len]);
+    pack.advance(len);
+    payload
 }
 
 /// Removes the first item from the body of a pack.

@@ -779,3 +779,21 @@ fn message_above_four_kibibytes_has_a_buffer_of_its_own() {
         }
     }
 }
+
+/// M-55: the grace period is too short to empty a full queue in each stage.
+#[test]
+fn pause_on_a_saturated_link_accepts_only_what_it_can_pass_on() {
+    let mut pair = connected(1, Options { receive_window: Some(2 << 20), ..Options::default() });
+    pair.set_bandwidth(4_000_000);
+    let payload = Bytes::from(vec![7; 8 * KIB]);
+    let saturate = |pair: &mut Pair| {
+        while pair.layer(0).try_send(ReplicaId(1), Class::Ordered, payload.clone()).is_ok() {}
+        serve(pair.layer(1), &Bytes::new());
+        pair.layer(0).phase() == Phase::Paused
+    };
+    pair.run(SECOND, saturate);
+    let now = pair.now();
+    pair.layer(0).pause_for_hand_off(now + 5 * SECOND, now);
+    assert!(pair.run(5 * SECOND, saturate));
+    assert_eq!(pair.layer(0).usage(ReplicaId(1)).outbox, 0);
+}

@@ -467,8 +467,8 @@ impl<C: Codec> Cluster<C> {
     /// that, or send less during the pause.
     ///
     /// The drain does not wait until the cluster is idle, so a request that this replica starts meanwhile may get no reply. Urgent
-    /// items keep arriving until the last round trips, even if one peer is stalled. Near the end, the queues take no bulk,
-    /// and no more of the other classes than the peer has granted credit for.
+    /// items keep arriving until the last round trips, even if one peer is stalled. Near the end, the queues take no bulk.
+    /// From then on, or from half of `grace`, they take no more of the other classes than the peer has granted credit for.
     ///
     /// Everything that arrives afterwards is left for the successor, so this is the time to pass on the
     /// application's state. Items that are already in [`Incoming`] belong to this process. Heartbeats continue for

@@ -49,9 +49,9 @@ impl Pause {
         Self { deadline, grace, stage_began: now, first_token, precedes_hand_off }
     }
 
-    /// Returns when the pause stops waiting for a stalled peer. The other half of the grace period is for the requests that
-    /// the healthy peers have sent meanwhile.
-    pub(crate) fn stall_deadline(&self) -> Instant {
+    /// Returns when the pause stops waiting for a stalled peer, and stops queueing beyond a peer's credit. The other half
+    /// of the grace period is for the requests that the healthy peers have sent meanwhile, and for the queues.
+    pub(crate) fn halfway(&self) -> Instant {
         self.deadline.checked_sub(self.grace / 2).expect("the pause began earlier")
     }
 

@@ -54,7 +54,7 @@ pub(super) fn enter(phase: Phase, peers: &mut Peers, cx: &mut Context, now: Inst
     if previous == Phase::Running || phase == Phase::Running {
         peers.iter_mut().for_each(Peer::forget_losses);
     }
-    peers.iter_mut().for_each(|peer| peer.begin_round(cx));
+    peers.iter_mut().for_each(|peer| peer.begin_round(cx, now));
     match phase {
         Phase::Pausing(Stage::Backlog | Stage::Quiet | Stage::Announce)
         | Phase::Draining(_)

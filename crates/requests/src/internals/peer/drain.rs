@@ -91,9 +91,9 @@ impl Drain {
     // Pauses and shutdowns.
 
     /// Handles the start of a phase.
-    pub(super) fn begin_round(&mut self, lanes: &mut Lanes, cx: &Context) {
+    pub(super) fn begin_round(&mut self, lanes: &mut Lanes, cx: &Context, now: Instant) {
         self.round = Round::begin(cx);
-        self.limit_queues(lanes, cx);
+        self.limit_queues(lanes, cx, now);
     }
 
     pub(super) fn is_round_done(&self) -> bool {
@@ -109,14 +109,14 @@ impl Drain {
         now: Instant,
     ) {
         self.round.advance(lanes, exchanges, cx);
-        self.limit_queues(lanes, cx);
+        self.limit_queues(lanes, cx, now);
         self.round.advance(lanes, exchanges, cx); // The round does not wait for the senders that a limit keeps out.
         if let Phase::Pausing(stage) = cx.phase()
             && stage != Stage::Answer
         {
             lanes.sessions_mut().for_each(|session| session.watch(cx, now));
-            if now < cx.pause().stall_deadline() {
-                cx.wake_at(cx.pause().stall_deadline());
+            if now < cx.pause().halfway() {
+                cx.wake_at(cx.pause().halfway());
             }
             let patience_end = patience_end(lanes, cx);
             if stage == Stage::Announce && cx.input_time(now) < patience_end {
@@ -127,20 +127,25 @@ impl Drain {
 
     /// Applies backpressure near the end of a pause. An application that sends without pause would otherwise refill the
     /// queues that the pause has emptied, and the hand-off would lose those items.
-    fn limit_queues(&self, lanes: &mut Lanes, cx: &Context) {
-        let is_limited = match cx.phase() {
+    fn limit_queues(&self, lanes: &mut Lanes, cx: &Context, now: Instant) {
+        let is_ending = match cx.phase() {
             // Until then, the answer to a request may depend on what the application sends.
             Phase::Pausing(Stage::Quiet) => self.round >= Round::Queues,
             Phase::Pausing(Stage::Announce | Stage::Answer) => true,
             Phase::Paused => cx.pause().precedes_hand_off,
             _ => false,
         };
+        // A slow link may need the rest of the time for the items that are queued already.
+        let is_late = matches!(cx.phase(), Phase::Pausing(_)) && cx.pause().halfway() <= now;
         for session in lanes.sessions_mut() {
             let support = session.support();
-            if is_limited {
-                session.outbox_mut().limit_to_credit(support);
-            } else {
-                session.outbox_mut().lift_limits();
+            let outbox = session.outbox_mut();
+            outbox.lift_limits();
+            if is_ending || is_late {
+                outbox.limit_to_credit(support);
+            }
+            if is_ending {
+                outbox.exclude_bulk();
             }
         }
     }
@@ -162,9 +167,7 @@ impl Drain {
         let has_unsent_items = lanes.sessions().any(|session| session.outbox().has_accepted());
         let is_clear = !is_serving && !must_keep_reading && !has_unsent_items;
         match stage {
-            Stage::Backlog | Stage::Quiet | Stage::Announce
-                if is_stalled && cx.pause().stall_deadline() <= now =>
-            {
+            Stage::Backlog | Stage::Quiet | Stage::Announce if is_stalled && cx.pause().halfway() <= now => {
                 true
             }
             // This stage delays no other peer, so it waits for a stalled one as long as that may lack anything.

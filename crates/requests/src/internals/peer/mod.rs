@@ -459,8 +459,8 @@ impl Peer {
     }
 
     /// Handles the start of a phase of the layer.
-    pub(crate) fn begin_round(&mut self, cx: &Context) {
-        self.drain.begin_round(&mut self.lanes, cx);
+    pub(crate) fn begin_round(&mut self, cx: &Context, now: Instant) {
+        self.drain.begin_round(&mut self.lanes, cx, now);
     }
 
     /// Returns whether the work that had begun before the current phase is done.

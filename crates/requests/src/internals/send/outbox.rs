@@ -167,18 +167,22 @@ impl Outbox {
         self.marks.iter().zip(&self.items_sent).all(|(mark, sent)| mark <= sent)
     }
 
-    /// Accepts only what can be sent promptly and without further credit: no bulk, and the other classes up to the credit
-    /// that is left. A layer that is about to stop reading would lose anything more.
+    /// Accepts ordered and urgent items only up to the credit that is left. A layer that is about to stop reading would
+    /// lose anything more.
     pub(crate) fn limit_to_credit(&mut self, support: Support) {
         let has_limits = support.has_credit() || support == Support::HandingOff;
         for id in [QueueId::Urgent, QueueId::Ordered] {
             let left = if has_limits { self.credit.left(id.class(support).into()) } else { u64::MAX };
             self.queues[id as usize].limit(left);
         }
+    }
+
+    /// Accepts no bulk, which may not be sent promptly even if there is credit.
+    pub(crate) fn exclude_bulk(&mut self) {
         self.queues[QueueId::Bulk as usize].limit(0);
     }
 
-    /// Undoes [`Outbox::limit_to_credit`].
+    /// Undoes [`Outbox::limit_to_credit`] and [`Outbox::exclude_bulk`].
     pub(crate) fn lift_limits(&mut self) {
         self.queues.iter_mut().for_each(|queue| queue.limit(u64::MAX));
     }

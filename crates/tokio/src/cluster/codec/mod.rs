@@ -33,7 +33,7 @@ pub trait Codec: 'static {
 
 /// The codec whose messages, requests and replies are [`Bytes`].
 ///
-/// Payloads below 16 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for long. The link
+/// Payloads of up to 4 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for long. The link
 /// reuses the buffers of payloads up to about 1 MiB, so converting one to a `Vec` or a `BytesMut` copies it.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]

@@ -48,7 +48,10 @@ pub(crate) enum Unavailable {
     DiskStalled(Duration),
     #[error("this replica is not a voter: it is still joining, or has been removed; use another replica")]
     NotVoter,
-    #[error("there is no leader; a majority of the voters must be running, linked and off probation")]
+    #[error(
+        "no leader has answered this replica in the last ten seconds; check its link with the leader, and that a \
+         majority of the voters is running, linked and off probation"
+    )]
     NoLeader,
     #[error("this replica is behind the leader; wait until it has caught up, or use another replica")]
     Behind,

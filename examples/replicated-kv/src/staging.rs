@@ -23,7 +23,10 @@ impl Staging {
     /// Fails if `target` exists, even as an empty directory or a dangling link.
     pub(crate) fn new(target: &Path) -> io::Result<Self> {
         if target.components().as_path().symlink_metadata().is_ok() {
-            return Err(io::Error::other(format!("{} exists; give --to a new directory", target.display())));
+            return Err(io::Error::other(format!(
+                "{} exists; delete it if it is from an earlier try, or give --to a new directory",
+                target.display()
+            )));
         }
         let parent = target.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         let unwritable = |error| io::Error::other(format!("cannot write in {}: {error}", parent.display()));

@@ -75,7 +75,8 @@ impl NewData {
         };
         delete().map_err(|error: io::Error| {
             io::Error::other(format!(
-                "the data is in place, but cannot be deleted from {}: {error}; delete it, so that it is never used again",
+                "the data is in place, but cannot be deleted from {}: {error}; delete that directory, so that \
+                 it is never used again, and then start the replica",
                 self.directory.display()
             ))
         })

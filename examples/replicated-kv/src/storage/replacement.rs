@@ -63,7 +63,13 @@ impl Replacement {
                 Ok(Ok(())) => has_files = true,
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Ok(Err(error)) | Err(error) => {
-                    let remedy = "give --keep-in a directory with enough space, or delete the file if it is unreadable";
+                    let remedy = match error.kind() {
+                        ErrorKind::PermissionDenied => "run this command as root, or as the replica's user",
+                        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                            "give --keep-in a directory with more space"
+                        }
+                        _ => "if the disk can no longer read that file, delete it and repeat this command",
+                    };
                     return Err(io::Error::other(format!("{}; {remedy}", failure("copy", &path, &error))));
                 }
             }

@@ -152,10 +152,11 @@ pub(super) fn copy_databases(from: &Path, to: &Path, names: &[&str]) -> io::Resu
     let mut locked = Vec::new();
     for name in names {
         let path = from.join(name);
-        let failed = |action, error: io::Error| {
-            io::Error::new(error.kind(), format!("cannot {action} {}: {error}", path.display()))
+        let failed = |action: String, error: io::Error| {
+            io::Error::new(error.kind(), format!("cannot {action}: {error}"))
         };
-        let mut source = open_file(&path).map_err(|error| failed("read", error))?;
+        let mut source =
+            open_file(&path).map_err(|error| failed(format!("read {}", path.display()), error))?;
         // A file system that has no locks may still hold a backup.
         if matches!(source.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Err(io::Error::other(format!("{} is in use; stop its replica first", path.display())));
@@ -163,7 +164,7 @@ pub(super) fn copy_databases(from: &Path, to: &Path, names: &[&str]) -> io::Resu
         let mut target = File::create_new(to.join(name))?;
         io::copy(&mut source, &mut target)
             .and_then(|_| target.sync_all())
-            .map_err(|error| failed("copy", error))?;
+            .map_err(|error| failed(format!("copy {} into {}", path.display(), to.display()), error))?;
         locked.push(source);
     }
     Ok(())

@@ -53,12 +53,13 @@ impl Identity {
                 let owns_id = replica.is_some() && storage::owner_id(directory) == replica;
                 let data = JoinData { joiner, owns_id };
                 let admitted = join(&file, member, arguments.advertise.as_ref(), data).await?;
-                let joined = admitted.joined;
                 is_new = admitted.is_new;
-                file = file.with_nodes(joined.roster.nodes()).map_err(|errors| errors.to_string())?;
+                file =
+                    file.with_nodes(admitted.joined.roster.nodes()).map_err(|errors| errors.to_string())?;
                 // The members from the join are newer than any in the log.
                 stored = StoredMembership::default();
-                (joined.member.id, ClusterOptions::new(joined.member.id).joined_in(joined.roster))
+                let id = admitted.joined.member.id;
+                (id, ClusterOptions::new(id).joined_in(admitted.joined.roster))
             }
             _ => {
                 let replica = replica.ok_or_else(|| missing_id(arguments))?;

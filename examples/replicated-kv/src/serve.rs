@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 use crate::cluster_file;
@@ -148,8 +148,8 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     }
     tokio::spawn(history::establish(store.clone(), started_empty));
     let trust = trusted.subscribe();
-    let is_distrustful = move || *trust.borrow() != Trusted::Everybody;
-    let readiness = Arc::new(Readiness::new(monitor.handle(), &raft, databases, is_distrustful));
+    let is_still_on_probation = move || *trust.borrow() != Trusted::Everybody;
+    let readiness = Arc::new(Readiness::new(monitor.handle(), &raft, databases, is_still_on_probation));
     let probation = is_on_probation.then(|| Probation {
         store: store.clone(),
         log: progress,
@@ -188,9 +188,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     if !is_upgrade {
         systemd.stopping();
     }
-    if !http_task.is_finished() && timeout(HTTP_DRAIN_TIMEOUT, &mut http_task).await.is_err() {
-        http_task.abort();
-    }
+    drain_http(http_task).await;
     if is_upgrade {
         upgrade::pause(&peers, RPC_DRAIN_TIMEOUT).await;
     }
@@ -242,6 +240,13 @@ async fn start_cluster(
     let (peers, incoming) = Peers::start(config, options).await?;
     let handle = peers.handle().ok_or("the node is not on real sockets")?.clone();
     Ok((peers, incoming, Monitor::new(handle).with_observer(observer)))
+}
+
+/// Gives the HTTP requests in flight a moment to finish.
+async fn drain_http(mut task: JoinHandle<io::Result<()>>) {
+    if !task.is_finished() && timeout(HTTP_DRAIN_TIMEOUT, &mut task).await.is_err() {
+        task.abort();
+    }
 }
 
 /// Hands the links to the successor, if there is one, and closes those that remain.

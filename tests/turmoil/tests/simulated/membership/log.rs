@@ -82,8 +82,7 @@ struct State {
 struct Process {
     cluster: Cluster,
     history: Option<HistoryId>,
-    /// The version of the identity's roster.
-    member_at: u64,
+    identity: Identity,
     election: Election,
     joiners: VecDeque<Member>,
     /// How many entries each follower has stored.
@@ -152,11 +151,11 @@ impl Log {
     }
 
     pub(crate) fn replicate_over(&self, cluster: Cluster, history: Option<HistoryId>) {
-        let member_at = self.load_identity().unwrap().roster().version();
+        let identity = self.load_identity().unwrap();
         self.0.borrow_mut().process = Some(Process {
             cluster,
             history,
-            member_at,
+            identity,
             election: Election::follow(None),
             joiners: VecDeque::new(),
             stored: BTreeMap::new(),
@@ -308,14 +307,9 @@ impl Process {
         matches!(self.election, Election::Leader)
     }
 
-    /// The manual's third rule. An older roster may list this id as a voter, but it means another replica.
-    fn may_campaign_or_vote(&self, disk: &Disk) -> bool {
-        disk.latest_roster().version() >= self.member_at
-    }
-
     fn campaign(&mut self, disk: &mut Disk, is_favourite: bool) {
         let is_voter = disk.latest_roster().get(self.id()).is_some_and(|own| own.role == Role::Voter);
-        if !is_voter || !self.may_campaign_or_vote(disk) {
+        if !is_voter || !may_campaign_or_vote(&disk.latest_roster(), &self.identity) {
             self.election = Election::follow(None);
             return;
         }
@@ -335,7 +329,8 @@ impl Process {
         is_favourite: bool,
     ) {
         let is_free = is_favourite || self.election.leader(self.id()).is_none();
-        if is_free && term > disk.term && *log >= disk.recency() && self.may_campaign_or_vote(disk) {
+        let may_vote = may_campaign_or_vote(&disk.latest_roster(), &self.identity);
+        if is_free && may_vote && term > disk.term && *log >= disk.recency() {
             disk.term = term;
             self.election = Election::follow(None);
             self.send(disk, candidate, &Message::Vote);
@@ -429,4 +424,10 @@ fn is_majority(roster: &CommittedRoster, agrees: impl Fn(ReplicaId) -> bool) -> 
 
 fn now() -> Duration {
     turmoil::sim_elapsed().unwrap()
+}
+
+// The manual's third rule, as it quotes it. An older roster may list this id as a voter, but it means another replica.
+/// `latest` is the last roster that the log has stored, committed or not. An empty log has the default, with version 0.
+fn may_campaign_or_vote(latest: &CommittedRoster, identity: &Identity) -> bool {
+    latest.version() >= identity.roster().version()
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use replink_transport::config::Address;
+use replink_transport::config::{Address, NodeConfig};
+use replink_transport::frame::ReplicaId;
+use replink_transport::mesh::Role;
 
 use crate::address::{DEFAULT_ADDRESS, MetricsUrl, parse_listen_address};
 
@@ -195,13 +197,17 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// The option of the commands that read an embedding server's own file.
-#[derive(Args)]
-pub(crate) struct OwnKeys {
+/// The options of the commands that read an embedding server's own file.
+#[derive(Args, Clone, Default)]
+pub(crate) struct OwnFile {
     /// A key of the file that belongs to the server, such as `cluster.nodes.http_port`; repeat the option or
     /// separate keys with commas
     #[arg(long = "own-key", value_name = "KEY", value_delimiter = ',', requires = "config")]
     pub(crate) keys: Vec<String>,
+    /// A replica of the roster, such as `0=10.0.0.1:7400`, if `cluster.nodes` is absent or the server's own; repeat the
+    /// option or separate replicas with commas
+    #[arg(long = "node", value_name = "ID=ADDR", value_delimiter = ',', requires = "config", value_parser = node)]
+    pub(crate) nodes: Vec<NodeConfig>,
 }
 
 #[derive(Args)]
@@ -216,7 +222,7 @@ pub(crate) struct KeygenOptions {
     #[arg(long, value_name = "DIR", requires = "pairwise")]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) own: OwnKeys,
+    pub(crate) own: OwnFile,
 }
 
 #[derive(Args)]
@@ -234,7 +240,7 @@ pub(crate) struct CheckOptions {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) own: OwnKeys,
+    pub(crate) own: OwnFile,
 }
 
 #[derive(Args)]
@@ -256,7 +262,7 @@ pub(crate) struct ProbeOptions {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) own: OwnKeys,
+    pub(crate) own: OwnFile,
 }
 
 #[derive(Args)]
@@ -299,7 +305,7 @@ pub(crate) struct RotateOptions {
     #[arg(long, value_name = "S", default_value = "300", value_parser = seconds)]
     pub(crate) wait: Duration,
     #[command(flatten)]
-    pub(crate) own: OwnKeys,
+    pub(crate) own: OwnFile,
 }
 
 #[derive(Args)]
@@ -352,6 +358,16 @@ pub(crate) enum MeasuredDriver {
     Poll,
     /// Blocking I/O with one thread per end and no node
     Blocking,
+}
+
+/// Parses a value of `--node`. No command that takes it depends on roles, so every replica is a voter.
+fn node(text: &str) -> Result<NodeConfig, &'static str> {
+    let parse = |(id, address): (&str, &str)| {
+        Some(NodeConfig::new(ReplicaId(id.parse().ok()?), address.parse::<Address>().ok()?, Role::Voter))
+    };
+    text.split_once('=')
+        .and_then(parse)
+        .ok_or("must be a replica ID and its address, such as 0=10.0.0.1:7400")
 }
 
 /// Parses a shard count. Each shard is a thread, so the count is capped.

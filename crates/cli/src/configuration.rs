@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use replink_transport::config::{Config, ConfigErrors, ConfigLoader, Sources, SystemSources, TakenVariable};
 
+use crate::arguments::OwnFile;
 use crate::output::Text;
 
 /// The secret taken from the environment. It is kept for the life of the process because every reload needs
@@ -34,12 +35,12 @@ pub(crate) fn describe(errors: &ConfigErrors) -> Text {
 
 /// Loads and validates the configuration at `path`.
 pub(crate) fn load(path: &Path) -> Result<Config, ConfigErrors> {
-    loader(&[]).load(path)
+    loader(&OwnFile::default()).load(path)
 }
 
-/// Returns the loader of all commands. `own_keys` are the values of `--own-key`.
-pub(crate) fn loader<'a>(own_keys: &[String]) -> ConfigLoader<'a> {
-    Config::loader().sources(sources()).environment_overrides().own_keys(own_keys)
+/// Returns the loader of all commands.
+pub(crate) fn loader(own: &OwnFile) -> ConfigLoader<'_> {
+    Config::loader().sources(sources()).environment_overrides().own_keys(&own.keys).default_nodes(&own.nodes)
 }
 
 /// Returns the source of the secret files and variables that a configuration refers to.

@@ -4,13 +4,15 @@ mod names;
 mod report;
 
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Instant;
 
 use replink_transport::CipherSpeed;
-use replink_transport::config::{Config, ConfigError, ConfigErrors};
+use replink_transport::config::{Config, ConfigError, ConfigErrors, NodeConfig};
 use replink_transport::frame::ReplicaId;
 use replink_transport::membership::internals::Joiner;
+use replink_transport::mesh::Role;
 use serde_json::{Value, json};
 
 use self::names::Names;
@@ -20,7 +22,7 @@ use crate::exit::{self, fail, fail_with};
 use crate::output::{Text, is_colored};
 
 pub(crate) fn run(options: &CheckOptions) -> ExitCode {
-    let config = match configuration::loader(&options.own.keys).optional_nodes().load(&options.config) {
+    let config = match configuration::loader(&options.own).optional_nodes().load(&options.config) {
         Ok(config) => config,
         Err(errors) if options.json => {
             return invalid(&json_errors(&errors));
@@ -30,7 +32,8 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     // A file of pair secrets belongs to one replica, which implies the replica ID.
     let holder = config.auth.pairwise.as_ref().map(|pairwise| pairwise.replica);
     let replica = options.replica_id.map(ReplicaId).or(config.replica_id).or(holder);
-    if let Err(problem) = check_start(&config, replica) {
+    let roster = Roster::of(&config, replica, &options.own.keys);
+    if let Err(problem) = check_start(&config, replica, roster) {
         if !options.json {
             return fail(problem);
         }
@@ -40,7 +43,8 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
         ]);
     }
     let names = options.resolve.then(|| Names::resolve(&config));
-    let mut report = report::report(&config, replica, names.as_ref(), CipherSpeed::measure(Instant::now));
+    let cipher = CipherSpeed::measure(Instant::now);
+    let mut report = report::report(&config, replica, roster, names.as_ref(), cipher);
     if options.replica_id.is_some() {
         report["origins"]["cluster.replica_id"] = "--replica-id".into();
     }
@@ -49,27 +53,52 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     exit::report(&text, ExitCode::SUCCESS)
 }
 
-/// Runs the checks that a starting replica runs. The incarnation does not affect them.
-fn check_start(config: &Config, replica: Option<ReplicaId>) -> Result<(), String> {
-    // An endpoint logs the warnings that the report has too.
-    let _silence = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
-    match replica {
-        _ if is_for_joiner(config, replica) => {
-            Joiner::endpoint_of(config, 1).map(drop).map_err(|error| error.to_string())
+/// Where the roster of the checked replica comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Roster {
+    /// The file or `--node` lists it.
+    Listed,
+    /// The replica joins, or has its roster in a log.
+    Logged,
+    /// The server reads `cluster.nodes` itself, so this command does not know the roster.
+    ServersOwn,
+}
+
+impl Roster {
+    fn of(config: &Config, replica: Option<ReplicaId>, own_keys: &[String]) -> Self {
+        if config.nodes.is_empty() && own_keys.iter().any(|key| key == "cluster.nodes" || key == "cluster") {
+            return Self::ServersOwn;
         }
-        Some(replica) => config.endpoint(replica, None, 1).map(drop).map_err(|error| error.to_string()),
-        None => Ok(()),
+        let has_foreign_secrets =
+            config.auth.pairwise.as_ref().is_some_and(|pairwise| Some(pairwise.replica) != replica);
+        // A roster that lacks `replica` counts only beside `cluster.listen`. Otherwise the ID is more likely mistyped.
+        let is_unlisted =
+            replica.is_some_and(|replica| config.node(replica).is_none()) && config.listen.is_some();
+        if !has_foreign_secrets && (config.nodes.is_empty() || is_unlisted) {
+            Self::Logged
+        } else {
+            Self::Listed
+        }
     }
 }
 
-/// Returns whether `config` suits `replica` only if that replica joins, or has its roster in a log.
-///
-/// A roster that lacks `replica` counts only beside `cluster.listen`. Otherwise the ID is more likely mistyped.
-fn is_for_joiner(config: &Config, replica: Option<ReplicaId>) -> bool {
-    let has_foreign_secrets =
-        config.auth.pairwise.as_ref().is_some_and(|pairwise| Some(pairwise.replica) != replica);
-    let is_unlisted = replica.is_some_and(|replica| config.node(replica).is_none());
-    !has_foreign_secrets && (config.nodes.is_empty() || is_unlisted && config.listen.is_some())
+/// Runs the checks that a starting replica runs. The incarnation does not affect them.
+fn check_start(config: &Config, replica: Option<ReplicaId>, roster: Roster) -> Result<(), String> {
+    // An endpoint logs the warnings that the report has too.
+    let _silence = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
+    match (roster, replica) {
+        (Roster::Logged, _) => Joiner::endpoint_of(config, 1).map(drop).map_err(|error| error.to_string()),
+        (Roster::Listed, Some(replica)) => {
+            config.endpoint(replica, None, 1).map(drop).map_err(|error| error.to_string())
+        }
+        (Roster::ServersOwn, Some(replica)) => {
+            // A roster needs an address, but an endpoint does not use its own.
+            let node = NodeConfig::new(replica, SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), Role::Voter);
+            let alone = config.clone().with_nodes([node]).map_err(|errors| errors.to_string())?;
+            check_start(&alone, Some(replica), Roster::Listed)
+        }
+        (_, None) => Ok(()),
+    }
 }
 
 fn invalid(errors: &[Value]) -> ExitCode {

@@ -7,7 +7,7 @@ use replink_transport::node::check_own_address;
 use replink_transport::security::SecurityStatus;
 use serde_json::{Value, json};
 
-use super::is_for_joiner;
+use super::Roster;
 use super::names::Names;
 use crate::output::{Color, Text};
 
@@ -17,6 +17,7 @@ use crate::output::{Color, Text};
 pub(super) fn report(
     config: &Config,
     replica: Option<ReplicaId>,
+    roster: Roster,
     names: Option<&Names>,
     cipher: CipherSpeed,
 ) -> Value {
@@ -30,7 +31,7 @@ pub(super) fn report(
         "origins": origins(config),
         "security": security(config, replica),
         "cipher": {"name": CipherSpeed::CIPHER, "measured": cipher.to_string()},
-        "warnings": warnings(config, replica, names, cipher),
+        "warnings": warnings(config, replica, roster, names, cipher),
     })
 }
 
@@ -48,7 +49,9 @@ fn cluster(config: &Config, replica: Option<ReplicaId>) -> Value {
 
 /// Returns the address that `replica` listens on, if the file decides it.
 fn listen_address(config: &Config, replica: Option<ReplicaId>) -> Option<&Address> {
-    if is_for_joiner(config, replica) { config.listen.as_ref() } else { config.listen_address(replica?) }
+    let is_unlisted =
+        config.nodes.is_empty() || replica.is_some_and(|replica| config.node(replica).is_none());
+    if is_unlisted { config.listen.as_ref() } else { config.listen_address(replica?) }
 }
 
 fn auth(config: &Config) -> Value {
@@ -170,6 +173,7 @@ fn security(config: &Config, replica: Option<ReplicaId>) -> Value {
 fn warnings(
     config: &Config,
     replica: Option<ReplicaId>,
+    roster: Roster,
     names: Option<&Names>,
     cipher: CipherSpeed,
 ) -> Vec<String> {
@@ -178,7 +182,11 @@ fn warnings(
         status.add_names(config, replica, &|name| names.found(name));
     }
     let mut warnings: Vec<_> = status.warnings().iter().map(ToString::to_string).collect();
-    if is_for_joiner(config, replica) {
+    if roster == Roster::ServersOwn {
+        let warning =
+            "cluster.nodes is the server's own, so the roster was not checked; pass it with --node ID=ADDR";
+        warnings.push(warning.to_owned());
+    } else if roster == Roster::Logged {
         let lacking =
             replica.map_or_else(|| "any replica".to_owned(), |replica| format!("replica {replica}"));
         warnings.push(format!(

@@ -16,7 +16,7 @@ pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
         let (Some(config), Some(out)) = (&options.config, &options.out) else {
             return fail("--pairwise needs --config and --out"); // clap enforces this
         };
-        return pairwise::run(config, &options.own.keys, out);
+        return pairwise::run(config, &options.own, out);
     }
     let secret = match generate() {
         Ok(secret) => secret,

@@ -13,6 +13,7 @@ use replink_transport::{EntropyError, secret_bytes};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
+use crate::arguments::OwnFile;
 use crate::configuration;
 use crate::exit::{fail, fail_with};
 use crate::output::{self, Text};
@@ -29,8 +30,8 @@ enum PairwiseError {
     Write { path: PathBuf, source: io::Error },
 }
 
-pub(super) fn run(config: &Path, own_keys: &[String], out: &Path) -> ExitCode {
-    let outline = match configuration::loader(own_keys).outline(config) {
+pub(super) fn run(config: &Path, own: &OwnFile, out: &Path) -> ExitCode {
+    let outline = match configuration::loader(own).outline(config) {
         Ok(outline) => outline,
         Err(errors) => return fail_with(configuration::describe(&errors)),
     };

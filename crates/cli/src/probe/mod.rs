@@ -53,7 +53,7 @@ enum Outcome {
 }
 
 pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
-    let loader = configuration::loader(&options.own.keys);
+    let loader = configuration::loader(&options.own);
     let loader = if options.address.is_some() { loader.optional_nodes() } else { loader };
     let config = match loader.load(&options.config) {
         Ok(config) => config,

@@ -11,6 +11,7 @@ use zeroize::Zeroizing;
 use super::credentials::Credentials;
 use super::settings::Key;
 use super::{disk, edit};
+use crate::arguments::OwnFile;
 use crate::configuration::{self, describe};
 use crate::output::Text;
 
@@ -39,8 +40,7 @@ pub(super) struct ConfigFile {
     /// Whether the keys are systemd credentials. Those are fixed at startup, so the replica needs a restart.
     pub(super) is_credential: bool,
     credentials: Credentials<'static>,
-    /// The values of `--own-key`.
-    own_keys: Vec<String>,
+    own: OwnFile,
     /// The accept lists that were already present and empty. Step 2 leaves them in the file.
     empty_lists: Vec<Key>,
     /// The file's current configuration.
@@ -59,12 +59,12 @@ struct Undo {
 
 impl ConfigFile {
     /// Reads the file and checks, without changing anything, that it can be rotated to `new_key`.
-    pub(super) fn read(path: &Path, own_keys: &[String], new_key: &Path) -> Result<Self, Text> {
+    pub(super) fn read(path: &Path, own: &OwnFile, new_key: &Path) -> Result<Self, Text> {
         let key_file = std::path::absolute(new_key).map_err(|error| problem(new_key, error))?;
         let key_directory = key_file.parent().unwrap_or(Path::new("/")).to_owned();
         let credentials = Credentials { key_directory, others: configuration::sources() };
         let text = disk::read_text(path).map_err(|error| problem(path, error))?;
-        let loader = configuration::loader(own_keys).optional_nodes().sources(&credentials);
+        let loader = configuration::loader(own).optional_nodes().sources(&credentials);
         let config = loader.load(path).map_err(|errors| describe(&errors))?;
         if let Some(reason) = unsupported(&config) {
             return Err(problem(path, reason));
@@ -110,7 +110,7 @@ impl ConfigFile {
             key_warnings: rotated.auth.secret_remarks,
             is_credential,
             credentials,
-            own_keys: own_keys.to_vec(),
+            own: own.clone(),
             empty_lists: edit::empty_lists(&text),
             config,
             retired: Vec::new(),
@@ -198,10 +198,7 @@ impl ConfigFile {
 
     /// Parses `text` as the content of this file.
     fn parse(&self, text: &str) -> Result<Config, ConfigErrors> {
-        configuration::loader(&self.own_keys)
-            .optional_nodes()
-            .sources(&self.credentials)
-            .parse(text, &self.path)
+        configuration::loader(&self.own).optional_nodes().sources(&self.credentials).parse(text, &self.path)
     }
 
     /// Returns whether `file`, a path relative to the configuration `text`, holds a key other than the new
@@ -292,7 +289,7 @@ mod tests {
     }
 
     fn read(directory: &TempDir, new_key: &Path) -> ConfigFile {
-        ConfigFile::read(&directory.path().join("cluster.toml"), &[], new_key).unwrap()
+        ConfigFile::read(&directory.path().join("cluster.toml"), &OwnFile::default(), new_key).unwrap()
     }
 
     /// While one command waits for other machines, another can rotate the file back to the old key.
@@ -333,8 +330,9 @@ mod tests {
         let directory = directory(auth);
         let (path, new_key) = (directory.path().join("cluster.toml"), directory.path().join("new.key"));
         let before = fs::read_to_string(&path).unwrap();
-        assert!(ConfigFile::read(&path, &[], &new_key).is_err());
-        let mut file = ConfigFile::read(&path, &["cluster.auth.realm".to_owned()], &new_key).unwrap();
+        assert!(ConfigFile::read(&path, &OwnFile::default(), &new_key).is_err());
+        let own = OwnFile { keys: vec!["cluster.auth.realm".to_owned()], ..OwnFile::default() };
+        let mut file = ConfigFile::read(&path, &own, &new_key).unwrap();
         assert!(file.advance_to(Stage::New).unwrap());
         assert_eq!(fs::read_to_string(&path).unwrap(), before.replace("old.key", "new.key"));
         assert_eq!(file.retired, ["old.key"]);
@@ -345,7 +343,8 @@ mod tests {
         let directory = directory("shared_secret_file = \"old.key\"\n");
         let path = directory.path().join("cluster.toml");
         fs::hard_link(&path, directory.path().join("other.toml")).unwrap();
-        let problem = ConfigFile::read(&path, &[], &directory.path().join("new.key")).err().unwrap();
+        let problem =
+            ConfigFile::read(&path, &OwnFile::default(), &directory.path().join("new.key")).err().unwrap();
         assert!(problem.as_str().contains("2 hard links"), "{problem}");
     }
 }

@@ -110,8 +110,7 @@ enum Until {
 impl Rotation {
     /// Reads and checks all files without changing any.
     fn prepare(options: &RotateOptions) -> Result<Self, Text> {
-        let files =
-            options.config.iter().map(|path| ConfigFile::read(path, &options.own.keys, &options.new_key));
+        let files = options.config.iter().map(|path| ConfigFile::read(path, &options.own, &options.new_key));
         let files = files.collect::<Result<Vec<_>, _>>()?;
         let first = files.first().ok_or_else(|| Text::line("no file to change; pass --config"))?;
         let conflict = |other: &ConfigFile, problem: &str| {

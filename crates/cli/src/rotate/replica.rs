@@ -39,7 +39,11 @@ pub(super) struct Replica {
 impl Replica {
     pub(super) fn scrape(url: &MetricsUrl) -> Result<Self, Blocker> {
         let blocker = |problem| {
-            Blocker::new(problem, format!("Start that replica, or correct --metrics. {REMOVE_HINT}"))
+            let hint = format!(
+                "Start that replica, or correct --metrics. {REMOVE_HINT} A server without replink's metrics needs the \
+                 manual's steps under \"Rotate the key by hand\"."
+            );
+            Blocker::new(problem, hint)
         };
         let metrics =
             scrape(url).map_err(|error| blocker(format!("can't query the replica at {url}: {error}")))?;

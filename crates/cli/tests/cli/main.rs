@@ -18,6 +18,7 @@ mod migration;
 mod mounted_files;
 #[cfg(target_os = "linux")]
 mod outputs;
+mod own_roster;
 mod pairwise;
 mod policy;
 #[cfg(target_os = "linux")]

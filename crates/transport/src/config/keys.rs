@@ -19,6 +19,11 @@ impl Section {
         self.header.trim_matches(['[', ']'])
     }
 
+    /// Returns whether declaring the full key `own` covers this table's contents.
+    pub(super) fn is_covered_by(&self, own: &str) -> bool {
+        own == self.path() || own == CLUSTER.path()
+    }
+
     /// Returns the hint that lists all keys of this table.
     fn key_list(&self) -> String {
         format!("{} takes {}", self.header, self.keys.join(", "))
@@ -148,6 +153,15 @@ pub(super) fn hint(section: &Section, key: &str, value: Option<&str>) -> Hint {
         return foreign(format!("remove it; as replink's {meant} setting, this value would weaken security"));
     }
     Hint { text, may_be_own: false }
+}
+
+/// Returns whether the unknown `key` in `section` is probably one of replink's settings, misspelled or in the wrong
+/// table. Ignoring such a key would silently drop the setting.
+pub(super) fn is_near_miss(section: &Section, key: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    key.len() <= TYPO_LEN_MAX
+        && foreign_key_hint(section, &key).is_none()
+        && (home_of_setting(&key).is_some() || closest(section, &key).is_some())
 }
 
 /// Returns whether `key = value` is less secure than the default.

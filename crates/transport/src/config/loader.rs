@@ -12,7 +12,7 @@ use super::builder::{self, ConfigDraft};
 use super::document::{Document, mask};
 use super::nodes::{self, NodeDraft};
 use super::overrides::Overrides;
-use super::reader::{Collector, Table, integer_hint};
+use super::reader::{Collector, Entry, Table, integer_hint};
 use super::secrets::ConfigFile;
 use super::sources::{self, Access};
 use super::{
@@ -59,8 +59,9 @@ impl<'a> ConfigLoader<'a> {
         Self { sources, ..self }
     }
 
-    /// Uses `nodes` as the roster if there is no `cluster.nodes`. This is for embedders that keep the
-    /// membership in their own log.
+    /// Uses `nodes` as the roster if there is no `cluster.nodes`, or if that key is
+    /// [the server's own](Self::own_keys). This is for embedders that keep the membership in their own log or in
+    /// their own format.
     pub fn default_nodes(self, nodes: &'a [NodeConfig]) -> Self {
         Self { default_nodes: nodes, ..self }
     }
@@ -75,7 +76,24 @@ impl<'a> ConfigLoader<'a> {
     ///
     /// Give each key its full name, such as `cluster.election_timeout`. `cluster.nodes.http_port` covers every
     /// node, and the name of a table covers its contents. A key outside `[cluster]` needs a declaration only
-    /// if it resembles one of replink's. Declaring a key that replink reads does not stop it from being read.
+    /// if it resembles one of replink's.
+    ///
+    /// replink always reads its own keys in `[cluster]`, `[cluster.auth]` and `[cluster.link]`. Declaring one of these
+    /// tables does not cover a near miss such as `alow`, or a setting that belongs in another table. Declare such a key by
+    /// its full name.
+    ///
+    /// A server that has `cluster.nodes` in a format of its own declares that key, and passes the roster in code:
+    ///
+    /// ```no_run
+    /// # use replink_transport::config::{Config, NodeConfig};
+    /// # let roster: Vec<NodeConfig> = Vec::new();
+    /// let config = Config::loader().own_keys(["cluster.nodes"]).default_nodes(&roster).load("server.toml")?;
+    /// # Ok::<(), replink_transport::ConfigErrors>(())
+    /// ```
+    ///
+    /// The file's list still wins if it is a valid roster with no keys other than replink's and those declared one by one.
+    /// [`Config::with_nodes`] replaces even that. Without a roster in code, replink reads `id`, `address` and `role` from
+    /// the list, provided that an entry has them in replink's format.
     pub fn own_keys(mut self, keys: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.own_keys.extend(keys.into_iter().map(Into::into));
         self
@@ -214,6 +232,8 @@ impl<'a> ConfigLoader<'a> {
     ) -> Option<Config> {
         let cluster = read_cluster(root)?;
         let name = read_name(&cluster);
+        let is_roster_foreign =
+            cluster.entry("nodes").is_some_and(|list| self.is_foreign_roster(&cluster, &list));
         let (replica_id, host_name) =
             cluster.entry("replica_id").and_then(|entry| host_name::read_id(&entry, self.sources)).unzip();
         let draft = ConfigDraft {
@@ -233,9 +253,13 @@ impl<'a> ConfigLoader<'a> {
             are_nodes_optional: self.are_nodes_optional,
         };
         let config = draft.resolve(directory, self.sources, &root.reporter())?;
+        let mut origins = origins(root, &config);
+        if is_roster_foreign {
+            origins.remove("cluster.nodes");
+        }
         Some(Config {
             path: file.map(|file| file.path.to_owned()),
-            origins: origins(root, &config),
+            origins,
             load_warnings: root.collector().take_warnings(),
             host_name: host_name.flatten(),
             ..config
@@ -258,11 +282,29 @@ impl<'a> ConfigLoader<'a> {
     }
 
     fn read_nodes(&self, cluster: &Table<'_>) -> Vec<NodeDraft> {
-        if self.needs_nodes() || cluster.entry("nodes").is_some() {
-            nodes::read(cluster)
-        } else {
-            self.default_nodes.iter().map(NodeDraft::from).collect()
+        match cluster.entry("nodes") {
+            Some(list) if !self.is_foreign_roster(cluster, &list) => return nodes::read(cluster),
+            None if self.needs_nodes() => return nodes::read(cluster),
+            Some(list) if self.needs_nodes() => list.report(
+                "is the server's own, and has no entry with replink's id and address",
+                "pass the roster with --node ID=ADDR, or with ConfigLoader::default_nodes in the server's code",
+            ),
+            _ => {}
         }
+        self.default_nodes.iter().map(NodeDraft::from).collect()
+    }
+
+    /// Returns whether `list`, the value of `cluster.nodes`, is the server's business and not replink's roster.
+    fn is_foreign_roster(&self, cluster: &Table<'_>, list: &Entry<'_>) -> bool {
+        if !cluster.collector().is_own_table(&keys::NODE) {
+            return false;
+        }
+        if self.default_nodes.is_empty() {
+            return !nodes::has_valid_entry(list, &self.own_keys);
+        }
+        // The server's `address` may be that of another port, so the roster in code wins. The exception is a list that
+        // is valid without the declaration, because a declaration never changes what a valid file means.
+        !nodes::is_valid_as_written(list, &self.own_keys)
     }
 }
 

@@ -6,7 +6,7 @@ use replink_frame::ReplicaId;
 
 use super::address::{self, Address};
 use super::keys;
-use super::reader::{Reporter, Table, integer_hint};
+use super::reader::{Entry, Reporter, Table, integer_hint};
 use crate::mesh::Role;
 
 /// One replica of the roster: a `[[cluster.nodes]]` table.
@@ -77,16 +77,33 @@ pub(super) fn read(cluster: &Table<'_>) -> Vec<NodeDraft> {
         cluster.report_missing("nodes", NODES_HINT);
         return Vec::new();
     };
+    read_list(&list)
+}
+
+/// Returns whether `list` is a valid roster by the keys that `own_keys` names one by one.
+pub(super) fn is_valid_as_written(list: &Entry<'_>, own_keys: &[String]) -> bool {
+    let single_keys: Vec<_> = own_keys.iter().filter(|own| !keys::NODE.is_covered_by(own)).cloned().collect();
+    list.passes(&single_keys, |list| check(&read_list(list), None, &list.reporter()))
+}
+
+/// Returns whether `list` is meant to be in replink's format. One valid entry shows that, so that a mistake in another
+/// entry is reported instead of hiding the whole roster.
+pub(super) fn has_valid_entry(list: &Entry<'_>, own_keys: &[String]) -> bool {
+    let is_valid = |entry: &Entry<'_>| entry.passes(own_keys, |entry| drop(read_entry(entry)));
+    list.is_list() && list.list(NODES_HINT).is_some_and(|entries| entries.iter().any(is_valid))
+}
+
+fn read_list(list: &Entry<'_>) -> Vec<NodeDraft> {
     let entries = list.list(NODES_HINT).unwrap_or_default();
     if entries.len() > NODES_MAX {
         list.report(format!("has {} entries", entries.len()), format!("must have at most {NODES_MAX}"));
         return Vec::new();
     }
-    let read = |node: Option<Table<'_>>| node.map(|node| read_node(&node)).unwrap_or_default();
-    entries.iter().map(|entry| read(entry.table(&keys::NODE))).collect()
+    entries.iter().map(read_entry).collect()
 }
 
-fn read_node(node: &Table<'_>) -> NodeDraft {
+fn read_entry(entry: &Entry<'_>) -> NodeDraft {
+    let Some(node) = entry.table(&keys::NODE) else { return NodeDraft::default() };
     let hint = integer_hint(0, u8::MAX);
     let required = |key, hint: &str| {
         let entry = node.entry(key);

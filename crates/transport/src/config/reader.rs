@@ -66,6 +66,11 @@ impl<'a> Collector<'a> {
         self.own_keys.iter().any(|own| own == key)
     }
 
+    /// Returns whether the embedder declared the whole table `section` as its own.
+    pub(super) fn is_own_table(&self, section: &Section) -> bool {
+        self.own_keys.iter().any(|own| section.is_covered_by(own))
+    }
+
     pub(super) fn overrides(&self) -> &'a Overrides {
         self.overrides
     }
@@ -277,9 +282,13 @@ impl<'a> Table<'a> {
 
     fn report_unknown(&self) {
         let entries = self.entries.into_iter().flatten();
+        let is_own_table = self.collector.is_own_table(self.section);
+        // A server's roster naturally has keys such as `name` and `roles`, so only there no key is a near miss.
+        let is_roster = self.section.header == keys::NODE.header;
         let is_known = |name: &str| {
             self.section.accepts(name)
                 || self.collector.is_own_key(&format!("{}.{name}", self.section.path()))
+                || is_own_table && (is_roster || !keys::is_near_miss(self.section, name))
         };
         for (name, value) in entries.filter(|(name, _)| !is_known(name.get_ref())) {
             if self.collector.is_full() {
@@ -287,8 +296,10 @@ impl<'a> Table<'a> {
             }
             let key = self.key_of(&key_text(name.get_ref()));
             let line = self.collector.line_in_file(name.span().start);
-            let hint = keys::hint(self.section, name.get_ref(), scalar_text(value.get_ref()));
-            if hint.may_be_own {
+            let mut hint = keys::hint(self.section, name.get_ref(), scalar_text(value.get_ref()));
+            if is_own_table {
+                hint.text.push_str(" (if the key is the server's, declare it by its full name)");
+            } else if hint.may_be_own {
                 self.collector.has_foreign_keys.set(true);
             }
             self.collector.report(line, key, "is not a known key".to_owned(), hint.text);
@@ -318,6 +329,18 @@ impl<'a> Entry<'a> {
     /// Returns the full key, such as `cluster.auth.allow[0]`, or the label of the variable.
     pub(super) fn key(&self) -> &str {
         &self.key
+    }
+
+    /// Returns whether `read` accepts this value, given `own_keys`. Its errors are discarded.
+    pub(super) fn passes(&self, own_keys: &[String], read: impl FnOnce(&Entry<'_>)) -> bool {
+        let collector = Collector::without_file().with_options(own_keys, Overrides::NONE);
+        read(&Entry { collector: &collector, key: self.key.clone(), line: None, value: self.value });
+        collector.finish(Some(())).is_ok()
+    }
+
+    /// Returns a reporter for validation errors that have no line.
+    pub(super) fn reporter(&self) -> Reporter<'a> {
+        Reporter::new(self.collector, None)
     }
 
     /// Reports an error about this value. `problem` must not contain a secret.
@@ -433,6 +456,10 @@ impl<'a> Entry<'a> {
 
     pub(super) fn is_empty_list(&self) -> bool {
         matches!(self.value.get_ref(), DeValue::Array(values) if values.is_empty())
+    }
+
+    pub(super) fn is_list(&self) -> bool {
+        matches!(self.value.get_ref(), DeValue::Array(_))
     }
 
     pub(super) fn list(&self, hint: &str) -> Option<Vec<Self>> {

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use replink_transport::config::{Config, ConfigErrors, Origin};
+use replink_transport::config::{Address, Config, ConfigErrors, NodeConfig, Origin, Policy};
+use replink_transport::frame::ReplicaId;
+use replink_transport::mesh::Role;
 
 use crate::support::{FILE, Fake, SECRET, text, warnings};
 
@@ -122,4 +124,98 @@ fn lines_count_from_the_top_of_the_file() {
     assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), [Some(11)]);
     let config = parse(&format!("{before}{}", text("", "", "lanes = 2", "")), &[]).unwrap();
     assert_eq!(config.origins["cluster.link.lanes"], Origin::Line(11));
+}
+
+#[test]
+fn a_declared_table_covers_its_contents_and_replinks_keys_are_still_read() {
+    let file = text(
+        "",
+        "realm = 'x'\nsecret = 1",
+        "batch = 8\ntls.ca = 'a'\nsealed = 'required'",
+        "name = 'a'\nroles = []",
+    );
+    for own in [&["cluster.auth", "cluster.link", "cluster.nodes"][..], &["cluster"]] {
+        let config = parse(&file, own).unwrap();
+        assert_eq!((config.link.sealed, config.nodes.len()), (Policy::Required, 2));
+        assert_eq!(warnings(&config), [""; 0]);
+    }
+    assert_eq!(parse(&file, &["cluster.link"]).unwrap_err().iter().count(), 4);
+}
+
+#[test]
+fn a_declared_table_does_not_cover_a_near_miss() {
+    for (file, key) in [
+        (text("", "alow = ['::1']", "", ""), "cluster.auth.alow"),
+        (text("", "Allow = ['::1']", "", ""), "cluster.auth.Allow"),
+        (text("", "enabld = false", "", ""), "cluster.auth.enabld"),
+        (text("", "sealed = 'required'", "", ""), "cluster.auth.sealed"),
+        (text("", "", "forward-secrecy = 'required'", ""), "cluster.link.forward-secrecy"),
+        (text("auht.allow = ['::1']", "", "", ""), "cluster.auht"),
+    ] {
+        let shown = parse(&file, &["cluster", "cluster.auth", "cluster.link"]).unwrap_err().to_string();
+        assert!(shown.contains(key) && shown.ends_with("declare it by its full name)"), "{shown}");
+        assert_eq!(shown.lines().count(), 1, "{shown}");
+        parse(&file, &[key]).unwrap();
+    }
+}
+
+/// Values of `cluster.nodes` that have no entry in replink's format.
+const FOREIGN_ROSTERS: [&str; 6] = [
+    "[{ name = 'a', ip = '10.0.0.1', replica_id = 7, ports = { tcp = 8090 } }]",
+    "[{ id = 'a', address = '10.0.0.1:80' }]",
+    "[{ id = 7, address = '10.0.0.1', role = 'primary' }]",
+    "['10.0.0.1:80']",
+    "{ a = { port = 80 } }",
+    "3",
+];
+
+fn with_nodes(nodes: &str) -> String {
+    format!("[cluster]\nname = 'orders'\nnodes = {nodes}\n")
+}
+
+fn roster_in_code() -> [NodeConfig; 1] {
+    [NodeConfig::new(ReplicaId(7), "10.0.0.7:7400".parse::<Address>().unwrap(), Role::Voter)]
+}
+
+fn parse_with_roster(text: &str, own_keys: &[&str]) -> Result<Config, ConfigErrors> {
+    let sources = Fake::default().variable(SECRET.as_bytes());
+    let roster = roster_in_code();
+    let loader = Config::loader().sources(&sources).own_keys(own_keys.iter().copied());
+    loader.default_nodes(&roster).parse(text, Path::new(FILE))
+}
+
+#[test]
+fn the_roster_in_code_replaces_one_in_the_servers_format() {
+    let similar = ["[{ id = 7, address = '10.0.0.1:80', replica_port = 7400 }]", "[]"];
+    for nodes in FOREIGN_ROSTERS.into_iter().chain(similar) {
+        let config = parse_with_roster(&with_nodes(nodes), &["cluster.nodes"]).unwrap();
+        assert_eq!(config.nodes, roster_in_code(), "{nodes}");
+        assert!(!config.origins.contains_key("cluster.nodes"), "{nodes}");
+        config.endpoint(ReplicaId(7), None, 1).unwrap();
+        parse_with_roster(&with_nodes(nodes), &[]).unwrap_err();
+    }
+}
+
+#[test]
+fn declaring_the_roster_does_not_change_a_file_that_loads_without_that() {
+    let file = text("", "", "", "http_port = 80");
+    let undeclared = parse_with_roster(&file, &["cluster.nodes.http_port"]).unwrap();
+    let declared = parse_with_roster(&file, &["cluster.nodes", "cluster.nodes.http_port"]).unwrap();
+    assert_eq!((declared.nodes.len(), &declared.nodes), (2, &undeclared.nodes));
+    assert_eq!(declared.origins, undeclared.origins);
+}
+
+#[test]
+fn a_roster_in_the_servers_format_needs_one_in_code() {
+    let sources = Fake::default().variable(SECRET.as_bytes());
+    let optional = Config::loader().sources(&sources).own_keys(["cluster.nodes"]).optional_nodes();
+    for nodes in FOREIGN_ROSTERS {
+        let shown = parse(&with_nodes(nodes), &["cluster.nodes"]).unwrap_err().to_string();
+        assert!(shown.lines().count() == 1 && shown.contains("default_nodes"), "{shown}");
+        assert_eq!(optional.parse(&with_nodes(nodes), Path::new(FILE)).unwrap().nodes, []);
+    }
+    // A mistake in one entry does not make the whole list the server's.
+    let mistyped = with_nodes("[{ id = 0, address = '10.0.0.1:1' }, { id = 1, adress = '10.0.0.2:1' }]");
+    let shown = optional.parse(&mistyped, Path::new(FILE)).unwrap_err().to_string();
+    assert!(shown.contains("cluster.nodes[1].address: is missing"), "{shown}");
 }

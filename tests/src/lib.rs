@@ -11,6 +11,7 @@ pub mod frames;
 pub mod free_addresses;
 pub mod links;
 pub mod nodes;
+pub mod own_buffers;
 pub mod packages;
 pub mod process;
 pub mod random;

@@ -14,6 +14,13 @@ use crate::SendCause;
 pub use crate::memory::pool::BufferPool;
 use crate::mesh::{LinkId, Role};
 
+// For the tests of receiving in place.
+pub use crate::codec::inbound::copied_bytes;
+
+// For `replink-compio`.
+#[cfg(feature = "sockets")]
+pub use crate::link::enable_keepalive;
+
 // For `replink rotate` and the file watcher of `replink-ops`.
 #[cfg(feature = "node")]
 pub use crate::config::mounts::is_mount_point;

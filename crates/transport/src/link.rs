@@ -63,11 +63,7 @@ impl Link {
     ///
     /// Returns the socket's error.
     pub fn keep_alive(&self) -> io::Result<()> {
-        let keepalive = TcpKeepalive::new()
-            .with_time(Duration::from_secs(10))
-            .with_interval(Duration::from_secs(3))
-            .with_retries(3);
-        SockRef::from(&*self.stream).set_tcp_keepalive(&keepalive)
+        enable_keepalive(self)
     }
 
     /// Returns how long the peer's host has been silent while an acknowledgement is outstanding.
@@ -143,6 +139,19 @@ impl Link {
     pub(crate) fn wait_flag(&self) -> libc::c_int {
         if self.dont_wait { libc::MSG_DONTWAIT } else { 0 }
     }
+}
+
+/// Does what [`Link::keep_alive`] does, on any TCP socket.
+///
+/// # Errors
+///
+/// Returns the socket's error.
+pub fn enable_keepalive(socket: &impl AsFd) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new()
+        .with_time(Duration::from_secs(10))
+        .with_interval(Duration::from_secs(3))
+        .with_retries(3);
+    SockRef::from(socket).set_tcp_keepalive(&keepalive)
 }
 
 /// Operations for the blocking driver.

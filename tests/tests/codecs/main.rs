@@ -4,6 +4,7 @@
 mod frame_memory;
 mod inbound;
 mod outbound;
+mod own_memory;
 mod sealed;
 mod shared_outbound;
 mod withdrawal;

@@ -16,6 +16,7 @@ mod link_moves;
 mod liveness;
 mod membership;
 mod mesh;
+mod own_memory;
 mod placement;
 mod pollers;
 mod release;

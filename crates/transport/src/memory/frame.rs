@@ -1,15 +1,18 @@
 //! Buffers for whole frames and large bodies, optionally allocated by the application.
 
-use std::fmt;
+use std::any::Any;
+use std::{fmt, mem};
 
 use bytes::Bytes;
 use replink_frame::{GenericHeader, HEADER_SIZE};
 
 use super::pool::BufferPool;
+use super::receive::Window;
+use super::storage::{Shelf, Storage};
 
 /// Extra space at the end of a [`FrameBuffer`]. On a sealed link, the last record of a body may also contain
 /// the next header, which is decrypted into this space.
-const TRAILING_SPACE: usize = HEADER_SIZE;
+pub(super) const TRAILING_SPACE: usize = HEADER_SIZE;
 
 /// One received frame in contiguous memory: the header followed by the body.
 ///
@@ -25,8 +28,8 @@ const TRAILING_SPACE: usize = HEADER_SIZE;
 /// assert_eq!(buffer.padded().len(), 4096);
 /// ```
 pub struct FrameBuffer {
-    /// Fully initialized. It is never reallocated, so the alignment holds.
-    memory: Vec<u8>,
+    /// It is never reallocated, so the alignment holds.
+    memory: Storage,
     begin: usize,
     len: usize,
     alignment: usize,
@@ -82,7 +85,20 @@ impl FrameBuffer {
         assert!(alignment.is_power_of_two(), "the alignment must be a power of two");
         let memory = vec![0; len.next_multiple_of(alignment) + alignment - 1 + TRAILING_SPACE];
         let begin = memory.as_ptr().align_offset(alignment).min(alignment - 1);
-        Self { memory, begin, len, alignment }
+        Self { memory: Storage::Heap(memory), begin, len, alignment }
+    }
+
+    /// Uses the front of the application's own buffer for a frame of up to `len` bytes.
+    pub(super) fn wrap(memory: Storage, len: usize) -> Self {
+        Self { len: len.min(memory.len()), memory, begin: 0, alignment: 1 }
+    }
+
+    /// Returns the application's own buffer and the length of the frame in it, if that buffer has the type `B`.
+    pub(crate) fn into_owner<B: Any>(self) -> Result<(B, usize), Self> {
+        match self.memory.into_owner() {
+            Ok(owner) => Ok((owner, self.len)),
+            Err(memory) => Err(Self { memory, ..self }),
+        }
     }
 
     /// Returns the frame's bytes.
@@ -114,8 +130,9 @@ impl FrameBuffer {
 
     /// Returns the size of the largest frame that fits.
     pub fn capacity(&self) -> usize {
+        let Storage::Heap(memory) = &self.memory else { return self.memory.len() };
         // Subtract the extra space and the worst-case alignment offset, then round down to the alignment.
-        (self.memory.len() - TRAILING_SPACE - (self.alignment - 1)) & !(self.alignment - 1)
+        (memory.len() - TRAILING_SPACE - (self.alignment - 1)) & !(self.alignment - 1)
     }
 
     /// Reuses the buffer for a frame of `len` bytes. The old contents are not cleared.
@@ -131,7 +148,7 @@ impl FrameBuffer {
     /// Converts the frame to [`Bytes`] without copying.
     pub fn into_shared(self) -> Bytes {
         let frame = self.begin..self.begin + self.len;
-        Bytes::from(self.memory).slice(frame)
+        self.memory.into_shared().slice(frame)
     }
 
     /// Resizes the buffer to `len`, or allocates one with the same alignment if it is too small.
@@ -153,10 +170,14 @@ impl fmt::Debug for FrameBuffer {
 /// received.
 #[derive(Default)]
 pub(crate) struct BodyMemory {
-    pub(crate) memory: Vec<u8>,
+    pub(crate) memory: Storage,
+    /// Set if the memory is the application's own.
+    shelf: Option<Shelf>,
     begin: usize,
     pub(crate) filled: usize,
     pub(crate) end: usize,
+    /// How many of the received bytes were copied here from another buffer.
+    pub(crate) copied: usize,
     /// Set if the memory came from a [`FrameBuffer`], which has space for the header just before `begin`.
     alignment: Option<usize>,
 }
@@ -164,20 +185,46 @@ pub(crate) struct BodyMemory {
 impl BodyMemory {
     /// Uses the first `len` bytes of `memory` for a body. The rest is extra space.
     pub(crate) fn plain(memory: Vec<u8>, len: usize) -> Self {
-        Self { memory, end: len, ..Self::default() }
+        Self { memory: Storage::Heap(memory), end: len, ..Self::default() }
     }
 
     /// Obtains a buffer for a body of `len` bytes from the application's allocator.
     pub(crate) fn from_allocator(from: &dyn FrameMemory, len: usize) -> Self {
-        let FrameBuffer { memory, begin, len, alignment } = allocate(from, HEADER_SIZE + len);
+        let FrameBuffer { mut memory, begin, len, alignment } = allocate(from, HEADER_SIZE + len);
+        let shelf = memory.withhold(begin + len);
         let body = begin + HEADER_SIZE;
-        Self { memory, begin: body, filled: body, end: begin + len, alignment: Some(alignment) }
+        Self {
+            memory,
+            shelf,
+            begin: body,
+            filled: body,
+            end: begin + len,
+            copied: 0,
+            alignment: Some(alignment),
+        }
+    }
+
+    /// Moves the memory out, for a receive of up to `at_most` bytes.
+    pub(crate) fn lend(&mut self, at_most: usize) -> Window<Storage> {
+        Window { bytes: mem::take(&mut self.memory), filled: self.filled, limit: self.filled + at_most }
+    }
+
+    /// Puts the lent memory back into `window`, if the driver has received into a substitute for it. See
+    /// [`ReceiveMemory::into_places`](super::ReceiveMemory::into_places).
+    pub(crate) fn replace_substitute(&mut self, window: &mut Window<Storage>, received: usize) {
+        let Some(mut bytes) = self.shelf.as_ref().and_then(Shelf::take) else { return };
+        let room = window.room();
+        let len = received.min(room);
+        bytes[self.filled..][..len].copy_from_slice(&window.bytes[window.filled..][..len]);
+        self.copied += len;
+        *window = Window { bytes, filled: self.filled, limit: self.filled + room };
     }
 
     /// Appends received bytes.
     pub(crate) fn append(&mut self, bytes: &[u8]) {
         self.missing_bytes()[..bytes.len()].copy_from_slice(bytes);
         self.filled += bytes.len();
+        self.copied += bytes.len();
     }
 
     /// Returns the free space, including the extra space after the body.
@@ -186,10 +233,10 @@ impl BodyMemory {
     }
 
     /// Records that `len` bytes were written in place, and returns those that lie beyond the end of the body.
-    pub(crate) fn advance(&mut self, len: usize) -> &[u8] {
+    pub(crate) fn advance(&mut self, len: usize) -> &mut [u8] {
         let in_body = len.min(self.missing());
         self.filled += in_body;
-        &self.memory[self.end..][..len - in_body]
+        &mut self.memory[self.end..][..len - in_body]
     }
 
     pub(crate) fn missing(&self) -> usize {
@@ -207,10 +254,13 @@ impl BodyMemory {
 
     /// Returns the part of the body that has been received.
     #[cfg(all(feature = "hand-off", target_os = "linux"))]
-    pub(crate) fn into_received(mut self) -> Vec<u8> {
-        self.memory.truncate(self.filled);
-        self.memory.drain(..self.begin);
-        self.memory
+    pub(crate) fn into_received(self) -> Vec<u8> {
+        let Storage::Heap(mut memory) = self.memory else {
+            return self.memory[self.begin..self.filled].to_vec();
+        };
+        memory.truncate(self.filled);
+        memory.drain(..self.begin);
+        memory
     }
 
     /// Returns whether this is an application buffer of more than twice the body's size. Keeping the body in
@@ -219,22 +269,25 @@ impl BodyMemory {
         self.alignment.is_some() && self.memory.len() / 2 > self.end - self.begin
     }
 
-    pub(crate) fn into_shared(self) -> Bytes {
+    pub(crate) fn into_shared(mut self) -> Bytes {
+        self.memory.disclose();
         let body = self.begin..self.end;
         let is_all = body == (0..self.memory.len());
-        let shared = Bytes::from(self.memory);
+        let shared = self.memory.into_shared();
         // Slicing would allocate a reference count, so avoid it if possible.
         if is_all { shared } else { shared.slice(body) }
     }
 
     /// Like [`BodyMemory::into_shared`], but memory that the codec has allocated goes to `pool` after its use.
     pub(crate) fn into_pooled(self, pool: &BufferPool) -> Bytes {
-        if self.alignment.is_some() {
-            return self.into_shared();
+        match self.memory {
+            Storage::Heap(memory) if self.alignment.is_none() => {
+                let mut body = pool.share(memory);
+                body.truncate(self.end);
+                body
+            }
+            _ => self.into_shared(),
         }
-        let mut body = pool.share(self.memory);
-        body.truncate(self.end);
-        body
     }
 
     /// Writes `header` before the body and returns the original [`FrameBuffer`]. Fails if the memory did not
@@ -243,13 +296,17 @@ impl BodyMemory {
         let Some(alignment) = self.alignment else { return Err(self) };
         let begin = self.begin - HEADER_SIZE;
         self.memory[begin..self.begin].copy_from_slice(header.bytes());
+        self.memory.disclose();
         Ok(FrameBuffer { memory: self.memory, begin, len: self.end - begin, alignment })
     }
 
     /// Returns the codec's own memory for reuse, or as `Err` the application's buffer, which must be given
     /// back.
-    pub(crate) fn into_unused(self) -> Result<Vec<u8>, FrameBuffer> {
-        let Some(alignment) = self.alignment else { return Ok(self.memory) };
+    pub(crate) fn into_unused(mut self) -> Result<Vec<u8>, FrameBuffer> {
+        let Some(alignment) = self.alignment else {
+            return Ok(self.memory.into_vec_or_shelve().unwrap_or_default());
+        };
+        self.memory.wipe();
         let begin = self.begin - HEADER_SIZE;
         Err(FrameBuffer { memory: self.memory, begin, len: self.end - begin, alignment })
     }
@@ -282,10 +339,12 @@ mod tests {
     #[test]
     fn only_memory_of_more_than_twice_the_body_is_oversized() {
         let body = |len, alignment| BodyMemory {
-            memory: vec![0; len],
+            memory: Storage::Heap(vec![0; len]),
+            shelf: None,
             begin: 256,
             filled: 1256,
             end: 1256,
+            copied: 0,
             alignment,
         };
         for (len, expected) in [(1256, false), (2001, false), (2002, true), (2600, true)] {

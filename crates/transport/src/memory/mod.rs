@@ -4,15 +4,19 @@
 //! owned values, so an asynchronous operation can hold one for as long as it needs, and a connection cannot
 //! have two receives or two sends in flight.
 //!
-//! [`FrameMemory`] lets the application supply the buffers in which received frames are stored.
+//! [`FrameMemory`] lets the application supply the buffers in which received frames are stored. With [`OwnMemory`],
+//! those buffers have the application's own type.
 
 mod frame;
+mod own;
 pub(crate) mod pool;
 mod receive;
 mod send;
+mod storage;
 
 pub(crate) use frame::{BodyMemory, copied};
 pub use frame::{FrameBuffer, FrameMemory};
+pub use own::{OwnBuffer, OwnMemory};
 #[cfg(feature = "node")]
 pub(crate) use receive::SpareBlocks;
 pub(crate) use receive::Window;

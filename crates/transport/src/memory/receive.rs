@@ -1,7 +1,9 @@
 //! Buffers to receive into, and a pool of spare blocks.
 
-use std::ops::Range;
+use std::ops::{DerefMut, Range};
 use std::{fmt, mem};
+
+use super::storage::Storage;
 
 /// The size of a [`Block`], and so the most that one receive reads of small frames. A block fits in the L2
 /// cache together with the memory that its frames are copied to.
@@ -36,7 +38,7 @@ impl std::ops::Deref for Block {
     }
 }
 
-impl std::ops::DerefMut for Block {
+impl DerefMut for Block {
     fn deref_mut(&mut self) -> &mut [u8] {
         &mut self.0
     }
@@ -55,7 +57,7 @@ impl fmt::Debug for Block {
 /// number of bytes received. Data that they already contain is preserved.
 pub struct ReceiveMemory {
     /// The rest of a large body. Empty if no such body is being received.
-    pub(crate) body: Window,
+    pub(crate) body: Window<Storage>,
     /// The buffer for all following bytes.
     pub(crate) ahead: Window,
 }
@@ -72,13 +74,13 @@ pub struct Place {
 
 /// One receive buffer, of which `bytes[filled..limit]` may be written.
 #[derive(Default)]
-pub(crate) struct Window {
-    pub(crate) bytes: Vec<u8>,
+pub(crate) struct Window<B = Vec<u8>> {
+    pub(crate) bytes: B,
     pub(crate) filled: usize,
     pub(crate) limit: usize,
 }
 
-impl Window {
+impl<B: DerefMut<Target = [u8]>> Window<B> {
     pub(crate) fn room(&self) -> usize {
         self.limit - self.filled
     }
@@ -98,7 +100,7 @@ impl ReceiveMemory {
     /// Allocates two buffers with the given lengths.
     #[cfg(test)]
     pub(crate) fn with_two_buffers(first: usize, second: usize) -> Self {
-        let body = Window { bytes: vec![0; first], filled: 0, limit: first };
+        let body = Window { bytes: Storage::Heap(vec![0; first]), filled: 0, limit: first };
         Self { body, ..Self::with_len(second) }
     }
 
@@ -114,6 +116,9 @@ impl ReceiveMemory {
 
     /// Returns the two buffers by value, in order, for operations that own their buffer until they complete.
     ///
+    /// A buffer of an [`OwnMemory`](super::OwnMemory) is no `Vec`. It gets a substitute, from which the codec copies.
+    /// To avoid that copy, let the operation own this whole value, and fill its [slices](ReceiveMemory::slices).
+    ///
     /// ```
     /// use replink_transport::memory::ReceiveMemory;
     ///
@@ -124,7 +129,13 @@ impl ReceiveMemory {
     /// assert_eq!(memory.received(2).collect::<Vec<_>>().concat(), b"by");
     /// ```
     pub fn into_places(self) -> [Place; 2] {
-        [self.body, self.ahead].map(|piece| Place { bytes: piece.bytes, range: piece.filled..piece.limit })
+        let Self { body, ahead } = self;
+        let room = body.room();
+        let body = match body.bytes.into_vec_or_shelve() {
+            Some(bytes) => Place { bytes, range: body.filled..body.limit },
+            None => Place { bytes: vec![0; room], range: 0..room },
+        };
+        [body, Place { bytes: ahead.bytes, range: ahead.filled..ahead.limit }]
     }
 
     /// Reassembles the result of [`ReceiveMemory::into_places`]. A codec takes back only the buffers that it
@@ -138,6 +149,7 @@ impl ReceiveMemory {
             assert!(range.start <= range.end && range.end <= bytes.len(), "the range is out of bounds");
             Window { bytes, filled: range.start, limit: range.end }
         });
+        let body = Window { bytes: Storage::Heap(body.bytes), filled: body.filled, limit: body.limit };
         Self { body, ahead }
     }
 

@@ -248,6 +248,8 @@ impl RecordReader {
                 if !tail.is_empty() {
                     plaintext.room_for(tail.len()).copy_from_slice(tail);
                     plaintext.received(tail.len());
+                    // These bytes belong to the next frame, which may yet be refused, and the buffer leaves the codec.
+                    tail.fill(0);
                 }
             }
             _ => {

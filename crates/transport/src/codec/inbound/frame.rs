@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use bytes::Bytes;
-use replink_frame::GenericHeader;
+use bytes::{Buf, Bytes};
+use replink_frame::{FrameError, GenericHeader, HEADER_SIZE};
 
 use super::buffer::Allocators;
 use crate::memory::pool::BufferPool;
-use crate::memory::{BodyMemory, FrameBuffer, copied};
+use crate::memory::{BodyMemory, FrameBuffer, OwnBuffer, OwnMemory, copied};
 
 /// A frame from an authenticated peer, borrowed from an [`Inbound`](super::Inbound) until its next call.
 ///
@@ -102,9 +102,42 @@ impl<'a> Admitted<'a> {
         }
     }
 
+    /// Returns the header and body in one buffer of the application's own type, which is exactly as long as they are.
+    ///
+    /// If `memory` is also the allocator of the link, a large frame was received directly into that buffer and is not
+    /// copied.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `memory` allocates a buffer that is shorter than the frame.
+    #[inline]
+    pub fn into_own<B: OwnBuffer>(self, memory: &OwnMemory<B>) -> B {
+        let header = self.header.bytes();
+        let body = match self.body {
+            BorrowedBody::Ahead(body) => return memory.copied(header, body),
+            BorrowedBody::Direct(body) => std::mem::take(body),
+        };
+        match body.into_buffer(self.header).map(FrameBuffer::into_owner::<B>) {
+            Ok(Ok((mut buffer, len))) => {
+                buffer.truncate(len);
+                buffer
+            }
+            Ok(Err(other_buffer)) => memory.copied(header, other_buffer.body()),
+            Err(body) => memory.copied(header, body.body()),
+        }
+    }
+
     /// Returns an owned frame. The body is handled as in [`Admitted::into_body`].
     pub fn into_owned(self) -> OwnedFrame {
         OwnedFrame { header: *self.header, body: self.into_body() }
+    }
+}
+
+/// Returns how many bytes of the body were not read or decrypted directly into a buffer of the frame's own.
+pub fn copied_bytes(frame: &Admitted<'_>) -> usize {
+    match &frame.body {
+        BorrowedBody::Ahead(body) => body.len(),
+        BorrowedBody::Direct(body) => body.copied,
     }
 }
 
@@ -128,5 +161,25 @@ impl OwnedFrame {
     /// Creates a frame from its parts.
     pub fn new(header: GenericHeader, body: Bytes) -> Self {
         Self { header, body }
+    }
+
+    /// Splits a buffer that holds a header and its body, in order to send them. The body is not copied, and sending
+    /// never changes the buffer. The buffer is dropped with the last reference to the body.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`FrameError::Size`] if the buffer is shorter than a header.
+    pub fn from_buffer(buffer: impl AsRef<[u8]> + Send + 'static) -> Result<Self, FrameError> {
+        let Some(header) = buffer.as_ref().first_chunk::<HEADER_SIZE>() else {
+            let found = u32::try_from(buffer.as_ref().len()).unwrap_or(u32::MAX);
+            return Err(FrameError::Size { found, limit: u32::MAX });
+        };
+        let header = *GenericHeader::view(header);
+        if buffer.as_ref().len() == HEADER_SIZE {
+            return Ok(Self { header, body: Bytes::new() });
+        }
+        let mut body = Bytes::from_owner(buffer);
+        body.advance(HEADER_SIZE);
+        Ok(Self { header, body })
     }
 }

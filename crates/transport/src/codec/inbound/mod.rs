@@ -21,7 +21,7 @@ use thiserror::Error;
 use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, ReceiveMemory, Window};
 use buffer::{Allocators, DIRECT_BODY_MIN, Next, ReadAhead, RecordReader, Spare};
 
-pub use frame::{Admitted, OwnedFrame};
+pub use frame::{Admitted, OwnedFrame, copied_bytes};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) use hand_off::InboundState;
 
@@ -519,9 +519,7 @@ impl Inbound {
         assert!(self.lent.is_none(), "the receive buffer is already lent out");
         let (body_max, ahead_max) = self.wanted();
         let body = match self.direct_target() {
-            Some(BodyMemory { memory, filled, .. }) => {
-                Window { bytes: mem::take(memory), filled: *filled, limit: *filled + body_max }
-            }
+            Some(direct) => direct.lend(body_max),
             None => Window::default(),
         };
         let memory = ReceiveMemory { body, ahead: self.input_buffer().lend(ahead_max) };
@@ -544,11 +542,14 @@ impl Inbound {
     ///
     /// Panics if `received` exceeds the capacity, or if buffers were lent out and `memory` is not those
     /// buffers.
-    pub fn take_back(&mut self, memory: ReceiveMemory, received: usize) {
+    pub fn take_back(&mut self, mut memory: ReceiveMemory, received: usize) {
         assert!(received <= memory.room(), "received more bytes than the buffer holds");
         self.release_taken();
         if let Some(lent) = self.lent.take() {
-            let filled = self.direct_target().map_or(0, |direct| direct.filled);
+            let filled = self.direct_target().map_or(0, |direct| {
+                direct.replace_substitute(&mut memory.body, received);
+                direct.filled
+            });
             let offsets_match =
                 (filled, self.input_buffer().end()) == (memory.body.filled, memory.ahead.filled);
             assert!(offsets_match && lent.lens == memory.lens(), "this is not the buffer that was lent out");

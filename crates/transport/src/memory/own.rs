@@ -1,0 +1,89 @@
+//! [`OwnMemory`], which receives frames into the server's own buffer type.
+
+use std::fmt;
+
+use bytes::BytesMut;
+
+use super::frame::TRAILING_SPACE;
+use super::storage::Storage;
+use super::{FrameBuffer, FrameMemory};
+
+/// A buffer type of the server's, in which a frame can arrive. All of its bytes are initialized.
+///
+/// `as_ref` and `as_mut` must return the same bytes on every call, until `truncate` shortens them.
+pub trait OwnBuffer: AsRef<[u8]> + AsMut<[u8]> + Send + Sync + 'static {
+    /// Shortens the buffer to the `len` bytes of its frame.
+    fn truncate(&mut self, len: usize);
+}
+
+impl OwnBuffer for Vec<u8> {
+    fn truncate(&mut self, len: usize) {
+        Self::truncate(self, len);
+    }
+}
+
+impl OwnBuffer for BytesMut {
+    fn truncate(&mut self, len: usize) {
+        Self::truncate(self, len);
+    }
+}
+
+/// A [`FrameMemory`] whose buffers have the server's own type `B`. Give it to the link or the node, and take each
+/// frame with [`Admitted::into_own`](crate::Admitted::into_own).
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use replink_transport::Admitted;
+/// use replink_transport::memory::OwnMemory;
+///
+/// let memory = Arc::new(OwnMemory::new(|len| vec![0; len])); // For `NodeOptions::memory`.
+/// let take = |frame: Admitted<'_>| -> Vec<u8> { frame.into_own(&memory) };
+/// ```
+///
+/// A body of 16 KiB or more is read or decrypted directly into such a buffer, apart from what has arrived together with
+/// its header. Smaller frames are copied when the server takes them.
+///
+/// A buffer whose frame the server does not get is zeroed and then dropped. That happens if the link ends in the middle
+/// of the frame, if a record fails to verify, or if the frame is refused or not taken. The buffer is never dropped while
+/// the kernel may write to it.
+pub struct OwnMemory<B> {
+    allocate: Box<dyn Fn(usize) -> B + Send + Sync>,
+}
+
+impl<B: OwnBuffer> OwnMemory<B> {
+    /// Creates a memory that gets each buffer from `allocate`, which must not block.
+    ///
+    /// `allocate` is given a length, and returns a buffer that is at least so long. For a large body, that length
+    /// exceeds the frame's by 256 bytes, into which a sealed link decrypts the next header. A buffer without those
+    /// bytes still works, but up to 64 KiB of its body are then copied. So a pool of equal buffers needs only
+    /// `cluster.link.max_frame_size` bytes in each.
+    pub fn new(allocate: impl Fn(usize) -> B + Send + Sync + 'static) -> Self {
+        Self { allocate: Box::new(allocate) }
+    }
+
+    /// Returns a new buffer that holds exactly `header` and `body`.
+    #[inline]
+    pub(crate) fn copied(&self, header: &[u8], body: &[u8]) -> B {
+        let len = header.len() + body.len();
+        let mut buffer = (self.allocate)(len);
+        let frame = buffer.as_mut().get_mut(..len).expect("`allocate` returns a buffer that holds the frame");
+        let (head, rest) = frame.split_at_mut(header.len());
+        head.copy_from_slice(header);
+        rest.copy_from_slice(body);
+        buffer.truncate(len);
+        buffer
+    }
+}
+
+impl<B: OwnBuffer> FrameMemory for OwnMemory<B> {
+    fn buffer(&self, len: usize) -> FrameBuffer {
+        FrameBuffer::wrap(Storage::own((self.allocate)(len + TRAILING_SPACE)), len)
+    }
+}
+
+impl<B> fmt::Debug for OwnMemory<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OwnMemory").finish_non_exhaustive()
+    }
+}

@@ -7,7 +7,7 @@ use replink_transport::config::{Config, UnusableConfig};
 #[cfg(feature = "config")]
 use replink_transport::frame::ReplicaId;
 use replink_transport::gate::Terms;
-use replink_transport::{DURATION_MAX, Endpoint};
+use replink_transport::{DURATION_MAX, Endpoint, Heartbeat};
 
 /// The local replica's identity, keys and timeouts for links over streams.
 ///
@@ -31,19 +31,13 @@ use replink_transport::{DURATION_MAX, Endpoint};
 pub struct StreamEndpoint {
     pub(crate) endpoint: Endpoint,
     pub(crate) handshake_timeout: Duration,
-    pub(crate) heartbeat_interval: Duration,
-    pub(crate) heartbeat_timeout: Duration,
+    pub(crate) heartbeat: Heartbeat,
 }
 
 impl StreamEndpoint {
     /// Wraps `endpoint` with the default timeouts of `cluster.toml`.
     pub fn new(endpoint: Endpoint) -> Self {
-        Self {
-            endpoint,
-            handshake_timeout: Terms::new().handshake_timeout,
-            heartbeat_interval: Duration::from_secs(1),
-            heartbeat_timeout: Duration::from_secs(5),
-        }
+        Self { endpoint, handshake_timeout: Terms::new().handshake_timeout, heartbeat: Heartbeat::default() }
     }
 
     /// Creates the endpoint of `replica` from `config`, including its optional and required link features.
@@ -79,13 +73,7 @@ impl StreamEndpoint {
     /// If `timeout` is not longer than `interval`, five intervals are used instead. A zero `interval`
     /// disables both the pings and the silence check.
     pub fn heartbeat(self, interval: Duration, timeout: Duration) -> Self {
-        // Otherwise a link could time out before its first ping.
-        let timeout = if timeout <= interval { interval.saturating_mul(5) } else { timeout };
-        Self {
-            heartbeat_interval: interval.min(DURATION_MAX),
-            heartbeat_timeout: timeout.min(DURATION_MAX),
-            ..self
-        }
+        Self { heartbeat: Heartbeat::new(interval, timeout), ..self }
     }
 
     /// Returns the endpoint used for handshakes.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use replink_frame::{Flags, ReplicaId, Version};
+use replink_frame::{Flags, GoodbyeReason, ReplicaId, Version};
 use replink_handshake::{
     Acceptor, AcceptorConfig, Authentication, Dialer, DialerConfig, FlagPolicy, KeyRing, Local, Peer, Roster,
     Side, settings_of,
@@ -15,7 +15,7 @@ use thiserror::Error;
 use crate::debug::debug_as_display;
 #[cfg(feature = "config")]
 use crate::gate::EndpointGate;
-use crate::{OutboundLimits, SocketOptions};
+use crate::{Heartbeat, OutboundLimits, SocketOptions};
 
 /// The identity and link policy of one replica, from which an [`Endpoint`] is built.
 #[derive(Clone, Debug)]
@@ -44,6 +44,8 @@ pub struct EndpointSettings {
     pub source: Option<IpAddr>,
     /// The tuning of each link's socket.
     pub socket_options: SocketOptions,
+    /// The timing of each link's pings.
+    pub heartbeat: Heartbeat,
 }
 
 impl EndpointSettings {
@@ -63,6 +65,7 @@ impl EndpointSettings {
             limits: OutboundLimits::default(),
             source: None,
             socket_options: SocketOptions::default(),
+            heartbeat: Heartbeat::default(),
         }
     }
 }
@@ -109,6 +112,7 @@ pub struct Endpoint {
     migrating: bool,
     source: Option<IpAddr>,
     socket_options: SocketOptions,
+    heartbeat: Heartbeat,
     /// Set if the endpoint comes from `Config::endpoint`.
     #[cfg(feature = "config")]
     gate: Option<Arc<EndpointGate>>,
@@ -166,6 +170,7 @@ impl Endpoint {
             limits,
             source,
             socket_options,
+            heartbeat,
         } = settings;
         if !roster.contains(local.replica) {
             return Err(EndpointError::UnknownReplica(local.replica));
@@ -205,6 +210,7 @@ impl Endpoint {
             migrating,
             source,
             socket_options,
+            heartbeat,
             #[cfg(feature = "config")]
             gate: None,
         })
@@ -278,6 +284,11 @@ impl Endpoint {
         self.socket_options
     }
 
+    /// Returns the timing of each link's pings.
+    pub fn heartbeat(&self) -> Heartbeat {
+        self.heartbeat
+    }
+
     /// Returns the limits on frame size and send queues.
     pub fn outbound_limits(&self) -> OutboundLimits {
         self.outbound_limits
@@ -320,6 +331,26 @@ impl Endpoint {
         let unauthenticated = unauthenticated
             .then(|| format!("accepted the peer as replica {replica} without authentication: {SET_A_KEY}"));
         missing.into_iter().chain(unauthenticated)
+    }
+
+    /// Returns the reason to close an established link with `peer`, or `None` if this endpoint accepts it (C-4).
+    pub(crate) fn close_reason(&self, peer: &Peer) -> Option<GoodbyeReason> {
+        if !self.roster.contains(peer.replica) {
+            return Some(GoodbyeReason::OPERATOR);
+        }
+        let is_accepted = match (peer.authentication, &self.keyed) {
+            (Authentication::PreSharedKey(id), Some(keyed)) => {
+                let config = keyed.acceptor.config();
+                // The version that this end dials with is acceptable too.
+                let min_version = config.min_version.min(self.version());
+                config.ring.ids_between(self.local.replica, peer.replica).any(|accepted| accepted == id)
+                    && peer.version >= min_version
+                    && peer.flags.contains(config.flags.required)
+            }
+            (Authentication::Disabled, keyed) => keyed.is_none() || self.migrating,
+            _ => false,
+        };
+        (!is_accepted).then_some(GoodbyeReason::KEY_RETIRED)
     }
 
     pub(crate) fn roster(&self) -> Roster {

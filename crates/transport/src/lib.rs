@@ -23,13 +23,13 @@
 //! | [`config`], [`security`] | Load `cluster.toml` and assess how secure it is. |
 //! | [`membership`] | Let replicas join, and find each other after the roster has changed. |
 //! | [`blocking`] | Drive a single [`Link`] with blocking calls. |
-//! | [`exchange`], [`codec`] | Run the handshake and the framing over your own stream or runtime. |
+//! | [`exchange`], [`codec`], [`live`] | Run the handshake, the framing and the heartbeats over your own stream or runtime. |
 //! | [`gate`], [`mesh`] | Limit unauthenticated connections, and decide which links to dial and keep. |
 //! | [`driver`], [`memory`], [`connecting`] | Customize a node's I/O and buffers, or create sockets for your own runtime. |
 //! | `hand_off` | Transfer live links to a new process during an upgrade (Linux only). |
 //!
-//! `exchange`, `codec`, `gate` and `mesh` are sans-I/O: they use no sockets, threads or clock, and need no
-//! Cargo features.
+//! `exchange`, `codec`, `live`, `gate` and `mesh` are sans-I/O: they use no sockets, threads or clock, and need
+//! no Cargo features.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(any(feature = "sockets", feature = "config")), forbid(unsafe_code))]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
@@ -49,6 +49,7 @@ pub mod gate;
 pub mod hand_off;
 #[doc(hidden)]
 pub mod internals;
+pub mod live;
 #[cfg(feature = "config")]
 pub mod membership;
 pub mod memory;
@@ -66,6 +67,7 @@ mod debug;
 mod endpoint;
 #[cfg(feature = "entropy")]
 mod entropy;
+mod heartbeat;
 #[cfg(feature = "sockets")]
 mod link;
 mod socket_options;
@@ -94,6 +96,7 @@ pub use endpoint::{Endpoint, EndpointError, EndpointSettings, MissingProtection}
 #[cfg(feature = "entropy")]
 pub use entropy::{fresh, incarnation, secret_bytes};
 pub use exchange::EntropyError;
+pub use heartbeat::Heartbeat;
 #[cfg(feature = "sockets")]
 pub use link::Link;
 pub use socket_options::SocketOptions;

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use own_socket::{load, serve};
 use replink_transport::blocking::{self, LinkEnd};
-use replink_transport::codec::Received;
 use replink_transport::frame::GoodbyeReason;
 use replink_transport::handshake::DialTarget;
 use replink_transport::{Command, Endpoint, GenericHeader, ReplicaId, secret_bytes};
@@ -88,16 +87,15 @@ fn replicate(endpoint: &Endpoint, address: SocketAddr) -> Result<(), Failure> {
     let link = blocking::connect(endpoint, DialTarget::new(SERVER), &[address], deadline)?;
     println!("client: authenticated replica {}", link.peer().replica);
 
-    let (mut sender, mut receiver) = blocking::open(link, endpoint.outbound_limits())?;
+    let (sender, mut receiver) = blocking::keep_alive(link, endpoint)?;
     for entry in ["entry 1", "entry 2", "entry 3"] {
         let header = GenericHeader::new(endpoint.local().cluster, Command::PREPARE, entry.len());
         sender.send(&header, entry)?;
     }
-    sender.goodbye(GoodbyeReason::SHUTDOWN)?;
+    sender.leave(GoodbyeReason::SHUTDOWN);
     loop {
         match receiver.receive() {
-            Ok(Some(Received::Frame(frame))) => println!("client: received {}", frame.header().command),
-            Ok(_) => {}
+            Ok(frame) => println!("client: received {}", frame.header().command),
             Err(LinkEnd::Left(_)) => return Ok(()),
             Err(end) => return Err(end.into()),
         }

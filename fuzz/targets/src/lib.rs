@@ -21,6 +21,7 @@ pub mod frame_parse;
 pub mod inbound;
 pub mod introduction;
 pub mod link;
+pub mod live;
 pub mod mac;
 pub mod node;
 pub mod pair_file;

@@ -28,7 +28,7 @@ const LEN_MAX: usize = 2048;
 
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 12] = [
+const TARGETS: [Target; 13] = [
     ("frame_parse", |input| _ = replink_fuzz::frame_parse::run(input)),
     ("acceptor", |input| _ = replink_fuzz::acceptor::run(input)),
     ("dialer", |input| _ = replink_fuzz::dialer::run(input)),
@@ -41,6 +41,7 @@ const TARGETS: [Target; 12] = [
     ("pair_file", |input| _ = replink_fuzz::pair_file::run(input)),
     ("session", |input| _ = replink_fuzz::session::run(input)),
     ("introduction", |input| _ = replink_fuzz::introduction::run(input)),
+    ("live", |input| _ = replink_fuzz::live::run(input)),
 ];
 
 #[test]

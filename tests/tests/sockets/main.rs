@@ -8,6 +8,7 @@ mod endpoint;
 mod hand_off;
 #[cfg(target_os = "linux")]
 mod hand_off_attacks;
+mod keep_alive;
 mod mismatched_settings;
 mod protection;
 mod safeguards;

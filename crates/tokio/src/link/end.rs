@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use replink_transport::frame::GoodbyeReason;
+use replink_transport::live;
 use replink_transport::mesh::Loss;
 use replink_transport::{InboundError, SendError};
 use thiserror::Error;
@@ -42,6 +43,22 @@ pub enum LinkEnd {
     /// An earlier call already returned the reason.
     #[error("the link has already ended")]
     Over,
+}
+
+impl LinkEnd {
+    pub(super) fn of(end: live::LinkEnd) -> Self {
+        match end {
+            live::LinkEnd::Left(reason) => Self::Left(reason),
+            live::LinkEnd::Closed => Self::Closed,
+            live::LinkEnd::Truncated => Self::Truncated,
+            live::LinkEnd::Silent(silence) => Self::Silent(silence),
+            live::LinkEnd::Unanswered(limit) => Self::Unanswered(limit),
+            live::LinkEnd::Violation(error) => Self::Violation(error),
+            live::LinkEnd::Io(error) => Self::Io(error),
+            live::LinkEnd::Over => Self::Over,
+            other => Self::Io(io::Error::other(other)),
+        }
+    }
 }
 
 /// The reason why a frame was not sent.

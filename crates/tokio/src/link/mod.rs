@@ -1,11 +1,9 @@
 //! [`FramedLink`]: an established link over an async stream.
 //!
-//! The link has no task of its own; its methods do all I/O. Each direction has its own state, [`ReceiveState`]
-//! and [`SendState`]. `poll_frame` drives the receive side and also writes, so that pongs and queued frames go
-//! out. `poll_outgoing` drives the send side.
+//! The link has no task of its own; its methods do all I/O, as its [`LiveLink`] directs. `poll_frame` drives the
+//! receive side and also writes, so that pongs and queued frames go out. `poll_outgoing` drives the send side.
 
 mod end;
-mod heartbeat;
 mod wakers;
 
 use std::fmt;
@@ -18,21 +16,20 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
-use replink_transport::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX};
 use replink_transport::frame::{ClusterId, Flags, GenericHeader, GoodbyeReason, Version};
-use replink_transport::handshake::{Authenticated, ControlMessage, Peer};
+use replink_transport::handshake::{Authenticated, Peer};
+use replink_transport::live::{Input, LiveLink, Output};
 use replink_transport::memory::FrameMemory;
-use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::{
-    Admitted, Found, Inbound, InboundError, MissingProtection, Outbound, OutboundLimits, OwnedFrame,
-    Received, SendCause, SendError,
+    Admitted, Inbound, MissingProtection, Outbound, OutboundLimits, OwnedFrame, Received, SendCause,
+    SendError,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::StreamEndpoint;
+use crate::exchange::now;
 use crate::timer::Timer;
-use heartbeat::{Due, Heartbeat};
 use wakers::TaskWakers;
 
 pub use end::{LinkEnd, SendFailure};
@@ -41,70 +38,12 @@ pub use end::{LinkEnd, SendFailure};
 /// control frames.
 const IDLE_READ_LEN: usize = 1024;
 
-/// The number of frames between two checks for a due ping. Reading the clock costs about a tenth as much as a
-/// small frame.
-const PING_CHECK_FRAMES: u8 = 4;
-
 /// The number of reads without a frame after which `poll_frame` checks the heartbeat and yields, as if the
 /// stream were pending. A stream that is always ready would otherwise keep every timer from firing.
 const READS_BEFORE_YIELD: u32 = 128;
 
-/// The state of the receive side.
-enum ReceiveState {
-    Open,
-    /// The peer's goodbye has arrived. Until `until`, the link writes its queued frames and its own goodbye,
-    /// then reads the stream to its end. The stream may have trailing bytes, such as a TLS `close_notify`,
-    /// and closing a socket with unread bytes resets it and discards unsent data.
-    Left {
-        reason: GoodbyeReason,
-        until: Instant,
-        discarded: usize,
-    },
-    /// The peer violated the protocol and is being sent a goodbye. Its input is discarded, so that a reset
-    /// does not destroy the goodbye.
-    Violation {
-        error: InboundError,
-        until: Instant,
-        discarded: usize,
-    },
-    /// The link's end has been returned to the caller.
-    Ended,
-}
-
 /// The maximum number of slices in one vectored write.
 const SLICES: usize = 64;
-
-/// The state of the send side.
-enum SendState {
-    Open,
-    /// The link is closing: it writes the queued frames, then the goodbye, then shuts the stream down.
-    /// `goodbye` is `None` once it is queued. The peer must answer by `until`.
-    Leaving {
-        goodbye: Option<GoodbyeReason>,
-        until: Instant,
-    },
-    /// Everything is written and the stream is shut down. The peer must answer by `until`.
-    Finished {
-        until: Instant,
-    },
-    /// Writing has failed. The stream is still read until `until`, and every frame that was read is delivered.
-    Failed {
-        kind: io::ErrorKind,
-        until: Instant,
-    },
-}
-
-impl SendState {
-    /// Returns when the link must end, or `None` while it is open.
-    fn deadline(&self) -> Option<Instant> {
-        match *self {
-            Self::Open => None,
-            Self::Leaving { until, .. } | Self::Finished { until } | Self::Failed { until, .. } => {
-                Some(until)
-            }
-        }
-    }
-}
 
 /// The task that is driving the writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -173,8 +112,9 @@ pub struct FramedLink<S> {
     inbound: Inbound,
     outbound: Outbound,
     limits: OutboundLimits,
-    receive_state: ReceiveState,
-    send_state: SendState,
+    rules: LiveLink,
+    /// Whether the link's end has been returned to the caller.
+    is_terminated: bool,
     /// One frame accepted beyond the queue's limit. `ready` promises capacity before the frame's size is
     /// known.
     overflow: Option<(GenericHeader, Bytes)>,
@@ -183,18 +123,10 @@ pub struct FramedLink<S> {
     unflushed: Option<usize>,
     wakers: Arc<TaskWakers>,
     write_waker: Waker,
-    heartbeat: Heartbeat,
-    /// Wakes the sending task at the deadline of a graceful close. The receiving task uses the heartbeat's
-    /// timer.
+    /// Wakes the receiving task when the rules have something to check.
+    idle_timer: Timer,
+    /// Wakes the sending task at the deadline of a graceful close.
     close_timer: Timer,
-    /// Set by the first receive after the send side has closed; see `is_past_deadline`.
-    grace_until: Option<Instant>,
-    /// Whether any frame was sent or received since the last control frame arrived.
-    active: bool,
-    /// Whether the link is idle and has released its receive buffer.
-    idle: bool,
-    /// A wrapping count of received frames, used to read the clock only on every few.
-    frame_count: u8,
     lack: Option<MissingProtection>,
     cluster: ClusterId,
 }
@@ -220,18 +152,14 @@ impl<S> FramedLink<S> {
             inbound: Inbound::new(receiving, limits.frame_size),
             outbound: Outbound::new(sending, limits),
             limits,
-            receive_state: ReceiveState::Open,
-            send_state: SendState::Open,
+            rules: LiveLink::new(&peer, endpoint.heartbeat, now()),
+            is_terminated: false,
             overflow: None,
             unflushed: None,
             write_waker: Waker::from(Arc::clone(&wakers)),
             wakers,
-            heartbeat: Heartbeat::new(endpoint, peer.version),
+            idle_timer: Timer::default(),
             close_timer: Timer::default(),
-            grace_until: None,
-            active: false,
-            idle: false,
-            frame_count: 0,
             lack,
             cluster,
         }
@@ -276,26 +204,25 @@ impl<S> FramedLink<S> {
     /// queue is full: await [`ready`](Self::ready), after which one frame of any valid size is accepted.
     pub fn queue(&mut self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
         let body = body.into();
-        let cause = match self.send_state {
-            SendState::Open => {
-                self.queue_overflow();
-                if self.overflow.is_none() {
-                    let has_capacity = self.has_capacity();
-                    self.active = true;
-                    return match self.outbound.push(header, body) {
-                        // `ready` promised capacity without knowing the frame's size.
-                        Err(full) if has_capacity && full.is_backpressure() => {
-                            self.overflow = Some(full.into_frame());
-                            Ok(())
-                        }
-                        pushed => Ok(pushed?),
-                    };
-                }
-                let (frames, bytes) = (self.outbound.queued_frames(), self.outbound.queued_bytes());
-                SendCause::Backpressure { frames, bytes }
+        let cause = if let Some(cause) = self.rules.refusal() {
+            cause
+        } else {
+            self.queue_overflow();
+            if self.overflow.is_none() {
+                let has_capacity = self.has_capacity();
+                return match self.outbound.push(header, body) {
+                    // `ready` promised capacity without knowing the frame's size.
+                    Err(full) if has_capacity && full.is_backpressure() => {
+                        self.overflow = Some(full.into_frame());
+                        Ok(())
+                    }
+                    pushed => Ok(pushed?),
+                };
             }
-            SendState::Leaving { .. } | SendState::Finished { .. } => SendCause::Leaving,
-            SendState::Failed { kind, .. } => SendCause::Failed(kind),
+            SendCause::Backpressure {
+                frames: self.outbound.queued_frames(),
+                bytes: self.outbound.queued_bytes(),
+            }
         };
         Err(SendError::new(*header, body, cause).into())
     }
@@ -307,11 +234,15 @@ impl<S> FramedLink<S> {
     /// It ends after `heartbeat_timeout` at the latest, with [`LinkEnd::Unanswered`], even if the peer is still
     /// sending. From then on a [`flush`](Self::flush) that cannot finish fails with [`io::ErrorKind::TimedOut`].
     pub fn leave(&mut self, reason: GoodbyeReason) {
-        if let SendState::Open = self.send_state {
-            let until = Instant::now() + self.heartbeat.leave_max();
-            self.send_state = SendState::Leaving { goodbye: Some(reason), until };
-            self.write_waker.wake_by_ref(); // Waiting tasks must pick up the new deadline.
-        }
+        self.rules.leave(reason, now());
+        self.write_waker.wake_by_ref(); // Waiting tasks must pick up the new deadline.
+    }
+
+    /// Applies a new configuration, as [`LiveLink::reload`] describes. A link on a retired key closes gracefully, as
+    /// after [`leave`](Self::leave).
+    pub fn reload(&mut self, endpoint: &StreamEndpoint) {
+        self.rules.reload(&endpoint.endpoint, endpoint.heartbeat, now());
+        self.write_waker.wake_by_ref();
     }
 
     /// Queues a frame, using the overflow slot if the queue is full. A `Sink` reports readiness before it
@@ -345,8 +276,8 @@ impl<S> FramedLink<S> {
     }
 
     fn failed(&self) -> Option<SendFailure> {
-        match self.send_state {
-            SendState::Failed { kind, .. } => Some(SendFailure::Failed(kind)),
+        match self.rules.refusal() {
+            Some(SendCause::Failed(kind)) => Some(SendFailure::Failed(kind)),
             _ => None,
         }
     }
@@ -413,16 +344,10 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
 
     /// Fails the sender's wait once a graceful close has run out of time (C-3). Stays pending on an open link.
     fn poll_close_deadline(&mut self) -> Poll<SendFailure> {
-        let Some(until) = self.send_state.deadline() else { return Poll::Pending };
+        let Some(until) = self.rules.close_deadline().map(Instant::from_std) else { return Poll::Pending };
         ready!(self.close_timer.poll_deadline(until, &mut Context::from_waker(&self.write_waker)));
         self.wakers.forget_sender();
         Poll::Ready(SendFailure::Failed(io::ErrorKind::TimedOut))
-    }
-
-    /// Returns the end of a short wait for the peer's last bytes. It never extends a graceful close.
-    fn linger_deadline(&self) -> Instant {
-        let until = Instant::now() + LINGER_TIME_MAX;
-        self.send_state.deadline().map_or(until, |deadline| deadline.min(until))
     }
 
     /// Writes the queued frames and, on a closing link, the goodbye and the stream shutdown. Ready once that
@@ -436,41 +361,39 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
             self.wakers.wake_sender();
         }
         if let Err(error) = ready!(result) {
-            self.send_state = SendState::Failed { kind: error.kind(), until: self.linger_deadline() };
+            self.rules.handle_write_error(error.kind(), now());
             self.write_waker.wake_by_ref();
         }
         Poll::Ready(())
     }
 
     fn poll_write(&mut self) -> Poll<io::Result<()>> {
-        if matches!(self.send_state, SendState::Failed { .. }) {
-            return Poll::Ready(Ok(()));
-        }
         let write_waker = self.write_waker.clone();
         let mut context = Context::from_waker(&write_waker);
-        loop {
+        let output = loop {
             self.queue_overflow();
-            if let (None, SendState::Leaving { goodbye, .. }) = (&self.overflow, &mut self.send_state)
-                && let Some(reason) = goodbye.take()
-            {
-                self.outbound.goodbye(reason);
+            // The overflow frame was accepted, so it must precede the goodbye.
+            let is_held_up = self.overflow.is_some() && self.failed().is_none();
+            let output = if is_held_up { Output::Write } else { self.rules.output(&mut self.outbound) };
+            if output == Output::Stop {
+                return Poll::Ready(Ok(()));
             }
             if self.outbound.is_empty() {
-                break;
+                break output;
             }
             let written = ready!(self.poll_write_once(&mut context))?;
             let before = self.outbound.queued_frames();
             self.outbound.advance(written);
             let whole = before - self.outbound.queued_frames();
             self.unflushed = Some(self.unflushed.unwrap_or(0) + whole);
-        }
+        };
         if self.unflushed.is_some() {
             ready!(Pin::new(&mut self.stream).poll_flush(&mut context))?;
             self.unflushed = None;
         }
-        if let SendState::Leaving { until, .. } = self.send_state {
+        if output == Output::Finish {
             ready!(Pin::new(&mut self.stream).poll_shutdown(&mut context))?;
-            self.send_state = SendState::Finished { until };
+            self.rules.handle_finished();
         }
         Poll::Ready(Ok(()))
     }
@@ -510,7 +433,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
     /// # Errors
     ///
     /// Returns a [`LinkEnd`] when there are no more frames. Later calls return [`LinkEnd::Over`]. After a write
-    /// error, the link reads for at most [`LINGER_TIME_MAX`] more, and delivers all frames that it has read
+    /// error, the link reads for at most half a second more, and delivers all frames that it has read
     /// before it ends.
     pub async fn receive(&mut self) -> Result<Admitted<'_>, LinkEnd> {
         poll_fn(|context| self.poll_frame(context)).await?;
@@ -544,7 +467,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
     pub async fn close(mut self) -> Result<(), LinkEnd> {
         let version = self.peer().version;
         self.leave(GoodbyeReason::SHUTDOWN);
-        let says_goodbye = version == Version::V2 && !matches!(self.send_state, SendState::Failed { .. });
+        let says_goodbye = version == Version::V2 && self.failed().is_none();
         let end = loop {
             if let Err(end) = self.receive().await {
                 break end;
@@ -568,162 +491,65 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
         let mut reads = 0;
         loop {
-            let is_late = match self.receive_state {
-                ReceiveState::Open => {
-                    self.send_state.deadline().is_some_and(|until| self.is_past_deadline(until))
-                }
-                ReceiveState::Left { reason, until, .. } => {
-                    ready!(self.poll_goodbye_sent(until, context));
-                    ready!(self.poll_discard(until, context));
-                    return self.end(LinkEnd::Left(reason));
-                }
-                ReceiveState::Violation { error, until, .. } => {
-                    ready!(self.poll_discard(until, context));
-                    return self.end(error.into());
-                }
-                ReceiveState::Ended => return Poll::Ready(Err(LinkEnd::Over)),
-            };
-            // After a write error the deadline only stops reading. Buffered frames, which may end with the
-            // peer's goodbye, are still delivered.
-            if is_late && !matches!(self.send_state, SendState::Failed { .. }) {
-                return self.end(self.timeout_reason());
-            }
-            match self.inbound.find() {
-                Ok(Some(Found::Frame(_))) => {
-                    self.active = true;
-                    self.frame_count = self.frame_count.wrapping_add(1);
-                    if self.frame_count.is_multiple_of(PING_CHECK_FRAMES) {
-                        self.ping_if_due(context);
+            let read = match self.rules.input(&mut self.inbound, now) {
+                Input::Frame => {
+                    if self.rules.has_output() {
+                        self.write_as_receiver(context);
                     }
                     return Poll::Ready(Ok(()));
                 }
-                Ok(Some(Found::Control)) => self.handle_control(),
-                Ok(None) if is_late => return self.end(self.timeout_reason()),
-                Ok(None) if reads == READS_BEFORE_YIELD => {
+                Input::End(end) => {
+                    self.is_terminated = true;
+                    self.wakers.wake_sender();
+                    return Poll::Ready(Err(LinkEnd::of(end)));
+                }
+                Input::Read | Input::Discard if reads == READS_BEFORE_YIELD => {
                     context.waker().wake_by_ref();
-                    let end = ready!(self.poll_idle(context));
-                    return self.end(end);
+                    Poll::Pending
                 }
-                Ok(None) => match self.poll_write_then_read(context) {
-                    Poll::Ready(Ok(0)) if self.inbound.is_at_frame_boundary() => {
-                        return self.end(LinkEnd::Closed);
+                Input::Read => {
+                    // Under constant inbound traffic this is the only chance to write, and the peer closes a link that
+                    // does not answer its pings.
+                    if !self.outbound.is_empty() || self.unflushed.is_some() || self.rules.has_output() {
+                        self.write_as_receiver(context);
                     }
-                    Poll::Ready(Ok(0)) => return self.end(LinkEnd::Truncated),
-                    Poll::Ready(Ok(_)) => reads += 1,
-                    Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => reads += 1,
-                    Poll::Ready(Err(error)) => return self.end(error.into()),
-                    Poll::Pending => {
-                        let end = ready!(self.poll_idle(context));
-                        return self.end(end);
+                    self.poll_read(context)
+                }
+                Input::Discard => {
+                    self.write_as_receiver(context);
+                    self.poll_read_into(&mut [0; IDLE_READ_LEN], context)
+                }
+                Input::Wait => {
+                    self.write_as_receiver(context);
+                    if !self.rules.has_output() {
+                        continue;
                     }
-                },
-                Err(error @ InboundError::LateReject(_)) => return self.end(error.into()), // H-9
-                Err(error) => self.close_for_violation(error),
-            }
-        }
-    }
-
-    /// Returns whether a closing link, whose deadline is `until`, must stop receiving (C-3).
-    ///
-    /// A caller that only starts to receive after the deadline gets [`LINGER_TIME_MAX`] to take what has
-    /// already arrived, which may include the peer's goodbye.
-    #[cold]
-    fn is_past_deadline(&mut self, until: Instant) -> bool {
-        let now = Instant::now();
-        let grace_until =
-            *self.grace_until.get_or_insert(if now < until { now } else { now + LINGER_TIME_MAX });
-        now >= until.max(grace_until)
-    }
-
-    /// Returns how the link ends when the send side's deadline passes.
-    fn timeout_reason(&self) -> LinkEnd {
-        match self.send_state {
-            SendState::Failed { kind, .. } => LinkEnd::Io(kind.into()),
-            _ => LinkEnd::Unanswered(self.heartbeat.leave_max()),
-        }
-    }
-
-    /// Sends a due ping, and any queued frames, while the caller works through buffered frames. Nothing is
-    /// read meanwhile, so the peer's pings go unanswered.
-    fn ping_if_due(&mut self, context: &Context<'_>) {
-        if matches!(self.send_state, SendState::Open) && self.heartbeat.take_ping() {
-            self.outbound.ping();
-            self.wakers.set_receiver(context.waker());
-            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
-            let _ = self.poll_outgoing(Caller::Receiver);
-        }
-    }
-
-    /// Ends both directions and wakes the sending task.
-    fn end(&mut self, end: LinkEnd) -> Poll<Result<(), LinkEnd>> {
-        self.receive_state = ReceiveState::Ended;
-        if matches!(self.send_state, SendState::Open | SendState::Leaving { .. }) {
-            let kind = match &end {
-                LinkEnd::Io(error) => error.kind(),
-                _ => io::ErrorKind::NotConnected,
+                    Poll::Pending
+                }
             };
-            self.send_state = SendState::Failed { kind, until: Instant::now() };
-        }
-        self.wakers.wake_sender();
-        Poll::Ready(Err(end))
-    }
-
-    /// C-3: sends the peer a goodbye that names its violation.
-    fn close_for_violation(&mut self, error: InboundError) {
-        let until = self.linger_deadline();
-        if let Some(reason) = DownReason::Lost(Loss::Violation(error)).owed() {
-            self.leave(reason);
-        }
-        self.receive_state = ReceiveState::Violation { error, until, discarded: 0 };
-    }
-
-    fn handle_control(&mut self) {
-        let Some(Received::Control(control)) = self.inbound.take() else { return };
-        if !std::mem::take(&mut self.active) {
-            self.inbound.relax();
-            self.outbound.relax();
-            self.idle = self.inbound.holds_nothing();
-        }
-        match control {
-            ControlMessage::Ping { counter } => {
-                if let SendState::Open = self.send_state {
-                    self.outbound.pong(counter);
+            match read {
+                Poll::Ready(result) => {
+                    reads += 1;
+                    self.rules.handle_read(result, &mut self.inbound, now);
                 }
-            }
-            ControlMessage::Pong { .. } => {}
-            ControlMessage::Goodbye(reason) => {
-                self.leave(reason);
-                // C-3: one deadline covers the whole close, whichever end began it. `leave` has set it.
-                let until = self.send_state.deadline().unwrap_or_else(Instant::now);
-                self.receive_state = ReceiveState::Left { reason, until, discarded: 0 };
+                Poll::Pending => ready!(self.poll_idle(context)),
             }
         }
     }
 
-    /// Writes pending output, then reads. Under constant inbound traffic this is the only chance to write,
-    /// and the peer closes a link that does not answer its pings.
-    fn poll_write_then_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if !self.outbound.is_empty()
-            || self.unflushed.is_some()
-            || matches!(self.send_state, SendState::Leaving { .. })
-        {
-            self.wakers.set_receiver(context.waker());
-            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
-            let _ = self.poll_outgoing(Caller::Receiver);
-        }
-        self.poll_read(context)
+    /// Writes pending output. The rules record a write error, and keep reading, as the peer may have sent a reason.
+    fn write_as_receiver(&mut self, context: &Context<'_>) {
+        self.wakers.set_receiver(context.waker());
+        let _ = self.poll_outgoing(Caller::Receiver);
     }
 
-    /// Reads once, directly into the receive buffer unless the link is idle.
+    /// Reads once, directly into the receive buffer unless the link is idle and has none.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let stream = Pin::new(&mut self.stream);
-        if self.idle {
+        if self.inbound.holds_nothing() {
             let mut bytes = [0; IDLE_READ_LEN];
-            let mut buffer = ReadBuf::new(&mut bytes);
-            ready!(stream.poll_read(context, &mut buffer))?;
-            self.idle = false;
-            let taken = self.inbound.push(buffer.filled());
-            debug_assert_eq!(taken, buffer.filled().len(), "an empty receive buffer takes a whole idle read");
+            let received = ready!(self.poll_read_into(&mut bytes, context))?;
+            let taken = self.inbound.push(&bytes[..received]);
+            debug_assert_eq!(taken, received, "an empty receive buffer takes a whole idle read");
             return Poll::Ready(Ok(taken));
         }
         let [body, ahead] = self.inbound.room();
@@ -733,63 +559,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
             return Poll::Ready(Err(io::ErrorKind::ResourceBusy.into()));
         }
         let mut buffer = ReadBuf::new(room);
-        ready!(stream.poll_read(context, &mut buffer))?;
+        ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
         let received = buffer.filled().len();
         self.inbound.received(received);
         Poll::Ready(Ok(received))
     }
 
-    /// Runs when there is nothing to read: writes pending output, pings the peer, and waits for the next
-    /// deadline.
-    fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<LinkEnd> {
-        self.wakers.set_receiver(context.waker());
-        let (saw_activity, mid_frame) = (self.inbound.take_liveness(), !self.inbound.is_at_frame_boundary());
+    fn poll_read_into(&mut self, bytes: &mut [u8], context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let mut buffer = ReadBuf::new(bytes);
+        ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+        Poll::Ready(Ok(buffer.filled().len()))
+    }
+
+    /// Runs when there is nothing to read: pings the peer, and waits for the next deadline. Ready if the link has ended.
+    fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
-            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
-            let _ = self.poll_outgoing(Caller::Receiver);
-            if let Some(until) = self.send_state.deadline() {
-                ready!(self.heartbeat.poll_until(until, context));
-                return Poll::Ready(self.timeout_reason());
+            let due = self.rules.handle_idle(&mut self.inbound, now());
+            if self.rules.has_ended() {
+                return Poll::Ready(());
             }
-            match ready!(self.heartbeat.poll(saw_activity, mid_frame, context)) {
-                Due::Ping => {
-                    self.outbound.ping();
-                }
-                Due::Silent(silence) => return Poll::Ready(LinkEnd::Silent(silence)),
-            }
-        }
-    }
-
-    /// Waits until the queued frames and our goodbye are written, writing has failed, or `until` has passed.
-    fn poll_goodbye_sent(&mut self, until: Instant, context: &mut Context<'_>) -> Poll<()> {
-        self.wakers.set_receiver(context.waker());
-        if self.poll_outgoing(Caller::Receiver).is_ready() {
-            return Poll::Ready(());
-        }
-        self.heartbeat.poll_until(until, context)
-    }
-
-    /// Discards input until the stream ends, `until` passes, or [`LINGER_BYTES_MAX`] bytes are read.
-    fn poll_discard(&mut self, until: Instant, context: &mut Context<'_>) -> Poll<()> {
-        self.wakers.set_receiver(context.waker());
-        let _ = self.poll_outgoing(Caller::Receiver);
-        let mut bytes = [0; IDLE_READ_LEN];
-        while let ReceiveState::Left { discarded, .. } | ReceiveState::Violation { discarded, .. } =
-            &mut self.receive_state
-        {
-            let mut buffer = ReadBuf::new(&mut bytes);
-            match Pin::new(&mut self.stream).poll_read(context, &mut buffer) {
-                Poll::Pending => return self.heartbeat.poll_until(until, context),
-                Poll::Ready(Ok(())) if !buffer.filled().is_empty() && *discarded < LINGER_BYTES_MAX => {
-                    *discarded += buffer.filled().len();
-                    if Instant::now() >= until {
-                        break;
-                    }
-                }
-                Poll::Ready(_) => return Poll::Ready(()),
+            // A write error shortens the deadline, and wakes this task.
+            self.write_as_receiver(context);
+            let Some(due) = due.map(Instant::from_std) else { return Poll::Pending };
+            if self.rules.close_deadline().is_some() {
+                ready!(self.idle_timer.poll_deadline(due, context));
+            } else {
+                ready!(self.idle_timer.poll(due, context));
             }
         }
-        Poll::Ready(())
     }
 }
 
@@ -812,7 +609,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for FramedLink<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FusedStream for FramedLink<S> {
     fn is_terminated(&self) -> bool {
-        matches!(self.receive_state, ReceiveState::Ended)
+        self.is_terminated
     }
 }
 

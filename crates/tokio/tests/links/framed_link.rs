@@ -572,3 +572,24 @@ fn slow_consumer_keeps_pinging_the_peer() {
         }
     });
 }
+
+#[test]
+fn a_reload_closes_a_link_gracefully_only_if_its_key_is_retired() {
+    run_paused(|| async {
+        let [mut near, mut far] = linked(1 << 20, HEARTBEATS, HEARTBEATS).await;
+        let (header, body) = frame(1, 100);
+        far.reload(&endpoint(ACCEPTOR, AUTH, HEARTBEATS));
+        far.queue(&header, body.clone()).unwrap();
+        let other_key = "shared_secret = \"another secret, which is as long as it must be\"";
+        far.reload(&endpoint(ACCEPTOR, other_key, HEARTBEATS));
+        assert!(far.queue(&header, body).is_err());
+
+        let peer = async {
+            assert_eq!(near.next().await.unwrap().unwrap(), arrived(1, 100));
+            near.next().await.unwrap()
+        };
+        let (peers_end, end) = tokio::join!(peer, far.next());
+        assert!(matches!(peers_end, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED))));
+        assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED)))));
+    });
+}

@@ -6,8 +6,8 @@
 //!
 //! A link that comes up with less protection than the endpoint offered is logged as a warning.
 //!
-//! The application must answer pings itself. A peer that gets no answer within its `heartbeat_timeout` closes
-//! the link.
+//! [`keep_alive`] turns an authenticated link into a sender and a receiver, and takes care of pings and goodbyes.
+//! [`open`] leaves those to the application, and starts no thread.
 //!
 #![cfg_attr(feature = "config", doc = "```")]
 #![cfg_attr(not(feature = "config"), doc = "```ignore")]
@@ -15,9 +15,8 @@
 //! use std::thread;
 //! use std::time::Instant;
 //!
-//! use replink_transport::codec::Received;
 //! use replink_transport::frame::GoodbyeReason;
-//! use replink_transport::handshake::{Availability, ControlMessage, DialTarget, Secret};
+//! use replink_transport::handshake::{Availability, DialTarget, Secret};
 //! use replink_transport::{Command, Config, GenericHeader, Link, ReplicaId, blocking, incarnation};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -35,28 +34,26 @@
 //! let acceptor = thread::spawn(move || {
 //!     let link = Link::new(listener.accept().expect("a connection").0).expect("a link");
 //!     let link = blocking::accept(link, &far, Availability::Open, deadline).expect("handshake");
-//!     let (mut sender, mut receiver) = blocking::open(link, far.outbound_limits()).expect("open");
+//!     let (_sender, mut receiver) = blocking::keep_alive(link, &far).expect("a thread");
 //!     let mut bodies = Vec::new();
-//!     while let Ok(received) = receiver.receive() {
-//!         match received {
-//!             Some(Received::Frame(frame)) => bodies.push(frame.into_body()),
-//!             Some(Received::Control(ControlMessage::Ping { counter })) => drop(sender.pong(counter)),
-//!             _ => {}
-//!         }
+//!     while let Ok(frame) = receiver.receive() {
+//!         bodies.push(frame.into_body());
 //!     }
 //!     bodies // the peer has closed the link
 //! });
 //! let link = blocking::connect(&near, DialTarget::new(ReplicaId(1)), &[address], deadline)?;
-//! let (mut sender, _receiver) = blocking::open(link, near.outbound_limits())?;
+//! let (sender, mut receiver) = blocking::keep_alive(link, &near)?;
 //! let header = GenericHeader::new(near.local().cluster, Command::PREPARE, 5);
 //! sender.send(&header, "hello")?;
-//! sender.goodbye(GoodbyeReason::SHUTDOWN)?;
+//! sender.leave(GoodbyeReason::SHUTDOWN);
+//! while receiver.receive().is_ok() {} // until the peer's goodbye
 //! assert_eq!(acceptor.join().expect("no panic"), ["hello"]);
 //! # Ok(())
 //! # }
 //! ```
 
 pub(crate) mod handshake;
+mod live;
 mod receiver;
 mod sender;
 
@@ -68,10 +65,16 @@ use crate::ack_timeout::ACK_CHECK_INTERVAL;
 use crate::{Inbound, Link, Outbound, OutboundLimits};
 
 pub use handshake::{accept, accept_trying_keys, connect, connect_with_address, dial};
-pub use receiver::{LinkEnd, Receiver};
+pub use live::{LiveReceiver, LiveSender, keep_alive};
+pub use receiver::Receiver;
 pub use sender::{SendFailure, Sender};
 
+pub use crate::live::LinkEnd;
+
 /// Splits an authenticated link into a sender and a receiver, which may be used on different threads.
+///
+/// The application must answer pings itself. A peer that gets no answer within its `heartbeat_timeout` closes the
+/// link. Prefer [`keep_alive`], unless you need to see control frames or to hand the link off.
 ///
 /// Each half has its own descriptor of the socket. On a sealed link, every write must go through the sender, which
 /// numbers the records. With `sealed = "off"`, any duplicate may write whole frames, if the writers take turns.

@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use replink_frame::GoodbyeReason;
 use replink_handshake::{ControlMessage, Peer};
-use thiserror::Error;
 
 use super::is_transient;
 use crate::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
-use crate::mesh::owed_for;
-use crate::{Inbound, InboundError, Link, Received};
+use crate::live::LinkEnd;
+use crate::{Inbound, Link, Received};
+
+/// The size of one read whose bytes are discarded.
+const DISCARD_LEN: usize = 4096;
 
 /// The receiving half of a link.
 #[derive(Debug)]
@@ -21,38 +23,6 @@ pub struct Receiver {
     ack_timeout: AckTimeout,
     /// The reason in the peer's goodbye, once that has been received.
     goodbye: Option<GoodbyeReason>,
-}
-
-/// The reason why no more frames will arrive.
-#[derive(Error, Debug)]
-#[non_exhaustive]
-pub enum LinkEnd {
-    /// The peer closed the link gracefully. Its goodbye was returned earlier (protocol section 4).
-    #[error("peer left: {0}")]
-    Left(GoodbyeReason),
-    /// The peer closed the connection without a goodbye, so the link counts as lost (protocol section 4).
-    #[error("peer closed the connection without a goodbye")]
-    Closed,
-    /// The peer closed the connection in the middle of a frame.
-    #[error("peer closed the connection in the middle of a frame")]
-    Truncated,
-    /// The peer violated the protocol, or sent a late reject.
-    #[error(transparent)]
-    Violation(#[from] InboundError),
-    /// The connection failed.
-    #[error("connection failed: {0}")]
-    Io(#[from] io::Error),
-}
-
-impl LinkEnd {
-    /// Returns the reason to pass to [`Sender::goodbye`](super::Sender::goodbye) before closing the link
-    /// ([C-3](crate::protocol#c-3)), or `None` if no goodbye is needed or the peer can no longer receive one.
-    pub fn owed(&self) -> Option<GoodbyeReason> {
-        match self {
-            Self::Violation(error) => owed_for(error),
-            Self::Left(_) | Self::Closed | Self::Truncated | Self::Io(_) => None,
-        }
-    }
 }
 
 impl Receiver {
@@ -129,23 +99,11 @@ impl Receiver {
     /// [`LinkEnd::Io`] with [`io::ErrorKind::TimedOut`], within 30 seconds.
     pub fn receive(&mut self) -> Result<Option<Received<'_>>, LinkEnd> {
         if self.inbound.find()?.is_none() {
-            match self.link.receive(self.inbound.room()) {
+            match self.read() {
                 Ok(0) if !self.inbound.is_at_frame_boundary() => return Err(LinkEnd::Truncated),
                 Ok(0) => return Err(self.goodbye.map_or(LinkEnd::Closed, LinkEnd::Left)),
-                Ok(received) => {
-                    self.inbound.received(received);
-                    self.received_bytes += received as u64;
-                }
-                // An expired read timeout is `WouldBlock`. `TimedOut` is not transient: it means that the
-                // kernel has aborted the connection, and it is reported only once.
-                Err(error) if is_transient(&error) => {
-                    let unacknowledged = self.link.unacknowledged_for();
-                    if self.ack_timeout.is_over(unacknowledged, Instant::now()) {
-                        self.link.shutdown();
-                        return Err(io::Error::from(io::ErrorKind::TimedOut).into());
-                    }
-                    return Ok(None);
-                }
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -154,5 +112,36 @@ impl Receiver {
             self.goodbye = Some(reason);
         }
         Ok(received)
+    }
+
+    /// Reads once into the codec. An error of the kind `Interrupted` means that nothing has arrived yet.
+    pub(super) fn read(&mut self) -> io::Result<usize> {
+        let received = self.link.receive(self.inbound.room()).map_err(|error| self.classify(error))?;
+        self.inbound.received(received);
+        self.received_bytes += received as u64;
+        Ok(received)
+    }
+
+    /// Like [`Receiver::read`], but drops the bytes.
+    pub(super) fn discard(&mut self) -> io::Result<usize> {
+        self.link.read(&mut [0; DISCARD_LEN]).map_err(|error| self.classify(error))
+    }
+
+    pub(super) fn inbound_mut(&mut self) -> &mut Inbound {
+        &mut self.inbound
+    }
+
+    /// Turns the error of a read that may be retried into `Interrupted`, unless the peer's host has vanished.
+    fn classify(&mut self, error: io::Error) -> io::Error {
+        // An expired read timeout is `WouldBlock`. `TimedOut` is not transient: it means that the kernel has aborted
+        // the connection, and it is reported only once.
+        if !is_transient(&error) {
+            return error;
+        }
+        if self.ack_timeout.is_over(self.link.unacknowledged_for(), Instant::now()) {
+            self.link.shutdown();
+            return io::ErrorKind::TimedOut.into();
+        }
+        io::ErrorKind::Interrupted.into()
     }
 }

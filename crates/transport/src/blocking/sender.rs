@@ -108,23 +108,33 @@ impl Sender {
     /// Returns the socket's error, which ends the link.
     pub fn flush(&mut self) -> io::Result<()> {
         while !self.outbound.is_empty() {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let count = self.outbound.slices(&mut slices);
-            match self.link.write_gathered(&slices[..count]) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => self.outbound.advance(written),
-                // Keep waiting for a slow reader as long as its host sends acknowledgements.
-                Err(error) if is_transient(&error) => {
-                    let unacknowledged = self.link.unacknowledged_for();
-                    if self.ack_timeout.is_over(unacknowledged, Instant::now()) {
-                        self.link.shutdown();
-                        return Err(io::ErrorKind::TimedOut.into());
-                    }
-                }
-                Err(error) => return Err(error),
-            }
+            self.write_once()?;
         }
         Ok(())
+    }
+
+    /// Writes from the front of the queue. If the socket's write timeout expires, this succeeds without progress.
+    pub(super) fn write_once(&mut self) -> io::Result<()> {
+        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+        let count = self.outbound.slices(&mut slices);
+        match self.link.write_gathered(&slices[..count]) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => self.outbound.advance(written),
+            // Keep waiting for a slow reader as long as its host sends acknowledgements.
+            Err(error) if is_transient(&error) => {
+                let unacknowledged = self.link.unacknowledged_for();
+                if self.ack_timeout.is_over(unacknowledged, Instant::now()) {
+                    self.link.shutdown();
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    pub(super) fn outbound_mut(&mut self) -> &mut Outbound {
+        &mut self.outbound
     }
 
     /// Sends a `LinkPing` and returns the counter that the pong will echo, or `None` on a version 1 link.

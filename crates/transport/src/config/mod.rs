@@ -343,6 +343,7 @@ impl Config {
         settings.source = self.source;
         settings.socket_options = self.link.socket_options();
         settings.limits = self.link.outbound_limits();
+        settings.heartbeat = crate::Heartbeat::new(self.link.heartbeat_interval, self.link.heartbeat_timeout);
         Ok(Endpoint::new(settings)?)
     }
 

@@ -112,7 +112,10 @@ pub enum Want<'a, L> {
         /// The address to connect to.
         address: SocketAddr,
     },
-    /// Write `bytes`, or a prefix of them. Report the count with [`Exchange::written`].
+    /// Write `bytes`, or a prefix of them, and flush the connection. Report the count with [`Exchange::written`].
+    ///
+    /// The exchange may wait for the peer's answer next. Without the flush, a stream that buffers, such as a TLS
+    /// session, would never send the bytes.
     Write {
         /// The connection to write to.
         link: &'a mut L,

@@ -56,7 +56,6 @@ use replink_handshake::{Authentication, DialError, Peer, Side};
 pub use action::{Action, LinkId, MeshWarning, Verdict};
 #[cfg(feature = "node")]
 pub(crate) use close::has_goodbye;
-#[cfg(feature = "blocking")]
 pub(crate) use down::owed_for;
 pub use down::{DownReason, Loss};
 pub use limits::{

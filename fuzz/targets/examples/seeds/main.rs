@@ -13,6 +13,7 @@ mod config;
 mod exchange;
 mod inbound;
 mod introduction;
+mod live;
 mod pair_file;
 mod sealed;
 mod session;
@@ -29,7 +30,7 @@ fn main() {
 }
 
 /// Returns the name and seeds of every target.
-pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 12] {
+pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 13] {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let vectors: Vec<Value> = ["handshake_v1.json", "handshake_v2.json"]
         .iter()
@@ -52,6 +53,7 @@ pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 12] {
         ("pair_file", pair_file::seeds()),
         ("session", session::seeds()),
         ("introduction", introduction::seeds()),
+        ("live", live::seeds()),
     ]
 }
 

@@ -48,4 +48,5 @@ reaches! {
     session: messages requests replies timeouts parts_read parts_written queue_full waits losses packs_sent
         pieces_sent renewals released exported shutdowns;
     introduction: requests replies malformed answered bad_frames bad_records late_rejects cut unsealed;
+    live: frames graceful retired violations silent unanswered lost write_errors survived;
 }

@@ -291,6 +291,11 @@ impl Outbound {
         self.queued - self.written
     }
 
+    /// Returns the number of frames that were ever queued, including control frames.
+    pub(crate) fn ever_queued(&self) -> u64 {
+        self.ever_queued
+    }
+
     /// Returns whether everything has been written.
     pub fn is_empty(&self) -> bool {
         self.queued == self.written

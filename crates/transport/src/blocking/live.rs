@@ -1,0 +1,227 @@
+//! A blocking link that keeps itself alive.
+//!
+//! Three threads use a link: the caller's receiver, the caller's sender, and the *keeper*, which writes the control
+//! frames that no sender takes along. Writing holds `Shared::writer`, for as long as the peer takes. The receiver only
+//! ever takes `Shared::rules`, which nobody holds during I/O, so it never waits for a write.
+
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use replink_frame::{GenericHeader, GoodbyeReason};
+use replink_handshake::{Authenticated, Peer};
+
+use super::{Receiver, SendFailure, Sender, open};
+use crate::live::{Input, LinkEnd, LiveLink, Output};
+use crate::mesh::ARRIVING_INTERVAL;
+use crate::{Admitted, Endpoint, Link, Received, SendCause, SendError};
+
+/// The longest that a read or a write waits before its thread checks the link's timers.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Splits an authenticated link like [`open`], and starts a thread that keeps it alive.
+///
+/// The link pings at the heartbeat of `endpoint`, answers pings, and exchanges goodbyes. It reads only during
+/// [`LiveReceiver::receive`], so keep a thread in that call. The thread ends with the link.
+///
+/// # Errors
+///
+/// Fails if the descriptor cannot be duplicated, a socket option cannot be set, or the thread cannot start.
+pub fn keep_alive(link: Authenticated<Link>, endpoint: &Endpoint) -> io::Result<(LiveSender, LiveReceiver)> {
+    let peer = *link.peer();
+    let (writer, reader) = open(link, endpoint.outbound_limits())?;
+    reader.set_timeout(Some(CHECK_INTERVAL))?;
+    writer.link().stream().set_write_timeout(Some(CHECK_INTERVAL))?;
+    let shared = Arc::new(Shared {
+        peer,
+        rules: Mutex::new(LiveLink::new(&peer, endpoint.heartbeat(), Instant::now())),
+        rules_changed: Condvar::new(),
+        writer: Mutex::new(writer),
+    });
+    let keeper = Arc::clone(&shared);
+    thread::Builder::new().name("replink-link".into()).spawn(move || keeper.keep())?;
+    Ok((LiveSender(Arc::clone(&shared)), LiveReceiver { shared, reader }))
+}
+
+/// The sending half of a link from [`keep_alive`]. Its clones send on the same link, from any thread.
+#[derive(Clone, Debug)]
+pub struct LiveSender(Arc<Shared>);
+
+/// The receiving half of a link from [`keep_alive`].
+///
+/// Dropping it ends the link at once. For a graceful close, call [`LiveSender::leave`] and receive until the link ends.
+#[derive(Debug)]
+pub struct LiveReceiver {
+    shared: Arc<Shared>,
+    reader: Receiver,
+}
+
+#[derive(Debug)]
+struct Shared {
+    peer: Peer,
+    /// Taken after `writer` by a thread that needs both.
+    rules: Mutex<LiveLink>,
+    rules_changed: Condvar,
+    writer: Mutex<Sender>,
+}
+
+impl LiveSender {
+    /// Sends a frame, and returns once the socket has accepted all of it.
+    ///
+    /// Two ends that both send more than their sockets can buffer before they receive will wait forever, so send such
+    /// amounts from another thread than the receiver's.
+    ///
+    /// # Errors
+    ///
+    /// [`SendFailure::Refused`] returns a frame that is invalid, or that a closing link no longer accepts. After
+    /// [`SendFailure::Io`], the frame may be lost, and the receiver learns how the link has ended.
+    pub fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
+        let mut writer = lock(&self.0.writer);
+        // Only a holder of `writer` queues the goodbye, so this frame precedes it even if a close begins right now.
+        let refusal = lock(&self.0.rules).refusal();
+        if let Some(cause) = refusal {
+            return Err(SendError::new(*header, body.into(), cause).into());
+        }
+        writer.queue(header, body)?;
+        Ok(self.0.write(&mut writer)?)
+    }
+
+    /// Begins a graceful close ([C-3](crate::protocol#c-3)), and does not wait for it. The peer's frames keep arriving
+    /// until its own goodbye, for at most `heartbeat_timeout`.
+    pub fn leave(&self, reason: GoodbyeReason) {
+        lock(&self.0.rules).leave(reason, Instant::now());
+        self.0.rules_changed.notify_all();
+    }
+
+    /// Applies a new configuration, as [`LiveLink::reload`] describes. A link on a retired key closes gracefully.
+    pub fn reload(&self, endpoint: &Endpoint) {
+        lock(&self.0.rules).reload(endpoint, endpoint.heartbeat(), Instant::now());
+        self.0.rules_changed.notify_all();
+    }
+}
+
+impl LiveReceiver {
+    /// Returns the peer's identity.
+    pub fn peer(&self) -> &Peer {
+        &self.shared.peer
+    }
+
+    /// Waits for the next application frame.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LinkEnd`] once the link has ended, and [`LinkEnd::Over`] after that.
+    pub fn receive(&mut self) -> Result<Admitted<'_>, LinkEnd> {
+        let mut read = None;
+        loop {
+            match self.next_input(read.take()) {
+                Input::Frame => break,
+                Input::Read => read = Some(self.reader.read()),
+                Input::Discard => read = Some(self.reader.discard()),
+                Input::Wait => {
+                    drop(self.shared.rules_changed.wait_timeout(lock(&self.shared.rules), CHECK_INTERVAL));
+                    read = Some(Err(io::ErrorKind::Interrupted.into()));
+                }
+                Input::End(end) => {
+                    self.reader.link().shutdown(); // This also stops a thread that waits in a write.
+                    return Err(end);
+                }
+            }
+        }
+        match self.reader.inbound_mut().take() {
+            Some(Received::Frame(frame)) => Ok(frame),
+            _ => Err(LinkEnd::Over), // Unreachable: the rules have just found a frame.
+        }
+    }
+
+    /// Gives the rules the result of a `read`, if there was one, and returns what they ask for.
+    fn next_input(&mut self, read: Option<io::Result<usize>>) -> Input {
+        let inbound = self.reader.inbound_mut();
+        // Decrypt before taking the lock. `input` finds the same frame or error again.
+        let _ = inbound.find();
+        let mut rules = lock(&self.shared.rules);
+        let has_waited = read.is_some();
+        if let Some(result) = read {
+            rules.handle_read(result, inbound, Instant::now);
+        }
+        let mut input = rules.input(inbound, Instant::now);
+        // The peer is judged only after a read, because its bytes may have been waiting for this call.
+        if has_waited && !matches!(input, Input::Frame | Input::End(_)) {
+            rules.handle_idle(inbound, Instant::now());
+            input = rules.input(inbound, Instant::now);
+        }
+        if rules.has_output() || rules.has_ended() {
+            self.shared.rules_changed.notify_all();
+        }
+        input
+    }
+}
+
+impl Drop for LiveReceiver {
+    fn drop(&mut self) {
+        lock(&self.shared.rules).handle_write_error(io::ErrorKind::NotConnected, Instant::now());
+        self.shared.rules_changed.notify_all();
+        self.reader.link().shutdown();
+    }
+}
+
+impl Shared {
+    /// Runs the keeper, until nothing more can be written.
+    fn keep(&self) {
+        let mut rules = lock(&self.rules);
+        loop {
+            let now = Instant::now();
+            let ping_at = rules.handle_timer(now);
+            if rules.has_output() {
+                drop(rules);
+                // The rules know of a failure, and the receiver reports it.
+                let _ = self.write(&mut lock(&self.writer));
+                rules = lock(&self.rules);
+            } else if rules.refusal().is_some() {
+                return;
+            } else {
+                let wait = ping_at.map_or(ARRIVING_INTERVAL, |at| at.saturating_duration_since(now));
+                rules =
+                    self.rules_changed.wait_timeout(rules, wait).unwrap_or_else(PoisonError::into_inner).0;
+            }
+        }
+    }
+
+    /// Writes the queued frames and the control frames that are due, and tells the rules of a failure.
+    fn write(&self, writer: &mut Sender) -> io::Result<()> {
+        let result = self.write_all(writer);
+        if let Err(error) = &result {
+            lock(&self.rules).handle_write_error(error.kind(), Instant::now());
+            self.rules_changed.notify_all();
+        }
+        result
+    }
+
+    fn write_all(&self, writer: &mut Sender) -> io::Result<()> {
+        loop {
+            let mut rules = lock(&self.rules);
+            let output = rules.output(writer.outbound_mut());
+            let is_late = rules.close_deadline().is_some_and(|until| until <= Instant::now());
+            let refusal = rules.refusal();
+            drop(rules);
+            match (output, writer.outbound_mut().is_empty(), refusal) {
+                (Output::Write | Output::Stop, true, _) => return Ok(()),
+                (Output::Finish, true, _) => {
+                    writer.link().stream().shutdown(std::net::Shutdown::Write)?;
+                    lock(&self.rules).handle_finished();
+                    self.rules_changed.notify_all();
+                    return Ok(());
+                }
+                (_, false, Some(SendCause::Failed(kind))) => return Err(kind.into()),
+                (_, false, _) if is_late => return Err(io::ErrorKind::TimedOut.into()),
+                (_, false, _) => writer.write_once()?,
+            }
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,60 @@
+//! [`LinkEnd`], the ways in which a link can end.
+
+use std::io;
+use std::time::Duration;
+
+use replink_frame::GoodbyeReason;
+use thiserror::Error;
+
+use crate::InboundError;
+use crate::mesh::{Loss, owed_for};
+
+/// The reason why no more frames will arrive.
+#[derive(Error, Debug)]
+#[non_exhaustive]
+pub enum LinkEnd {
+    /// The peer closed the link gracefully, after all of its frames (protocol section 4).
+    #[error("peer left: {0}")]
+    Left(GoodbyeReason),
+    /// The peer closed the connection without a goodbye, so the link counts as lost (protocol section 4).
+    /// Version 1 peers always end this way.
+    #[error("peer closed the connection without a goodbye")]
+    Closed,
+    /// The peer closed the connection in the middle of a frame.
+    #[error("peer closed the connection in the middle of a frame")]
+    Truncated,
+    /// The peer violated the protocol, or sent a late reject.
+    #[error(transparent)]
+    Violation(#[from] InboundError),
+    /// The connection failed.
+    #[error("connection failed: {0}")]
+    Io(#[from] io::Error),
+    /// The peer was pinged, but stayed silent for `heartbeat_timeout`.
+    #[error("{}", Loss::Silent(*.0))]
+    Silent(Duration),
+    /// This end began to close, and the peer's goodbye did not arrive within `heartbeat_timeout`.
+    #[error("peer did not answer our goodbye within {0:?}")]
+    Unanswered(Duration),
+    /// An earlier call already returned the reason.
+    #[error("the link has already ended")]
+    Over,
+}
+
+impl LinkEnd {
+    /// Returns the reason of the goodbye that the peer is owed before the link closes
+    /// ([C-3](crate::protocol#c-3)), or `None` if no goodbye is needed or the peer can no longer receive one.
+    ///
+    /// Only users of `blocking::open` need this. A [`LiveLink`](super::LiveLink) has already sent the goodbye.
+    pub fn owed(&self) -> Option<GoodbyeReason> {
+        match self {
+            Self::Violation(error) => owed_for(error),
+            Self::Left(_)
+            | Self::Closed
+            | Self::Truncated
+            | Self::Io(_)
+            | Self::Silent(_)
+            | Self::Unanswered(_)
+            | Self::Over => None,
+        }
+    }
+}

@@ -1,0 +1,449 @@
+//! The rules of an established link, without I/O: pings, pongs, silence, goodbyes and retired keys.
+//!
+//! A node applies these rules to its own links. `blocking::keep_alive`, `replink-tokio` and `replink-compio` apply them
+//! through a [`LiveLink`], and so can a driver for another runtime.
+
+mod end;
+mod pulse;
+
+use std::collections::VecDeque;
+use std::time::Instant;
+use std::{io, mem};
+
+use replink_frame::GoodbyeReason;
+use replink_handshake::{ControlMessage, Peer};
+
+use crate::codec::{Found, Inbound, Outbound, Received};
+use crate::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX};
+use crate::mesh::{PINGS_IN_FLIGHT_MAX, owed_for};
+use crate::{Endpoint, Heartbeat, SendCause};
+use pulse::Pulse;
+
+pub use end::LinkEnd;
+
+/// The number of frames between two checks for a due ping. Reading the clock costs about a tenth as much as a
+/// small frame.
+const PING_CHECK_FRAMES: u8 = 4;
+
+/// The most pongs that wait for [`LiveLink::output`]. A peer could send pings without reading the pongs.
+const OWED_PONGS_MAX: usize = 4 * PINGS_IN_FLIGHT_MAX;
+
+/// Decides when one end of a link pings, what it answers, when its peer is dead, and how it closes.
+///
+/// The driver owns the stream, the clock and the two codecs. It may run its two directions on different threads,
+/// because no call needs both codecs.
+///
+/// ```text
+/// receiving                                       sending
+///
+/// input ─► Frame    take it from the Inbound      output ─► Write    write the Outbound
+///          Read     read into the Inbound  ─┐               Finish   write it, shut down the stream,
+///          Discard  read and drop the bytes ┤                        and call handle_finished
+///          Wait     wait for the writes     │               Stop     write nothing
+///          End      drop the stream         │
+///                                           ▼     After a failed write, call handle_write_error.
+///          handle_read, or handle_idle if
+///          nothing has arrived
+/// ```
+///
+/// Each call on the receiving side can make a control frame due, so check [`LiveLink::has_output`] after it. While
+/// nobody receives, [`LiveLink::handle_timer`] keeps the pings going.
+#[derive(Debug)]
+pub struct LiveLink {
+    peer: Peer,
+    pulse: Pulse,
+    receiving: ReceiveState,
+    sending: SendState,
+    owes_ping: bool,
+    /// The counters of the pings to answer.
+    owed_pongs: VecDeque<u64>,
+    /// Set by the first `input` after the close has begun; see `is_past_deadline`.
+    grace_until: Option<Instant>,
+    /// A wrapping count of received frames, used to read the clock only on every few.
+    frame_count: u8,
+    /// Whether a frame has arrived since the last control frame.
+    has_received: bool,
+    /// How many frames the `Outbound` had ever queued after the last control frame.
+    queued_at_control: u64,
+}
+
+/// What the receiving side of a driver must do next.
+#[derive(Debug)]
+#[must_use]
+#[expect(clippy::exhaustive_enums, reason = "drivers must handle every variant")]
+pub enum Input {
+    /// [`Inbound::take`] returns an application frame.
+    Frame,
+    /// Read into the [`Inbound`].
+    Read,
+    /// Read, and drop the bytes. Closing a socket with unread bytes would reset it, and destroy unsent data.
+    Discard,
+    /// Read nothing. The link ends once its goodbye is written.
+    Wait,
+    /// The link has ended, and the stream can be dropped.
+    End(LinkEnd),
+}
+
+/// What the sending side of a driver must do next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+#[expect(clippy::exhaustive_enums, reason = "drivers must handle every variant")]
+pub enum Output {
+    /// Write what the [`Outbound`] holds, and flush the stream.
+    Write,
+    /// Do the same, then shut the stream down for writing, and call [`LiveLink::handle_finished`].
+    Finish,
+    /// Write nothing more.
+    Stop,
+}
+
+#[derive(Debug)]
+enum ReceiveState {
+    Open,
+    /// The peer's last frame has arrived: its goodbye, or a violation. Until `until`, this end writes its own goodbye,
+    /// and discards up to `discard_max` more bytes, such as a TLS `close_notify`.
+    Lingering {
+        end: LinkEnd,
+        until: Instant,
+        discard_max: usize,
+    },
+    /// `input` returns the reason once, and leaves [`LinkEnd::Over`].
+    Ended(LinkEnd),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum SendState {
+    Open,
+    /// The link writes its queued frames, then the goodbye, and then shuts the stream down. `goodbye` is `None` once it
+    /// is queued. The peer must answer by `until`.
+    Leaving {
+        goodbye: Option<GoodbyeReason>,
+        until: Instant,
+    },
+    /// Everything is written and the stream is shut down. The peer must answer by `until`.
+    Finished {
+        until: Instant,
+    },
+    /// Writing has failed. The stream is still read until `until`, because the peer may have sent a reason.
+    Failed {
+        kind: io::ErrorKind,
+        until: Instant,
+    },
+}
+
+impl LiveLink {
+    /// Starts the rules for a link whose handshake with `peer` has ended at `now`.
+    pub fn new(peer: &Peer, heartbeat: Heartbeat, now: Instant) -> Self {
+        Self {
+            peer: *peer,
+            pulse: Pulse::new(heartbeat, peer.version, now),
+            receiving: ReceiveState::Open,
+            sending: SendState::Open,
+            owes_ping: false,
+            owed_pongs: VecDeque::new(),
+            grace_until: None,
+            frame_count: 0,
+            has_received: false,
+            queued_at_control: 0,
+        }
+    }
+
+    /// Handles the control frames in `inbound`, up to the next application frame.
+    ///
+    /// `clock` returns the current time. It is a function because most frames do not need the time.
+    #[inline]
+    pub fn input(&mut self, inbound: &mut Inbound, clock: impl Fn() -> Instant) -> Input {
+        while let ReceiveState::Open = self.receiving {
+            let is_late = self.close_deadline().is_some_and(|until| self.is_past_deadline(until, clock()));
+            // After a write error the deadline only stops reading. Buffered frames, which may end with the peer's
+            // goodbye, are still delivered.
+            if is_late && self.write_error().is_none() {
+                self.time_out(clock());
+                break;
+            }
+            match inbound.find() {
+                Ok(Some(Found::Frame(_))) => {
+                    self.has_received = true;
+                    self.pulse.set_stuck(true);
+                    // The peer's pings wait behind a backlog of frames, so it must hear this end's own (C-2).
+                    self.frame_count = self.frame_count.wrapping_add(1);
+                    if self.frame_count.is_multiple_of(PING_CHECK_FRAMES) {
+                        self.handle_timer(clock());
+                    }
+                    return Input::Frame;
+                }
+                Ok(Some(Found::Control)) => self.handle_control(inbound, clock()),
+                Ok(None) if is_late => self.time_out(clock()),
+                Ok(None) => return Input::Read,
+                Err(error) => {
+                    let now = clock();
+                    match owed_for(&error) {
+                        Some(reason) => self.linger(error.into(), reason, self.linger_deadline(now), now),
+                        None => self.end(error.into(), now), // A peer reads nothing after its late reject (H-9).
+                    }
+                }
+            }
+        }
+        self.input_after_last_frame(clock())
+    }
+
+    #[cold]
+    fn input_after_last_frame(&mut self, now: Instant) -> Input {
+        match (&mut self.receiving, self.sending) {
+            (ReceiveState::Ended(end), _) => Input::End(mem::replace(end, LinkEnd::Over)),
+            (ReceiveState::Lingering { discard_max: 1.., .. }, _) => Input::Discard,
+            (_, SendState::Leaving { .. }) => Input::Wait,
+            _ => {
+                self.stop_lingering(now);
+                self.input_after_last_frame(now)
+            }
+        }
+    }
+
+    /// Takes the result of a read for [`Input::Read`] or [`Input::Discard`]. Zero bytes mean the end of the stream.
+    #[inline]
+    pub fn handle_read(
+        &mut self,
+        result: io::Result<usize>,
+        inbound: &mut Inbound,
+        clock: impl Fn() -> Instant,
+    ) {
+        match (&mut self.receiving, result) {
+            (_, Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
+            (ReceiveState::Open, Ok(1..)) | (ReceiveState::Ended(_), _) => {}
+            (ReceiveState::Open, Ok(0)) if inbound.is_at_frame_boundary() => {
+                self.end(LinkEnd::Closed, clock());
+            }
+            (ReceiveState::Open, Ok(0)) => self.end(LinkEnd::Truncated, clock()),
+            (ReceiveState::Open, Err(error)) => self.end(error.into(), clock()),
+            (ReceiveState::Lingering { until, discard_max, .. }, Ok(count @ 1..)) if clock() < *until => {
+                *discard_max = discard_max.saturating_sub(count);
+            }
+            (ReceiveState::Lingering { discard_max, .. }, _) => *discard_max = 0,
+        }
+    }
+
+    /// Checks the timers while the driver waits for the stream, after [`Input::Read`], [`Input::Discard`] or
+    /// [`Input::Wait`]. Returns when to call this again. If the link [has ended](LiveLink::has_ended), that is `now`.
+    ///
+    /// Only this call finds a silent peer, so a driver that reads late does not blame its peer. A stream that always has
+    /// bytes must not put this call off forever.
+    pub fn handle_idle(&mut self, inbound: &mut Inbound, now: Instant) -> Option<Instant> {
+        match (&self.receiving, self.close_deadline()) {
+            (ReceiveState::Ended(_), _) => {}
+            (&ReceiveState::Lingering { until, .. }, _) | (ReceiveState::Open, Some(until))
+                if now < until =>
+            {
+                return Some(until);
+            }
+            (ReceiveState::Lingering { .. }, _) => self.stop_lingering(now),
+            (ReceiveState::Open, Some(_)) => self.time_out(now),
+            (ReceiveState::Open, None) => {
+                if inbound.take_liveness() {
+                    self.pulse.handle_heard(now);
+                }
+                self.pulse.set_stuck(!inbound.is_at_frame_boundary());
+                let ping_at = self.handle_timer(now);
+                match self.pulse.silence(now) {
+                    Some(silence) => self.end(LinkEnd::Silent(silence), now),
+                    None => return [ping_at, self.pulse.silent_at()].into_iter().flatten().min(),
+                }
+            }
+        }
+        Some(now)
+    }
+
+    /// Makes a ping due if its time has come, and returns the time of the next one.
+    ///
+    /// A link without heartbeats begins to ping when its frames are not taken ([C-2](crate::protocol#c-2)). So after
+    /// `None`, call this again within [`ARRIVING_INTERVAL`](crate::mesh::ARRIVING_INTERVAL).
+    pub fn handle_timer(&mut self, now: Instant) -> Option<Instant> {
+        let SendState::Open = self.sending else { return None };
+        self.owes_ping |= self.pulse.take_ping(now);
+        self.pulse.ping_at()
+    }
+
+    /// Returns whether [`LiveLink::output`] has a control frame to queue, or a close to finish.
+    #[inline]
+    pub fn has_output(&self) -> bool {
+        match self.sending {
+            SendState::Open => self.owes_ping || !self.owed_pongs.is_empty(),
+            SendState::Leaving { .. } => true,
+            SendState::Finished { .. } | SendState::Failed { .. } => false,
+        }
+    }
+
+    /// Queues the control frames that are due. Call this before each write.
+    #[inline]
+    pub fn output(&mut self, outbound: &mut Outbound) -> Output {
+        if self.has_output() {
+            self.queue_control(outbound);
+        }
+        match self.sending {
+            SendState::Open => Output::Write,
+            SendState::Leaving { .. } => Output::Finish,
+            SendState::Finished { .. } | SendState::Failed { .. } => Output::Stop,
+        }
+    }
+
+    fn queue_control(&mut self, outbound: &mut Outbound) {
+        if outbound.ever_queued() == self.queued_at_control {
+            outbound.relax(); // Only control frames have been sent lately.
+        }
+        for echo in self.owed_pongs.drain(..) {
+            outbound.pong(echo);
+        }
+        if mem::take(&mut self.owes_ping) {
+            outbound.ping();
+        }
+        if let SendState::Leaving { goodbye, .. } = &mut self.sending
+            && let Some(reason) = goodbye.take()
+        {
+            outbound.goodbye(reason);
+        }
+        self.queued_at_control = outbound.ever_queued();
+    }
+
+    /// Records that the driver has done all that [`Output::Finish`] asks for.
+    pub fn handle_finished(&mut self) {
+        if let SendState::Leaving { until, .. } = self.sending {
+            self.sending = SendState::Finished { until };
+        }
+    }
+
+    /// Records that a write, a flush or the shutdown has failed. The link reads for at most [`LINGER_TIME_MAX`] more.
+    pub fn handle_write_error(&mut self, kind: io::ErrorKind, now: Instant) {
+        if self.write_error().is_none() {
+            self.sending = SendState::Failed { kind, until: self.linger_deadline(now) };
+        }
+    }
+
+    /// Begins a graceful close ([C-3](crate::protocol#c-3)), unless one has begun. The goodbye follows all queued
+    /// frames, and the peer's frames keep arriving until its own.
+    pub fn leave(&mut self, reason: GoodbyeReason, now: Instant) {
+        if let SendState::Open = self.sending {
+            self.sending = SendState::Leaving { goodbye: Some(reason), until: now + self.pulse.leave_max() };
+        }
+    }
+
+    /// Applies a new configuration: its `heartbeat`, and its verdict on the link ([C-4](crate::protocol#c-4)).
+    ///
+    /// The link leaves with `key_retired` if `endpoint` no longer accepts its key, its version or its protection, and
+    /// with `operator` if its peer is no longer on the roster.
+    pub fn reload(&mut self, endpoint: &Endpoint, heartbeat: Heartbeat, now: Instant) {
+        if heartbeat != self.pulse.heartbeat() {
+            self.pulse = Pulse::new(heartbeat, self.peer.version, now);
+        }
+        if let Some(reason) = endpoint.close_reason(&self.peer) {
+            self.leave(reason, now);
+        }
+    }
+
+    /// Returns why no more frames may be queued, or `None` while the link is open.
+    #[inline]
+    pub fn refusal(&self) -> Option<SendCause> {
+        match self.sending {
+            SendState::Open => None,
+            SendState::Leaving { .. } | SendState::Finished { .. } => Some(SendCause::Leaving),
+            SendState::Failed { kind, .. } => Some(SendCause::Failed(kind)),
+        }
+    }
+
+    /// Returns when a link that is closing, or whose writes have failed, must end. A sender need not wait longer.
+    #[inline]
+    pub fn close_deadline(&self) -> Option<Instant> {
+        match self.sending {
+            SendState::Open => None,
+            SendState::Leaving { until, .. }
+            | SendState::Finished { until }
+            | SendState::Failed { until, .. } => Some(until),
+        }
+    }
+
+    /// Returns whether [`LiveLink::input`] has only [`Input::End`] left.
+    pub fn has_ended(&self) -> bool {
+        matches!(self.receiving, ReceiveState::Ended(_))
+    }
+
+    fn handle_control(&mut self, inbound: &mut Inbound, now: Instant) {
+        let Some(Received::Control(control)) = inbound.take() else { return };
+        if !mem::take(&mut self.has_received) {
+            inbound.relax(); // Only control frames have arrived lately.
+        }
+        match control {
+            ControlMessage::Ping { counter } => {
+                // No frame may follow a goodbye.
+                if matches!(self.sending, SendState::Open) && self.owed_pongs.len() < OWED_PONGS_MAX {
+                    self.owed_pongs.push_back(counter);
+                }
+            }
+            ControlMessage::Pong { .. } => {}
+            ControlMessage::Goodbye(reason) => {
+                // One deadline covers the whole close, whichever end began it (C-3).
+                let until = self.close_deadline().unwrap_or(now + self.pulse.leave_max());
+                self.linger(LinkEnd::Left(reason), reason, until, now);
+            }
+        }
+    }
+
+    /// Answers the peer's last frame with a goodbye for `reason`. The link ends with `end`, by `until`.
+    fn linger(&mut self, end: LinkEnd, reason: GoodbyeReason, until: Instant, now: Instant) {
+        self.leave(reason, now);
+        self.receiving = ReceiveState::Lingering { end, until, discard_max: LINGER_BYTES_MAX };
+    }
+
+    fn stop_lingering(&mut self, now: Instant) {
+        if let ReceiveState::Lingering { end, .. } = &mut self.receiving {
+            let end = mem::replace(end, LinkEnd::Over);
+            self.end(end, now);
+        }
+    }
+
+    /// Returns the end of a short wait for the peer's last bytes. It never extends a graceful close.
+    fn linger_deadline(&self, now: Instant) -> Instant {
+        let until = now + LINGER_TIME_MAX;
+        self.close_deadline().map_or(until, |deadline| deadline.min(until))
+    }
+
+    /// Returns whether a closing link, whose deadline is `until`, must stop receiving (C-3).
+    ///
+    /// A driver that only starts to receive after the deadline gets [`LINGER_TIME_MAX`] to take what has already
+    /// arrived, which may include the peer's goodbye.
+    #[cold]
+    fn is_past_deadline(&mut self, until: Instant, now: Instant) -> bool {
+        let grace_until =
+            *self.grace_until.get_or_insert(if now < until { now } else { now + LINGER_TIME_MAX });
+        now >= until.max(grace_until)
+    }
+
+    #[inline]
+    fn write_error(&self) -> Option<io::ErrorKind> {
+        match self.sending {
+            SendState::Failed { kind, .. } => Some(kind),
+            _ => None,
+        }
+    }
+
+    /// Ends a link whose [`LiveLink::close_deadline`] has passed.
+    #[cold]
+    fn time_out(&mut self, now: Instant) {
+        let end = match self.write_error() {
+            Some(kind) => LinkEnd::Io(kind.into()),
+            None => LinkEnd::Unanswered(self.pulse.leave_max()),
+        };
+        self.end(end, now);
+    }
+
+    /// Ends both directions.
+    #[cold]
+    fn end(&mut self, end: LinkEnd, now: Instant) {
+        if matches!(self.sending, SendState::Open | SendState::Leaving { .. }) {
+            let kind = match &end {
+                LinkEnd::Io(error) => error.kind(),
+                _ => io::ErrorKind::NotConnected,
+            };
+            self.sending = SendState::Failed { kind, until: now };
+        }
+        self.receiving = ReceiveState::Ended(end);
+    }
+}

@@ -1,0 +1,33 @@
+//! Seeds for the `live` target.
+
+const SEND: u8 = 0;
+const WAIT: u8 = 3;
+const LEAVE: u8 = 6;
+const RELOAD: u8 = 7;
+const HEALTH: u8 = 8;
+const FAIL_WRITE: u8 = 9;
+const CUT: u8 = 10;
+const TAMPER: u8 = 11;
+
+/// Returns each script for a sealed link and for one other kind. A step is an end, an action and its argument.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let scripts: [&[(u8, u8, u8)]; 9] = [
+        &[(0, SEND, 200), (1, SEND, 1), (0, WAIT, 31), (0, RELOAD, 0)],
+        &[(0, SEND, 200), (1, SEND, 255), (0, LEAVE, 0)],
+        &[(0, SEND, 200), (1, RELOAD, 1), (0, LEAVE, 0)],
+        &[(0, SEND, 9), (1, HEALTH, 1), (0, WAIT, 31), (0, SEND, 200), (0, WAIT, 31)],
+        &[(1, HEALTH, 2), (0, WAIT, 31)],
+        &[(1, HEALTH, 2), (0, LEAVE, 0), (0, WAIT, 31)],
+        &[(0, FAIL_WRITE, 0), (0, SEND, 0), (1, SEND, 0)],
+        &[(0, SEND, 200), (0, TAMPER, 100)],
+        &[(0, SEND, 200), (0, CUT, 0)],
+    ];
+    // Version 1, plaintext, and sealed with the heartbeats of either end or of both off.
+    let other_kinds = [0, 1, 6, 10, 14].into_iter().cycle();
+    let mut seeds = Vec::new();
+    for (script, other_kind) in scripts.into_iter().zip(other_kinds) {
+        let steps = script.iter().flat_map(|&(end, action, argument)| [action << 1 | end, argument]);
+        seeds.extend([2, other_kind].map(|kind| std::iter::once(kind).chain(steps.clone()).collect()));
+    }
+    seeds
+}

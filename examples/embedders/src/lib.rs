@@ -4,8 +4,6 @@
 //! line, it also sends that many Prepares to every peer, waits for all answers, prints their count
 //! and exits.
 
-pub mod compio_handshakes;
-pub mod compio_link;
 pub mod monoio_shard;
 pub mod protocol;
 

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use replink_tests::packages::{root, run};
 use replink_tests::tutorial::{Project, blocks};
+use replink_transport::config::SECRET_VARIABLE;
 
 use crate::packages::create_packages;
 
@@ -72,6 +73,26 @@ fn the_example_on_stable_openraft_runs_from_git_without_a_lock_file_or_a_prerele
     writer.enter_until_committed("hello");
     one.wait_for(": hello");
     two.wait_for(": hello");
+}
+
+#[test]
+fn the_server_on_compio_runs_from_git() {
+    let outside = tempfile::tempdir().unwrap();
+    let outside = outside.path();
+    let git = format!("git = \"{}\"", commit_checkout(outside));
+    fetch_repository(outside, &git);
+
+    let project = outside.join("on-compio");
+    fs::create_dir(&project).unwrap();
+    let example = root().join("examples/own-bus");
+    run(Command::new("cp").arg("-R").arg(example.join("src")).arg(root().join("Cargo.lock")).arg(&project));
+    let manifest = fs::read_to_string(example.join("Cargo.toml")).unwrap();
+    let dependencies = manifest.split("\n\n").find(|table| table.starts_with("[dependencies]")).unwrap();
+    let dependencies = dependencies.replace(".workspace = true", &format!(" = {{ {git} }}"));
+    let manifest = format!("[package]\nname = \"on-compio\"\nedition = \"2024\"\n{dependencies}\n");
+    fs::write(project.join("Cargo.toml"), manifest).unwrap();
+    let output = run(cargo(outside, &project, "run").arg("--offline").env_remove(SECRET_VARIABLE));
+    assert!(String::from_utf8(output.stdout).unwrap().contains("op 3 is acknowledged"));
 }
 
 /// Unpacks the packages, and returns the table that uses them in place of the registry's.

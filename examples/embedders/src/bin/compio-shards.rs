@@ -5,18 +5,14 @@
 //! answers the requests. Every replica exits after the commit.
 
 use std::collections::HashMap;
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
 use compio::runtime::Runtime;
-use compio::runtime::fd::PollFd;
-use compio::time::timeout;
 use embedders::{Arguments, Failure, print_answers};
-use futures_lite::future::yield_now;
+use replink_compio::AsyncShard;
 use replink_requests::{Class, Messenger, Received, RequestId};
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Node, NodeOptions, Placement, Shard};
@@ -54,34 +50,15 @@ async fn drive(
     mut handle: impl FnMut(&mut Messenger, Received) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut messenger = Messenger::new(&mut shard);
-    let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
-    while !shard.is_stopped() {
-        // Flush first: it gives the shard work, which can shorten the shard's timeout.
-        let messenger_timeout = messenger.flush();
-        let wait_max = messenger_timeout.into_iter().chain(shard.timeout()).min().unwrap_or(TIMEOUT);
-        wait_until_readable(&descriptor, wait_max).await?;
-
-        // The runtime has done the waiting, so this poll must not block the thread.
-        let events = shard.poll(Some(Duration::ZERO))?;
+    let mut shard = AsyncShard::new(shard)?;
+    while !shard.shard().is_stopped() {
+        let events = shard.poll(messenger.flush()).await?;
         messenger.handle_events(events, |_other_event| {});
         while let Some(received) = messenger.recv() {
             handle(&mut messenger, received)?;
         }
     }
     Ok(())
-}
-
-/// Waits until `descriptor` is readable or `wait_max` has passed.
-async fn wait_until_readable(descriptor: &PollFd<OwnedFd>, wait_max: Duration) -> io::Result<()> {
-    if wait_max.is_zero() {
-        // A busy shard must still let the runtime's other tasks run.
-        yield_now().await;
-        return Ok(());
-    }
-    match timeout(wait_max, descriptor.read_ready()).await {
-        Ok(result) => result,
-        Err(_elapsed) => Ok(()),
-    }
 }
 
 /// A request that waits for its reply.

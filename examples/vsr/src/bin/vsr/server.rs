@@ -2,15 +2,14 @@
 
 use std::cell::RefCell;
 use std::net::TcpListener;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use compio::runtime::Runtime;
-use compio::runtime::fd::PollFd;
-use compio::time::{sleep, timeout};
-use futures_lite::future::{or, yield_now};
+use compio::time::sleep;
+use futures_lite::future::or;
+use replink_compio::AsyncShard;
 use replink_transport::driver::{Driver, SystemDriver};
 use replink_transport::node::Placement;
 use replink_transport::{Config, Handle, Node, NodeOptions, ReplicaId, Shard, incarnation};
@@ -76,20 +75,11 @@ fn run_shard(shard: Shard, groups: Groups) -> Result<(), Failure> {
 }
 
 /// Polls the shard whenever it has work, until the node stops.
-async fn drive(mut shard: Shard, groups: &RefCell<Groups>) -> Result<(), Failure> {
+async fn drive(shard: Shard, groups: &RefCell<Groups>) -> Result<(), Failure> {
     let node = shard.handle();
-    let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
-    while !shard.is_stopped() {
-        shard.write_queued();
-        let wait_max = shard.timeout().unwrap_or(TICK);
-        if wait_max.is_zero() {
-            // A busy shard must still let the thread's other tasks run.
-            yield_now().await;
-        } else if let Ok(result) = timeout(wait_max, descriptor.read_ready()).await {
-            result?;
-        }
-        // The runtime has done the waiting, so this poll must not block the thread.
-        let mut events = shard.poll(Some(Duration::ZERO))?;
+    let mut shard = AsyncShard::new(shard)?;
+    while !shard.shard().is_stopped() {
+        let mut events = shard.poll(None).await?;
         while let Some(event) = events.next() {
             report::event(&event)?;
             groups.borrow_mut().handle_event(&event, &node)?;

@@ -1,0 +1,310 @@
+//! [`Driver`]: runs a link's reads, writes and timers as its [`LiveLink`] directs.
+//!
+//! Two parties poll a driver: the *caller* of `receive`, and the link's own *task*. An operation wakes whoever polled it
+//! last, so each operation has one party that is responsible for it.
+//!
+//! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime.
+//! - **Reads** wake the caller, so that a frame reaches it directly. But the caller may stop receiving, or drop its
+//!   future. So at each *tick*, at least once a second, the task takes the reads over. It keeps them until a frame
+//!   arrives, or until the caller polls again.
+
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
+
+use replink_transport::codec::{Inbound, Outbound};
+use replink_transport::frame::GoodbyeReason;
+use replink_transport::live::{Input, LinkEnd, LiveLink};
+use replink_transport::mesh::ARRIVING_INTERVAL;
+use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
+
+use super::reader::Reader;
+use super::writer::Writer;
+use crate::Duplex;
+use crate::settings::Current;
+
+/// The longest time between two ticks.
+const TICK_MAX: Duration = ARRIVING_INTERVAL;
+
+/// The number of reads after which a link yields. On compio's polling driver, a read of a busy socket never waits.
+const READS_BEFORE_YIELD: u8 = 16;
+
+/// The number of frames between two checks for an overdue tick.
+const TICK_CHECK_FRAMES: u8 = 4;
+
+/// All of a link that can move to another thread, apart from its socket and its `Inbound`.
+pub(super) struct Parts {
+    pub(super) rules: LiveLink,
+    pub(super) outbound: Outbound,
+    pub(super) settings: Current,
+}
+
+pub(super) struct Driver {
+    pub(super) stream: Duplex,
+    rules: LiveLink,
+    settings: Current,
+    reader: Reader,
+    writer: Writer,
+    mode: Mode,
+    /// The value of `Writer::written` at which the last application frame has been written.
+    frames_end: u64,
+    tick_at: Instant,
+    task: Waker,
+    /// Whether the task has been woken for a queued frame, and has not run yet.
+    is_task_woken: bool,
+    caller: Option<Waker>,
+    /// The tasks that wait for room in the queue, or for a flush.
+    senders: Vec<Waker>,
+    /// The reads since the link last waited or yielded.
+    reads: u8,
+    /// A wrapping count of received frames.
+    frames: u8,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    CallerReads,
+    TaskReads,
+    /// The caller has dropped the link. The task reads, and discards the frames.
+    Abandoned,
+    /// The link is about to move, and starts no operation.
+    Detaching,
+}
+
+impl Driver {
+    pub(super) fn new(stream: Duplex, Parts { rules, outbound, settings }: Parts) -> Self {
+        let writer = Writer::new(outbound);
+        Self {
+            stream,
+            rules,
+            settings,
+            reader: Reader::default(),
+            frames_end: writer.end_of_queue(),
+            writer,
+            mode: Mode::TaskReads,
+            tick_at: Instant::now(),
+            // A new task runs without being woken, and then polls every operation again.
+            task: Waker::noop().clone(),
+            is_task_woken: true,
+            caller: None,
+            senders: Vec::new(),
+            reads: 0,
+            frames: 0,
+        }
+    }
+
+    /// Does the task's work. Returns the time of the next tick, or how the link has ended.
+    pub(super) fn run_task(
+        &mut self,
+        inbound: &mut Inbound,
+        context: &mut Context<'_>,
+    ) -> Result<Instant, LinkEnd> {
+        self.task.clone_from(context.waker());
+        self.is_task_woken = false;
+        let now = Instant::now();
+        if self.mode == Mode::Detaching {
+            return Ok(now + TICK_MAX);
+        }
+        if self.tick_at <= now {
+            self.tick(now);
+        }
+        self.write();
+        while self.mode != Mode::CallerReads && self.poll_input(inbound, context)?.is_ready() {
+            if self.mode == Mode::Abandoned {
+                inbound.take();
+            } else {
+                self.mode = Mode::CallerReads;
+                self.wake_caller();
+            }
+        }
+        Ok(self.tick_at)
+    }
+
+    fn tick(&mut self, now: Instant) {
+        let settings = self.settings.get();
+        self.rules.reload(&settings.endpoint, settings.endpoint.heartbeat(), now);
+        let ping_at = self.rules.handle_timer(now);
+        let close_at = self.rules.close_deadline().filter(|&at| at > now);
+        self.tick_at = [ping_at, close_at].into_iter().flatten().fold(now + TICK_MAX, Instant::min);
+        if self.mode == Mode::CallerReads {
+            self.mode = Mode::TaskReads;
+        }
+        // A caller that is still waiting takes the reads back. Senders learn of a close, and the wakers of those that
+        // have given up are freed.
+        self.wake_caller();
+        self.wake_senders();
+    }
+
+    /// Makes the task tick at `at`, or earlier.
+    fn tick_by(&mut self, at: Instant) {
+        if at < self.tick_at {
+            self.tick_at = at;
+            self.task.wake_by_ref();
+        }
+    }
+
+    /// Waits until `inbound` holds an application frame for the caller.
+    pub(super) fn poll_frame(
+        &mut self,
+        inbound: &mut Inbound,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), LinkEnd>> {
+        self.mode = Mode::CallerReads;
+        // A caller that works through a backlog never waits, so nothing else would get to send the pings.
+        self.frames = self.frames.wrapping_add(1);
+        if self.frames.is_multiple_of(TICK_CHECK_FRAMES) && self.tick_at <= Instant::now() {
+            self.rules.handle_timer(Instant::now());
+            self.write();
+            self.task.wake_by_ref();
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let result = self.poll_input(inbound, context);
+        if result.is_pending()
+            && !self.caller.as_ref().is_some_and(|caller| caller.will_wake(context.waker()))
+        {
+            self.caller = Some(context.waker().clone());
+        }
+        result
+    }
+
+    /// Reads until `inbound` holds an application frame, or the link ends.
+    fn poll_input(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
+        loop {
+            if self.reader.poll(inbound, &mut self.rules, context).is_pending() {
+                ready!(self.poll_idle(inbound));
+            }
+            let input = match self.rules.input(inbound, Instant::now) {
+                Input::Frame => return Poll::Ready(Ok(())),
+                Input::End(end) => return Poll::Ready(Err(end)),
+                input => input,
+            };
+            // Answers leave before the link waits for more input.
+            self.write();
+            self.reads += 1;
+            match input {
+                _ if self.reads > READS_BEFORE_YIELD => {
+                    context.waker().wake_by_ref();
+                    ready!(self.poll_idle(inbound));
+                }
+                Input::Read => self.reader.start(&self.stream, inbound),
+                Input::Discard => self.reader.start_discarding(&self.stream),
+                _ => ready!(self.poll_idle(inbound)),
+            }
+        }
+    }
+
+    /// Checks the timers of a link that is about to wait. Ready if that has ended the link.
+    fn poll_idle(&mut self, inbound: &mut Inbound) -> Poll<()> {
+        self.reads = 0;
+        let due = self.rules.handle_idle(inbound, Instant::now());
+        if self.rules.has_ended() {
+            return Poll::Ready(());
+        }
+        if self.rules.has_output() {
+            self.write();
+        }
+        if let Some(due) = due {
+            self.tick_by(due);
+        }
+        Poll::Pending
+    }
+
+    /// Starts or continues the writes, on behalf of the task.
+    fn write(&mut self) {
+        if self.mode == Mode::Detaching {
+            return;
+        }
+        let written = self.writer.written();
+        let could_write = self.can_write();
+        let _ = self.writer.poll_all(&self.stream, &mut self.rules, &mut Context::from_waker(&self.task));
+        if self.writer.written() != written {
+            self.wake_senders();
+        }
+        if could_write && !self.can_write() {
+            // The receiving side may be waiting for the goodbye to leave, or has a new deadline.
+            self.tick_by(Instant::now());
+        }
+    }
+
+    fn can_write(&self) -> bool {
+        self.rules.refusal().is_none() || self.rules.has_output()
+    }
+
+    pub(super) fn queue(&mut self, header: &GenericHeader, body: Bytes) -> Result<(), SendError> {
+        if let Some(cause) = self.rules.refusal() {
+            return Err(SendError::new(*header, body, cause));
+        }
+        self.writer.outbound.push(header, body)?;
+        self.frames_end = self.writer.end_of_queue();
+        // The task runs once the caller waits for something, and then writes all that it has queued together.
+        if !self.is_task_woken && self.writer.is_idle() {
+            self.is_task_woken = true;
+            self.task.wake_by_ref();
+        }
+        Ok(())
+    }
+
+    /// Returns the position that [`Driver::written`] reaches when the frames queued so far have been written.
+    pub(super) fn frames_end(&self) -> u64 {
+        self.frames_end
+    }
+
+    pub(super) fn written(&self) -> u64 {
+        self.writer.written()
+    }
+
+    /// Returns why the queued frames will never be written, if that is so.
+    pub(super) fn failure(&self) -> Option<SendCause> {
+        self.rules.refusal().filter(|cause| matches!(cause, SendCause::Failed(_)))
+    }
+
+    /// Wakes `sender` after the next write, or at the next tick.
+    pub(super) fn register_sender(&mut self, sender: &Waker) {
+        if !self.senders.iter().any(|waiting| waiting.will_wake(sender)) {
+            self.senders.push(sender.clone());
+        }
+    }
+
+    pub(super) fn leave(&mut self, reason: GoodbyeReason) {
+        let now = Instant::now();
+        self.rules.leave(reason, now);
+        self.tick_by(now);
+    }
+
+    /// Leaves the link to its task, which closes it gracefully.
+    pub(super) fn abandon(&mut self) {
+        self.mode = Mode::Abandoned;
+        self.leave(GoodbyeReason::SHUTDOWN);
+        self.task.wake_by_ref();
+    }
+
+    /// Stops the operations in flight, and waits until they have returned their buffers and byte counts.
+    pub(super) fn poll_stopped(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Poll<()> {
+        if self.mode != Mode::Detaching {
+            self.mode = Mode::Detaching;
+            self.reader.cancel();
+            self.writer.cancel();
+        }
+        let read = self.reader.poll(inbound, &mut self.rules, context);
+        ready!(self.writer.poll_in_flight(&mut self.rules, context));
+        read
+    }
+
+    /// Closes the stream, unless its descriptor has a duplicate. Every party wakes up, and finds the driver gone.
+    pub(super) fn into_parts(mut self) -> Parts {
+        self.wake_caller();
+        self.wake_senders();
+        self.task.wake();
+        Parts { rules: self.rules, outbound: self.writer.outbound, settings: self.settings }
+    }
+
+    fn wake_caller(&mut self) {
+        if let Some(caller) = self.caller.take() {
+            caller.wake();
+        }
+    }
+
+    fn wake_senders(&mut self) {
+        self.senders.drain(..).for_each(Waker::wake);
+    }
+}

@@ -1,0 +1,250 @@
+//! [`AsyncLink`], an established link on a compio runtime, and [`DetachedLink`], the form in which it changes threads.
+
+mod driver;
+mod in_flight;
+mod reader;
+mod sender;
+mod shared;
+mod writer;
+
+use std::future::poll_fn;
+use std::os::fd::AsFd;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Instant;
+use std::{fmt, io};
+
+use compio::net::TcpStream;
+use replink_transport::codec::{Inbound, Outbound, Received};
+use replink_transport::frame::{ClusterId, GoodbyeReason, Version};
+use replink_transport::handshake::{Authenticated, ChannelBinding, Peer};
+use replink_transport::live::{LinkEnd, LiveLink};
+use replink_transport::memory::FrameMemory;
+use replink_transport::{Admitted, Endpoint, OwnedFrame, SendCause};
+use thiserror::Error;
+
+use crate::Duplex;
+use crate::settings::Current;
+use driver::{Driver, Parts};
+use shared::Shared;
+
+pub use sender::AsyncSender;
+
+/// An authenticated link. This value receives its frames, and hands out [senders](AsyncLink::sender).
+///
+/// The link has a task of its own, which writes, pings the peer and answers its pings. It reads ahead only up to the next
+/// frame. While that frame waits for you, the peer still hears this end's pings, but this end cannot tell whether the
+/// peer is alive.
+///
+/// Every future of a link and of its senders may be dropped without losing a frame, apart from those that consume the
+/// link. Dropping the link itself closes it gracefully, as long as the runtime keeps running.
+pub struct AsyncLink {
+    shared: Rc<Shared>,
+    peer: Peer,
+    cluster: ClusterId,
+}
+
+impl AsyncLink {
+    /// Starts a link that `endpoint` has authenticated. It follows the reloads of `settings`.
+    pub(crate) fn open(
+        link: Authenticated<Duplex>,
+        endpoint: &Endpoint,
+        settings: Current,
+        memory: Option<Arc<dyn FrameMemory>>,
+    ) -> Self {
+        let peer = *link.peer();
+        let (stream, session) = link.into_parts();
+        let inside_tls = matches!(stream.binding(), ChannelBinding::TlsExporter(_));
+        for warning in endpoint.warnings(&peer, inside_tls) {
+            tracing::warn!(replica = %endpoint.local().replica, peer = %peer.replica, "{warning}");
+        }
+        let cluster = session.cluster();
+        let (receiving, sending) = session.split();
+        let limits = endpoint.outbound_limits();
+        let mut inbound = Inbound::new(receiving, limits.frame_size);
+        if let Some(memory) = memory {
+            inbound = inbound.with_memory(memory);
+        }
+        let rules = LiveLink::new(&peer, endpoint.heartbeat(), Instant::now());
+        let parts = Parts { rules, outbound: Outbound::new(sending, limits), settings };
+        Self { shared: Shared::start(Driver::new(stream, parts), inbound), peer, cluster }
+    }
+
+    /// Returns the peer, its lane, and what the link has negotiated.
+    pub fn peer(&self) -> &Peer {
+        &self.peer
+    }
+
+    /// Returns the cluster id that every frame must carry ([F-3](crate::transport::protocol#f-3)).
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// Returns a sender for this link.
+    pub fn sender(&self) -> AsyncSender {
+        AsyncSender(Rc::clone(&self.shared))
+    }
+
+    /// Waits for the next frame.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`LinkEnd`] after the last frame, and [`LinkEnd::Over`] from then on.
+    pub async fn receive(&mut self) -> Result<OwnedFrame, LinkEnd> {
+        #[expect(
+            clippy::redundant_closure_for_method_calls,
+            reason = "the method is not generic over its lifetime"
+        )]
+        self.receive_with(|frame| frame.into_owned()).await
+    }
+
+    /// Waits for the next frame, and lends it to `take` while it is still in the receive buffer.
+    ///
+    /// `take` may read the frame without a copy, or keep it in a buffer of the server's own type with
+    /// [`Admitted::into_own`]. It may also queue frames.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`receive`](Self::receive).
+    pub async fn receive_with<T>(&mut self, take: impl FnOnce(Admitted<'_>) -> T) -> Result<T, LinkEnd> {
+        poll_fn(|context| self.shared.poll_frame(context)).await?;
+        match self.shared.inbound.borrow_mut().as_mut().and_then(Inbound::take) {
+            Some(Received::Frame(frame)) => Ok(take(frame)),
+            _ => Err(LinkEnd::Over), // Unreachable: `poll_frame` has just found a frame.
+        }
+    }
+
+    /// Closes the link gracefully, and waits for the peer's goodbye for at most `heartbeat_timeout`
+    /// ([C-3](crate::transport::protocol#c-3)).
+    ///
+    /// Queued frames are sent first. Frames that still arrive are discarded. To get them, call [`AsyncSender::leave`] and
+    /// receive until the link ends.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`LinkEnd`] if the close was not graceful. Queued frames may then have been lost.
+    pub async fn close(mut self) -> Result<(), LinkEnd> {
+        let sender = self.sender();
+        sender.leave(GoodbyeReason::SHUTDOWN);
+        let end = loop {
+            if let Err(end) = self.receive_with(|_| ()).await {
+                break end;
+            }
+        };
+        match end {
+            LinkEnd::Left(_) | LinkEnd::Over => {}
+            LinkEnd::Closed if self.peer.version == Version::V1 => {} // Version 1 has no goodbye (H-13).
+            end => return Err(end),
+        }
+        sender.flush().await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe).into())
+    }
+
+    /// Takes the link off this thread's runtime, so that it can be [attached](DetachedLink::attach) to another.
+    ///
+    /// Received and queued frames move along, also partly transferred ones. This link's senders fail from now on. If the
+    /// future is dropped, the link closes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the link unchanged if its stream is no `TcpStream`, if it has ended, or if the process is out of file
+    /// descriptors.
+    pub async fn detach(self) -> Result<DetachedLink, DetachError> {
+        // compio's socket cannot leave its thread, but a duplicate of its descriptor can.
+        let duplicate = self.shared.with(|driver, _| match driver.stream.socket() {
+            Some(socket) => socket.as_fd().try_clone_to_owned(),
+            None => Err(io::Error::new(io::ErrorKind::Unsupported, "only a link on a TcpStream can move")),
+        });
+        let socket = match duplicate.unwrap_or_else(|| Err(io::ErrorKind::NotConnected.into())) {
+            Ok(socket) => socket.into(),
+            Err(source) => return Err(DetachError { link: self, source }),
+        };
+        poll_fn(|context| {
+            self.shared
+                .with(|driver, inbound| driver.poll_stopped(inbound, context))
+                .unwrap_or(Poll::Ready(()))
+        })
+        .await;
+        match self.shared.take(SendCause::HandedOff) {
+            Some((parts, inbound)) => {
+                Ok(DetachedLink(Box::new(Detached { socket, inbound, parts, cluster: self.cluster })))
+            }
+            None => Err(DetachError { link: self, source: io::ErrorKind::NotConnected.into() }),
+        }
+    }
+}
+
+impl Drop for AsyncLink {
+    fn drop(&mut self) {
+        self.shared.with(|driver, _| driver.abandon());
+    }
+}
+
+impl fmt::Debug for AsyncLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AsyncLink").field("peer", &self.peer).finish_non_exhaustive()
+    }
+}
+
+/// A link between two runtimes. It is `Send`.
+///
+/// It sends no pings, so attach it well within the peer's `heartbeat_timeout`. Dropping it closes the connection without
+/// a goodbye.
+#[must_use = "dropping a detached link closes it"]
+pub struct DetachedLink(Box<Detached>);
+
+struct Detached {
+    socket: std::net::TcpStream,
+    inbound: Inbound,
+    parts: Parts,
+    cluster: ClusterId,
+}
+
+impl DetachedLink {
+    /// Returns the peer, its lane, and what the link has negotiated.
+    pub fn peer(&self) -> &Peer {
+        self.0.inbound.peer()
+    }
+
+    /// Continues the link on the current runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails, and closes the connection, if the runtime does not accept the socket.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a compio runtime.
+    pub fn attach(self) -> io::Result<AsyncLink> {
+        let Detached { socket, inbound, parts, cluster } = *self.0;
+        let driver = Driver::new(TcpStream::from_std(socket)?.into(), parts);
+        Ok(AsyncLink { peer: *inbound.peer(), shared: Shared::start(driver, inbound), cluster })
+    }
+}
+
+impl fmt::Debug for DetachedLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DetachedLink").field("peer", self.peer()).finish_non_exhaustive()
+    }
+}
+
+/// The error of [`AsyncLink::detach`], which holds the link. It converts to an [`io::Error`], which closes that link.
+#[derive(Error, Debug)]
+#[error("the link cannot leave its thread: {source}")]
+pub struct DetachError {
+    link: AsyncLink,
+    source: io::Error,
+}
+
+impl DetachError {
+    /// Returns the link, which still works on this thread.
+    pub fn into_link(self) -> AsyncLink {
+        self.link
+    }
+}
+
+impl From<DetachError> for io::Error {
+    fn from(error: DetachError) -> Self {
+        Self::new(error.source.kind(), error.to_string())
+    }
+}

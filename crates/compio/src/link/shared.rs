@@ -1,0 +1,106 @@
+//! [`Shared`]: the state that a link, its senders and its task have in common.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use compio::time::sleep_until;
+use replink_transport::SendCause;
+use replink_transport::codec::Inbound;
+use replink_transport::live::LinkEnd;
+
+use super::driver::{Driver, Parts};
+
+pub(super) struct Shared {
+    /// It has a cell of its own, so that the caller can send while it borrows a received frame. `None` once the link is
+    /// gone.
+    pub(super) inbound: RefCell<Option<Inbound>>,
+    pub(super) state: RefCell<State>,
+    /// How the link has ended, until the caller takes it.
+    end: Cell<Option<LinkEnd>>,
+}
+
+pub(super) enum State {
+    Live(Box<Driver>),
+    /// The link has ended or moved. The two positions are the driver's last ones.
+    Gone {
+        cause: SendCause,
+        written: u64,
+        frames_end: u64,
+    },
+}
+
+impl Shared {
+    /// Starts the task of a link.
+    pub(super) fn start(driver: Driver, inbound: Inbound) -> Rc<Self> {
+        let shared = Rc::new(Self {
+            inbound: RefCell::new(Some(inbound)),
+            state: RefCell::new(State::Live(Box::new(driver))),
+            end: Cell::new(None),
+        });
+        compio::runtime::spawn(Rc::clone(&shared).run_task()).detach();
+        shared
+    }
+
+    /// Calls `work`, unless the link is gone.
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Driver, &mut Inbound) -> T) -> Option<T> {
+        match (&mut *self.state.borrow_mut(), &mut *self.inbound.borrow_mut()) {
+            (State::Live(driver), Some(inbound)) => Some(work(driver, inbound)),
+            _ => None,
+        }
+    }
+
+    /// Waits until `inbound` holds an application frame.
+    pub(super) fn poll_frame(&self, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
+        let Some(polled) = self.with(|driver, inbound| driver.poll_frame(inbound, context)) else {
+            return Poll::Ready(Err(self.end.take().unwrap_or(LinkEnd::Over)));
+        };
+        Poll::Ready(ready!(polled).inspect_err(|_| self.release()))
+    }
+
+    /// Takes the link apart. Its senders get `cause` from now on.
+    pub(super) fn take(&self, cause: SendCause) -> Option<(Parts, Inbound)> {
+        let gone = self.with(|driver, _| State::Gone {
+            cause,
+            written: driver.written(),
+            frames_end: driver.frames_end(),
+        })?;
+        let State::Live(driver) = self.state.replace(gone) else { return None };
+        Some((driver.into_parts(), self.inbound.take()?))
+    }
+
+    /// Frees the stream and the buffers of a link that has ended, however long its senders live.
+    fn release(&self) {
+        let failure = self.with(|driver, _| driver.failure()).flatten();
+        drop(self.take(failure.unwrap_or(SendCause::Closed)));
+    }
+
+    async fn run_task(self: Rc<Self>) {
+        let mut timer = pin!(sleep_until(Instant::now()));
+        // Most wake-ups are for writes, and leave the timer as it is.
+        let mut timer_at = None;
+        poll_fn(|context| {
+            let tick_at = match self.with(|driver, inbound| driver.run_task(inbound, context)) {
+                Some(Ok(tick_at)) => tick_at,
+                Some(Err(end)) => {
+                    self.end.set(Some(end));
+                    self.release();
+                    return Poll::Ready(());
+                }
+                None => return Poll::Ready(()),
+            };
+            if timer_at.replace(tick_at) != Some(tick_at) {
+                timer.set(sleep_until(tick_at));
+            }
+            if timer.as_mut().poll(context).is_ready() {
+                timer_at = None;
+                context.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+}

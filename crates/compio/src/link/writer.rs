@@ -1,0 +1,104 @@
+//! [`Writer`]: the send queue of a link, and the write that drains it.
+
+use std::io;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use compio::BufResult;
+use replink_transport::codec::Outbound;
+use replink_transport::live::{LiveLink, Output};
+
+use super::in_flight::InFlight;
+use crate::duplex::{Duplex, Operation};
+use crate::sys::Batch;
+
+pub(super) struct Writer {
+    pub(super) outbound: Outbound,
+    state: State,
+    /// The frame bytes that the stream has accepted.
+    written: u64,
+}
+
+enum State {
+    Idle,
+    Writing(InFlight<Batch>),
+    ShuttingDown(Operation<io::Result<()>>),
+}
+
+impl Writer {
+    pub(super) fn new(outbound: Outbound) -> Self {
+        Self { outbound, state: State::Idle, written: 0 }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.state, State::Idle)
+    }
+
+    pub(super) fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Returns what [`Writer::written`] will be once all frames that are queued now have been written.
+    pub(super) fn end_of_queue(&self) -> u64 {
+        self.written + self.outbound.queued_bytes()
+    }
+
+    /// Writes until the queue is empty or the stream is full. One write takes all frames that were queued during the
+    /// write before it.
+    pub(super) fn poll_all(
+        &mut self,
+        stream: &Duplex,
+        rules: &mut LiveLink,
+        context: &mut Context<'_>,
+    ) -> Poll<()> {
+        loop {
+            ready!(self.poll_in_flight(rules, context));
+            let output = rules.output(&mut self.outbound);
+            self.state = match (output, self.outbound.is_empty()) {
+                (Output::Stop, _) | (Output::Write, true) => return Poll::Ready(()),
+                (Output::Finish, true) => State::ShuttingDown(stream.shutdown()),
+                (Output::Write | Output::Finish, false) => {
+                    let Some(batch) = self.outbound.lend() else {
+                        // The record numbers are exhausted (S-4).
+                        rules.handle_write_error(io::ErrorKind::WriteZero, Instant::now());
+                        return Poll::Ready(());
+                    };
+                    State::Writing(InFlight::new(stream.write(Batch(batch))))
+                }
+            };
+        }
+    }
+
+    /// Waits for the operation in flight, if there is one, and starts no other.
+    pub(super) fn poll_in_flight(&mut self, rules: &mut LiveLink, context: &mut Context<'_>) -> Poll<()> {
+        let result = match &mut self.state {
+            State::Idle => return Poll::Ready(()),
+            State::Writing(write) => {
+                let BufResult(result, Batch(batch)) = ready!(write.poll(context));
+                let queued = self.outbound.queued_bytes();
+                self.outbound.take_back(batch, *result.as_ref().unwrap_or(&0));
+                self.written += queued - self.outbound.queued_bytes();
+                result
+                    .and_then(|count| if count == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) })
+            }
+            State::ShuttingDown(shutdown) => {
+                ready!(shutdown.as_mut().poll(context)).map(|()| rules.handle_finished())
+            }
+        };
+        self.state = State::Idle;
+        match result {
+            Err(error) if error.kind() != io::ErrorKind::Interrupted => {
+                rules.handle_write_error(error.kind(), Instant::now());
+            }
+            Ok(()) | Err(_) => {}
+        }
+        Poll::Ready(())
+    }
+
+    /// Cancels the write in flight. A shutdown needs no cancelling, because it never waits for the peer.
+    pub(super) fn cancel(&self) {
+        if let State::Writing(write) = &self.state {
+            write.cancel();
+        }
+    }
+}

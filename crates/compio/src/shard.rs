@@ -1,0 +1,87 @@
+//! [`AsyncShard`], which waits for a node's shard on a compio runtime.
+
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::task::Poll;
+use std::time::Duration;
+
+use compio::runtime::fd::PollFd;
+use compio::time::timeout;
+use replink_transport::{Events, Shard};
+
+/// A [`Shard`] that a task polls, while the thread's other tasks keep running.
+///
+/// ```no_run
+/// # async fn of(shard: replink_compio::transport::Shard) -> std::io::Result<()> {
+/// let mut shard = replink_compio::AsyncShard::new(shard)?;
+/// while !shard.shard().is_stopped() {
+///     let mut events = shard.poll(None).await?;
+///     while let Some(event) = events.next() {
+///         println!("{event:?}");
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The shard keeps its own `io_uring` or poller, which the runtime sees as one descriptor. Other tasks may queue frames at
+/// any time. An `io_uring` cannot change threads, so create this value on the thread that will poll it.
+#[derive(Debug)]
+pub struct AsyncShard {
+    shard: Shard,
+    descriptor: PollFd<OwnedFd>,
+}
+
+impl AsyncShard {
+    /// Wraps `shard` for the current runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process is out of file descriptors.
+    pub fn new(shard: Shard) -> io::Result<Self> {
+        let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
+        Ok(Self { shard, descriptor })
+    }
+
+    /// Waits until the shard has work or `wait_max` has passed, performs the work, and returns the events.
+    ///
+    /// With a `Messenger`, pass the result of its `flush`. Events that the caller does not take are returned by the next
+    /// call. The future may be dropped, because all work happens after the wait.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the runtime's or the shard's poller. The shard can be polled again.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a compio runtime.
+    pub async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Events<'_>> {
+        self.shard.write_queued();
+        let wait_max = wait_max.into_iter().chain(self.shard.timeout()).min().unwrap_or_default();
+        if wait_max.is_zero() {
+            yield_now().await; // A busy shard must still let the thread's other tasks run.
+        } else if let Ok(result) = timeout(wait_max, self.descriptor.read_ready()).await {
+            result?;
+        }
+        // The runtime has done the waiting, so this poll must not block the thread.
+        self.shard.poll(Some(Duration::ZERO))
+    }
+
+    /// Returns the shard, for sending and for its handle.
+    pub fn shard(&self) -> &Shard {
+        &self.shard
+    }
+}
+
+async fn yield_now() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}

@@ -1,0 +1,11 @@
+//! Tests of links and shards on compio. Each runs on `io_uring` and on compio's polling driver.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod faults;
+mod interop;
+mod memory;
+mod moves;
+mod safeguards;
+mod shard;
+mod support;
+mod tls;

@@ -6,6 +6,7 @@ tests against the earlier ones.
 
 import atexit
 import contextlib
+import hashlib
 import http.client
 import json
 import os
@@ -133,6 +134,11 @@ def exported_metrics(address: str) -> set[str]:
     return found
 
 
+def secret(name: str) -> bytes:
+    """Returns the secret called `name`. It looks random, because `rotate` refuses a key that others could guess."""
+    return hashlib.sha256(name.encode()).hexdigest().encode()
+
+
 def leaves(value: Any, path: str = "") -> set[tuple[str, Any]]:
     """Returns the path and value of every scalar in a JSON document. All items of an array share one path."""
     if isinstance(value, dict):
@@ -223,8 +229,8 @@ class TestCase(unittest.TestCase):
     def write_config(
         self, addresses: list[str], name: str = "cluster", key: str = "a", link: str = "", auth: str = ""
     ) -> Path:
-        """Writes `name`.toml and its key file. The secret is `key`, repeated."""
-        self.write_private(f"{name}.key", key.encode() * 64)
+        """Writes `name`.toml and its key file. The secret is derived from `key`."""
+        self.write_private(f"{name}.key", secret(key))
         text = f'[cluster]\nname = "orders"\n[cluster.auth]\nshared_secret_file = "{name}.key"\n{auth}\n'
         text += f"[cluster.link]\n{link}\n"
         for replica, address in enumerate(addresses):

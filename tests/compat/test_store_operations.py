@@ -97,7 +97,7 @@ class StoreOperations(support.TestCase):
         for replica in range(3):
             folder = self.directory / str(replica)
             folder.mkdir()
-            self.write_private(f"{replica}/cluster.key", b"a" * 64)
+            self.write_private(f"{replica}/cluster.key", support.secret("a"))
             cluster = self.write_config(addresses[:3]).read_text()
             store = f'[store]\nhttp = "{self.https[replica]}"\ndir = "data"\nmetrics = "{self.metrics[replica]}"\n'
             self.configs.append(self.write_private(f"{replica}/cluster.toml", (cluster + store).encode()))
@@ -190,7 +190,7 @@ class StoreOperations(support.TestCase):
         self.assertIn(f'pid="{successor.child.pid}"', self.page(0))
         self.assert_replicates(b"upgraded")
 
-        self.write_private("0/next.key", b"b" * 64)
+        self.write_private("0/next.key", support.secret("b"))
         accepting = '[cluster.auth]\naccept_secret_files = ["next.key"]'
         self.configs[0].write_text(self.configs[0].read_text().replace("[cluster.auth]", accepting))
         wait_for(lambda: 'offered="false"' in self.page(0), "a reload without a signal")

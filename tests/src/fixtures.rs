@@ -11,9 +11,9 @@ use replink_handshake::{
 };
 
 /// The secret of every test cluster.
-pub const SECRET: &[u8] = b"a secret for tests, 32 bytes or more";
+pub const SECRET: &[u8] = b"a-secret-for-tests-32-bytes-or-more";
 /// Another cluster's secret.
-pub const OTHER_SECRET: &[u8] = b"another secret, which is as long as it must be";
+pub const OTHER_SECRET: &[u8] = b"another-secret-which-is-as-long-as-it-must-be";
 
 /// Derives the key of `secret` for the default app.
 pub fn key(secret: &[u8]) -> Key {

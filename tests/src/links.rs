@@ -32,7 +32,7 @@ pub const REPLICAS: [u8; 4] = [0, 1, 3, 4];
 pub const ACCEPTOR: u8 = 3;
 
 /// The default contents of `[cluster.auth]`.
-pub const AUTH: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"";
+pub const AUTH: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"";
 
 /// Configuration sources without any environment variables or secret files.
 #[derive(Clone, Copy, Debug)]

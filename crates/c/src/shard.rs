@@ -239,7 +239,7 @@ mod tests {
         let config = Config::builder("orders")
             .node(ReplicaId(0), "127.0.0.1:2".parse::<std::net::SocketAddr>().unwrap())
             .node(ReplicaId(1), "127.0.0.1:1".parse::<std::net::SocketAddr>().unwrap())
-            .shared_secret(Secret::new(b"a secret for tests, 32 bytes or more".to_vec()).unwrap())
+            .shared_secret(Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap())
             .build()
             .unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -165,7 +165,7 @@ mod tests {
             std::fs::set_permissions(directory.path().join("cluster.key"), private).unwrap();
             configuration_hash(&Config::load(directory.path().join("cluster.toml")).unwrap())
         };
-        let one = "a secret for tests, 32 bytes or more";
+        let one = "a-secret-for-tests-32-bytes-or-more";
         assert_eq!(hash(one), hash(one));
         assert_ne!(hash(one), hash("another secret for tests, as long"));
     }
@@ -174,7 +174,7 @@ mod tests {
     fn hash_ignores_the_order_of_nodes_and_allow() {
         let hash = |ids: [u8; 2], allow: &str| {
             let nodes = ids.map(|id| format!("[[cluster.nodes]]\nid = {id}\naddress = '10.0.0.{id}:7400'\n"));
-            let auth = format!("shared_secret = 'a secret for tests, 32 bytes or more'\nallow = [{allow}]");
+            let auth = format!("shared_secret = 'a-secret-for-tests-32-bytes-or-more'\nallow = [{allow}]");
             let text = format!("[cluster]\nname = 'orders'\n[cluster.auth]\n{auth}\n{}", nodes.concat());
             configuration_hash(&Config::parse(&text, "cluster.toml".as_ref(), &SystemSources).unwrap())
         };

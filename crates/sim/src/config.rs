@@ -16,7 +16,8 @@ use crate::internals::network::{HostId, address_of};
 ///
 /// Panics if `replicas` is 0.
 pub fn test_config(replicas: u8) -> Config {
-    let secret = Secret::new(b"the public secret of every simulated cluster".to_vec());
+    // With spaces it would count as prose, and every simulated node would log a warning.
+    let secret = Secret::new(b"the-public-secret-of-every-simulated-cluster".to_vec());
     let builder = Config::builder("simulation").shared_secret(secret.expect("the secret is long enough"));
     let builder = (0..replicas).map(ReplicaId).fold(builder, |builder, id| builder.node(id, address(id)));
     builder.build().unwrap_or_else(|errors| panic!("cannot configure {replicas} replicas: {errors}"))

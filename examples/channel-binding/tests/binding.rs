@@ -16,7 +16,7 @@ use replink_transport::frame::{ReplicaId, Status};
 use replink_transport::handshake::{ChannelBinding, DialError};
 use rustls::ClientConfig;
 
-const SECRET: &[u8] = b"a secret for tests, 32 bytes or more";
+const SECRET: &[u8] = b"a-secret-for-tests-32-bytes-or-more";
 
 type Outcome = Result<Link<TlsStream>, Failure>;
 

@@ -129,7 +129,7 @@ fn three_nodes_get_a_key_without_an_outage() {
     });
 }
 
-const SHARED: &str = "a secret for tests, 32 bytes or more";
+const SHARED: &str = "a-secret-for-tests-32-bytes-or-more";
 
 /// Writes the pair secrets and the configuration of replica `id` to files, and loads them.
 fn pairwise(fixture: &ClusterFixture, directory: &Path, id: u8, accepted: &str) -> Config {

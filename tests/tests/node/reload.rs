@@ -24,7 +24,7 @@ use replink_transport::node::{Node, NodeOptions, Placement, ReloadError, Warning
 const SLOW_HANDSHAKES: &str = "handshake_timeout = \"1h\"";
 
 const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
-                    accept_secrets = [\"a secret for tests, 32 bytes or more\"]";
+                    accept_secrets = [\"a-secret-for-tests-32-bytes-or-more\"]";
 const NEW: &str = "shared_secret = \"the new secret, which is long enough\"";
 
 fn reload(fixture: &ClusterFixture, replicas: &mut [Replica], auth: &str) {

@@ -14,7 +14,7 @@ use replink_transport::{Link, SendCause, blocking};
 
 const OLD: &str = AUTH;
 const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
-                    accept_secrets = [\"a secret for tests, 32 bytes or more\"]";
+                    accept_secrets = [\"a-secret-for-tests-32-bytes-or-more\"]";
 const NEW: &str = "shared_secret = \"the new secret, which is long enough\"";
 
 /// Starts a replica that dials with `version` and accepts both versions.

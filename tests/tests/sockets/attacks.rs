@@ -29,7 +29,7 @@ const HANDSHAKE_TIME: Duration = TEST_TIME_MAX;
 /// The pause between dripped bytes. It is shorter than any timeout here, and a whole frame takes 25 s.
 const DRIP_PAUSE: Duration = Duration::from_millis(100);
 
-const V1: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"\nversion = 1\nmin_version = 1";
+const V1: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nversion = 1\nmin_version = 1";
 
 /// The attacker: replica 1, which holds the cluster secret.
 fn insider() -> RawPeer<'static> {

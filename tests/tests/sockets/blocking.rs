@@ -23,8 +23,8 @@ use replink_transport::exchange::{AcceptFailure, DialFailure};
 use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::{Inbound, Link, OutboundLimits, SendCause};
 
-const V1: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"\nversion = 1\nmin_version = 1";
-const OTHER: &str = "shared_secret = \"another secret, which is as long as it must be\"";
+const V1: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nversion = 1\nmin_version = 1";
+const OTHER: &str = "shared_secret = \"another-secret-which-is-as-long-as-it-must-be\"";
 const DISABLED: &str = "enabled = false";
 
 #[test]
@@ -118,7 +118,7 @@ fn a_dialer_tries_its_keys_until_one_is_known() {
     // K-2
     with_watchdog(|| {
         let ring = format!(
-            "{OTHER}\naccept_secrets = [\"a third secret, that is long enough too\", \"a secret for tests, 32 bytes or more\"]"
+            "{OTHER}\naccept_secrets = [\"a third secret, that is long enough too\", \"a-secret-for-tests-32-bytes-or-more\"]"
         );
         let server = Server::start(endpoint(ACCEPTOR, AUTH), TEST_TIME_MAX / 2);
         let dialer = endpoint(0, &ring);

@@ -30,7 +30,7 @@ type Parts = (Link, Inbound, Outbound);
 
 const DISABLED: &str = "enabled = false";
 const VERSION_1: &str =
-    "shared_secret = \"a secret for tests, 32 bytes or more\"\nversion = 1\nmin_version = 1";
+    "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nversion = 1\nmin_version = 1";
 
 /// The endpoint of a node that hands off its links, and the endpoint of its peer.
 struct Pair {

@@ -639,7 +639,7 @@ fn a_successor_with_another_configuration_takes_nothing() {
             config_with(auth, "").endpoint(ReplicaId(replica), 7, incarnation).unwrap()
         };
         let incarnation = node().local().incarnation;
-        let other_key = "shared_secret = \"another secret, which is as long as it must be\"";
+        let other_key = "shared_secret = \"another-secret-which-is-as-long-as-it-must-be\"";
         let successors = [
             with(other_key, 3, incarnation),
             with("enabled = false", 3, incarnation),

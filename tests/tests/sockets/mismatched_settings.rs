@@ -28,10 +28,10 @@ struct Row {
 
 const DISABLED: &str = "enabled = false";
 const VERSION_1: &str =
-    "shared_secret = \"a secret for tests, 32 bytes or more\"\nversion = 1\nmin_version = 1";
+    "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nversion = 1\nmin_version = 1";
 const OTHER_SECRET: &str = "shared_secret = \"another secret for tests, 32 bytes or more\"";
-const OTHER_APP: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"\napp = \"other\"";
-const NARROW: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"\nallow = [\"10.0.0.0/8\"]";
+const OTHER_APP: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\napp = \"other\"";
+const NARROW: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nallow = [\"10.0.0.0/8\"]";
 
 /// Short timeouts, so that a missing lane is reported quickly.
 const SHORT_HEARTBEAT: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"200ms\"\n";

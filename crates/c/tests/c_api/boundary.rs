@@ -14,7 +14,7 @@ use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::handshake::{Secret, cluster_id};
 use replink_transport::node::{Node, NodeOptions};
 
-const TEXT: &str = "[cluster]\nname = \"orders\"\nlisten = \"127.0.0.1:0\"\n[cluster.auth]\nshared_secret = \"a secret for tests, 32 bytes or more\"\n\
+const TEXT: &str = "[cluster]\nname = \"orders\"\nlisten = \"127.0.0.1:0\"\n[cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\n\
                     [[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:2\"\n[[cluster.nodes]]\nid = 1\naddress = \"127.0.0.1:1\"\n";
 
 fn last_error() -> String {
@@ -137,7 +137,7 @@ fn errors_have_descriptive_messages() {
     let (status, message) = parse(&TEXT.replace("32 bytes or more", "short")).unwrap_err();
     assert_eq!(status, ReplinkStatus::Config);
     assert!(message.contains("/cluster.toml") && message.contains("shared_secret"), "{message}");
-    assert!(!message.contains("a secret for tests"), "the message leaks the secret: {message}");
+    assert!(!message.contains("a-secret-for-tests"), "the message leaks the secret: {message}");
     let mut config = null_mut();
     // SAFETY: all pointers are valid.
     let status = unsafe { replink_config_load(c"/no/such/cluster.toml".as_ptr(), &raw mut config) };
@@ -247,7 +247,7 @@ fn reduced_protection_is_logged() {
             assert_eq!(replink_shard_free(shard), ReplinkStatus::Ok);
         }
     };
-    let open = TEXT.replace("shared_secret = \"a secret for tests, 32 bytes or more\"", "enabled = false");
+    let open = TEXT.replace("shared_secret = \"a-secret-for-tests-32-bytes-or-more\"", "enabled = false");
     let (shard, handle) = start(&open);
     assert_warned("authentication");
     stop(shard, handle);
@@ -266,7 +266,7 @@ fn reduced_protection_is_logged() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let (shard, handle) = start(&TEXT.replace("127.0.0.1:1", &address.to_string()));
-    let secret = Secret::new(b"a secret for tests, 32 bytes or more".to_vec()).unwrap();
+    let secret = Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap();
     let peers = Config::builder("orders").shared_secret(secret).sealed(Policy::Off);
     let peers = peers.node(ReplicaId(0), SocketAddr::from(([127, 0, 0, 1], 2)));
     let peers = peers.node(ReplicaId(1), address).build();

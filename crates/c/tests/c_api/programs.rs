@@ -28,7 +28,7 @@ fn cluster_with(auth: &str, driver: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let addresses = free_addresses(2);
     let key = folder.path().join("cluster.key");
-    fs::write(&key, "a secret for this test, 32 bytes or more").unwrap();
+    fs::write(&key, "a-secret-for-this-test-32-bytes-or-more").unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     let config = format!(
         "[cluster]\nname = \"orders\"\n[cluster.auth]\n{auth}\n\

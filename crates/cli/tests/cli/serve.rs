@@ -465,7 +465,7 @@ fn port_in_use_has_its_own_exit_code() {
 fn unreachable_peer_is_reported_with_a_reason() {
     let cluster = Cluster::new("", "reconnect_min = \"5ms\"\nreconnect_max = \"20ms\"");
     let elsewhere =
-        cluster.write_config_of(2, "shared_secret = \"another secret, which is as long as it must be\"", "");
+        cluster.write_config_of(2, "shared_secret = \"another-secret-which-is-as-long-as-it-must-be\"", "");
     let _two = Running::serve(&elsewhere, 2, &[]);
     let mut serve = Running::serve(&cluster.config(), 0, &[]);
     for (peer, reason, status, explained) in

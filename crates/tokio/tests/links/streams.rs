@@ -24,9 +24,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
 
-const OTHER: &str = "shared_secret = \"another secret, which is as long as it must be\"";
-const BOTH: &str = "shared_secret = \"another secret, which is as long as it must be\"\n\
-                    accept_secrets = [\"a secret for tests, 32 bytes or more\"]";
+const OTHER: &str = "shared_secret = \"another-secret-which-is-as-long-as-it-must-be\"";
+const BOTH: &str = "shared_secret = \"another-secret-which-is-as-long-as-it-must-be\"\n\
+                    accept_secrets = [\"a-secret-for-tests-32-bytes-or-more\"]";
 
 /// Runs one handshake in memory, and returns for each end whether the link is sealed.
 async fn outcome(

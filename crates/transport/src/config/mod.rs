@@ -14,6 +14,7 @@ mod auth;
 mod builder;
 mod document;
 mod error;
+mod guessable;
 mod host_name;
 mod keys;
 mod link;

@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 use super::error::ERRORS_MAX;
 use super::nodes::{Members, NodeConfig};
 use super::reader::Reporter;
+use super::remarks::{Placeholder, SecretRemark};
 use super::text::{self, path_text, quoted};
 
 /// Details of the pair file that a configuration's keys came from.
@@ -33,6 +34,7 @@ pub struct Pairwise {
 }
 
 /// Builds a key ring from the `bytes` of the pair file at `path`, and appends the `accepted` shared keys.
+/// Also returns a remark for each secret that others could guess.
 pub(super) fn ring(
     bytes: &[u8],
     path: &Path,
@@ -40,7 +42,7 @@ pub(super) fn ring(
     app: &App,
     members: &Members<'_>,
     reporter: &Reporter<'_>,
-) -> Option<(KeyRing, Pairwise)> {
+) -> Option<(KeyRing, Pairwise, Vec<SecretRemark>)> {
     let file = match PairFile::parse(bytes, app) {
         Ok(file) => file,
         Err(errors) => {
@@ -52,6 +54,14 @@ pub(super) fn ring(
     };
     let has_secret = |id| file.keys.iter().any(|key| key.peer == id);
     check(file.replica, has_secret, members, Some(path), reporter);
+    let remark = |key: &PairKey| {
+        let kind = key.placeholder?;
+        Some(SecretRemark::Placeholder {
+            source: format!("line {} in file {}", key.line, path_text(path)),
+            kind,
+        })
+    };
+    let remarks = file.keys.iter().filter_map(remark).collect();
     let (keys, unused): (Vec<_>, Vec<_>) = file.keys.into_iter().partition(|key| !members.excludes(key.peer));
     let pairwise = Pairwise { replica: file.replica, unused: peers(&unused), may_lack_secrets: false };
     // Keep the keys of replicas outside the roster: an embedder may add them later without reloading the
@@ -64,7 +74,7 @@ pub(super) fn ring(
         }
         return None;
     };
-    Some((KeyRing::new(offered, keys), pairwise))
+    Some((KeyRing::new(offered, keys), pairwise, remarks))
 }
 
 /// Checks that the pair file of replica `owner` is this node's and covers every peer. `has` returns whether
@@ -168,6 +178,8 @@ pub(super) struct PairKey {
     line: u32,
     pub(super) peer: ReplicaId,
     pub(super) key: Key,
+    /// What the secret looks like, if others could guess it.
+    placeholder: Option<Placeholder>,
 }
 
 /// An error in a pair file. It never quotes the line, which may hold a secret.
@@ -285,7 +297,10 @@ fn read_line(line: u32, text: &str, app: &App, replica: ReplicaId) -> Result<Pai
     }
     let secret = read_secret(digits).and_then(|secret| Secret::of_pair(secret, replica, peer).ok());
     match secret {
-        Some(secret) => Ok(PairKey { line, peer, key: Key::derive(app, &secret) }),
+        Some(secret) => {
+            let placeholder = Placeholder::detect(digits.as_bytes());
+            Ok(PairKey { line, peer, key: Key::derive(app, &secret), placeholder })
+        }
         None if digits.len() == 2 * SECRET_LEN => {
             Err(line_error(line_number, "has a character that is not a hexadecimal digit", hint))
         }

@@ -4,6 +4,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use replink_handshake::SECRET_LEN_MIN;
+
+use super::guessable;
 use super::text::{is_code_fence, is_invisible, is_no_break_space, path_text};
 
 /// A warning about a secret or about its file. The secret is still used unchanged.
@@ -51,8 +54,8 @@ pub enum SecretRemark {
         /// The user id of the owner.
         owner: u32,
     },
-    /// The secret looks like text that a tool should have replaced with the real secret. Such text is usually
-    /// in version control or easy to guess.
+    /// The secret looks like text that a tool should have replaced with the real secret, or has written in its place.
+    /// Such text is usually in version control or easy to guess.
     Placeholder {
         /// The key, file or environment variable that holds the secret.
         source: String,
@@ -82,12 +85,33 @@ pub enum Placeholder {
     FilePath,
     /// Sample text, such as `CHANGE_ME`.
     SampleText,
+    /// Words, such as the error message of a failed command.
+    Prose,
+    /// JSON, XML or HTML, such as a secret store's refusal.
+    Markup,
+    /// Repeated or consecutive characters, such as 64 zeros.
+    Repetition,
+    /// The digest of nothing or of an empty line, which a script computes from an unset variable.
+    EmptyDigest,
 }
 
 impl Placeholder {
-    /// Classifies `secret`, without copying it. The patterns are narrow enough that hexadecimal and Base64
-    /// secrets do not match by chance.
+    /// Classifies `secret`, and leaves no copy of it. The patterns are narrow enough that random secrets do not match
+    /// by chance.
     pub(super) fn detect(secret: &[u8]) -> Option<Self> {
+        let Ok(text) = std::str::from_utf8(secret) else { return guessable::detect(secret) };
+        let text = text.trim_matches(is_invisible);
+        let text = unquote(text).unwrap_or(text);
+        // The words around a key that was copied carelessly do not make it guessable. They get a `TextFlaw`.
+        let is_key = |value: &&str| value.len() >= SECRET_LEN_MIN && !value.contains(char::is_whitespace);
+        let value = assigned_value(text).filter(is_key).unwrap_or(text).trim_matches('`');
+        // A few bytes have no shape to speak of.
+        Self::detect_syntax(text)
+            .or_else(|| guessable::detect(value.as_bytes()).filter(|_| secret.len() >= SECRET_LEN_MIN))
+    }
+
+    /// Recognizes the syntax with which tools refer to a secret.
+    fn detect_syntax(text: &str) -> Option<Self> {
         const SAMPLE_WORDS: [&str; 8] = [
             "changeme",
             "change_me",
@@ -98,13 +122,12 @@ impl Placeholder {
             "replace-with",
             "placeholder",
         ];
-        let text = std::str::from_utf8(secret).ok()?.trim_matches(is_invisible);
-        let text = unquote(text).unwrap_or(text);
+        let may_be_template = text.len() < SECRET_LEN_MIN || guessable::is_wordy(text);
         if is_store_reference(text) {
             Some(Self::StoreReference)
-        } else if has_template_tag(text) {
+        } else if may_be_template && has_template_tag(text) {
             Some(Self::TemplateTag)
-        } else if has_variable(text) || is_variable_name(text) {
+        } else if may_be_template && has_variable(text) || is_variable_name(text) {
             Some(Self::Variable)
         } else if is_path(text) {
             Some(Self::FilePath)
@@ -122,6 +145,10 @@ impl fmt::Display for Placeholder {
             Self::StoreReference => "a reference to a secret store",
             Self::FilePath => "a file path",
             Self::SampleText => "a placeholder",
+            Self::Prose => "an error message or other prose",
+            Self::Markup => "an error page or other markup",
+            Self::Repetition => "a repeated or counting pattern",
+            Self::EmptyDigest => "the hash of an empty input",
         })
     }
 }
@@ -170,7 +197,7 @@ impl TextFlaw {
         let checks = [
             (Self::CodeFence, fenced),
             (Self::Quotes, !fenced && unquote(text).is_some()),
-            (Self::Assignment, is_assignment(text)),
+            (Self::Assignment, assigned_value(text).is_some()),
             (Self::DecomposedAccents, !unicode_normalization::is_nfc(text)),
         ];
         checks.into_iter().filter_map(|(flaw, found)| found.then_some(flaw))
@@ -277,8 +304,11 @@ fn is_store_reference(text: &str) -> bool {
     ];
     let has_prefix =
         |prefix: &&str| text.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
+    let is_scheme = |scheme: &str| {
+        scheme.len() >= 2 && consists_of_words(scheme, b"+-.") && !scheme.contains(char::is_uppercase)
+    };
     PREFIXES.iter().any(has_prefix)
-        || text.split_once("://").is_some_and(|(scheme, _)| consists_of_words(scheme, b"+-."))
+        || text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
         || ["secret/", "kv/data/", "projects/"].iter().any(|prefix| text.starts_with(prefix))
 }
 
@@ -300,21 +330,19 @@ fn is_path(text: &str) -> bool {
             || EXTENSIONS.iter().any(|extension| text.ends_with(extension)))
 }
 
-/// Matches a line copied from an environment, TOML or YAML file, such as `KEY=value`.
-fn is_assignment(text: &str) -> bool {
+/// Returns the value if `text` is a line copied from an environment, TOML or YAML file, such as `KEY=value`.
+fn assigned_value(text: &str) -> Option<&str> {
     let text = text.strip_prefix("export ").unwrap_or(text);
-    let Some((name, value)) =
-        text.split_once('=').into_iter().chain(text.split_once(": ")).min_by_key(|(name, _)| name.len())
-    else {
-        return false;
-    };
+    let (name, value) =
+        text.split_once('=').into_iter().chain(text.split_once(": ")).min_by_key(|(name, _)| name.len())?;
     let name = name.trim_end();
     let is_named = (name.len() >= 3 && !name.contains(char::is_lowercase))
         || ["key", "secret", "pass", "token", "name", "psk"]
             .iter()
             .any(|word| contains_ignoring_case(name, word));
     // Base64 and Base32 end in `=` padding, which has no value after it.
-    consists_of_words(name, b"_.-") && is_named && value.contains(|character| character != '=')
+    let has_value = value.contains(|character| character != '=');
+    (consists_of_words(name, b"_.-") && is_named && has_value).then(|| value.trim_start())
 }
 
 /// A setting from an earlier release that still loads, with a warning.
@@ -362,14 +390,16 @@ pub enum OddPlace {
 }
 
 /// Returns the remarks about the content of the secret from `source`: placeholders, flaws, and at most one
-/// invisible byte for each [`OddPlace`]. A secret that is not UTF-8 is taken to be random bytes.
+/// invisible byte for each [`OddPlace`]. A secret that is not UTF-8 has no flaws or odd bytes.
 pub(super) fn inspect_secret(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
     let remark = |byte, place| SecretRemark::OddByte { source: source.to_owned(), byte, place };
+    let placeholder =
+        Placeholder::detect(secret).map(|kind| SecretRemark::Placeholder { source: source.to_owned(), kind });
     // A UTF-16 byte order mark.
     if let [first @ (0xFE | 0xFF), 0xFE | 0xFF, ..] = secret {
-        return vec![remark(*first, OddPlace::Beginning)];
+        return placeholder.into_iter().chain([remark(*first, OddPlace::Beginning)]).collect();
     }
-    let Ok(text) = std::str::from_utf8(secret) else { return Vec::new() };
+    let Ok(text) = std::str::from_utf8(secret) else { return placeholder.into_iter().collect() };
     let beginning = secret.first().copied().filter(|_| text.starts_with(is_invisible));
     let end = secret.last().copied().filter(|_| text.ends_with(is_invisible));
     let inner = text.trim_matches(is_invisible);
@@ -377,8 +407,6 @@ pub(super) fn inspect_secret(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
         inner.find(|character| character != ' ' && is_invisible(character)).map(|at| inner.as_bytes()[at]);
     let found = [(beginning, OddPlace::Beginning), (within, OddPlace::Within), (end, OddPlace::End)];
     let odd_bytes = found.into_iter().filter_map(|(byte, place)| Some(remark(byte?, place)));
-    let placeholder =
-        Placeholder::detect(secret).map(|kind| SecretRemark::Placeholder { source: source.to_owned(), kind });
     let flaws = TextFlaw::of_text(text).map(|flaw| SecretRemark::Flawed { source: source.to_owned(), flaw });
     placeholder.into_iter().chain(flaws).chain(odd_bytes).collect()
 }
@@ -499,8 +527,9 @@ mod tests {
         ] {
             let found: Vec<_> = inspect_secret("it", bytes.as_bytes())
                 .into_iter()
-                .map(|remark| match remark {
-                    SecretRemark::OddByte { byte, place, .. } => (byte, place),
+                .filter_map(|remark| match remark {
+                    SecretRemark::OddByte { byte, place, .. } => Some((byte, place)),
+                    SecretRemark::Placeholder { .. } => None,
                     other => panic!("{other:?}"),
                 })
                 .collect();
@@ -508,7 +537,7 @@ mod tests {
         }
         assert_eq!(inspect_secret("it", b"\xFF\xFEs\0e\0c\0").len(), 1);
         assert_eq!(inspect_secret("it", b"\xFFrandom\x80\n").len(), 0, "no text");
-        let shown = inspect_secret("file k", b"0123456789abcdef0123456789abcdef\n")[0].to_string();
+        let shown = inspect_secret("file k", b"4f1c9a7be0d2835c6a41f7e9b3d08c25\n")[0].to_string();
         assert!(
             shown.starts_with("the secret of file k ends with a newline (byte 0x0A), which changes the key"),
             "{shown}"

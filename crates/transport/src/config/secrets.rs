@@ -347,8 +347,9 @@ impl KeyLoader<'_> {
     /// Loads the pair file at `path` into a key ring, and appends the `accepted` shared keys.
     fn pair_file(&self, path: &Path, accepted: Vec<Key>) -> Option<LoadedKeys> {
         let (bytes, path) = self.read_file("pairwise", path, PAIR_FILE_HINT)?;
-        let (ring, pairwise) =
+        let (ring, pairwise, remarks) =
             pairwise::ring(&bytes, &path, accepted, self.app, self.members, self.reporter)?;
+        self.remarks.borrow_mut().extend(remarks);
         Some(LoadedKeys {
             ring: Arc::new(ring),
             source: SecretSource::Pairwise(path),

@@ -48,7 +48,7 @@ impl Sources for NoSources {
 pub(super) fn config(driver: &str) -> Config {
     let text = format!(
         "[cluster]\nname = \"orders\"\n\
-         [cluster.auth]\nshared_secret = \"a secret for tests, 32 bytes or more\"\nhandshake_timeout = \"4s\"\n\
+         [cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nhandshake_timeout = \"4s\"\n\
          [cluster.link]\ndriver = \"{driver}\"\nreconnect_min = \"20s\"\nreconnect_max = \"20s\"\n\
          [[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:7400\"\n\
          [[cluster.nodes]]\nid = 1\naddress = \"one.example:7401\"\n"
@@ -186,7 +186,7 @@ fn a_hanging_name_server_blocks_nothing_else() {
             });
             let text = format!(
                 "[cluster]\nname = \"orders\"\n\
-             [cluster.auth]\nshared_secret = \"a secret for tests, 32 bytes or more\"\nhandshake_timeout = \"1s\"\n\
+             [cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nhandshake_timeout = \"1s\"\n\
              [[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:7400\"\n\
              [[cluster.nodes]]\nid = 1\naddress = \"{}\"\n{}",
                 peer.local_addr().unwrap(),
@@ -245,7 +245,7 @@ fn a_node_waits_for_its_port() {
         let held = listen();
         let text = format!(
             "[cluster]\nname = \"orders\"\n\
-         [cluster.auth]\nshared_secret = \"a secret for tests, 32 bytes or more\"\n\
+         [cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\n\
          [[cluster.nodes]]\nid = 0\naddress = \"{}\"\n",
             held.local_addr().unwrap()
         );
@@ -268,7 +268,7 @@ fn a_replica_that_moves_during_a_flood_is_admitted() {
     }
     with_watchdog(|| {
         let text = "[cluster]\nname = \"orders\"\n\
-                [cluster.auth]\nshared_secret = \"a secret for tests, 32 bytes or more\"\nhandshake_timeout = \"1h\"\n\
+                [cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nhandshake_timeout = \"1h\"\n\
                 max_pending = 8\n\
                 [[cluster.nodes]]\nid = 0\naddress = \"zero.example:7400\"\n\
                 [[cluster.nodes]]\nid = 1\naddress = \"127.0.0.8:7401\"\n";

@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn sealing_without_forward_secrecy_raises_a_warning() {
         use Policy::{Off, Optional, Required};
-        let secret = || Secret::new(b"a secret for tests, 32 bytes or more".to_vec()).unwrap();
+        let secret = || Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap();
         for (enabled, sealed, forward_secrecy, warned) in [
             (true, Optional, Optional, false),
             (true, Required, Optional, false),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     fn config(change: impl FnOnce(ConfigBuilder) -> ConfigBuilder) -> Config {
-        let secret = Secret::new(b"a secret for tests, 32 bytes or more".to_vec()).unwrap();
+        let secret = Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap();
         let builder = Config::builder("orders")
             .node(ReplicaId(0), SocketAddr::from(([10, 0, 0, 1], 7400)))
             .node(ReplicaId(1), SocketAddr::from(([10, 0, 0, 2], 7400)))
@@ -367,7 +367,7 @@ mod tests {
     }
 
     fn cluster_at(addresses: [&str; 3], change: impl FnOnce(ConfigBuilder) -> ConfigBuilder) -> Config {
-        let secret = Secret::new(b"a secret for tests, 32 bytes or more".to_vec()).unwrap();
+        let secret = Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap();
         let mut builder = Config::builder("orders").shared_secret(secret);
         for (id, address) in (0..).zip(addresses) {
             builder = builder.node(ReplicaId(id), address.parse::<Address>().unwrap());

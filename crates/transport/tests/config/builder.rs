@@ -364,7 +364,7 @@ fn a_placeholder_given_in_code_causes_a_warning() {
     let secret_of = |bytes: &[u8]| Secret::new(bytes.to_vec()).unwrap();
     let config = nodes()
         .shared_secret(secret_of(b"${REPLINK_CLUSTER_AUTH_SHARED_SECRET}"))
-        .accept_secret(secret_of(&[7; 32]))
+        .accept_secret(secret_of(SECRET.as_bytes()))
         .accept_secret(secret_of(b"/etc/replink/keys/previous-cluster.key"));
     let warnings = crate::support::warnings(&config.build().unwrap());
     let [offered, accepted] = &warnings[..] else { panic!("{warnings:?}") };

@@ -108,7 +108,7 @@ fn load_warnings(toml: &Path) -> Vec<String> {
 
 #[test]
 fn an_inline_secret_in_an_accessible_file_loads_with_a_warning() {
-    let both = format!("shared_secret_file = \"cluster.key\"\naccept_secrets = [\"another {SECRET}\"]");
+    let both = format!("shared_secret_file = \"cluster.key\"\naccept_secrets = [\"another-{SECRET}\"]");
     for auth in [&format!("shared_secret = \"{SECRET}\""), &both] {
         let (_folder, toml, _) = folder(auth);
         for (mode, access) in [
@@ -136,7 +136,8 @@ fn an_inline_secret_in_an_accessible_file_loads_with_a_warning() {
 
 /// Returns each way to name `cluster.key` in `[cluster.auth]`, with suitable content for the file.
 fn key_file_uses() -> [(String, String); 3] {
-    let pairs = format!("pair secrets of replica 0, app replink\n1 {}\n", "5e".repeat(32));
+    let digits = "f0a008f42da7fd07f64a5c9c5fa4b3fa1545e5ef8e94560ce2add7cc8b691063";
+    let pairs = format!("pair secrets of replica 0, app replink\n1 {digits}\n");
     let accepted = format!("shared_secret = \"{SECRET}\"\naccept_secret_files = [\"cluster.key\"]");
     [
         ("shared_secret_file = \"cluster.key\"".to_owned(), SECRET.to_owned()),

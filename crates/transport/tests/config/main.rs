@@ -5,6 +5,7 @@ mod builder;
 mod deprecations;
 #[cfg(unix)]
 mod files;
+mod guessable;
 mod hints;
 mod limits;
 mod overrides;

@@ -19,7 +19,10 @@ const LINE_HINT: &str = "must be a peer's replica id, a space, and 64 hexadecima
 
 /// Returns a secret of 64 hexadecimal digits that is easy to recognize in output.
 fn digits(seed: u8) -> String {
-    format!("{:02x}c0ffee{seed:02x}5ec2e7", seed.wrapping_mul(37)).repeat(4)
+    format!(
+        "{:02x}c0ffee{seed:02x}5ec2e7f64a5c9c5fa4b3fa1545e5ef8e94560ce2add7cc8b691063",
+        seed.wrapping_mul(37)
+    )
 }
 
 /// Returns the id of the key between replicas `a` and `b` for the secret `digits(seed)`.

@@ -255,13 +255,13 @@ fn an_invisible_byte_in_a_secret_is_reported_with_its_source() {
     }
     let fake = Fake::default().file("/etc/orders/k", format!("\u{FEFF}{SECRET}\n").as_bytes());
     let accepted =
-        text("", &format!("shared_secret = \"other {SECRET}\"\naccept_secret_files = [\"k\"]"), "", "");
+        text("", &format!("shared_secret = \"other-{SECRET}\"\naccept_secret_files = [\"k\"]"), "", "");
     remarks(
         fake.parse(&accepted).unwrap(),
         "the secret of file /etc/orders/k begins with a byte order mark (byte 0xEF)",
     );
     let accepted =
-        text("", &format!("shared_secret = \"other {SECRET}\"\naccept_secrets = [\" {SECRET}\"]"), "", "");
+        text("", &format!("shared_secret = \"other-{SECRET}\"\naccept_secrets = [\" {SECRET}\"]"), "", "");
     let expected = "the secret of cluster.auth.accept_secrets[0] begins with a space (byte 0x20)";
     remarks(Fake::default().parse(&accepted).unwrap(), expected);
 }
@@ -368,17 +368,17 @@ fn a_placeholder_secret_raises_a_warning() {
 }
 
 #[test]
-fn generated_secrets_and_passphrases_raise_no_warning() {
+fn generated_secrets_and_joined_words_raise_no_warning() {
     for secret in [
-        "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
-        "0123456789ABCDEF0123456789ABCDEF",
+        "f0a008f42da7fd07f64a5c9c5fa4b3fa1545e5ef8e94560ce2add7cc8b691063",
+        "4F1C9A7BE0D2835C6A41F7E9B3D08C25",
         "/83vEjRWeJCr/e8SNFZ4kKvN7xI0Vn/Qq83vEjRWeJA=",
-        "Key3vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWw==",
+        "Key3vEjRWeJCrzT1pG0bLuYc9sHdM6oAf2XnB5iZtw==",
         "q83v_jRWeJCr-e8SNFZ4kKvN7xI0VniQq83vEj_WeJA",
         "MFRGGZDFMZTWQ2LKNNWG23TPOBYXE43UOV3HO6DZ====",
         "9JzK+w/Xq3vV.Hc=7TmP#bY2:Rk,Wd]8Gs'Nf-Lx=$",
         "7f3c2a10-9b1e-4c55-8a0d-2e6f4b7c9d11",
-        "correct horse battery staple in a caf\u{E9}",
+        "correct-horse-battery-staple-in-a-caf\u{E9}",
     ] {
         assert!(warnings_from_every_source(secret).iter().all(Vec::is_empty), "{secret}");
     }

@@ -135,7 +135,7 @@ impl Cluster {
         let path = self.directory.path().join(name);
         let mut file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path).unwrap();
-        writeln!(file, "{}", letter.to_string().repeat(64)).unwrap();
+        writeln!(file, "{}", blake3::hash(letter.to_string().as_bytes())).unwrap();
     }
 
     pub(crate) fn config_path(&self, id: u8) -> PathBuf {

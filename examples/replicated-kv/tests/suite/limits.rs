@@ -25,7 +25,7 @@ impl Replica {
     fn start(setup: &str) -> Self {
         let directory = TempDir::new().unwrap();
         let key = directory.path().join("cluster.key");
-        fs::write(&key, "a secret for tests, 32 bytes or more").unwrap();
+        fs::write(&key, "a-secret-for-tests-32-bytes-or-more").unwrap();
         fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
         let config = format!(
             "[cluster]\nname = \"limits\"\n[cluster.auth]\nshared_secret_file = \"cluster.key\"\n\

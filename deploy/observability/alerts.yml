@@ -5,6 +5,9 @@
 # report more than 0 in its first scrape, so some rules also fire on a nonzero counter in a young process.
 # They use the process's start time rather than the series' earlier absence, which any gap in scraping would
 # also cause.
+#
+# A rule that aggregates names the labels to drop, so that the alert keeps those of its target, by which
+# Alertmanager routes it.
 groups:
   - name: replink
     interval: 15s
@@ -65,9 +68,9 @@ groups:
       # only once.
       - alert: ReplinkLinksFlap
         expr: >
-          sum by (instance, peer) (
+          sum without (reason) (
           increase(replink_links_ended_total{reason!~"goodbye_.*|left|superseded|handed_over"}[10m])
-          ) > 3 * count by (instance, peer) (replink_peer_up)
+          ) > 3 * count without (lane) (replink_peer_up)
         labels: {severity: warning}
         annotations:
           summary: "links between {{ $labels.instance }} and replica {{ $labels.peer }} are flapping"
@@ -76,8 +79,7 @@ groups:
       # rotation renews each link only once.
       - alert: ReplinkLinksRenewed
         expr: >
-          sum by (instance, peer) (increase(replink_links_renewed_total[10m]))
-          > 20 * count by (instance, peer) (replink_peer_up)
+          increase(replink_links_renewed_total[10m]) > 20 * count without (lane) (replink_peer_up)
         labels: {severity: warning}
         annotations:
           summary: "links between {{ $labels.instance }} and replica {{ $labels.peer }} are being renewed unusually often"
@@ -85,11 +87,9 @@ groups:
 
       - alert: ReplinkRefused
         expr: >
-          sum by (instance, status, by) (increase(replink_handshakes_total{status!~"ok|busy|draining"}[5m])) > 0
-          or sum by (instance, status, by) (
-          replink_handshakes_total{status!~"ok|busy|draining"}
+          increase(replink_handshakes_total{status!~"ok|busy|draining"}[5m]) > 0
+          or replink_handshakes_total{status!~"ok|busy|draining"} > 0
           and on (job, instance) time() - process_start_time_seconds < 300
-          ) > 0
         labels: {severity: warning}
         annotations:
           summary: "a handshake with {{ $labels.instance }} was refused by {{ $labels.by }}: {{ $labels.status }}"
@@ -117,6 +117,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} unauthenticated links"
 
+      # The links may all be authenticated and sealed, and yet a stranger would be admitted.
+      - alert: ReplinkPortOpen
+        expr: replink_security_findings{kind=~"guessable_secret|authentication_disabled|migrating"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "anyone who can reach {{ $labels.instance }} can pose as a replica: {{ $labels.kind }}"
+          description: "replink status on that replica gives the remedy."
+
       - alert: ReplinkWeakerLink
         expr: >
           increase(replink_weaker_links_total[10m]) > 0
@@ -138,7 +146,7 @@ groups:
           summary: "{{ $labels.instance }} cannot accept connections"
 
       - alert: ReplinkFilesShort
-        expr: process_open_fds / process_max_fds > 0.8 and on (instance) replink_build_info
+        expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) replink_build_info
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -173,14 +181,19 @@ groups:
         # The series exists as long as the key is accepted, even if no link uses it. Anyone who holds the key
         # can still connect. `for: 1d` would not work here, because every failed scrape would reset it.
         expr: >
-          sum by (instance, key_id) (last_over_time(replink_key_links{offered="false"}[10m]))
-          and on (instance, key_id) last_over_time(replink_key_links{offered="false"}[1h] offset 1d)
+          sum without (offered) (last_over_time(replink_key_links{offered="false"}[10m]))
+          and on (job, instance, key_id) last_over_time(replink_key_links{offered="false"}[1h] offset 1d)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} still accepts the key {{ $labels.key_id }}, which it has not offered for a day"
 
+      # Lasts until a reload succeeds, because the next restart would read the same file. Replicas of 0.1.4 and
+      # older lack the gauge, so the counter stands in for it.
       - alert: ReplinkReloadFailed
-        expr: increase(replink_reloads_total{result="failed"}[15m]) > 0
+        expr: >
+          replink_last_reload_successful == 0
+          or increase(replink_reloads_total{result="failed"}[15m]) > 0
+          unless on (job, instance) replink_last_reload_successful
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} failed to reload its configuration and is still using the old one"

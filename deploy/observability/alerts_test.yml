@@ -348,7 +348,7 @@ tests:
       - {series: 'replink_key_links{instance="a", key_id="k", offered="false"}', values: '2x100 stale 2x150 stale 2x150'}
       - {series: 'replink_key_links{instance="a", key_id="n", offered="true"}', values: '2x400'}
       # The rotation was abandoned halfway, and the replica restarted.
-      - {series: 'replink_key_links{instance="c", key_id="k", offered="false"}', values: '0x400'}
+      - {series: 'replink_key_links{team="t", instance="c", key_id="k", offered="false"}', values: '0x400'}
       # The key is accepted only between the two steps of a completed rotation.
       - {series: 'replink_key_links{instance="b", key_id="k", offered="false"}', values: '_x10 2x20 stale'}
       - {series: 'replink_key_links{instance="d", key_id="k", offered="false"}', values: '_x370 0x30'}
@@ -360,7 +360,7 @@ tests:
           - exp_labels: {severity: warning, instance: a, key_id: k}
             exp_annotations:
               summary: a still accepts the key k, which it has not offered for a day
-          - exp_labels: {severity: warning, instance: c, key_id: k}
+          - exp_labels: {severity: warning, team: t, instance: c, key_id: k}
             exp_annotations:
               summary: c still accepts the key k, which it has not offered for a day
 
@@ -379,3 +379,60 @@ tests:
             exp_annotations:
               summary: links between a and replica 1 are being renewed unusually often
               description: Either two processes run the same replica (see the cloned_replica warning) or link_max_age is very short.
+
+  - name: a finding that leaves the port open fires until it ends, and a milder one does not
+    interval: 15s
+    input_series:
+      - {series: 'replink_security_findings{instance="a", kind="migrating"}', values: '1x20 0x20'}
+      - {series: 'replink_security_findings{instance="a", kind="authentication_disabled"}', values: '0x40'}
+      - {series: 'replink_security_findings{instance="b", kind="authentication_disabled"}', values: '1x20 0x20'}
+      - {series: 'replink_security_findings{instance="c", kind="guessable_secret"}', values: '2x20 0x20'}
+      - {series: 'replink_security_findings{instance="d", kind="deprecated_setting"}', values: '1x40'}
+    alert_rule_test:
+      - alertname: ReplinkPortOpen
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, kind: migrating}
+            exp_annotations:
+              summary: "anyone who can reach a can pose as a replica: migrating"
+              description: replink status on that replica gives the remedy.
+          - exp_labels: {severity: critical, instance: b, kind: authentication_disabled}
+            exp_annotations:
+              summary: "anyone who can reach b can pose as a replica: authentication_disabled"
+              description: replink status on that replica gives the remedy.
+          - exp_labels: {severity: critical, instance: c, kind: guessable_secret}
+            exp_annotations:
+              summary: "anyone who can reach c can pose as a replica: guessable_secret"
+              description: replink status on that replica gives the remedy.
+      - {alertname: ReplinkPortOpen, eval_time: 6m, exp_alerts: []}
+
+  - name: a failed reload fires until the file is repaired, and no longer
+    interval: 1m
+    input_series:
+      - {series: 'replink_last_reload_successful{instance="broken"}', values: '1x4 0x60'}
+      - {series: 'replink_reloads_total{instance="broken", result="failed"}', values: '0x4 1x60'}
+      - {series: 'replink_last_reload_successful{instance="repaired"}', values: '1x4 0 1x60'}
+      - {series: 'replink_reloads_total{instance="repaired", result="failed"}', values: '0x4 1x60'}
+    alert_rule_test:
+      - alertname: ReplinkReloadFailed
+        eval_time: 7m
+        exp_alerts: &broken
+          - exp_labels: {severity: warning, instance: broken}
+            exp_annotations:
+              summary: broken failed to reload its configuration and is still using the old one
+      - {alertname: ReplinkReloadFailed, eval_time: 25m, exp_alerts: *broken}
+
+  - name: alerts that aggregate keep the labels of their target
+    interval: 1m
+    input_series:
+      - {series: 'replink_peer_up{job="j", namespace="n", team="t", instance="a", peer="1", lane="0"}', values: '1x15'}
+      - {series: 'replink_links_ended_total{job="j", namespace="n", team="t", instance="a", peer="1", reason="reset"}', values: '0+1x15'}
+      - {series: 'replink_links_renewed_total{job="j", namespace="n", team="t", instance="a", peer="1"}', values: '0+5x15'}
+      - {series: 'replink_handshakes_total{job="j", namespace="n", team="t", instance="a", status="unknown_key", by="us"}', values: '0+1x15'}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{job="j", namespace="n", team="t", instance="a", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="ReplinkLinksFlap"}', value: 1}
+          - {labels: '{alertname="ReplinkLinksRenewed"}', value: 1}
+          - {labels: '{alertname="ReplinkRefused"}', value: 1}

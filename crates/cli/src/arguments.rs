@@ -1,6 +1,6 @@
 //! The command-line definition. Doc comments on commands and options become the `--help` text.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -38,8 +38,11 @@ pub(crate) enum Command {
     #[command(hide = true)]
     DemoReplica(DemoReplicaOptions),
     /// Print a new cluster secret, or write one secret per pair of replicas
+    #[command(
+        after_help = "To write a key file that only you can read: (umask 077 && replink keygen > cluster.key)"
+    )]
     Keygen(KeygenOptions),
-    /// Validate a cluster.toml and show its effective settings and security warnings
+    /// Validate a cluster.toml and show its settings and security warnings
     Check(CheckOptions),
     /// Run a replica that acknowledges every Prepare and stores nothing
     #[command(
@@ -68,6 +71,25 @@ pub(crate) enum Command {
     Completions(CompletionsOptions),
     /// Print the manual page, or write all pages to a directory
     Man(ManOptions),
+}
+
+impl Command {
+    /// Returns the configuration files and key files that the command reads, each with its option.
+    pub(crate) fn input_files(&self) -> Vec<(&'static str, &Path)> {
+        let configs = match self {
+            Self::Check(CheckOptions { config, .. })
+            | Self::Serve(ServeOptions { config, .. })
+            | Self::Probe(ProbeOptions { config, .. }) => std::slice::from_ref(config),
+            Self::Keygen(options) => options.config.as_slice(),
+            Self::Rotate(options) => &options.config,
+            _ => &[],
+        };
+        let mut files: Vec<_> = configs.iter().map(|path| ("--config", path.as_path())).collect();
+        if let Self::Rotate(options) = self {
+            files.push(("--new-key", &options.new_key));
+        }
+        files
+    }
 }
 
 #[derive(Args)]
@@ -219,7 +241,7 @@ pub(crate) struct KeygenOptions {
     #[arg(long, value_name = "FILE", requires = "pairwise")]
     pub(crate) config: Option<PathBuf>,
     /// With --pairwise: the output directory; existing files are never overwritten
-    #[arg(long, value_name = "DIR", requires = "pairwise")]
+    #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) own: OwnFile,
@@ -236,6 +258,9 @@ pub(crate) struct CheckOptions {
     /// Also resolve host names, and check that the replica listens on its own roster address
     #[arg(long)]
     pub(crate) resolve: bool,
+    /// Also show the settings that have their default value, and the speed of the cipher
+    #[arg(long)]
+    pub(crate) all: bool,
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,

@@ -4,9 +4,10 @@ use std::env;
 use std::io::{self, Write};
 use std::sync::{OnceLock, mpsc};
 
+use replink_transport::internals::LOGGED_EVENT;
 use thiserror::Error;
 use tracing::Subscriber;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{Targets, filter_fn};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
@@ -40,18 +41,22 @@ pub(crate) enum LogError {
 
 /// Installs the global subscriber and the panic hook. `REPLINK_LOG` or `RUST_LOG` overrides the `default`
 /// level.
-pub(crate) fn start(format: LogFormat, default: LevelFilter) -> Result<(), LogError> {
+///
+/// If the log's reader already sees the events of `serve` (`shows_events`), the lines that repeat an event are omitted,
+/// unless a variable sets the level.
+pub(crate) fn start(format: LogFormat, default: LevelFilter, shows_events: bool) -> Result<(), LogError> {
     let (filter, ignored) = match filter_from_environment(default) {
-        Err(error @ LogError::Level { variable: RUST_LOG, .. }) => {
-            (Targets::new().with_default(default), Some(error))
-        }
+        Err(error @ LogError::Level { variable: RUST_LOG, .. }) => (None, Some(error)),
         filter => (filter?, None),
     };
+    let omits_events = shows_events && filter.is_none();
+    let once = filter_fn(move |line| !omits_events || line.name() != LOGGED_EVENT);
+    let filter = filter.unwrap_or_else(|| Targets::new().with_default(default));
     let colored = format == LogFormat::Text && is_colored(&io::stderr());
     let output = Output::stderr(move |count| color_level(notice(format, count), colored))?;
     let (output, _) = OUTPUT.get_or_init(|| (output, format));
     let to_output = move || LineWriter(move |line| output.write(&color_level(line, colored)));
-    tracing_subscriber::registry().with(layer(format, to_output)).with(filter).init();
+    tracing_subscriber::registry().with(layer(format, to_output)).with(once).with(filter).init();
     std::panic::set_hook(Box::new(|panic| {
         tracing::error!("{panic}");
         output.flush(FLUSH_MAX);
@@ -77,7 +82,7 @@ pub(crate) fn fail(problem: &Text) -> bool {
     true
 }
 
-fn filter_from_environment(default: LevelFilter) -> Result<Targets, LogError> {
+fn filter_from_environment(default: LevelFilter) -> Result<Option<Targets>, LogError> {
     for variable in VARIABLES {
         let value = env::var_os(variable).unwrap_or_default();
         if value.is_empty() {
@@ -85,9 +90,9 @@ fn filter_from_environment(default: LevelFilter) -> Result<Targets, LogError> {
         }
         let filter = value.to_str().and_then(|text| parse(text, default));
         let value = || value.to_string_lossy().into_owned();
-        return filter.ok_or_else(|| LogError::Level { variable, value: value() });
+        return filter.map(Some).ok_or_else(|| LogError::Level { variable, value: value() });
     }
-    Ok(Targets::new().with_default(default))
+    Ok(None)
 }
 
 /// Parses a comma-separated list of `LEVEL` and `TARGET=LEVEL`. The parser of [`Targets`] is not used because

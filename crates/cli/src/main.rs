@@ -21,6 +21,7 @@ mod labels;
 mod log;
 #[cfg(test)]
 mod manual_tests;
+mod misplaced_secret;
 mod output;
 mod probe;
 mod process_memory;
@@ -31,6 +32,7 @@ mod shard_threads;
 mod signals;
 mod status;
 
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -55,7 +57,10 @@ fn main() -> ExitCode {
     let arguments = match Arguments::try_parse().map_err(escape_arguments) {
         Ok(arguments) => arguments,
         Err(error) => {
-            let printed = error.print();
+            let printed = match misplaced_secret::hide_arguments(&error.to_string()) {
+                Some(message) => write!(io::stderr(), "{message}"),
+                None => error.print(),
+            };
             // clap's exit code for usage errors is 2, which `probe` uses for "rejected".
             let is_requested = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
             return match printed {
@@ -73,7 +78,8 @@ fn main() -> ExitCode {
         // A one-shot command waits longer, so that its error message is not lost.
         _ => (LogFormat::Text, LOG_FLUSH_TIMEOUT),
     };
-    if let Err(error) = log::start(format, level) {
+    let shows_events = matches!(arguments.command, Command::Serve(_)) && output::is_one_terminal();
+    if let Err(error) = log::start(format, level, shows_events) {
         return fail(error);
     }
     if let Err(error) = taken
@@ -110,7 +116,11 @@ fn run(command: Command) -> ExitCode {
         command,
         Command::Serve(_) | Command::Keygen(_) | Command::Check(_) | Command::Probe(_) | Command::Rotate(_)
     );
-    if has_secrets && let Err(problem) = process_memory::disable_core_dumps() {
+    if has_secrets && let Err(problem) = replink_ops::disable_core_dumps() {
+        return fail(problem);
+    }
+    let mut files = command.input_files().into_iter();
+    if let Err(problem) = files.try_for_each(|(option, path)| misplaced_secret::check_path(option, path)) {
         return fail(problem);
     }
     descriptors::raise_limit();

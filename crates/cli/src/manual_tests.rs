@@ -15,6 +15,7 @@ use replink_transport::frame::{self, Flags, ReplicaId, Status};
 use replink_transport::handshake::Secret;
 use replink_transport::mesh::{DownReason, LinkId, MeshWarning};
 use replink_transport::node::{Node, NodeOptions, Warning, check_own_address};
+use replink_transport::security::SecurityWarning;
 use zeroize::Zeroizing;
 
 use crate::completions::shown;
@@ -278,6 +279,7 @@ fn warning_kinds() -> Vec<&'static str> {
         Warning::ThreadLimit { needed: 2, limit: 1 },
         Warning::VotersRemoved { removed: vec![peer], before: 1 },
         Warning::NoPairSecret { peer },
+        Warning::KeyDropped { links: 1 },
     ];
     let of_serve = [
         kinds::ACKNOWLEDGEMENTS,
@@ -297,6 +299,7 @@ fn every_event_reason_and_status_is_documented() {
 
     assert_same("events", listed("| Event |", 0), event::NAMES);
     assert_same("warning kinds", listed("| `warning` kind |", 0), warning_kinds());
+    assert_same("findings", listed("| Finding |", 0), SecurityWarning::KINDS.iter().copied());
     assert_same("down reasons", listed("| `down` reason |", 0), DownReason::NAMES);
     let unreachable = UnreachableReason::ALL.map(UnreachableReason::name);
     assert_same("unreachable reasons", listed("| `unreachable` reason |", 0), unreachable);

@@ -125,7 +125,7 @@ mod tests {
     #[test]
     #[ignore = "exits the process; the other tests run it as a child"]
     fn panics() {
-        log::start(LogFormat::Json, LevelFilter::INFO).unwrap();
+        log::start(LogFormat::Json, LevelFilter::INFO, false).unwrap();
         for line in 0..LINES {
             tracing::info!("filler line {line}, written to overflow the stderr pipe");
         }

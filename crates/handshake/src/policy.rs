@@ -7,7 +7,7 @@ use replink_frame::Flags;
 use crate::ChannelBinding;
 
 /// The lane of probes and introductions.
-const PROBE_LANE: u16 = u16::MAX;
+pub(crate) const PROBE_LANE: u16 = u16::MAX;
 
 /// The link features that this end supports and requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

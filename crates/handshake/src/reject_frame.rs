@@ -6,6 +6,7 @@ use replink_frame::{
 };
 
 use crate::mac::acceptor_v2;
+use crate::policy::PROBE_LANE;
 use crate::{ChannelBinding, Key, Local, Rejection};
 
 /// The reason for refusing a peer.
@@ -82,6 +83,9 @@ pub(crate) fn reject<'a>(
         authenticated,
         frame_error: refusal.frame_error,
         missing: refusal.missing,
+        is_introduction: Version::from_wire(version_byte) == Some(Version::V2)
+            && theirs.lane.get() == PROBE_LANE
+            && theirs.flags().contains(Flags::INTRODUCTION),
     };
     (*reject.bytes(), rejection)
 }

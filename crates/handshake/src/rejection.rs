@@ -85,10 +85,25 @@ pub struct Rejection {
     pub frame_error: Option<HandshakeFrameError>,
     /// The required flags that the peer did not offer, if any.
     pub missing: Flags,
+    /// Whether the Hello asked for an introduction ([I-1](crate::protocol#i-1)).
+    pub(crate) is_introduction: bool,
+}
+
+impl Rejection {
+    /// Returns whether the peer asked for an [introduction](crate::protocol#i-1), which this end does not answer. Any id
+    /// may ask for one, so the status then says nothing about the peer's id or address.
+    pub fn is_declined_introduction(&self) -> bool {
+        self.is_introduction && matches!(self.status, Status::DIRECTIONAL_RULE | Status::NOT_ALLOWED)
+    }
 }
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_declined_introduction() {
+            return f.write_str(
+                "rejected a peer that asked for a roster or to join, which this replica does not answer",
+            );
+        }
         match self.claimed {
             Some(replica) => write!(f, "rejected a peer that claims to be replica {replica}: ")?,
             None => f.write_str("rejected a peer: ")?,

@@ -22,6 +22,8 @@ pub(crate) struct ActiveConfig {
     pub(crate) criteria: Criteria,
     /// The number of successful and of failed reloads.
     pub(crate) reloads: (u64, u64),
+    /// Whether the last reload failed. The file then differs from this configuration, and a restart would fail.
+    pub(crate) has_failed_reload: bool,
     /// When the configuration was loaded, as the time since the Unix epoch.
     pub(crate) since: Duration,
 }

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | [`Monitor`] | | Collects the metrics. [`Monitor::visit`] feeds any metrics library. |
 //! | [`healthy`], [`ready`] | | The liveness and readiness checks. |
+//! | [`disable_core_dumps`] | | Keeps the keys out of core dumps. |
 //! | `Monitor::register` | `prometheus` | Adds the metrics to a `prometheus-client` registry. |
 //! | `MetricsServer` | `http` | Serves `/metrics`, `/healthz` and `/readyz`. |
 //! | `Reloader` | `reload` | Reloads on SIGHUP, or when the configuration or a key file changes. |
@@ -16,6 +17,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod active_config;
+mod core_dumps;
 mod exposition;
 mod family;
 #[cfg(test)]
@@ -38,6 +40,7 @@ mod systemd;
 #[cfg(any(feature = "reload", feature = "systemd"))]
 mod text;
 
+pub use core_dumps::disable_core_dumps;
 pub use family::{Family, Kind, Sample, Value};
 pub use health::{NotReady, Unhealthy, healthy, ready};
 #[cfg(feature = "http")]

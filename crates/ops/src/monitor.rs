@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use replink_transport::node::{Event, Handle};
+use replink_transport::security::SecurityWarning;
 
 use crate::active_config::{ActiveConfig, configuration_hash};
 use crate::exposition::Snapshot;
@@ -26,7 +27,7 @@ type ReadinessFn = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 /// `with_*` methods before cloning.
 ///
 /// Only events tell why a link is missing. Pass them to [`Monitor::observe`] to fill
-/// `replink_peer_last_refusal_seconds` and `replink_peer_last_down_seconds`.
+/// `replink_peer_last_refusal_seconds`, `replink_peer_last_down_seconds` and `replink_peer_recent_losses`.
 ///
 /// # Examples
 ///
@@ -55,6 +56,7 @@ pub struct Monitor {
 struct Reloads {
     succeeded: u64,
     failed: u64,
+    has_last_failed: bool,
     /// When the last reload succeeded, or else when the monitor was created.
     loaded_at: SystemTime,
     /// The file that SIGHUP reloads. `None` unless a reloader handles that signal.
@@ -69,6 +71,7 @@ impl Monitor {
         let reloads = Reloads {
             succeeded: 0,
             failed: 0,
+            has_last_failed: false,
             loaded_at: SystemTime::now(),
             sighup_file: None,
             identity: None,
@@ -131,9 +134,11 @@ impl Monitor {
         self.observer.observe(event);
     }
 
-    /// Counts a reload in `replink_reloads_total`. A `Reloader` calls this itself.
+    /// Counts a reload in `replink_reloads_total`, and sets `replink_last_reload_successful`. A `Reloader` calls this
+    /// itself.
     pub fn count_reload(&self, has_succeeded: bool) {
         let mut reloads = self.reloads();
+        reloads.has_last_failed = !has_succeeded;
         if has_succeeded {
             reloads.succeeded += 1;
             reloads.loaded_at = SystemTime::now();
@@ -187,8 +192,10 @@ impl Monitor {
                 hash: configuration_hash(&config),
                 criteria: Criteria::new(&config, replica),
                 reloads: (reloads.succeeded, reloads.failed),
+                has_failed_reload: reloads.has_last_failed,
                 since: loaded_at.duration_since(UNIX_EPOCH).unwrap_or_default(),
             },
+            findings: self.handle.security_status().warnings().iter().map(SecurityWarning::kind).collect(),
             failures: self.observer.failures(&stats.peers),
             stats,
             now: Instant::now(),

@@ -1,12 +1,19 @@
 //! Remembers the most recent connection failure of each peer, so that the metrics and `replink status` can
 //! explain a missing link.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use replink_transport::frame::{ReplicaId, Status};
+use replink_transport::mesh::DownReason;
 use replink_transport::node::{Event, LinkDown, PeerStats, Refusal, Unreachable};
+
+/// How long a lost link counts in `replink_peer_recent_losses`.
+pub(crate) const LOSS_WINDOW: Duration = Duration::from_secs(300);
+
+/// The most losses that are remembered for one peer and lane.
+const LOSSES_MAX: usize = 100;
 
 /// Returns the name of `status` as the metrics spell it, or `status_N` if the code is unknown.
 pub fn status_name(status: Status) -> String {
@@ -21,6 +28,8 @@ pub(crate) struct Failures {
     pub(crate) refused: BTreeMap<ReplicaId, FailedAttempt>,
     /// The last link that went down, by peer and lane.
     pub(crate) ended: BTreeMap<(ReplicaId, u16), LastDown>,
+    /// The latest links that went down although neither end had closed them, by peer and lane. The oldest is first.
+    pub(crate) losses: BTreeMap<(ReplicaId, u16), VecDeque<LastDown>>,
 }
 
 /// A connection attempt that failed.
@@ -44,7 +53,15 @@ impl Failures {
     fn record(&mut self, event: &Event<'_>, at: Instant) {
         match event {
             Event::Down(LinkDown { peer, reason, .. }) => {
-                self.ended.insert((peer.replica, peer.lane), LastDown { reason: reason.name(), at });
+                let down = LastDown { reason: reason.name(), at };
+                if !matches!(reason, DownReason::Left(_) | DownReason::Ended(_) | DownReason::HandedOver) {
+                    let losses = self.losses.entry((peer.replica, peer.lane)).or_default();
+                    if losses.len() == LOSSES_MAX {
+                        losses.pop_front();
+                    }
+                    losses.push_back(down.clone());
+                }
+                self.ended.insert((peer.replica, peer.lane), down);
             }
             Event::Rejected(Refusal { peer: Some(peer), status, by, .. }) => {
                 self.refused
@@ -99,6 +116,7 @@ impl Observer {
         let failures = &mut self.lock().failures;
         failures.refused.retain(|&peer, _| lanes.contains(&(peer, 0)));
         failures.ended.retain(|peer_and_lane, _| lanes.contains(peer_and_lane));
+        failures.losses.retain(|peer_and_lane, _| lanes.contains(peer_and_lane));
         failures.clone()
     }
 

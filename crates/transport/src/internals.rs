@@ -25,6 +25,9 @@ pub use crate::link::enable_keepalive;
 #[cfg(feature = "node")]
 pub use crate::config::mounts::is_mount_point;
 
+/// The `tracing` name of each log line for which `replink serve` also prints an event. On a terminal it omits those lines.
+pub const LOGGED_EVENT: &str = "replink event";
+
 /// The node beneath a message layer.
 pub trait Host: Send + Sync {
     /// Returns this node's replica ID.

@@ -2,6 +2,7 @@
 
 mod names;
 mod report;
+mod text;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -48,8 +49,11 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     if options.replica_id.is_some() {
         report["origins"]["cluster.replica_id"] = "--replica-id".into();
     }
-    let text =
-        if options.json { Text::line(report) } else { report::text(&report, is_colored(&io::stdout())) };
+    let text = if options.json {
+        Text::line(report)
+    } else {
+        text::text(&report, options.all, is_colored(&io::stdout()))
+    };
     exit::report(&text, ExitCode::SUCCESS)
 }
 

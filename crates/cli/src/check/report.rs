@@ -1,4 +1,4 @@
-//! Builds the report of `replink check` as JSON, and renders that JSON as text.
+//! Builds the report of `replink check` as JSON.
 
 use replink_transport::CipherSpeed;
 use replink_transport::config::{Address, Config, Policy, duration_text, releases_text, size_text};
@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use super::Roster;
 use super::names::Names;
-use crate::output::{Color, Text};
 
 /// Builds the full report: effective settings, security summary and warnings. Secrets appear only as key IDs.
 ///
@@ -216,71 +215,6 @@ fn listen_warning(config: &Config, replica: Option<ReplicaId>, names: &Names) ->
     let all: Vec<_> =
         config.nodes.iter().map(|node| Some((node.id, check(node.id)?))).collect::<Option<_>>()?;
     all.first().map(|(id, mismatch)| format!("cluster.listen suits no replica; as replica {id}, {mismatch}"))
-}
-
-/// Renders the report as text. The first line counts the warnings, which come last so that they stay on
-/// screen.
-pub(super) fn text(report: &Value, is_colored: bool) -> Text {
-    let mut lines = Vec::new();
-    let warnings = report["warnings"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let Value::Object(sections) = report else { return Text::line(report) };
-    for (name, section) in sections {
-        match section {
-            Value::Object(fields) => {
-                lines.push(format!("[{name}]"));
-                for (key, value) in fields.iter().filter(|(key, _)| !is_unused_deprecated(report, name, key))
-                {
-                    lines.push(format!("  {key} = {}", scalar(value)));
-                }
-                if name == "origins" {
-                    lines.push("  all other keys = default".to_owned());
-                }
-            }
-            Value::Array(_) if name == "warnings" => {}
-            Value::Array(items) => {
-                lines.push(format!("[{name}]"));
-                for item in items {
-                    let Value::Object(fields) = item else { continue };
-                    let fields: Vec<_> = fields
-                        .iter()
-                        .filter(|(_, value)| !value.is_null())
-                        .map(|(key, value)| format!("{key} = {}", scalar(value)))
-                        .collect();
-                    lines.push(format!("  {}", fields.join(", ")));
-                }
-            }
-            Value::Bool(true) => lines.push(match warnings.len() {
-                0 => "valid".to_owned(),
-                1 => "valid, with 1 warning (see the end)".to_owned(),
-                count => format!("valid, with {count} warnings (see the end)"),
-            }),
-            other => lines.push(format!("{name} = {}", scalar(other))),
-        }
-    }
-    if !warnings.is_empty() {
-        lines.push(String::new());
-    }
-    warnings.iter().fold(Text::lines(lines), |text, warning| {
-        let line = Text::line(scalar(warning)).prefixed("warning: ");
-        text.then(&if is_colored { line.highlight("warning:", Color::Yellow) } else { line })
-    })
-}
-
-/// Returns whether `key` is a deprecated setting that the file does not set. Its default would mislead:
-/// `encryption` is `off` even if all links are sealed.
-fn is_unused_deprecated(report: &Value, section: &str, key: &str) -> bool {
-    matches!((section, key), ("link", "encryption" | "renew_after"))
-        && report["origins"].get(format!("cluster.link.{key}")).is_none()
-}
-
-fn scalar(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => "-".to_owned(),
-        Value::Array(items) if items.is_empty() => "-".to_owned(),
-        Value::Array(items) => items.iter().map(scalar).collect::<Vec<_>>().join(", "),
-        other => other.to_string(),
-    }
 }
 
 /// Describes which links are encrypted and authenticated (protocol section 5), and the risk on the others.

@@ -2,14 +2,20 @@
 
 mod pairwise;
 
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
 use std::process::ExitCode;
 
 use replink_transport::{EntropyError, secret_bytes};
+use rustix::fs::{FileType, Mode};
 use zeroize::Zeroizing;
 
 use crate::arguments::KeygenOptions;
 use crate::exit::fail;
 use crate::output;
+
+/// The command that writes a key file which only its owner can read.
+const WRITE_KEY_FILE: &str = "(umask 077 && replink keygen > cluster.key)";
 
 pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
     if options.pairwise {
@@ -18,16 +24,33 @@ pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
         };
         return pairwise::run(config, &options.own, out);
     }
+    if options.out.is_some() {
+        return fail(format_args!(
+            "--out needs --pairwise; a shared secret goes to stdout, so write its file with: {WRITE_KEY_FILE}"
+        ));
+    }
     let secret = match generate() {
         Ok(secret) => secret,
         Err(error) => return fail(error),
     };
     // Bypass the stdout buffer, which is never wiped.
     let line = Zeroizing::new([secret.as_bytes(), b"\n"].concat());
-    match output::print_unbuffered(&line) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(format_args!("can't write the secret: {error}")),
+    if let Err(error) = output::print_unbuffered(&line) {
+        return fail(format_args!("can't write the secret: {error}"));
     }
+    if io::stdout().is_terminal() {
+        tracing::info!("to write a key file, run: {WRITE_KEY_FILE}");
+    } else if is_world_readable_file(&io::stdout()) {
+        tracing::warn!("all users can read the new key file; run chmod 600 on it, or use: {WRITE_KEY_FILE}");
+    }
+    ExitCode::SUCCESS
+}
+
+fn is_world_readable_file(stream: &impl AsFd) -> bool {
+    rustix::fs::fstat(stream).is_ok_and(|status| {
+        FileType::from_raw_mode(status.st_mode).is_file()
+            && Mode::from_raw_mode(status.st_mode).contains(Mode::ROTH)
+    })
 }
 
 /// Returns 256 random bits as 64 hexadecimal digits. The secret is this text itself, not the bits it encodes

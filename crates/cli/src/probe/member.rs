@@ -65,7 +65,11 @@ pub(super) fn probe(
             refusal(reject.status, reject.authenticated, false, reject.to_string())
         }
         Err(error @ CallError::Unanswered) => {
-            refusal(Status::POLICY_MISMATCH, false, false, error.to_string())
+            let explanation = format!(
+                "{error}; that is normal for a server without a membership log, or one that is starting; to test a link, \
+                 run the probe on the machine with the lower ID, with --replica-id and --peer in place of --address"
+            );
+            refusal(Status::POLICY_MISMATCH, false, false, explanation)
         }
         Err(error) => ended(error.to_string()),
     };

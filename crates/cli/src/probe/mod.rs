@@ -78,10 +78,16 @@ fn probe_node(config: &Config, node: &NodeConfig, options: &ProbeOptions) -> Exi
     let Some(replica) = options.replica_id.map(ReplicaId).or(config.replica_id) else {
         return fail("no replica ID to probe as; pass --replica-id or set cluster.replica_id");
     };
-    if replica >= peer {
+    if replica == peer {
+        return fail(format_args!(
+            "replica {replica} can't probe itself; pass another replica's ID as --peer"
+        ));
+    }
+    if replica > peer {
         // H-1
         return fail(format_args!(
-            "replica {replica} can't probe replica {peer}: the lower id dials; pass a --replica-id below --peer"
+            "replica {replica} can't probe replica {peer}, because the lower ID dials; to test this link, run the probe on \
+             the machine of replica {peer}, with --replica-id {peer} --peer {replica}"
         ));
     }
     let endpoint = match incarnation() {

@@ -368,7 +368,9 @@ impl Rotation {
         }
         let member = &self.members[member];
         if member.pending.is_none_or(|pending| replica.failed_reloads() <= pending.failed_before) {
-            return Ok(Some(Blocker::new(replica.describe_missing(stage), self.load_hint(member))));
+            let missing = || Blocker::new(replica.describe_missing(stage), self.load_hint(member));
+            // That is no reason to stop at once: a run with this key may be about to start on its machine.
+            return Ok(Some(replica.other_rotation(&self.files, self.new).unwrap_or_else(missing)));
         }
         let refused = member
             .file

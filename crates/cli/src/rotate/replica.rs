@@ -93,6 +93,21 @@ impl Replica {
         self.stage(new) >= stage
     }
 
+    /// Returns a blocker if the replica is halfway through a rotation to a key that none of the `files` has.
+    pub(super) fn other_rotation(&self, files: &[ConfigFile], new: KeyId) -> Option<Blocker> {
+        let offered = self.metrics.keys.iter().find(|key| key.is_offered == Some(true))?;
+        let rings = files.iter().flat_map(|file| &file.config.auth.keys);
+        let is_known =
+            rings.flat_map(|ring| ring.ids()).chain([new]).any(|key| key.to_string() == offered.id);
+        (!is_known && self.metrics.keys.len() > 1).then(|| {
+            Blocker::new(
+                format!("replica {} at {} offers a different new key: {}, not {new}", self.id, self.url, offered.id),
+                "The machines need the same new key. Create it on one machine under an unused name, copy that file to \
+                 the others, and pass it as --new-key everywhere. The links keep the old key meanwhile.",
+            )
+        })
+    }
+
     /// Describes a replica that has not loaded `stage`.
     pub(super) fn describe_missing(&self, stage: Stage) -> String {
         let problem = match stage {

@@ -17,6 +17,9 @@ const LINKS_MAX: usize = 100_000;
 /// The most keys on a page. A replica with 255 peers and the most pair secrets has 2,040.
 const KEYS_MAX: usize = 4096;
 
+/// The most kinds of security findings on a page. A newer release may have kinds that this one does not know.
+const FINDINGS_MAX: usize = 256;
+
 /// The most bytes kept of a label that is displayed.
 const LABEL_BYTES_MAX: usize = 64;
 
@@ -48,7 +51,10 @@ pub(crate) struct ReplicaMetrics {
     pub(crate) last_refusals: BTreeMap<u8, Failure>,
     pub(crate) keys: Vec<Key>,
     pub(crate) membership: Membership,
+    /// The kinds of the security warnings that apply, in the order of the page.
+    pub(crate) findings: Vec<String>,
     pub(crate) failed_reloads: Option<u64>,
+    pub(crate) last_reload_successful: Option<bool>,
     pub(crate) pid: Option<i32>,
     /// What tells the process from others with its ID. Earlier releases report only `start_time`.
     pub(crate) identity: Option<String>,
@@ -105,6 +111,8 @@ pub(crate) struct Link {
     pub(crate) waits_for_credit: Option<bool>,
     /// How the previous link to this peer on this lane ended.
     pub(crate) last_down: Option<Failure>,
+    /// How often the link was lost in the last five minutes, and the latest reason.
+    pub(crate) recent_losses: Option<(u64, String)>,
     /// Whether the page has `replink_peer_up` for this link. Samples of other links are discarded at the end.
     is_listed: bool,
 }
@@ -128,6 +136,11 @@ pub(crate) struct Key {
 }
 
 impl ReplicaMetrics {
+    /// Returns the IDs of the keys that the replica offers: one, or with pair secrets one for each peer.
+    pub(crate) fn keys_offered(&self) -> Vec<&str> {
+        self.keys.iter().filter(|key| key.is_offered == Some(true)).map(|key| key.id.as_str()).collect()
+    }
+
     /// Returns the IDs of the keys that the replica accepts but does not offer.
     pub(crate) fn keys_not_offered(&self) -> Vec<&str> {
         self.keys.iter().filter(|key| key.is_offered == Some(false)).map(|key| key.id.as_str()).collect()
@@ -164,6 +177,13 @@ impl Collector {
             "process_start_time_seconds" => metrics.start_time = Some(value),
             "replink_reloads_total" if sample.label("result") == Some("failed") => {
                 metrics.failed_reloads = count(value);
+            }
+            "replink_last_reload_successful" => metrics.last_reload_successful = boolean(value),
+            "replink_security_findings" if value > 0.0 => {
+                if metrics.findings.len() == FINDINGS_MAX {
+                    return Err(TooMany { what: "security findings", limit: FINDINGS_MAX });
+                }
+                metrics.findings.extend(label(sample, "kind"));
             }
             "replink_reload_info" => {
                 (metrics.pid, metrics.config_path) = (sample.parsed("pid"), sample.parsed("config"));
@@ -204,6 +224,9 @@ impl Collector {
             "replink_link_waits_for_credit" => |link, sample| link.waits_for_credit = boolean(sample.value),
             "replink_peer_last_down_seconds" => {
                 |link, sample| link.last_down = latest(link.last_down.take(), sample)
+            }
+            "replink_peer_recent_losses" => {
+                |link, sample| link.recent_losses = count(sample.value).zip(label(sample, "reason"))
             }
             _ => return Ok(()),
         };

@@ -64,6 +64,10 @@ impl Line<'_> {
                 other => write!(line, " {key}={other}"),
             };
         }
+        // On a terminal this line replaces that of the log, which has the advice.
+        if let Self::Unreachable(Unreachable { reason, status: None, .. }) = self {
+            let _ = write!(line, "; {}", reason.advice());
+        }
         line
     }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::time::SystemTime;
 
 use replink_transport::frame::ReplicaId;
+use replink_transport::internals::LOGGED_EVENT;
 use replink_transport::node::Handle;
 use replink_transport::security::SecurityWarning;
 
@@ -38,7 +39,7 @@ impl Printer {
 
     /// Logs and prints a warning. Use this for warnings that the node has not logged itself.
     pub(super) fn warn(&self, kind: &str, message: &str) {
-        tracing::warn!("{message}");
+        tracing::warn!(name: LOGGED_EVENT, "{message}");
         self.print(&Line::Warning { kind, message });
     }
 
@@ -47,7 +48,7 @@ impl Printer {
     pub(super) fn warn_of_security(&self, handle: &Handle) {
         for warning in handle.security_status().warnings() {
             if matches!(warning, SecurityWarning::RetiredKeyInUse { .. }) {
-                tracing::warn!("{warning}");
+                tracing::warn!(name: LOGGED_EVENT, "{warning}");
             }
             self.print(&Line::Warning { kind: kinds::CONFIGURATION, message: &warning.to_string() });
         }

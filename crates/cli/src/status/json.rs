@@ -31,6 +31,13 @@ impl Display for Json<'_> {
             write!(formatter, "{}{}", if index == 0 { "" } else { "," }, self.link(link))?;
         }
         write!(formatter, r#"],"keys_not_offered":{}"#, json!(metrics.keys_not_offered()))?;
+        write!(
+            formatter,
+            r#","keys_offered":{},"security_findings":{},"last_reload_successful":{}"#,
+            json!(metrics.keys_offered()),
+            json!(metrics.findings),
+            json!(metrics.last_reload_successful),
+        )?;
         if metrics.membership.version.is_some() {
             write!(formatter, r#","membership":{}"#, membership(&metrics.membership))?;
         }
@@ -58,6 +65,7 @@ impl Json<'_> {
             "waits_for_credit": link.waits_for_credit,
             "last_refusal": self.metrics.last_refusals.get(&link.peer).map(failure),
             "last_down": link.last_down.as_ref().map(failure),
+            "recent_losses": link.recent_losses.as_ref().map(|(count, reason)| json!({"count": count, "reason": reason})),
         })
     }
 }

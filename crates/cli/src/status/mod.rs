@@ -1,6 +1,7 @@
 //! `replink status`: shows the links of a running replica, using only its metrics.
 
 mod answer;
+mod findings;
 mod json;
 mod table;
 mod watch;

@@ -10,6 +10,7 @@ use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::Status;
 use replink_transport::mesh::Loss;
 
+use super::findings;
 use crate::output::{Text, is_colored};
 use crate::scrape::{Failure, Link, Membership, ReplicaMetrics};
 
@@ -21,6 +22,9 @@ const WIDE_ENOUGH: u16 = 80;
 
 /// The most rows per table. The layout needs kilobytes per row, so more links are split over several tables.
 const ROWS_MAX: usize = 4096;
+
+/// From this many recent losses, a link keeps failing. A peer that crashes or is killed causes only one.
+const LOSSES_MIN: u64 = 3;
 
 /// The width and colour settings of the output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,9 +72,14 @@ pub(super) fn text(metrics: &ReplicaMetrics, style: Style) -> Text {
     // Problems come first, so that they are visible in a small window.
     let notes = membership_notes(&metrics.membership)
         .chain(problems(metrics))
+        .chain(failing_links(&metrics.links))
+        .chain(reload_warning(metrics))
+        .chain(authentication_warning(metrics))
         .chain(forward_secrecy_warning(&metrics.links))
-        .chain(accepted_keys_note(metrics));
-    let head = style.lines(std::iter::once(summary(metrics)).chain(notes.map(|note| (note, None))));
+        .chain(key_notes(metrics));
+    let findings = metrics.findings.iter().map(|kind| findings::line(kind));
+    let head =
+        style.lines([summary(metrics)].into_iter().chain(findings).chain(notes.map(|note| (note, None))));
     let no_links = metrics.links.is_empty().then_some(&[][..]);
     let tables =
         metrics.links.chunks(ROWS_MAX).chain(no_links).map(|links| links_table(metrics, links, style));
@@ -141,26 +150,69 @@ fn membership_notes(membership: &Membership) -> impl Iterator<Item = String> {
 
 /// Returns one warning that covers all links that are sealed but not forward-secret.
 fn forward_secrecy_warning(links: &[Link]) -> Option<String> {
-    let lacks_forward_secrecy =
-        |link: &&Link| link.is_sealed == Some(true) && link.is_forward_secret == Some(false);
-    let mut peers: Vec<_> =
-        links.iter().filter(lacks_forward_secrecy).map(|link| link.peer.to_string()).collect();
-    peers.dedup();
-    let who = match &peers[..] {
-        [] => return None,
-        [peer] => format!("replica {peer}"),
-        peers => format!("replicas {}", peers.join(", ")),
-    };
+    let who =
+        peers_where(links, |link| link.is_sealed == Some(true) && link.is_forward_secret == Some(false))?;
     Some(format!(
         "links to {who} are sealed, but not forward-secret: anyone who obtains the secret can decrypt recorded \
          traffic (set cluster.link.forward_secrecy on both ends)"
     ))
 }
 
-/// Lists the keys that the replica accepts but does not offer. They still grant access.
-fn accepted_keys_note(metrics: &ReplicaMetrics) -> Option<String> {
-    let keys = metrics.keys_not_offered();
-    (!keys.is_empty()).then(|| format!("keys accepted, but not offered: {}", keys.join(", ")))
+/// Returns a warning for unauthenticated links, unless a finding already says that all links are.
+fn authentication_warning(metrics: &ReplicaMetrics) -> Option<String> {
+    let who = peers_where(&metrics.links, |link| link.key_id.as_deref() == Some(""))?;
+    let is_disabled = metrics.findings.iter().any(|kind| kind == "authentication_disabled");
+    (!is_disabled).then(|| format!("links to {who} are not authenticated: anyone could be at the other end"))
+}
+
+/// Names the peers of the links that `is_selected`, if there are any.
+fn peers_where(links: &[Link], is_selected: impl Fn(&Link) -> bool) -> Option<String> {
+    let mut peers: Vec<_> =
+        links.iter().filter(|link| is_selected(link)).map(|link| link.peer.to_string()).collect();
+    peers.dedup();
+    match &peers[..] {
+        [] => None,
+        [peer] => Some(format!("replica {peer}")),
+        peers => Some(format!("replicas {}", peers.join(", "))),
+    }
+}
+
+fn reload_warning(metrics: &ReplicaMetrics) -> Option<String> {
+    let warning = "the last reload FAILED, so the replica runs with its previous configuration, and may not restart; \
+                   its log has the reason";
+    (metrics.last_reload_successful == Some(false)).then(|| warning.to_owned())
+}
+
+/// Lists the keys that the running process holds, which may differ from those in its files. Keys that it accepts but does
+/// not offer still grant access.
+fn key_notes(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
+    let lists = [
+        ("key offered", metrics.keys_offered()),
+        ("keys accepted, but not offered", metrics.keys_not_offered()),
+    ];
+    lists
+        .into_iter()
+        .filter(|(_, keys)| !keys.is_empty())
+        .map(|(name, keys)| format!("{name}: {}", keys.join(", ")))
+}
+
+fn keeps_failing(link: &Link) -> bool {
+    link.recent_losses.as_ref().is_some_and(|(count, _)| *count >= LOSSES_MIN)
+}
+
+/// Returns one line per peer with a link that keeps failing, even if that link is up at the moment.
+fn failing_links(links: &[Link]) -> impl Iterator<Item = String> {
+    links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
+        let link = lanes.iter().find(|link| keeps_failing(link))?;
+        let (count, reason) = link.recent_losses.as_ref()?;
+        let lane = if lanes.len() > 1 { format!(" on lane {}", link.lane) } else { String::new() };
+        Some(format!(
+            "the link to replica {}{lane} keeps failing: it was lost {count} times in the last 5 minutes, most recently \
+             as {}",
+            link.peer,
+            explain(reason)
+        ))
+    })
 }
 
 /// Returns one line per peer that has a link down. Several lanes usually fail for the same reason.
@@ -183,6 +235,11 @@ fn summary(metrics: &ReplicaMetrics) -> (String, Option<Color>) {
     let version = metrics.version.as_ref().map(|version| format!(" (replink {version})")).unwrap_or_default();
     let (up, all) = (metrics.links.iter().filter(|link| link.is_up).count(), metrics.links.len());
     let mut states = vec![format!("{up} of {all} links up")];
+    match metrics.links.iter().filter(|link| keeps_failing(link)).count() {
+        0 => {}
+        1 => states.push("1 KEEPS FAILING".to_owned()),
+        failing => states.push(format!("{failing} KEEP FAILING")),
+    }
     match metrics.ready {
         Some(true) => states.push("linked with a majority".to_owned()),
         // The metrics do not say why a replica is not ready.
@@ -214,14 +271,14 @@ fn row(link: &Link, last_refusal: Option<&Failure>) -> Vec<Cell> {
         optional(link.up_for.map(ago)),
         optional(link.round_trip.map(|time| format!("{:.2} ms", time.as_secs_f64() * 1e3))),
         if is_unsealed { optional(sealed).fg(Color::Yellow) } else { optional(sealed) },
-        optional(link.key_id.clone()),
+        optional(link.key_id.clone().map(|id| if id.is_empty() { "none".to_owned() } else { id })),
         match link.queue_frames.map(|frames| queue(frames, link.queue_bytes)) {
             Some(queue) if link.waits_for_credit == Some(true) => {
                 cell(format!("{queue}, no credit"), Some(Color::Yellow))
             }
             queue => optional(queue),
         },
-        optional(last_refusal.map(refusal)),
+        optional(last_refusal.map(|failure| refusal(failure, link))),
     ]
 }
 
@@ -232,18 +289,19 @@ fn queue(frames: u64, bytes: Option<u64>) -> String {
     }
 }
 
-fn refusal(failure: &Failure) -> String {
+/// Describes the last failed attempt, and marks it as past if `link` has come up since.
+fn refusal(failure: &Failure, link: &Link) -> String {
+    let past = if link.up_for.is_some_and(|up_for| up_for <= failure.ago) { "earlier: " } else { "" };
     let by = failure.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
-    format!("{}{by}, {}", failure.reason, ago(failure.ago))
+    format!("{past}{}{by}, {}", failure.reason, ago(failure.ago))
 }
 
 /// Explains why a link is down, with a hint where one is known.
 fn problem(link: &Link, last_refusal: Option<&Failure>) -> String {
     let last_down = &link.last_down;
-    let ended = last_down.as_ref().map(|down| {
-        let meaning = meaning(&down.reason).map(|meaning| format!(" ({meaning})")).unwrap_or_default();
-        format!("the last one went down {}: {}{meaning}", ago(down.ago), down.reason)
-    });
+    let ended = last_down
+        .as_ref()
+        .map(|down| format!("the last one went down {}: {}", ago(down.ago), explain(&down.reason)));
     // A failed attempt from before the last link is out of date.
     let after = |refused: &&Failure| last_down.as_ref().is_none_or(|down| refused.ago <= down.ago);
     let refused = last_refusal.filter(after).map(|refused| {
@@ -253,7 +311,12 @@ fn problem(link: &Link, last_refusal: Option<&Failure>) -> String {
             None => "it can't be reached",
         };
         let advice = advice(&refused.reason).map(|advice| format!(" ({advice})")).unwrap_or_default();
-        format!("{who}: {}{advice}", refused.reason)
+        let keys = if Status::UNKNOWN_KEY.name() == Some(&refused.reason) {
+            "; compare \"key offered\" in the status of both ends, because a replica keeps its key until a reload or a restart"
+        } else {
+            ""
+        };
+        format!("{who}: {}{advice}{keys}", refused.reason)
     });
     let parts: Vec<_> = refused.into_iter().chain(ended).collect();
     if parts.is_empty() {
@@ -269,15 +332,21 @@ fn advice(reason: &str) -> Option<&'static str> {
     unreachable.map(UnreachableReason::advice).or(status.map(Status::advice))
 }
 
-/// Explains the reason word of a lost link.
-fn meaning(reason: &str) -> Option<String> {
-    match reason {
-        "ended" => Some(Loss::Ended.to_string()),
-        "reset" => Some(Loss::Reset.to_string()),
-        "timed_out" => Some(Loss::TimedOut.to_string()),
-        "silent" => Some("the peer is stalled, or the network drops all packets".to_owned()),
-        _ => None,
-    }
+/// Returns the reason word of a lost link, with its meaning if that is known.
+fn explain(reason: &str) -> String {
+    let meaning = match reason {
+        "ended" => Loss::Ended.to_string(),
+        "reset" => Loss::Reset.to_string(),
+        "timed_out" => Loss::TimedOut.to_string(),
+        "silent" => "the peer is stalled, or the network drops all packets or only large ones".to_owned(),
+        "superseded" => "a new connection from the peer's ID replaced it".to_owned(),
+        "broken_record" => "data was corrupted or altered in transit".to_owned(),
+        "violation" => "one end broke the protocol, or the peer received corrupted data".to_owned(),
+        "frame_too_large" => "compare cluster.link.max_frame_size on both ends".to_owned(),
+        "not_permitted" => "compare the roles in cluster.nodes on both ends".to_owned(),
+        _ => return reason.to_owned(),
+    };
+    format!("{reason} ({meaning})")
 }
 
 /// Formats an age using its two largest units.

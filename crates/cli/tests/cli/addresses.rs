@@ -78,7 +78,7 @@ fn check_resolve_warns_of_a_listener_of_the_wrong_family() {
             // The list of origins always names the key.
             let warns = check.stdout.replace("cluster.listen = line", "").contains("cluster.listen");
             assert_eq!(warns, is_wrong, "{}", check.stdout);
-            assert!(!is_wrong || check.stdout.starts_with("valid, with "), "{}", check.stdout);
+            assert!(!is_wrong || check.stdout.contains("\nvalid, with "), "{}", check.stdout);
         }
     }
 }

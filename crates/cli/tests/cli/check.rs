@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Stdio;
 
 use crate::support::cluster::Cluster;
 use crate::support::peer;
 use crate::support::process::{Finished, Running, finish, replink};
+use replink_tests::children::Guard;
 use replink_tests::fixtures::OTHER_SECRET;
 use serde_json::Value;
 
@@ -307,5 +309,35 @@ fn check_prints_a_deprecated_key_only_if_the_file_sets_it() {
         let shown = check(&Cluster::new("", link), &[]);
         let printed = ["\n  encryption = off", "\n  renew_after = "].map(|line| shown.stdout.contains(line));
         assert!(shown.status.success() && printed == expected, "{}{}", shown.stdout, shown.stderr);
+    }
+}
+
+#[test]
+fn check_is_brief_and_ends_with_the_verdict_and_the_warnings() {
+    let cluster = Cluster::new("", "lanes = 2");
+    let brief = check(&cluster, &[]).stdout;
+    assert!(brief.contains("\n  lanes = 2\n") && brief.contains("\n  accepted_key_ids = "), "{brief}");
+    assert!(!brief.contains("max_frame_size") && !brief.contains("trusted network"), "{brief}");
+    assert!(check(&cluster, &["--all"]).stdout.contains("\n  max_frame_size = 64MiB\n"));
+
+    let weak = check(&Cluster::new("min_version = 1", ""), &[]).stdout;
+    let (settings, end) = weak.split_once("\n\n").unwrap();
+    assert!(settings.contains("trusted network"), "{weak}");
+    assert!(end.starts_with("valid, with ") && end.contains("\nwarning: version 1 peers"), "{weak}");
+}
+
+#[test]
+fn keygen_says_how_to_write_a_key_file() {
+    let cluster = Cluster::new("", "");
+    for arguments in [&["keygen", "--help"][..], &["keygen", "--out", "other.key"]] {
+        let shown = finish(replink().args(arguments).current_dir(cluster.path("")));
+        assert!((shown.stdout + &shown.stderr).contains("(umask 077 && replink keygen > cluster.key)"));
+    }
+    for (mode, warns) in [(0o644, true), (0o600, false)] {
+        let file = fs::File::create(cluster.path("new.key")).unwrap();
+        file.set_permissions(fs::Permissions::from_mode(mode)).unwrap();
+        let child = replink().arg("keygen").stdout(file).stderr(Stdio::piped()).spawn_guarded().unwrap();
+        let stderr = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+        assert_eq!(stderr.contains("chmod 600"), warns, "{stderr}");
     }
 }

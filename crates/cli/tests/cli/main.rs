@@ -10,6 +10,8 @@ mod completions;
 mod demo;
 #[cfg(target_os = "linux")]
 mod demo_signals;
+#[cfg(target_os = "linux")]
+mod dropped_keys;
 mod flood;
 mod membership;
 mod metrics;

@@ -378,3 +378,25 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
     }
     Some((Serve { child, metrics: cluster.addresses[0] }, lines))
 }
+
+#[test]
+fn a_terminal_shows_each_event_once_unless_a_log_level_is_set() {
+    let cluster = Cluster::new("min_version = 1", "");
+    for (level, times) in [("", 1), ("info", 2)] {
+        let terminal = crate::support::terminal::Terminal::new(200);
+        let mut command = replink();
+        command
+            .args(["serve", "--replica-id", "1", "--config"])
+            .arg(cluster.config())
+            .env("REPLINK_LOG", level);
+        let mut child = command.stdout(terminal.stdio()).stderr(terminal.stdio()).spawn_guarded().unwrap();
+        drop(command);
+        let mut shown = terminal.read_until(|shown| shown.contains("unreachable replica=1"));
+        crate::support::process::send_signal(child.id(), "TERM");
+        shown += &terminal.read_to_end();
+        assert!(child.wait().unwrap().success());
+        for text in ["listening", "version 1 peers are accepted", "is the peer started"] {
+            assert_eq!(shown.matches(text).count(), times, "{text} in {shown}");
+        }
+    }
+}

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
+use crate::support::scrape::http;
 use replink_tests::children::Guard;
+use replink_tests::free_addresses::free_addresses;
 use replink_tests::skip::{has_other_loopback_addresses, skipped};
 use replink_tests::timeouts::{timed_out, with_growing_times};
 use serde_json::Value;
@@ -150,4 +152,29 @@ fn dns_delay_does_not_count_towards_the_handshake() {
             "{handshake:?} of {total:?} includes the DNS lookup"
         );
     });
+}
+
+#[test]
+fn probe_of_a_lower_id_says_where_to_run_it() {
+    let cluster = Cluster::new("", "");
+    let shown = finish(
+        replink().args(["probe", "--replica-id", "1", "--peer", "0", "--config"]).arg(cluster.config()),
+    );
+    assert!(shown.stderr.contains("replica 0, with --replica-id 0 --peer 1"), "{}", shown.stderr);
+}
+
+#[test]
+fn probe_by_address_is_no_refusal_for_a_replica_without_a_log() {
+    let cluster = Cluster::new("", "");
+    let metrics = free_addresses(1)[0];
+    let serve = Running::serve(&cluster.config(), 1, &["--metrics", &metrics.to_string()]);
+    let address = cluster.addresses[1].to_string();
+    let shown = finish(replink().args(["probe", "--address", &address, "--config"]).arg(cluster.config()));
+    assert!(shown.stdout.contains("--replica-id and --peer"), "{}", shown.stdout);
+    let page = http(metrics, "GET /metrics HTTP/1.1\r\nHost: replink\r\n\r\n");
+    let mut handshakes = page.lines().filter(|line| line.starts_with("replink_handshakes_total"));
+    assert!(handshakes.all(|line| line.ends_with(" 0")), "{page}");
+    serve.signal("TERM");
+    let output = serve.finish();
+    assert!(!(output.stdout + &output.stderr).contains("directional_rule"));
 }

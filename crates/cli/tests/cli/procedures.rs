@@ -197,7 +197,7 @@ fn a_leaked_key_is_retired() {
     }
     let (_, status) = transcript.split_once("$ replink status").unwrap();
     let new = key_ids(&operator, 3);
-    assert_eq!(status.matches(new.first().unwrap()).count(), 2, "{status}");
+    assert_eq!(status.matches(new.first().unwrap()).count(), 3, "the offered key and both links: {status}");
     assert_linked(&operator, 3);
     assert!(key_ids(&operator, 3).is_disjoint(&before));
     assert_eq!(probe(&mut operator, stolen), "unknown_key");

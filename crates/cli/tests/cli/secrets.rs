@@ -125,3 +125,32 @@ fn core_dumps_are_disabled_by_default() {
     assert_eq!(wrong.status.code(), Some(1));
     assert!(wrong.stderr.contains("REPLINK_CORE_DUMPS must be \"allow\", or unset"), "{}", wrong.stderr);
 }
+
+#[test]
+fn a_secret_in_place_of_an_argument_is_not_printed() {
+    let cluster = Cluster::new("", "");
+    let config = cluster.config();
+    let config = config.to_str().unwrap();
+    for secret in ["7f3c9a1be4d25086c1f7a9e3b5d04c68", "/83vEjRWeJCr/e8SNFZ4kKvN7xI0Vn/Qq83vEjRWeJA="] {
+        for arguments in [
+            &["rotate", "--config", config, "--new-key", secret][..],
+            &["rotate", "--config", config, &format!("--new-key={secret}\n")],
+            &["rotate", "--config", config, secret, "--new-key", "new.key"],
+            &["check", "--config", secret],
+            &["keygen", secret],
+            &["serve", "--config", config, &format!("--replica-id={secret}")],
+            &[secret],
+        ] {
+            let shown = finish(replink().args(arguments));
+            assert_eq!(shown.status.code(), Some(1));
+            assert!(
+                shown.stderr.contains("may be a secret") && !shown.stderr.contains(secret),
+                "{}",
+                shown.stderr
+            );
+        }
+    }
+    let missing = cluster.path("a-key-file-that-does-not-exist");
+    let shown = finish(replink().args(["rotate", "--config", config, "--new-key"]).arg(&missing));
+    assert!(shown.stderr.contains(missing.to_str().unwrap()), "a path is still shown: {}", shown.stderr);
+}

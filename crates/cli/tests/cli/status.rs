@@ -96,9 +96,10 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
         .collect();
     let heads =
         ["PEER", "LANE", "LINK", "UP SINCE", "ROUND TRIP", "SEALED", "KEY ID", "QUEUE", "LAST REFUSAL"];
-    assert_eq!(rows[3], heads, "{}", table.stdout);
-    assert_eq!((rows[4][..3].join(" "), rows[4][6]), ("1 0 up".to_owned(), up["key_id"].as_str().unwrap()));
-    assert_eq!(rows[5][..3].join(" "), "2 0 down");
+    let rows = &rows[rows.len() - 3..];
+    assert_eq!(rows[0], heads, "{}", table.stdout);
+    assert_eq!((rows[1][..3].join(" "), rows[1][6]), ("1 0 up".to_owned(), up["key_id"].as_str().unwrap()));
+    assert_eq!(rows[2][..3].join(" "), "2 0 down");
     assert!(table.stdout.contains("no link to replica 2: it can't be reached: refused (is the peer started"));
     assert!(!table.stdout.contains('\x1b'), "piped output must have no colors");
 
@@ -204,7 +205,7 @@ fn other_metrics_formatting_is_parsed() {
         "{}",
         found.stdout
     );
-    assert!(!found.stdout.contains("0123456789abcdef"), "{}", found.stdout);
+    assert!(found.stdout.contains("\nkey offered: 0123456789abcdef\n"), "{}", found.stdout);
 }
 
 #[test]
@@ -348,4 +349,74 @@ fn rejected_dialer_does_not_hide_another_at_the_same_address() {
     json_when(metrics, |shown| {
         (0..2).all(|peer| shown["links"][peer]["last_refusal"]["reason"] == "unknown_key")
     });
+}
+
+/// Starts replica 1 with metrics, and returns their address.
+fn serve_one(cluster: &Cluster) -> (Running, SocketAddr) {
+    let metrics = free_addresses(1)[0];
+    (Running::serve(&cluster.config(), 1, &["--metrics", &metrics.to_string()]), metrics)
+}
+
+#[test]
+fn a_port_that_is_open_to_anyone_is_reported() {
+    for (auth, kind, text) in [
+        ("enabled = false", "authentication_disabled", "INSECURE: links are not authenticated"),
+        ("migrating = true", "migrating", "INSECURE: this replica is migrating"),
+        ("accept_secrets = ['cat: cluster.key: Permission denied']", "guessable_secret", "INSECURE: a key"),
+        ("min_version = 1", "version_1_accepted", "warning: version 1 peers are accepted"),
+    ] {
+        let cluster = Cluster::new(auth, "");
+        let (_serve, metrics) = serve_one(&cluster);
+        assert_eq!(json_when(metrics, |_| true)["security_findings"], serde_json::json!([kind]));
+        let shown = finish(&mut status(metrics)).stdout;
+        assert!(shown.lines().nth(1).unwrap().starts_with(text), "{shown}");
+    }
+}
+
+#[test]
+fn the_key_of_the_process_is_shown_and_a_failed_reload_until_one_succeeds() {
+    let cluster = Cluster::new("", "");
+    let (serve, metrics) = serve_one(&cluster);
+    let before = json_when(metrics, |shown| shown["last_reload_successful"] == true)["keys_offered"].clone();
+    cluster.write_secret("cluster.key", b"short");
+    serve.signal("HUP");
+    json_when(metrics, |shown| shown["last_reload_successful"] == false);
+    cluster.write_secret("cluster.key", OTHER_SECRET);
+    let shown = finish(&mut status(metrics)).stdout;
+    assert!(shown.contains(&format!("\nkey offered: {}\n", before[0].as_str().unwrap())), "{shown}");
+    assert!(shown.contains("the last reload FAILED"), "{shown}");
+    serve.signal("HUP");
+    json_when(metrics, |shown| shown["last_reload_successful"] == true && shown["keys_offered"] != before);
+}
+
+#[test]
+fn a_link_that_keeps_failing_is_reported_while_it_is_up() {
+    let cluster = Cluster::new("", "heartbeat_timeout = '1h'");
+    let (mut serve, metrics) = serve_one(&cluster);
+    for losses in 0..4 {
+        let peer = crate::support::peer::dial(cluster.addresses[1], 0, 2);
+        serve.event("up");
+        let shown = finish(&mut status(metrics)).stdout;
+        assert!(shown.contains(" 1 of 2 links up"), "{shown}");
+        let line = "the link to replica 0 keeps failing: it was lost 3 times in the last 5 minutes, most recently as ";
+        assert_eq!(shown.contains(line) && shown.contains("1 KEEPS FAILING"), losses == 3, "{shown}");
+        drop(peer);
+        serve.event("down");
+    }
+}
+
+#[test]
+fn a_failure_from_before_the_link_is_marked_as_past() {
+    for (up_for, expected) in [(10, "  earlier: refused, 12s ago"), (20, "  refused, 12s ago")] {
+        let metrics = answering(move |stream| {
+            write!(
+                stream,
+                "HTTP/1.1 200 OK\r\n\r\nreplink_build_info{{replica=\"0\"}} 1\nreplink_peer_up{{peer=\"1\",lane=\"0\"}} 1\n\
+                 replink_link_up_seconds{{peer=\"1\",lane=\"0\"}} {up_for}\n\
+                 replink_peer_last_refusal_seconds{{peer=\"1\",reason=\"refused\"}} 12\n"
+            )
+        });
+        let shown = finish(&mut status(metrics)).stdout;
+        assert!(shown.ends_with(expected), "{shown}");
+    }
 }

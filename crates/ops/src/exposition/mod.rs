@@ -11,10 +11,11 @@ use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::{Flags, ReplicaId, Status, Version};
 use replink_transport::mesh::{DownReason, RoundTrip};
 use replink_transport::node::{LinkStats, NodeStats, RejectedBy};
+use replink_transport::security::SecurityWarning;
 
 use crate::active_config::ActiveConfig;
 use crate::family::{Family, Labels, Page, single};
-use crate::observer::{Failures, status_name};
+use crate::observer::{Failures, LOSS_WINDOW, status_name};
 use crate::process;
 
 /// The state of a replica at the time of one scrape.
@@ -24,6 +25,8 @@ pub(crate) struct Snapshot {
     pub(crate) replica: ReplicaId,
     pub(crate) is_ready: bool,
     pub(crate) active: ActiveConfig,
+    /// The kind of each security warning.
+    pub(crate) findings: Vec<&'static str>,
     pub(crate) failures: Failures,
     pub(crate) now: Instant,
     pub(crate) events_dropped: u64,
@@ -38,6 +41,7 @@ impl Snapshot {
     pub(crate) fn families(&self) -> Vec<Family> {
         let mut page = Page::default();
         self.add_replica(&mut page);
+        self.add_findings(&mut page);
         self.add_peers(&mut page);
         self.add_failures(&mut page);
         self.add_traffic(&mut page);
@@ -97,6 +101,11 @@ impl Snapshot {
             "Configuration reloads, by result.",
             reloads.map(|(result, count)| (vec![("result", result.to_owned())], count)),
         );
+        page.gauge(
+            "replink_last_reload_successful",
+            "0 from a failed reload until one succeeds.",
+            single(u32::from(!active.has_failed_reload)),
+        );
         page.counter(
             "replink_events_dropped_total",
             "Events dropped because stdout was not read in time or could not be written.",
@@ -106,6 +115,15 @@ impl Snapshot {
             "replink_log_lines_dropped_total",
             "Log lines dropped because stderr was not read in time or could not be written.",
             single(self.log_lines_dropped),
+        );
+    }
+
+    fn add_findings(&self, page: &mut Page) {
+        let count = |kind| self.findings.iter().filter(|&&found| found == kind).count();
+        page.gauge(
+            "replink_security_findings",
+            "Warnings about the active configuration, by kind.",
+            SecurityWarning::KINDS.iter().map(|&kind| (vec![("kind", kind.to_owned())], count(kind))),
         );
     }
 
@@ -168,7 +186,7 @@ impl Snapshot {
 
     /// Adds the most recent failures. Each peer, or peer and lane, has at most one series.
     fn add_failures(&self, page: &mut Page) {
-        let Failures { refused, ended } = &self.failures;
+        let Failures { refused, ended, losses } = &self.failures;
         let ago = |at| self.now.saturating_duration_since(at).as_secs_f64();
         let refused = refused.iter().map(|(peer, refused)| {
             let (by, reason) = (refused.by.to_owned(), refused.reason.clone());
@@ -188,6 +206,20 @@ impl Snapshot {
             "replink_peer_last_down_seconds",
             "Time since the link last went down, with the reason.",
             ended,
+        );
+        let losses = losses.iter().filter_map(|(&(peer, lane), losses)| {
+            let mut labels = lane_labels(peer, lane);
+            labels.push(("reason", losses.back()?.reason.to_owned()));
+            let count = losses
+                .iter()
+                .filter(|loss| self.now.saturating_duration_since(loss.at) < LOSS_WINDOW)
+                .count();
+            (count > 0).then_some((labels, count))
+        });
+        page.gauge(
+            "replink_peer_recent_losses",
+            "Times that the link was lost in the last five minutes, with the latest reason.",
+            losses,
         );
     }
 

@@ -74,6 +74,8 @@ fn failures(at: Instant) -> Failures {
         refused: [(ReplicaId(0), refused("us", "unknown_key")), (ReplicaId(2), refused("", "timed_out"))]
             .into(),
         ended: [((ReplicaId(2), 1), LastDown { reason: "silent", at })].into(),
+        losses: [((ReplicaId(2), 1), ["reset", "silent"].map(|reason| LastDown { reason, at }).into())]
+            .into(),
     }
 }
 
@@ -83,6 +85,7 @@ fn snapshot(stats: NodeStats) -> Snapshot {
         stats,
         replica: ReplicaId(1),
         is_ready: true,
+        findings: vec!["migrating", "file_access", "file_access"],
         failures: failures(began),
         now: began + Duration::from_millis(2500),
         active: ActiveConfig {
@@ -91,6 +94,7 @@ fn snapshot(stats: NodeStats) -> Snapshot {
             hash: "0123456789abcdef".to_owned(),
             criteria: Criteria { heartbeat_timeout: Duration::from_secs(5), is_voter: true },
             reloads: (4, 2),
+            has_failed_reload: true,
             since: Duration::from_secs(1_000_000),
         },
         events_dropped: 11,
@@ -115,6 +119,11 @@ fn every_statistic_appears_exactly_once() {
         "replink_config_info{hash=\"0123456789abcdef\"} 1",
         "replink_reloads_total{result=\"ok\"} 4",
         "replink_reloads_total{result=\"failed\"} 2",
+        "replink_last_reload_successful 0",
+        "replink_security_findings{kind=\"migrating\"} 1",
+        "replink_security_findings{kind=\"file_access\"} 2",
+        "replink_security_findings{kind=\"authentication_disabled\"} 0",
+        "replink_peer_recent_losses{peer=\"2\",lane=\"1\",reason=\"silent\"} 2",
         "replink_events_dropped_total 11",
         "replink_log_lines_dropped_total 13",
         "replink_peer_up{peer=\"0\",lane=\"0\"} 0",
@@ -234,4 +243,11 @@ fn page_follows_the_text_format() {
 fn process_usage_is_read_from_proc() {
     let usage = format!("{:?}", process::Usage::now().unwrap());
     assert!(!usage.contains("open_files: 0,") && !usage.contains("resident_bytes: 0,"), "{usage}");
+}
+
+#[test]
+fn losses_stop_counting_after_their_window() {
+    let mut later = snapshot(stats());
+    later.now += LOSS_WINDOW;
+    assert!(!text(later).contains("replink_peer_recent_losses{"));
 }

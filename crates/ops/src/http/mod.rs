@@ -95,7 +95,7 @@ impl MetricsServer {
     /// Fails if the thread cannot be started.
     pub fn start(self, monitor: &Monitor) -> io::Result<RunningServer> {
         if let Some(warning) = self.warning() {
-            tracing::warn!("{warning}");
+            tracing::warn!(name: replink_transport::internals::LOGGED_EVENT, "{warning}");
         }
         let Self { server, address, mut registry } = self;
         tracing::info!(%address, "serving metrics");

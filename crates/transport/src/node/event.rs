@@ -343,6 +343,13 @@ pub enum Warning {
         /// The member.
         peer: ReplicaId,
     },
+    /// A reload dropped the key of every link, and no peer has proved a key that remains. It was applied regardless.
+    ///
+    /// After the last step of a rotation, this is emitted only once a handshake has failed for lack of the new key.
+    KeyDropped {
+        /// The number of links that used a dropped key.
+        links: usize,
+    },
 }
 
 impl Warning {
@@ -360,6 +367,7 @@ impl Warning {
             Self::DescriptorLimit { .. } | Self::ThreadLimit { .. } => "resource_limit",
             Self::VotersRemoved { .. } => "voters_removed",
             Self::NoPairSecret { .. } => "no_pair_secret",
+            Self::KeyDropped { .. } => "key_dropped",
         }
     }
 }
@@ -393,6 +401,12 @@ impl fmt::Display for Warning {
                 f,
                 "replica {peer} is in the roster, but the pair file has no secret for it, so it gets no link; unless it is \
                  being removed, add the secret and reload"
+            ),
+            Self::KeyDropped { links } => write!(
+                f,
+                "the reload dropped the key of every link ({links}), and no peer has proved that it has the new key, so \
+                 the links stay down unless the peers load it too; to keep them, accept the old key again, as \
+                 replink rotate does until all replicas have the new one"
             ),
             Self::Unauthenticated { peer, address } => {
                 write!(f, "accepted {address} as replica {peer} without authentication: {SET_A_KEY}")

@@ -230,7 +230,7 @@ impl Node {
         address: SocketAddr,
     ) -> Self {
         let replica = settings.endpoint.local().replica;
-        tracing::info!(%replica, %address, "listening");
+        tracing::info!(name: crate::internals::LOGGED_EVENT, %replica, %address, "listening");
         SecurityStatus::of(&settings.config, Some(replica)).log(replica);
         Self { settings, options, resolver: None, listener, address, inherited: InheritedLinks::default() }
     }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use replink_frame::{KeyId, ReplicaId, Version};
 
 use crate::config::{Address, Config, Policy, SecretRemark, TextFlaw, host_disagrees, replica_id_of_host};
+use crate::internals::LOGGED_EVENT;
 pub use warning::SecurityWarning;
 
 /// The warnings that an operator should review, most serious first. Empty if there are none.
@@ -99,7 +100,7 @@ impl SecurityStatus {
     /// Logs the warnings, so that operators see them even if the embedder never asks for them.
     pub(crate) fn log(&self, replica: ReplicaId) {
         for warning in &self.warnings {
-            tracing::warn!(%replica, "{warning}");
+            tracing::warn!(name: LOGGED_EVENT, %replica, "{warning}");
         }
     }
 

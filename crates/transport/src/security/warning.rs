@@ -112,6 +112,65 @@ pub enum SecurityWarning {
     },
 }
 
+impl SecurityWarning {
+    /// Every result of [`Self::kind`], most serious first.
+    pub const KINDS: &[&str] = &[
+        "guessable_secret",
+        "authentication_disabled",
+        "migrating",
+        "version_1_accepted",
+        "dials_below_minimum",
+        "public_unsealed",
+        "no_forward_secrecy",
+        "file_access",
+        "secret_text",
+        "retired_key_in_use",
+        "host_name_mismatch",
+        "ignored_setting",
+        "flawed_name",
+        "allow_excludes",
+        "own_name",
+        "lanes_unused",
+        "own_release_excluded",
+        "releases_unchecked",
+        "source_family",
+        "unused_pair_secrets",
+        "deprecated_setting",
+    ];
+
+    /// Returns a stable one-word name for the kind of warning. Unlike the message, it reveals no path and no address.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Secret(SecretRemark::Placeholder { .. }) => "guessable_secret",
+            Self::AuthenticationDisabled => "authentication_disabled",
+            Self::Migrating => "migrating",
+            Self::Version1Accepted => "version_1_accepted",
+            Self::DialsBelowMinimum => "dials_below_minimum",
+            Self::PublicUnsealed { .. } => "public_unsealed",
+            Self::SealedNotForwardSecret => "no_forward_secrecy",
+            Self::Secret(
+                SecretRemark::OpenDirectory { .. }
+                | SecretRemark::OpenConfiguration { .. }
+                | SecretRemark::LoosePermissions { .. }
+                | SecretRemark::ForeignOwner { .. },
+            ) => "file_access",
+            Self::Secret(SecretRemark::OddByte { .. } | SecretRemark::Flawed { .. }) => "secret_text",
+            Self::RetiredKeyInUse { .. } => "retired_key_in_use",
+            Self::HostNameMismatch { .. } => "host_name_mismatch",
+            Self::Ignored(_) => "ignored_setting",
+            Self::FlawedName { .. } => "flawed_name",
+            Self::AllowExcludesAll | Self::AllowExcludes { .. } => "allow_excludes",
+            Self::OwnNameIsLoopback { .. } | Self::OwnNameHasTwoFamilies { .. } => "own_name",
+            Self::LanesWithoutVersion2 { .. } => "lanes_unused",
+            Self::OwnReleaseNotTaken { .. } => "own_release_excluded",
+            Self::ReleasesUnchecked => "releases_unchecked",
+            Self::SourceOfAnotherFamily { .. } => "source_family",
+            Self::UnusedPairSecrets { .. } => "unused_pair_secrets",
+            Self::Deprecated(_) => "deprecated_setting",
+        }
+    }
+}
+
 impl fmt::Display for SecurityWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

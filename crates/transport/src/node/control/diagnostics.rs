@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use replink_frame::{Flags, ReplicaId, Status};
+use replink_frame::{Flags, KeyId, ReplicaId, Status};
 use replink_handshake::{DialError, Peer, PeerReject, Rejection};
 
 use crate::exchange::{AcceptFailure, Declined, DialFailure, Step, StreamError, UnreachableReason};
 use crate::gate::{Refused, Source};
+use crate::internals::LOGGED_EVENT;
 use crate::membership::internals::{CallError, Contact};
 use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{DownReason, MeshSettings, Role, Warned};
@@ -64,6 +65,8 @@ pub(super) struct Diagnostics {
     /// Rate-limits `accept` errors, by error number.
     accept_errors: Warned<Option<i32>>,
     migration: MigrationReminder,
+    /// The warning that [`Self::check_keys`] holds back until a peer has either proved the new key or refused it.
+    unproved_key: Option<Warning>,
 }
 
 /// The source of a failed incoming connection. It selects the rate limit.
@@ -89,6 +92,7 @@ impl Diagnostics {
             outages: Outages::default(),
             accept_errors: Warned::default(),
             migration: MigrationReminder::default(),
+            unproved_key: None,
         }
     }
 
@@ -118,7 +122,7 @@ impl Diagnostics {
 
     /// Logs and emits a warning, without a rate limit.
     pub(super) fn warn(&mut self, warning: Warning) {
-        tracing::warn!(replica = %self.replica, kind = warning.kind(), "{warning}");
+        tracing::warn!(name: LOGGED_EVENT, replica = %self.replica, kind = warning.kind(), "{warning}");
         self.events.push_back(Event::Warning(warning));
     }
 
@@ -148,7 +152,7 @@ impl Diagnostics {
     }
 
     pub(super) fn reloaded(&mut self, changed: Vec<&'static str>) {
-        tracing::info!(replica = %self.replica, changed = changed.join(", "), "configuration reloaded");
+        tracing::info!(name: LOGGED_EVENT, replica = %self.replica, changed = changed.join(", "), "configuration reloaded");
         self.events.push_back(Event::Reloaded(Reloaded { changed }));
     }
 
@@ -160,6 +164,32 @@ impl Diagnostics {
         let before = voters.count();
         if removed.len() > before / 2 {
             self.warn(Warning::VotersRemoved { removed, before });
+        }
+    }
+
+    /// Warns if a reload has dropped the key of every link to a member, so that no peer has proved a key that remains.
+    ///
+    /// The last step of a rotation does that too, because links keep their key until it is dropped. So if the node has held
+    /// one of the remaining keys before, the warning waits for a handshake that fails for lack of a key.
+    pub(super) fn check_keys(&mut self, before: &MeshSettings, after: &MeshSettings, links: &[Peer]) {
+        if before.keys == after.keys {
+            return;
+        }
+        self.unproved_key = None;
+        let remains = |key: &KeyId| after.keys.iter().flatten().any(|remaining| remaining == key);
+        let used: Vec<_> = links
+            .iter()
+            .filter(|peer| after.members.contains_key(&peer.replica))
+            .map(|peer| peer.authentication.key_id())
+            .collect();
+        if used.is_empty() || used.iter().any(|key| key.as_ref().is_none_or(remains)) {
+            return;
+        }
+        let warning = Warning::KeyDropped { links: used.len() };
+        if before.keys.iter().flatten().any(remains) {
+            self.unproved_key = Some(warning);
+        } else {
+            self.warn(warning);
         }
     }
 
@@ -200,8 +230,9 @@ impl Diagnostics {
     /// Reports a link that has come up on `shard`.
     pub(super) fn link_up(&mut self, peer: &Peer, address: SocketAddr, shard: usize, now: Instant) {
         self.outages.link_up(peer.into(), now);
-
+        self.unproved_key = None;
         tracing::info!(
+            name: LOGGED_EVENT,
             replica = %self.replica,
             peer = %peer.replica,
             %address,
@@ -215,7 +246,8 @@ impl Diagnostics {
     }
 
     /// Reports a link that was replaced without loss.
-    pub(super) fn link_renewed(&self, peer: &Peer, address: SocketAddr) {
+    pub(super) fn link_renewed(&mut self, peer: &Peer, address: SocketAddr) {
+        self.unproved_key = None;
         self.counters.renewed.count(peer.replica);
         tracing::info!(replica = %self.replica, peer = %peer.replica, %address, lane = peer.lane, "link renewed");
     }
@@ -232,10 +264,10 @@ impl Diagnostics {
             | DownReason::Superseded
             | DownReason::HandedOver
             | DownReason::Rejected(_) => {
-                tracing::info!(%replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
+                tracing::info!(name: LOGGED_EVENT, %replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
             }
             _ => {
-                tracing::warn!(%replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
+                tracing::warn!(name: LOGGED_EVENT, %replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
             }
         }
     }
@@ -283,9 +315,18 @@ impl Diagnostics {
         rejection: &Rejection,
         now: Instant,
     ) {
-        if self.count_reject(origin, rejection.claimed, rejection.status, RejectedBy::Us, now) {
+        if rejection.is_declined_introduction() {
+            self.declined_introduction(address);
+        } else if self.count_reject(origin, rejection.claimed, rejection.status, RejectedBy::Us, now) {
             self.emit_refusal(Refusal::by_us(address, rejection));
         }
+    }
+
+    /// Counts an introduction that this node does not answer (I-1). That is normal until the embedder has read its log,
+    /// so it is no refusal, which would raise an alert. A joiner or a probe reports the failure itself.
+    fn declined_introduction(&self, address: SocketAddr) {
+        self.counters.broken.fetch_add(1, Ordering::Relaxed);
+        tracing::debug!(replica = %self.replica, %address, "{}", AcceptFailure::DeclinedIntroduction);
     }
 
     /// Reports an unauthenticated client that claimed to be `peer` and was not admitted.
@@ -328,11 +369,7 @@ impl Diagnostics {
                     self.warn(Warning::Declined { peer, address, flags });
                 }
             }
-            // This is normal until the embedder has read its log. A joiner reports the failure itself.
-            AcceptFailure::DeclinedIntroduction => {
-                self.counters.count_handshake(Status::POLICY_MISMATCH, RejectedBy::Peer);
-                tracing::debug!(replica = %self.replica, %address, "{failure}");
-            }
+            AcceptFailure::DeclinedIntroduction => self.declined_introduction(address),
             AcceptFailure::Stream(error) if is_port_check(&error) => {
                 self.counters.broken.fetch_add(1, Ordering::Relaxed);
                 tracing::debug!(%address, "connection did not authenticate: {error}");
@@ -416,6 +453,7 @@ impl Diagnostics {
             self.emit_refusal(refusal); // This writes the log line.
         } else {
             tracing::warn!(
+                name: LOGGED_EVENT,
                 replica = %self.replica,
                 %peer,
                 lane,
@@ -456,6 +494,7 @@ impl Diagnostics {
 
     fn emit_refusal(&mut self, refusal: Refusal) {
         tracing::warn!(
+            name: LOGGED_EVENT,
             replica = %self.replica,
             address = %refusal.address,
             peer = refusal.peer.map(|peer| peer.0),
@@ -465,7 +504,12 @@ impl Diagnostics {
             "rejected: {}",
             refusal.explanation
         );
+        let lacks_key = refusal.status == Status::UNKNOWN_KEY
+            && refusal.peer.is_some_and(|peer| self.peers.contains(&peer));
         self.events.push_back(Event::Rejected(refusal));
+        if let Some(warning) = self.unproved_key.take_if(|_| lacks_key) {
+            self.warn(warning);
+        }
     }
 }
 

@@ -947,6 +947,8 @@ impl<D: Driver> Control<D> {
             // Only shard 0 emits `Reloaded`, but the layer on every shard must see the new roster.
             (1..self.shared.mailboxes.shard_count()).for_each(|shard| self.shared.mailboxes.wake(shard));
         }
+        // The mesh may close links as soon as it has the new keys.
+        let linked: Vec<Peer> = self.mesh.links().map(|(_, peer)| *peer).collect();
         self.mesh.reconfigure(self.departures.add_to(&settings.mesh), now, driver.random());
         if options.needs_new_connection(previous.endpoint.socket_options()) {
             self.renew_links_for_receive_buffer(driver);
@@ -971,6 +973,7 @@ impl<D: Driver> Control<D> {
         if settings.is_reload || !changed.is_empty() {
             self.diagnostics.reloaded(changed);
         }
+        self.diagnostics.check_keys(&previous.mesh, &settings.mesh, &linked);
         // A replica that catches up with its log may skip many rosters.
         if settings.is_reload {
             self.diagnostics.check_voters(&previous.mesh, &settings.mesh);

@@ -1,5 +1,6 @@
 //! Command-line entry point: parses the arguments, sets up logging, and runs the command.
 
+use std::fmt::Display;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -55,6 +56,12 @@ fn main() -> ExitCode {
     let filter = EnvFilter::try_from_env(LOG_VARIABLE).unwrap_or_else(|_| EnvFilter::new(default_filter));
     // Another package of the same build can turn colours on, and they would end up in files and in the journal.
     tracing_subscriber::fmt().with_ansi(false).with_env_filter(filter).with_writer(std::io::stderr).init();
+    // The benchmark has only a throwaway key, and a profiler must be able to attach to it.
+    if !matches!(command, Command::Bench { .. })
+        && let Err(error) = replink_ops::disable_core_dumps()
+    {
+        return fail(&error);
+    }
     let result = match command {
         Command::Local { dir } => local(dir.as_deref()),
         Command::Bench { rounds, seconds } => bench(rounds, seconds),
@@ -63,11 +70,10 @@ fn main() -> ExitCode {
         Command::Restore(arguments) => restore(&arguments),
         Command::Replace(arguments) => replace(&arguments),
     };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "replicated-kv: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    result.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
+}
+
+fn fail(error: &dyn Display) -> ExitCode {
+    let _ = writeln!(std::io::stderr(), "replicated-kv: {error}");
+    ExitCode::FAILURE
 }

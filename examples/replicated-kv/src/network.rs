@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use openraft::errors::Fatal;
 use replink_openraft::{Encoding, Group, IdAsSlot, InFile, Network};
+use replink_ops::Monitor;
 use replink_tokio::Incoming;
 use tokio::sync::watch;
 
@@ -33,7 +34,7 @@ pub(crate) struct Services {
 
 /// Starts Raft. Snapshots are received into `directory`, and `http` is the address that the status reports.
 pub(crate) async fn start(
-    (peers, incoming): (Peers, Incoming),
+    (peers, incoming, monitor): (Peers, Incoming, Monitor),
     config: Arc<openraft::Config>,
     (log, state): (LogStore, StateMachine),
     directory: &Path,
@@ -53,7 +54,7 @@ pub(crate) async fn start(
 
     let leader = Leader::new(raft.clone(), previous_leadership).with_group(group.clone());
     let leadership = Leadership::watch(raft.clone());
-    let observer = StatusObserver::new(raft.clone(), leadership.clone(), peers, http);
+    let observer = StatusObserver::new(raft.clone(), leadership.clone(), peers, monitor, http);
     let compat = RaftServer::new(raft.clone(), releases, directory);
     let admission = Admission {
         raft: raft.clone(),

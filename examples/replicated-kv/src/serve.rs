@@ -134,7 +134,7 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let config = raft_config(name, settings.snapshot_entries, is_successor, is_on_probation)?;
     let progress = log.progress();
     let databases = [log.pending_io(), state.pending_io()];
-    let cluster = (peers.clone(), incoming);
+    let cluster = (peers.clone(), incoming, monitor.clone());
     let Services { raft, group, leader, leadership, observer } =
         network::start(cluster, config, (log, state), &directory, address.to_string(), trusted.subscribe())
             .await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use replink_ops::{Monitor, Sample, Value};
 use replink_transport::frame::Flags;
 use replink_transport::node::LinkStats;
 use serde::Serialize;
@@ -34,14 +35,26 @@ pub(crate) struct ClusterStatus {
 struct ReplicaView {
     id: u64,
     address: String,
-    /// `leader`, `follower`, `candidate`, `learner` or `stopped`; `unreachable` if the replica did not
-    /// respond.
+    /// `leader`, `follower`, `candidate`, `learner` or `stopped`; `isolated` for a leader that has lost its majority;
+    /// `unreachable` if the replica did not respond.
     state: String,
+    /// Why there is no link to an unreachable replica, if that is known.
+    cause: Option<Cause>,
     term: Option<u64>,
     last_log: Option<u64>,
     applied: Option<u64>,
     http: Option<String>,
     links: Vec<LinkStatus>,
+}
+
+/// The latest failure between this replica and a peer: a failed attempt to link, or the end of a link.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+struct Cause {
+    /// The word of `replink status`, such as `unknown_key`, `refused` or `silent`.
+    reason: String,
+    /// The end that rejected a handshake: `us` or `peer`.
+    by: Option<String>,
+    seconds_ago: u64,
 }
 
 /// Reports this replica's status and queries its peers for theirs. Clones share their state.
@@ -50,12 +63,19 @@ pub(crate) struct StatusObserver {
     raft: Raft,
     leadership: Leadership,
     peers: Peers,
+    monitor: Monitor,
     http: String,
 }
 
 impl StatusObserver {
-    pub(crate) fn new(raft: Raft, leadership: Leadership, peers: Peers, http: String) -> Self {
-        Self { raft, leadership, peers, http }
+    pub(crate) fn new(
+        raft: Raft,
+        leadership: Leadership,
+        peers: Peers,
+        monitor: Monitor,
+        http: String,
+    ) -> Self {
+        Self { raft, leadership, peers, monitor: monitor.with_process_metrics(false), http }
     }
 
     /// Returns this replica's status.
@@ -103,7 +123,10 @@ impl StatusObserver {
                 reported.insert(id, status);
             }
         }
-        let replicas = members.into_iter().map(|(id, address)| view(id, address, reported.remove(&id)));
+        let replicas = members.into_iter().map(|(id, address)| match reported.remove(&id) {
+            Some(status) => view(id, address, status),
+            None => unreachable_view(id, address, self.cause(id)),
+        });
         let history = self.peers.stats().membership.and_then(|stats| stats.roster.history());
         ClusterStatus {
             leader,
@@ -113,30 +136,60 @@ impl StatusObserver {
             replicas: replicas.collect(),
         }
     }
+
+    /// Returns why `peer` has no link. A peer that is linked but slow has no cause, whatever failed earlier.
+    fn cause(&self, peer: u64) -> Option<Cause> {
+        if links(&self.peers).iter().any(|link| link.peer == peer) {
+            return None;
+        }
+        let mut failures = Vec::new();
+        self.monitor.visit(|family| {
+            if ["replink_peer_last_refusal_seconds", "replink_peer_last_down_seconds"].contains(&family.name)
+            {
+                failures.extend(family.samples.iter().filter_map(|sample| failure(sample, peer)));
+            }
+        });
+        failures.into_iter().min_by_key(|(age, _)| *age).map(|(_, cause)| cause)
+    }
 }
 
-fn view(id: u64, address: String, reported: Option<ReplicaStatus>) -> ReplicaView {
-    match reported {
-        Some(reported) => ReplicaView {
-            id,
-            address,
-            state: reported.state,
-            term: Some(reported.term),
-            last_log: reported.last_log,
-            applied: reported.applied,
-            http: Some(reported.http),
-            links: reported.links,
-        },
-        None => ReplicaView {
-            id,
-            address,
-            state: "unreachable".to_owned(),
-            term: None,
-            last_log: None,
-            applied: None,
-            http: None,
-            links: Vec::new(),
-        },
+/// Returns the failure in `sample` with its exact age, if it concerns `peer`.
+fn failure(sample: &Sample, peer: u64) -> Option<(Duration, Cause)> {
+    let label = |name| sample.labels.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone());
+    let Value::Float(seconds) = sample.value else { return None };
+    let age = Duration::try_from_secs_f64(seconds).ok()?;
+    let by = label("by").filter(|by| !by.is_empty());
+    let cause = Cause { reason: label("reason")?, by, seconds_ago: age.as_secs() };
+    (label("peer")? == peer.to_string()).then_some((age, cause))
+}
+
+fn view(id: u64, address: String, reported: ReplicaStatus) -> ReplicaView {
+    // openraft keeps a leader in its state until it hears of a later term.
+    let is_isolated = reported.state == state_name(ServerState::Leader) && reported.leader != Some(id);
+    ReplicaView {
+        id,
+        address,
+        state: if is_isolated { "isolated".to_owned() } else { reported.state },
+        cause: None,
+        term: Some(reported.term),
+        last_log: reported.last_log,
+        applied: reported.applied,
+        http: Some(reported.http),
+        links: reported.links,
+    }
+}
+
+fn unreachable_view(id: u64, address: String, cause: Option<Cause>) -> ReplicaView {
+    ReplicaView {
+        id,
+        address,
+        state: "unreachable".to_owned(),
+        cause,
+        term: None,
+        last_log: None,
+        applied: None,
+        http: None,
+        links: Vec::new(),
     }
 }
 

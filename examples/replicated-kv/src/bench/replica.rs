@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use openraft::{BasicNode, ServerState};
+use replink_ops::Monitor;
 use replink_tokio::ClusterOptions;
 use replink_transport::config::{Config, Policy};
 use replink_transport::frame::ReplicaId;
@@ -134,9 +135,17 @@ async fn run(
             cluster = Some(peers.clone());
             let directory = setup.directory.path();
             let trusted = tokio::sync::watch::Sender::new(Trusted::Everybody).subscribe();
-            network::start((peers, incoming), raft_config, (log, state), directory, String::new(), trusted)
-                .await?
-                .raft
+            let monitor = Monitor::new(peers.handle().ok_or("the node is not on real sockets")?.clone());
+            network::start(
+                (peers, incoming, monitor),
+                raft_config,
+                (log, state),
+                directory,
+                String::new(),
+                trusted,
+            )
+            .await?
+            .raft
         }
         Transport::Tcp => {
             let raft =

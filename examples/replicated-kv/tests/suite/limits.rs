@@ -169,3 +169,13 @@ fn upgrade_socket_is_private_whatever_the_umask() {
     let socket = fs::metadata(replica.directory.path().join("data/upgrade.sock")).unwrap();
     assert_eq!(socket.permissions().mode() & 0o777, 0o600);
 }
+
+/// The store and `replink serve` share the code that disables core dumps, and the tests of the CLI provoke one.
+#[test]
+fn the_store_applies_the_setting_for_core_dumps_before_it_reads_its_file() {
+    let mut store = std::process::Command::new(env!("CARGO_BIN_EXE_replicated-kv"));
+    store.args(["serve", "--config", "missing.toml"]).env("REPLINK_CORE_DUMPS", "yes");
+    let output = replink_tests::children::Guard::output_guarded(&mut store).unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("REPLINK_CORE_DUMPS must be"), "{stderr}");
+}

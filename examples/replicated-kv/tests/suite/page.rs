@@ -77,3 +77,27 @@ fn page_shows_the_cluster_status() {
     shows(&broken, &format!("data-replica=\"{gone}\" data-state=\"unreachable\""));
     shows(&broken, "2 of 3 replicas responding");
 }
+
+#[test]
+fn a_wrong_key_and_a_leader_without_followers_are_named() {
+    let _exclusive = exclusive();
+    let mut cluster = Cluster::start(2);
+    cluster.wait_until_healthy(&[0, 1]);
+    let leader = cluster.leader();
+    let other = 1 - leader;
+    cluster.kill(other);
+    cluster.write_key("other.key", 'b');
+    cluster.configure(other, "shared_secret_file = \"other.key\"", true);
+    cluster.launch(other);
+    let status = wait_for("the refusal, and the end of the leadership", TIMEOUT, || {
+        let status = cluster.status(leader)?;
+        let is_refused = status["replicas"][usize::from(other)]["cause"]["reason"] == "unknown_key";
+        (is_refused && status["leader"].is_null()).then_some(status)
+    });
+    assert_ne!(status["replicas"][usize::from(leader)]["state"], "leader", "{status}");
+    let Some(page) = browse(&format!("http://{}/", cluster.http(leader))) else {
+        return skipped("no chromium on this machine: the page is not tested in a browser");
+    };
+    assert!(page.contains("unknown_key (the two have different keys)."), "{page}");
+    assert!(page.contains("data-leader=\"none\"") && !page.contains("data-state=\"leader\""), "{page}");
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use compio::net::TcpStream;
 use replink_compio::transport::memory::{OwnBuffer, OwnMemory};
 use replink_compio::transport::{Config, OwnedFrame, ReplicaId, incarnation};
-use replink_compio::{AsyncLink, DetachedLink, LinkEnd, LinkEndpoint};
+use replink_compio::{AsyncLink, DetachedLink, LinkEndpoint};
 
 use crate::Failure;
 use crate::message::Message;
@@ -46,7 +46,7 @@ impl Bus {
     pub(crate) async fn receive(&self, link: &mut AsyncLink) -> Result<Option<Message>, Failure> {
         match link.receive_with(|frame| frame.into_own(&self.memory)).await {
             Ok(message) => Ok(Some(message)),
-            Err(LinkEnd::Left(_)) => Ok(None),
+            Err(end) if end.is_graceful() => Ok(None),
             Err(end) => Err(end.into()),
         }
     }

@@ -5,9 +5,13 @@
 //!
 //! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime.
 //! - **Reads** wake the caller, so that a frame reaches it directly. But the caller may stop receiving, or drop its
-//!   future. So at each *tick*, at least once a second, the task takes the reads over. It keeps them until a frame
+//!   future. So the task takes the reads back at its next *tick*, within [`TAKEOVER_DELAY`]. It keeps them until a frame
 //!   arrives, or until the caller polls again.
+//!
+//! On a stream that is no socket, reads always wake the task. A caller's waker can carry one of compio's cancel tokens,
+//! which would cancel the operations that such a stream starts for itself.
 
+use std::io;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
@@ -24,6 +28,9 @@ use crate::settings::Current;
 
 /// The longest time between two ticks.
 const TICK_MAX: Duration = ARRIVING_INTERVAL;
+
+/// The longest that the reads stay with a caller who may have gone. The peer's pings get no answer meanwhile.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 
 /// The number of reads after which a link yields. On compio's polling driver, a read of a busy socket never waits.
 const READS_BEFORE_YIELD: u8 = 16;
@@ -64,6 +71,8 @@ pub(super) struct Driver {
 enum Mode {
     CallerReads,
     TaskReads,
+    /// The task has found a frame, and nothing is read until the caller takes it.
+    FrameWaits,
     /// The caller has dropped the link. The task reads, and discards the frames.
     Abandoned,
     /// The link is about to move, and starts no operation.
@@ -108,11 +117,13 @@ impl Driver {
             self.tick(now);
         }
         self.write();
-        while self.mode != Mode::CallerReads && self.poll_input(inbound, context)?.is_ready() {
+        while matches!(self.mode, Mode::TaskReads | Mode::Abandoned)
+            && self.poll_input(inbound, context)?.is_ready()
+        {
             if self.mode == Mode::Abandoned {
                 inbound.take();
             } else {
-                self.mode = Mode::CallerReads;
+                self.mode = Mode::FrameWaits;
                 self.wake_caller();
             }
         }
@@ -123,14 +134,18 @@ impl Driver {
         let settings = self.settings.get();
         self.rules.reload(&settings.endpoint, settings.endpoint.heartbeat(), now);
         let ping_at = self.rules.handle_timer(now);
-        let close_at = self.rules.close_deadline().filter(|&at| at > now);
-        self.tick_at = [ping_at, close_at].into_iter().flatten().fold(now + TICK_MAX, Instant::min);
-        if self.mode == Mode::CallerReads {
-            self.mode = Mode::TaskReads;
+        let close_at = self.rules.close_deadline();
+        let due = [ping_at, close_at.filter(|&at| at > now)];
+        self.tick_at = due.into_iter().flatten().fold(now + TICK_MAX, Instant::min);
+        match self.mode {
+            Mode::CallerReads => self.mode = Mode::TaskReads,
+            // The link ends only once the caller has taken its frames. Senders must not wait for that.
+            Mode::FrameWaits if close_at.is_some_and(|at| at <= now) && self.can_write() => {
+                self.rules.handle_write_error(io::ErrorKind::TimedOut, now);
+            }
+            _ => {}
         }
-        // A caller that is still waiting takes the reads back. Senders learn of a close, and the wakers of those that
-        // have given up are freed.
-        self.wake_caller();
+        // Senders learn of a close, and the wakers of those that have given up are freed.
         self.wake_senders();
     }
 
@@ -148,7 +163,10 @@ impl Driver {
         inbound: &mut Inbound,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), LinkEnd>> {
-        self.mode = Mode::CallerReads;
+        if self.mode != Mode::CallerReads {
+            self.mode = Mode::CallerReads;
+            self.tick_by(Instant::now() + TAKEOVER_DELAY);
+        }
         // A caller that works through a backlog never waits, so nothing else would get to send the pings.
         self.frames = self.frames.wrapping_add(1);
         if self.frames.is_multiple_of(TICK_CHECK_FRAMES) && self.tick_at <= Instant::now() {
@@ -158,7 +176,16 @@ impl Driver {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let result = self.poll_input(inbound, context);
+        let result = if self.stream.socket().is_some() {
+            self.poll_input(inbound, context)
+        } else {
+            let task = self.task.clone();
+            let result = self.poll_input(inbound, &mut Context::from_waker(&task));
+            if result.is_pending() {
+                self.mode = Mode::TaskReads;
+            }
+            result
+        };
         if result.is_pending()
             && !self.caller.as_ref().is_some_and(|caller| caller.will_wake(context.waker()))
         {

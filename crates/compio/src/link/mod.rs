@@ -34,7 +34,7 @@ pub use sender::AsyncSender;
 /// An authenticated link. This value receives its frames, and hands out [senders](AsyncLink::sender).
 ///
 /// The link has a task of its own, which writes, pings the peer and answers its pings. It reads ahead only up to the next
-/// frame. While that frame waits for you, the peer still hears this end's pings, but this end cannot tell whether the
+/// frame. While that frame waits for you, this end pings at least once a second in place of its pongs, but it cannot tell whether the
 /// peer is alive.
 ///
 /// Every future of a link and of its senders may be dropped without losing a frame, apart from those that consume the
@@ -43,6 +43,8 @@ pub struct AsyncLink {
     shared: Rc<Shared>,
     peer: Peer,
     cluster: ClusterId,
+    /// Whether a receive has returned a graceful end.
+    has_ended_well: bool,
 }
 
 impl AsyncLink {
@@ -68,7 +70,12 @@ impl AsyncLink {
         }
         let rules = LiveLink::new(&peer, endpoint.heartbeat(), Instant::now());
         let parts = Parts { rules, outbound: Outbound::new(sending, limits), settings };
-        Self { shared: Shared::start(Driver::new(stream, parts), inbound), peer, cluster }
+        Self {
+            shared: Shared::start(Driver::new(stream, parts), inbound),
+            peer,
+            cluster,
+            has_ended_well: false,
+        }
     }
 
     /// Returns the peer, its lane, and what the link has negotiated.
@@ -108,7 +115,12 @@ impl AsyncLink {
     ///
     /// The same as [`receive`](Self::receive).
     pub async fn receive_with<T>(&mut self, take: impl FnOnce(Admitted<'_>) -> T) -> Result<T, LinkEnd> {
-        poll_fn(|context| self.shared.poll_frame(context)).await?;
+        if let Err(end) = poll_fn(|context| self.shared.poll_frame(context)).await {
+            // Version 1 has no goodbye (H-13).
+            let is_plain_close = matches!(end, LinkEnd::Closed) && self.peer.version == Version::V1;
+            self.has_ended_well |= end.is_graceful() || is_plain_close;
+            return Err(end);
+        }
         match self.shared.inbound.borrow_mut().as_mut().and_then(Inbound::take) {
             Some(Received::Frame(frame)) => Ok(take(frame)),
             _ => Err(LinkEnd::Over), // Unreachable: `poll_frame` has just found a frame.
@@ -123,7 +135,8 @@ impl AsyncLink {
     ///
     /// # Errors
     ///
-    /// Returns the [`LinkEnd`] if the close was not graceful. Queued frames may then have been lost.
+    /// Returns the [`LinkEnd`] if the close was not [graceful](LinkEnd::is_graceful), and [`LinkEnd::Over`] if an earlier
+    /// receive has returned such an end. Queued frames may then have been lost.
     pub async fn close(mut self) -> Result<(), LinkEnd> {
         let sender = self.sender();
         sender.leave(GoodbyeReason::SHUTDOWN);
@@ -132,10 +145,8 @@ impl AsyncLink {
                 break end;
             }
         };
-        match end {
-            LinkEnd::Left(_) | LinkEnd::Over => {}
-            LinkEnd::Closed if self.peer.version == Version::V1 => {} // Version 1 has no goodbye (H-13).
-            end => return Err(end),
+        if !self.has_ended_well {
+            return Err(end);
         }
         sender.flush().await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe).into())
     }
@@ -188,7 +199,7 @@ impl fmt::Debug for AsyncLink {
 
 /// A link between two runtimes. It is `Send`.
 ///
-/// It sends no pings, so attach it well within the peer's `heartbeat_timeout`. Dropping it closes the connection without
+/// It neither reads nor pings, so attach it well within the `heartbeat_timeout` of both ends. Dropping it closes the connection without
 /// a goodbye.
 #[must_use = "dropping a detached link closes it"]
 pub struct DetachedLink(Box<Detached>);
@@ -218,7 +229,12 @@ impl DetachedLink {
     pub fn attach(self) -> io::Result<AsyncLink> {
         let Detached { socket, inbound, parts, cluster } = *self.0;
         let driver = Driver::new(TcpStream::from_std(socket)?.into(), parts);
-        Ok(AsyncLink { peer: *inbound.peer(), shared: Shared::start(driver, inbound), cluster })
+        Ok(AsyncLink {
+            peer: *inbound.peer(),
+            shared: Shared::start(driver, inbound),
+            cluster,
+            has_ended_well: false,
+        })
     }
 }
 

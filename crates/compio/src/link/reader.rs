@@ -27,12 +27,13 @@ impl Reader {
     pub(super) fn start(&mut self, stream: &Duplex, inbound: &mut Inbound) {
         let memory =
             if inbound.holds_nothing() { ReceiveMemory::with_len(SMALL_READ_LEN) } else { inbound.lend() };
-        self.read = Some(InFlight::new(stream.read(Room::new(memory))));
+        self.read = Some(InFlight::new(stream, stream.read(Room::new(memory))));
     }
 
     pub(super) fn start_discarding(&mut self, stream: &Duplex) {
         self.is_discarding = true;
-        self.read = Some(InFlight::new(stream.read(Room::new(ReceiveMemory::with_len(SMALL_READ_LEN)))));
+        self.read =
+            Some(InFlight::new(stream, stream.read(Room::new(ReceiveMemory::with_len(SMALL_READ_LEN)))));
     }
 
     /// Waits for the read in flight, if there is one, and gives its result to the codec and the rules.

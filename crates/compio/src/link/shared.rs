@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -41,7 +42,7 @@ impl Shared {
             state: RefCell::new(State::Live(Box::new(driver))),
             end: Cell::new(None),
         });
-        compio::runtime::spawn(Rc::clone(&shared).run_task()).detach();
+        compio::runtime::spawn(Task(Rc::clone(&shared)).run()).detach();
         shared
     }
 
@@ -78,16 +79,26 @@ impl Shared {
         drop(self.take(failure.unwrap_or(SendCause::Closed)));
     }
 
-    async fn run_task(self: Rc<Self>) {
+    /// Ends the link on behalf of its task. The caller gets `end` from its next receive.
+    fn end_with(&self, end: LinkEnd) {
+        self.end.set(Some(end));
+        self.release();
+    }
+}
+
+/// The task of a link.
+struct Task(Rc<Shared>);
+
+impl Task {
+    async fn run(self) {
         let mut timer = pin!(sleep_until(Instant::now()));
         // Most wake-ups are for writes, and leave the timer as it is.
         let mut timer_at = None;
         poll_fn(|context| {
-            let tick_at = match self.with(|driver, inbound| driver.run_task(inbound, context)) {
+            let tick_at = match self.0.with(|driver, inbound| driver.run_task(inbound, context)) {
                 Some(Ok(tick_at)) => tick_at,
                 Some(Err(end)) => {
-                    self.end.set(Some(end));
-                    self.release();
+                    self.0.end_with(end);
                     return Poll::Ready(());
                 }
                 None => return Poll::Ready(()),
@@ -102,5 +113,15 @@ impl Shared {
             Poll::Pending
         })
         .await;
+    }
+}
+
+impl Drop for Task {
+    /// Without its task, a link would look alive and never write again.
+    fn drop(&mut self) {
+        if self.0.with(|_, _| ()).is_some() {
+            let problem = "the link's task has panicked, or its runtime has stopped";
+            self.0.end_with(io::Error::other(problem).into());
+        }
     }
 }

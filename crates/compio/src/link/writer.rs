@@ -63,7 +63,7 @@ impl Writer {
                         rules.handle_write_error(io::ErrorKind::WriteZero, Instant::now());
                         return Poll::Ready(());
                     };
-                    State::Writing(InFlight::new(stream.write(Batch(batch))))
+                    State::Writing(InFlight::new(stream, stream.write(Batch(batch))))
                 }
             };
         }

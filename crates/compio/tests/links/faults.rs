@@ -14,11 +14,12 @@ use replink_tests::links::{AUTH, Got, receive};
 use replink_tests::nodes::{ClusterFixture, heartbeats};
 use replink_transport::frame::GoodbyeReason;
 use replink_transport::handshake::ControlMessage;
+use replink_transport::memory::OwnMemory;
 use replink_transport::node::ReloadError;
 use replink_transport::{InboundError, SendCause, blocking};
 
 use crate::support::{
-    PATIENT, endpoint, join, link, numbered, on_each_driver, pair, pair_by_hand, send, sized,
+    PATIENT, endpoint, join, link, link_by_hand, numbered, on_each_driver, pair, pair_by_hand, send, sized,
 };
 
 const NEW_AUTH: &str = "shared_secret = \"the next secret, which is as long as it must be\"";
@@ -272,5 +273,71 @@ fn a_reload_closes_the_link_of_a_removed_peer_and_cannot_turn_authentication_off
         assert_eq!(refused, Err(ReloadError::Fixed("cluster.auth.enabled")));
         one.reload(&fixture.roster(AUTH, PATIENT, |replica| (replica == 1).then_some(""))).unwrap();
         assert!(matches!(dialed.receive().await, Err(LinkEnd::Left(GoodbyeReason::OPERATOR))));
+    });
+}
+
+#[test]
+fn frames_that_arrived_in_time_outlast_the_deadline_of_a_close() {
+    on_each_driver(async |_| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, PATIENT);
+        let one = endpoint(&config, 1);
+        let (mut link, mut sender, _receiver) = link_by_hand(&fixture, &config, &one).await;
+        for number in 0..3 {
+            sender.queue(&sized(number, 10).header, sized(number, 10).body).unwrap();
+        }
+        sender.goodbye(GoodbyeReason::KEY_RETIRED).unwrap();
+        // The link must find the first frame before the close begins, and not go on to the goodbye.
+        sleep(Duration::from_millis(100)).await;
+        one.reload(&fixture.config(NEW_AUTH, &heartbeats(10, 50))).unwrap();
+        sleep(Duration::from_millis(800)).await;
+        for number in 0..3 {
+            assert_eq!(link.receive().await.unwrap(), sized(number, 10));
+        }
+        assert!(link.receive().await.unwrap_err().is_graceful());
+    });
+}
+
+#[test]
+fn a_close_fails_if_the_peer_has_discarded_a_frame() {
+    on_each_driver(async |_| {
+        for receives_first in [false, true] {
+            let fixture = ClusterFixture::new(2, "");
+            let zero = endpoint(&fixture.config(AUTH, PATIENT), 0);
+            let one = endpoint(&fixture.config(AUTH, &format!("{PATIENT}max_frame_size = \"1KiB\"")), 1);
+            let (mut dialed, _accepted) = link(&fixture, &zero, &one).await;
+            send(&dialed.sender(), sized(0, 2000)).await;
+            if receives_first {
+                assert!(!dialed.receive().await.unwrap_err().is_graceful());
+            }
+            assert!(dialed.close().await.is_err());
+        }
+    });
+}
+
+#[test]
+fn a_waiting_frame_makes_a_slow_heartbeat_ping_every_second() {
+    on_each_driver(async |_| {
+        let (_link, mut sender, mut receiver) =
+            pair_by_hand("heartbeat_interval = \"1h\"\nheartbeat_timeout = \"5h\"").await;
+        sender.send(&numbered(0).header, "").unwrap();
+        join(thread::spawn(move || {
+            await_control(&mut receiver, |control| matches!(control, ControlMessage::Ping { .. }));
+        }))
+        .await;
+    });
+}
+
+#[test]
+fn a_panic_in_the_task_of_a_link_ends_that_link() {
+    on_each_driver(async |_| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, PATIENT);
+        let memory = OwnMemory::new(|_| -> Vec<u8> { panic!("out of buffers") });
+        let one = endpoint(&config, 1).with_memory(Arc::new(memory));
+        let (mut dialed, mut accepted) = link(&fixture, &endpoint(&config, 0), &one).await;
+        send(&dialed.sender(), sized(0, 1 << 20)).await;
+        assert!(!dialed.receive().await.unwrap_err().is_graceful());
+        assert!(matches!(accepted.receive().await, Err(LinkEnd::Io(_))));
     });
 }

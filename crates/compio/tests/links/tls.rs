@@ -2,6 +2,8 @@
 
 use std::io;
 use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
 use compio::io::BufWriter;
 use compio::io::compat::AsyncStream;
@@ -12,10 +14,11 @@ use futures_rustls::rustls::{self, ClientConfig, ConnectionCommon, RootCertStore
 use replink_compio::{Duplex, LinkEndpoint};
 use replink_tests::links::AUTH;
 use replink_tests::nodes::ClusterFixture;
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_tokio::StreamEndpoint;
-use replink_transport::ReplicaId;
 use replink_transport::frame::Flags;
 use replink_transport::handshake::ChannelBinding;
+use replink_transport::{ReplicaId, blocking};
 
 use crate::interop::{accept_on_tokio, echo, on_tokio};
 use crate::support::{PATIENT, check_echo, endpoint, join, next_socket, numbered, on_each_driver, send};
@@ -151,5 +154,29 @@ fn a_stream_that_buffers_is_flushed() {
             assert!(accepted.receive().await.unwrap() == numbered(number));
         }
         dialed.close().await.unwrap();
+    });
+}
+
+#[test]
+fn a_runtime_that_is_dropped_closes_the_socket_beneath_a_session() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, PATIENT);
+        let peer = config.endpoint(ReplicaId(0), None, 9).unwrap();
+        let address = fixture.address(1);
+        let dialer = thread::spawn(move || {
+            let link = blocking::connect(&peer, ReplicaId(1).into(), &[address], test_deadline()).unwrap();
+            blocking::keep_alive(link, &peer).unwrap().1.receive().map(drop)
+        });
+        let runtime = compio::runtime::Runtime::new().unwrap();
+        runtime.block_on(async {
+            // This is the layer that a TLS session has between itself and the socket.
+            let stream = Duplex::polled(Box::pin(AsyncStream::new(next_socket(&fixture).await)));
+            let mut link = endpoint(&config, 1).accept(stream).await.unwrap().unwrap();
+            compio::runtime::spawn(async move { link.receive().await }).detach();
+            compio::time::sleep(Duration::from_millis(50)).await;
+        });
+        drop(runtime);
+        assert!(dialer.join().unwrap().is_err());
     });
 }

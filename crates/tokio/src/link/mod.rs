@@ -18,7 +18,7 @@ use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use replink_transport::frame::{ClusterId, Flags, GenericHeader, GoodbyeReason, Version};
 use replink_transport::handshake::{Authenticated, Peer};
-use replink_transport::live::{Input, LiveLink, Output};
+use replink_transport::live::{self, Input, LiveLink, Output};
 use replink_transport::memory::FrameMemory;
 use replink_transport::{
     Admitted, Inbound, MissingProtection, Outbound, OutboundLimits, OwnedFrame, Received, SendCause,
@@ -98,8 +98,8 @@ enum Caller {
 ///
 /// # Heartbeats
 ///
-/// Both ends ping, as nodes do. If `heartbeat_interval` is zero, this end pings only while a frame is
-/// arriving ([C-2](crate::transport::protocol#c-2)). A link whose peer is silent for `heartbeat_timeout` ends
+/// Both ends ping, as nodes do. While a frame is arriving, this end pings at least once a second, even if
+/// `heartbeat_interval` is zero ([C-2](crate::transport::protocol#c-2)). A link whose peer is silent for `heartbeat_timeout` ends
 /// with [`LinkEnd::Silent`]. Without heartbeats, and on version 1 links, only the stream can detect a dead
 /// peer; on a socket, enable `SO_KEEPALIVE`.
 ///
@@ -474,7 +474,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
             }
         };
         match end {
-            LinkEnd::Left(_) | LinkEnd::Over => {}
+            LinkEnd::Left(reason) if live::LinkEnd::Left(reason).is_graceful() => {}
+            LinkEnd::Over => {}
             // H-13: version 1 has no goodbye.
             LinkEnd::Closed if version == Version::V1 => {}
             end => return Err(end),

@@ -593,3 +593,14 @@ fn a_reload_closes_a_link_gracefully_only_if_its_key_is_retired() {
         assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED)))));
     });
 }
+
+#[test]
+fn a_close_fails_if_the_peer_has_discarded_a_frame() {
+    run_paused(|| async {
+        let [mut near, mut far] = linked(1 << 20, HEARTBEATS, "max_frame_size = \"1KiB\"").await;
+        let (header, body) = frame(1, 2000);
+        near.queue(&header, body).unwrap();
+        let (closed, _) = tokio::join!(near.close(), far.next());
+        assert!(matches!(closed, Err(LinkEnd::Left(GoodbyeReason::FRAME_TOO_LARGE))), "{closed:?}");
+    });
+}

@@ -70,8 +70,9 @@ struct Shared {
 impl LiveSender {
     /// Sends a frame, and returns once the socket has accepted all of it.
     ///
-    /// Two ends that both send more than their sockets can buffer before they receive will wait forever, so send such
-    /// amounts from another thread than the receiver's.
+    /// This waits for as long as the peer does not read and its host still acknowledges. Only a
+    /// [`receive`](LiveReceiver::receive) notices a silent peer, and ends the wait. So if the peer may be hung, or may be
+    /// waiting in a send of its own, receive on another thread meanwhile.
     ///
     /// # Errors
     ///
@@ -182,7 +183,8 @@ impl Shared {
             } else if rules.refusal().is_some() {
                 return;
             } else {
-                let wait = ping_at.map_or(ARRIVING_INTERVAL, |at| at.saturating_duration_since(now));
+                let wait = ping_at
+                    .map_or(ARRIVING_INTERVAL, |at| at.saturating_duration_since(now).min(ARRIVING_INTERVAL));
                 rules =
                     self.rules_changed.wait_timeout(rules, wait).unwrap_or_else(PoisonError::into_inner).0;
             }

@@ -13,7 +13,8 @@ use crate::mesh::{Loss, owed_for};
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum LinkEnd {
-    /// The peer closed the link gracefully, after all of its frames (protocol section 4).
+    /// The peer said goodbye, after all of its frames (protocol section 4). Some reasons blame this end; see
+    /// [`LinkEnd::is_graceful`].
     #[error("peer left: {0}")]
     Left(GoodbyeReason),
     /// The peer closed the connection without a goodbye, so the link counts as lost (protocol section 4).
@@ -41,6 +42,15 @@ pub enum LinkEnd {
 }
 
 impl LinkEnd {
+    /// Returns whether the peer has left with a goodbye that reports no fault ([C-3](crate::protocol#c-3)).
+    ///
+    /// After a goodbye such as `frame_too_large`, the peer has discarded a frame of this end and all that followed it.
+    pub fn is_graceful(&self) -> bool {
+        const FAULTS: [GoodbyeReason; 3] =
+            [GoodbyeReason::FRAME_TOO_LARGE, GoodbyeReason::PROTOCOL_VIOLATION, GoodbyeReason::NOT_PERMITTED];
+        matches!(self, Self::Left(reason) if !FAULTS.contains(reason))
+    }
+
     /// Returns the reason of the goodbye that the peer is owed before the link closes
     /// ([C-3](crate::protocol#c-3)), or `None` if no goodbye is needed or the peer can no longer receive one.
     ///

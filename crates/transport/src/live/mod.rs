@@ -57,8 +57,7 @@ pub struct LiveLink {
     owes_ping: bool,
     /// The counters of the pings to answer.
     owed_pongs: VecDeque<u64>,
-    /// Set by the first `input` after the close has begun; see `is_past_deadline`.
-    grace_until: Option<Instant>,
+    grace: Grace,
     /// A wrapping count of received frames, used to read the clock only on every few.
     frame_count: u8,
     /// Whether a frame has arrived since the last control frame.
@@ -131,6 +130,17 @@ enum SendState {
     },
 }
 
+/// The extra time that a closing link gets, once, if its driver was not receiving when the deadline passed. The peer may
+/// have answered in time, and its last frames and its goodbye are then waiting.
+#[derive(Clone, Copy, Debug)]
+enum Grace {
+    /// `attended_at` is when the driver last asked for input, or the deadline that it is waiting for.
+    Unused {
+        attended_at: Option<Instant>,
+    },
+    Until(Instant),
+}
+
 impl LiveLink {
     /// Starts the rules for a link whose handshake with `peer` has ended at `now`.
     pub fn new(peer: &Peer, heartbeat: Heartbeat, now: Instant) -> Self {
@@ -141,7 +151,7 @@ impl LiveLink {
             sending: SendState::Open,
             owes_ping: false,
             owed_pongs: VecDeque::new(),
-            grace_until: None,
+            grace: Grace::Unused { attended_at: None },
             frame_count: 0,
             has_received: false,
             queued_at_control: 0,
@@ -154,7 +164,10 @@ impl LiveLink {
     #[inline]
     pub fn input(&mut self, inbound: &mut Inbound, clock: impl Fn() -> Instant) -> Input {
         while let ReceiveState::Open = self.receiving {
-            let is_late = self.close_deadline().is_some_and(|until| self.is_past_deadline(until, clock()));
+            let is_late = self.close_deadline().is_some_and(|until| {
+                let now = clock();
+                self.deadline_with_grace(until, now) <= now
+            });
             // After a write error the deadline only stops reading. Buffered frames, which may end with the peer's
             // goodbye, are still delivered.
             if is_late && self.write_error().is_none() {
@@ -231,13 +244,18 @@ impl LiveLink {
     pub fn handle_idle(&mut self, inbound: &mut Inbound, now: Instant) -> Option<Instant> {
         match (&self.receiving, self.close_deadline()) {
             (ReceiveState::Ended(_), _) => {}
-            (&ReceiveState::Lingering { until, .. }, _) | (ReceiveState::Open, Some(until))
-                if now < until =>
-            {
-                return Some(until);
-            }
+            (&ReceiveState::Lingering { until, .. }, _) if now < until => return Some(until),
             (ReceiveState::Lingering { .. }, _) => self.stop_lingering(now),
-            (ReceiveState::Open, Some(_)) => self.time_out(now),
+            (ReceiveState::Open, Some(until)) => {
+                let until = self.deadline_with_grace(until, now);
+                if now < until {
+                    if let Grace::Unused { attended_at } = &mut self.grace {
+                        *attended_at = Some(until);
+                    }
+                    return Some(until);
+                }
+                self.time_out(now);
+            }
             (ReceiveState::Open, None) => {
                 if inbound.take_liveness() {
                     self.pulse.handle_heard(now);
@@ -255,8 +273,8 @@ impl LiveLink {
 
     /// Makes a ping due if its time has come, and returns the time of the next one.
     ///
-    /// A link without heartbeats begins to ping when its frames are not taken ([C-2](crate::protocol#c-2)). So after
-    /// `None`, call this again within [`ARRIVING_INTERVAL`](crate::mesh::ARRIVING_INTERVAL).
+    /// A link whose frames are not taken pings at least once a second ([C-2](crate::protocol#c-2)). That can begin at any
+    /// time, so call this again within [`ARRIVING_INTERVAL`](crate::mesh::ARRIVING_INTERVAL), whatever it returns.
     pub fn handle_timer(&mut self, now: Instant) -> Option<Instant> {
         let SendState::Open = self.sending else { return None };
         self.owes_ping |= self.pulse.take_ping(now);
@@ -405,15 +423,21 @@ impl LiveLink {
         self.close_deadline().map_or(until, |deadline| deadline.min(until))
     }
 
-    /// Returns whether a closing link, whose deadline is `until`, must stop receiving (C-3).
-    ///
-    /// A driver that only starts to receive after the deadline gets [`LINGER_TIME_MAX`] to take what has already
-    /// arrived, which may include the peer's goodbye.
+    /// Returns when a closing link, whose deadline is `until`, must stop receiving (C-3). See [`Grace`].
     #[cold]
-    fn is_past_deadline(&mut self, until: Instant, now: Instant) -> bool {
-        let grace_until =
-            *self.grace_until.get_or_insert(if now < until { now } else { now + LINGER_TIME_MAX });
-        now >= until.max(grace_until)
+    fn deadline_with_grace(&mut self, until: Instant, now: Instant) -> Instant {
+        match self.grace {
+            Grace::Until(grace_until) => return grace_until,
+            Grace::Unused { .. } if now < until => self.grace = Grace::Unused { attended_at: Some(now) },
+            Grace::Unused { attended_at: Some(at) } if now <= at + LINGER_TIME_MAX => {
+                self.grace = Grace::Until(until)
+            }
+            Grace::Unused { .. } => {
+                self.grace = Grace::Until(now + LINGER_TIME_MAX);
+                return now + LINGER_TIME_MAX;
+            }
+        }
+        until
     }
 
     #[inline]

@@ -11,7 +11,7 @@ use compio::runtime::{Runtime, spawn};
 use compio::time::sleep;
 use embedders::protocol::{Window, answer_to, prepare};
 use embedders::{Addresses, Arguments, Failure, RETRY_DELAY, log_problem, print_answers};
-use replink_compio::{AsyncLink, LinkEnd, LinkEndpoint};
+use replink_compio::{AsyncLink, LinkEndpoint};
 use replink_transport::frame::ReplicaId;
 use replink_transport::incarnation;
 
@@ -121,7 +121,7 @@ async fn replicate(mut link: AsyncLink, window: &mut Window) -> Result<(), Failu
         }
         let frame = match link.receive().await {
             Ok(frame) => frame,
-            Err(LinkEnd::Left(_)) => return Ok(()),
+            Err(end) if end.is_graceful() => return Ok(()),
             Err(end) => return Err(end.into()),
         };
         if window.is_next_answer(&frame.header) {

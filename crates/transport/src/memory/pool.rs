@@ -55,9 +55,10 @@ impl BufferPool {
         let _freed_without_lock = mem::take(&mut *lock(&self.0));
     }
 
-    /// Clears the pool, unless it was asked for a buffer since the call before the last.
+    /// Clears the pool if this is the third call in a row without a request for a buffer.
     ///
-    /// The link calls this for each ping and each pong, so only two periods together span a heartbeat interval.
+    /// The link calls this for each ping and each pong that it receives. A ping and a pong may arrive together, so it takes
+    /// three calls to span a whole heartbeat interval.
     #[cfg(any(feature = "node", test))]
     pub(crate) fn clear_if_unused(&self) {
         let mut list = lock(&self.0);

@@ -121,11 +121,13 @@ pub struct Mesh {
     warnings: PeerWarnings,
     actions: VecDeque<Action>,
     stopping: bool,
-    /// When a reload last enabled additional protection flags.
+    /// When a reload last enabled additional protection flags. A handshake that began earlier offered too few, so its
+    /// link is renewed.
     offers_more_since: Option<Instant>,
-    /// When [`Mesh::renew_links`] was last called.
+    /// When [`Mesh::renew_links`] was last called. A handshake that began earlier yields a link that is outdated too.
     outdated_before: Option<Instant>,
-    /// When the handshake began that `handle_candidate` has just admitted.
+    /// When the handshake began that `handle_candidate` has just admitted. `handle_established` needs that time, and has
+    /// no argument for it.
     admitted_began: Option<Instant>,
 }
 
@@ -159,6 +161,7 @@ impl Mesh {
     /// Returns when to call [`Self::handle_timeout`], which may be in the past, or `None` if no timer is
     /// running.
     pub fn next_timeout(&self) -> Option<Instant> {
+        // A dial that waits for another to finish is overdue, but waking up for it would only make the driver spin.
         let at_limit = self.peers_at_dial_limit();
         let dials = self.redials.iter().filter(|((peer, _), _)| !at_limit.contains_key(peer));
         let dials = dials.filter_map(|(_, redial)| redial.due());
@@ -180,6 +183,7 @@ impl Mesh {
                 _ => MeshWarning::LanesMissing { peer, up, lanes },
             }));
         }
+        // A peer limits the unauthenticated connections from one address, so many lanes are dialed a few at a time.
         let mut dials_in_flight = self.dials_in_flight();
         for (&(peer, lane), redial) in &mut self.redials {
             let in_flight = dials_in_flight.entry(peer).or_default();
@@ -289,17 +293,18 @@ impl Mesh {
         if self.stopping {
             return Verdict::Refuse { status: Status::DRAINING, retry_after_ms: DRAINING_RETRY_MS };
         }
-        // A reload may have happened during the handshake.
+        // The handshake has checked the roster (H-1) and the key (K-2), but a reload may have changed both since it began.
         if !self.settings.members.contains_key(&peer.replica) {
-            return refuse(Status::NOT_ALLOWED); // H-1
+            return refuse(Status::NOT_ALLOWED);
         }
         let probes = peer.version == Version::V2 && peer.lane == PROBE_LANE;
         if peer.lane >= self.settings.lanes && !probes {
             return refuse(Status::POLICY_MISMATCH);
         }
         if !self.settings.accepts_key(peer) {
-            return refuse(Status::UNKNOWN_KEY); // K-2
+            return refuse(Status::UNKNOWN_KEY);
         }
+        // A probe replaces no link, so the rules about duplicates do not concern it.
         if probes {
             return Verdict::Probe;
         }
@@ -839,9 +844,11 @@ impl Mesh {
         let Some(link) = self.links.get(&id).filter(|link| link.is_up()) else { return };
         let peer = link.peer().replica;
         if !link.has_goodbye() {
-            return self.abort(id, down.unwrap_or(down_reason(reason)), now, jitter); // H-13
+            // Without control frames, the only way to close is to drop the connection (H-13).
+            return self.abort(id, down.unwrap_or(down_reason(reason)), now, jitter);
         }
         self.actions.push_back(Action::Goodbye { link: id, reason });
+        // The lane is free from here on, so its next link can come up while this one drains.
         self.schedule_redial(id, now, jitter);
         if let Some(link) = self.links.get_mut(&id) {
             link.begin_close(reason, &self.settings, now);
@@ -850,7 +857,7 @@ impl Mesh {
             self.emit_down(id, down, now, jitter);
         }
         if reason == GoodbyeReason::KEY_RETIRED {
-            self.expedite_redial(id, now);
+            self.expedite_redial(id, now); // The peer is still there, so there is no reason to back off.
         }
         self.update_lane_count(peer, now);
     }
@@ -994,11 +1001,13 @@ impl Mesh {
         for (id, link) in &self.links {
             let this = is_unauthenticated(link.peer());
             let others = *unauthenticated.entry(link.peer().replica).or_insert(this);
-            assert!(this == others, "the replica of {id} has links with and without authentication"); // H-12
+            // An unauthenticated link would receive the answers that were meant for an authenticated one (H-12).
+            assert!(this == others, "the replica of {id} has links with and without authentication");
         }
         for (&(peer, lane), redial) in &self.redials {
+            // Only the replica with the lower id dials (H-1).
             let is_dialed = !self.stopping && peer > self.local && self.settings.has_place(peer, lane);
-            assert!(is_dialed, "lane {lane} of replica {peer} must not be dialed"); // H-1
+            assert!(is_dialed, "lane {lane} of replica {peer} must not be dialed");
             if let Some(id) = redial.link() {
                 let link = self.links.get(&id).filter(|link| link.is_up());
                 assert!(

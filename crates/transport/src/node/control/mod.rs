@@ -13,6 +13,21 @@
 //!
 //! Control never reads from a link. It talks to the owning shard through the mailboxes, even when that is
 //! shard 0, so that its commands stay in order with links that other shards send there.
+//!
+//! # From a connection to its end
+//!
+//! ```text
+//! accept or dial ─► Handshakes ─► handle_outcome ─► judge ─► offer_link ─► Action::Up ─► link_up ─► the owning shard
+//!                                                 (inbound)                                               │
+//!        ShardCommand::Down ◄─ LinkTable ◄─ link_down ◄─ Action::Down ◄─ Mesh ◄─ handle_report ◄──────────┘
+//! ```
+//!
+//! The mesh and the link table both know each link, for different reasons. The mesh forgets a link once its connection is
+//! over. The table keeps it until the embedder has seen its final event, because the next link of that peer and lane must
+//! not deliver a frame before then (C-3).
+//!
+//! Owners do not report each frame. They update a link's `Activity`, and control copies that into the mesh just before
+//! the mesh checks its timers. So a busy link costs control nothing.
 
 mod departures;
 mod diagnostics;
@@ -218,6 +233,7 @@ impl<D: Driver> Control<D> {
         self.start(driver);
         self.listener.arm(driver);
         let now = driver.now();
+        // This closes the inherited links whose peers have not entered the roster in time.
         self.parked.take_if(|parked| parked.deadline() <= now || !self.state.is_running());
         while let Some(outcome) = self.handshakes.handle_timeout(now, &self.settings.endpoint, driver) {
             self.handle_outcome(outcome, driver);
@@ -226,6 +242,7 @@ impl<D: Driver> Control<D> {
             self.disconnect(probe);
         }
         if self.mesh.next_timeout().is_some_and(|due| due <= now) {
+            // The mesh judges silence, so it must first learn what the owners have heard.
             self.sync_all_activity(now);
             self.discount_unobserved_silence(now);
             self.mesh.handle_timeout(now, driver.random());
@@ -240,6 +257,7 @@ impl<D: Driver> Control<D> {
         self.close_vanished_links(now, driver);
         let unauthenticated = || self.links.up().filter(|link| !link.is_authenticated()).count();
         self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
+        // Every step above, and every report since the last tick, may have queued actions.
         self.run_mesh_actions(None, driver);
         self.run_introductions(driver);
         self.diagnostics.report_suppressed(now);
@@ -342,7 +360,8 @@ impl<D: Driver> Control<D> {
             self.mesh.handle_imported(id, driver.now(), driver.random());
         }
         if !parked.is_empty() && !self.settings.has_rosters() {
-            self.parked = Some(parked); // I-11
+            // The embedder has yet to set the roster of its log, which may list these peers (I-11).
+            self.parked = Some(parked);
         }
         // This process may have a different roster than its predecessor.
         self.renew_links_to_stale_addresses(driver);
@@ -586,9 +605,11 @@ impl<D: Driver> Control<D> {
             self.shared.counters.weaker.count(peer.replica);
         }
         if self.settings.endpoint.warns_unauthenticated(&peer) {
-            self.diagnostics.warn(Warning::Unauthenticated { peer: peer.replica, address }); // H-12
+            // The operator must learn that anyone could have opened this link (H-12).
+            self.diagnostics.warn(Warning::Unauthenticated { peer: peer.replica, address });
         }
         if !self.settings.mesh.pings(&peer) {
+            // Without pings, only TCP's acknowledgements show that the peer's host is still there.
             self.acks.watch(&open.socket, now);
         }
         // Without authentication, any process may have accepted the connection at that address (D-9).
@@ -596,7 +617,8 @@ impl<D: Driver> Control<D> {
             self.addresses.prefer(peer.replica, address);
         }
 
-        let (shards, predecessor) = (self.shared.mailboxes.shard_count(), self.links.newest((&peer).into()));
+        let shards = self.shared.mailboxes.shard_count();
+        let predecessor = self.links.newest((&peer).into());
         let shard = match predecessor {
             Some(link) if self.shared.pins_links_of(peer.replica) => link.shard(),
             _ => self.placement.shard(&peer, self.settings.mesh.lanes, shards, || {
@@ -649,23 +671,26 @@ impl<D: Driver> Control<D> {
             LinkReport::Pong => self.handle_pong(id, now),
             LinkReport::PartialFrame => self.mesh.handle_partial_frame(id, true, now),
             LinkReport::Goodbye(reason) => {
+                // The mesh knows no probes, so control answers their goodbyes itself (C-3).
                 if let Some(probe) = self.links.probe(id) {
-                    probe.outbound.goodbye(reason); // C-3
+                    probe.outbound.goodbye(reason);
                 }
                 self.mesh.handle_goodbye(id, reason, now, random);
             }
             LinkReport::PeerFault(reason) => {
                 self.sync_all_activity(now);
+                // A probe at fault is told why, like any peer (C-3).
                 if let Some((probe, goodbye)) = self.links.probe(id).zip(reason.owed()) {
-                    probe.outbound.goodbye(goodbye); // C-3
+                    probe.outbound.goodbye(goodbye);
                 }
                 self.mesh.handle_fault(id, reason, now, random);
             }
             LinkReport::Disconnected(reason) => {
                 if let Some(link) = self.links.get(id) {
                     if let DownReason::Rejected(reject) = reason {
+                        // The link came up here, but to the operator a late reject is a failed handshake (H-9).
                         let flags = self.settings.mesh.flags;
-                        self.diagnostics.rejected_late(link.peer().into(), link.address, reject, flags, now); // H-9
+                        self.diagnostics.rejected_late(link.peer().into(), link.address, reject, flags, now);
                     }
                     sync_activity(&mut self.mesh, link, &self.shared, &self.settings.mesh, now);
                 }

@@ -2,6 +2,41 @@
 //!
 //! [`Shard::poll`] waits for I/O and handles completions and commands. Frames are decoded later, one at a
 //! time, in [`Events::next`], which lends each one straight from the receive buffer.
+//!
+//! # One poll
+//!
+//! The *embedder* is the code that calls `poll`. The *driver* performs the I/O, and *control* is the part of shard 0
+//! that brings links up and down.
+//!
+//! ```text
+//! Shard::poll
+//!   1. start_writes        the mailbox, mostly flushes; their sends go to the driver    embedder_runs_next = false
+//!   2. wait                submits those sends, and sleeps unless there is work
+//!   3. handle_completions  finished sends, and control's sockets                        embedder_runs_next = true
+//!   4. handle_messages     whatever has arrived during the wait
+//!   5. Control::tick       timers and the mesh's actions, and then control's commands
+//! Events::next, repeated
+//!   6. events              links that came up or went down, and warnings
+//!   7. after_events        moves and reports that must not overtake those events
+//!   8. next_frame          decodes one frame; takes a receive from the driver when no link has input left
+//! ```
+//!
+//! Two flags carry state from one step to another:
+//!
+//! - `embedder_runs_next` is clear only in steps 1 and 2. A send that the driver is given in any other step might not
+//!   reach the kernel until the next wait, and the embedder may run for long before that. No other thread can write to the
+//!   link meanwhile, not even a ping. So while the flag is set, [`Shard::flush`] lends nothing, and queues a flush for step 1.
+//! - `needs_poll` is set when a command other than a flush has been handled before the wait. Such a command can leave work
+//!   for steps 3 to 5, so step 2 must not sleep. [`Shard::write_queued`] runs step 1 outside a poll, and the flag then
+//!   makes [`Shard::timeout`] ask for one. Only `poll` clears it.
+//!
+//! # Adding a reason to wake up
+//!
+//! | The work comes from | Add |
+//! |---|---|
+//! | Another thread | A [`ShardCommand`] or a [`ControlCommand`]. The mailbox wakes the shard. |
+//! | This shard, for later in the poll or for the next | A queue or a condition in [`Shard::has_work`], which both `poll` and `timeout` consult. |
+//! | A timer | An entry in control's `compute_timeout`. Only shard 0 has timers. |
 
 mod owned_links;
 #[cfg(all(test, not(loom)))]
@@ -105,9 +140,10 @@ pub struct Shard<D: Driver = SystemDriver> {
     polled_at: Instant,
     /// The same time, in nanoseconds since the node's epoch.
     now: u64,
-    /// Whether the embedder runs before the driver's next wait. See [`Shard::flush`].
+    /// Whether the embedder's code runs before the driver next waits. If so, the driver must not be given a send. The
+    /// module's documentation explains this flag and the next.
     embedder_runs_next: bool,
-    /// Whether a command has been handled whose follow-up work is left to the rest of a poll.
+    /// Whether the next wait must not sleep, because a command may have left work for the steps after it.
     needs_poll: bool,
     /// Sends on this shard's default lane.
     handle: Handle<D::Socket>,
@@ -189,11 +225,12 @@ impl<D: Driver> Shard<D> {
         if self.has_messages() {
             self.handle_messages();
         }
+        // The tick comes last, so that it does not mistake a completion or a report that is waiting for silence.
         if self.control.as_ref().is_some_and(|control| control.needs_tick(now)) {
             self.with_control(Control::tick);
             self.handle_messages(); // Control's commands for this shard.
         }
-        self.receive_budget = RECEIVES_PER_POLL;
+        self.receive_budget = RECEIVES_PER_POLL; // `Events::next` spends it.
         Ok(Events { shard: self })
     }
 
@@ -221,7 +258,8 @@ impl<D: Driver> Shard<D> {
     pub fn poll_writes(&mut self) -> io::Result<()> {
         self.driver.wait(Some(Duration::ZERO), &mut self.token_buffer)?;
         self.note_input(self.shared.nanos(self.driver.now()));
-        (self.needs_poll, self.embedder_runs_next) = (true, true);
+        self.needs_poll = true; // A full poll must handle the postponed completions.
+        self.embedder_runs_next = true;
         for _ in 0..COMPLETIONS_PER_POLL {
             match self.driver.next() {
                 None => break,
@@ -266,6 +304,7 @@ impl<D: Driver> Shard<D> {
     #[doc(hidden)]
     #[inline]
     pub fn prepare_wait(&self) -> Option<Instant> {
+        // Announce the wait before checking for work, so that a frame queued in between wakes the shard.
         self.shared.mailboxes.will_wait(self.index);
         if self.has_work() || self.driver.is_busy() {
             return None;
@@ -418,6 +457,7 @@ impl<D: Driver> Shard<D> {
             None => self.time_until_work(now),
         };
         self.clear_spurious_readiness();
+        // Control reads this clock, to tell a silent peer from a shard that was too busy to listen (C-1).
         let began = self.shared.nanos(now);
         let wait = self.shared.clocks[self.index].begin_wait(self.now, began);
         let mut result = self.driver.wait(timeout, &mut self.token_buffer);
@@ -425,7 +465,9 @@ impl<D: Driver> Shard<D> {
             result = result.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut self.token_buffer));
         }
         if timeout == Some(Duration::ZERO) {
-            // Too early a time is safe: the rest counts as time in which the shard did not watch its sockets.
+            // This wait did not sleep, so its start can stand for its end, which saves reading the clock. The difference
+            // then counts as time in which the shard did not watch its sockets. A peer's silence during such time is
+            // not held against it, so the error cannot end a link.
             self.polled_at = now;
             self.now = began;
         } else {
@@ -475,8 +517,9 @@ impl<D: Driver> Shard<D> {
             }
             (Some(index), Completion::Sent { batch, result, .. }) => {
                 self.links[index].shared.outbound.take_back(batch, result);
-                self.flush(id);
+                self.flush(id); // The send may have been partial, and more frames may have been queued.
             }
+            // Any other token belongs to the listener or to a handshake.
             (_, completion) => {
                 self.with_control(|control, driver| control.handle_completion(completion, driver));
             }
@@ -661,6 +704,7 @@ impl<D: Driver> Shard<D> {
                 link.shared.received.count_frame();
                 Decoded::Frame
             }
+            // An older link of this peer and lane has yet to deliver its last frames (C-3).
             Ok(Some(Found::Frame(_))) if link.state.is_held() => {
                 link.state.stall();
                 let (id, now) = (link.shared.id(), self.shared.nanos(self.driver.now()));
@@ -670,6 +714,7 @@ impl<D: Driver> Shard<D> {
                 Decoded::Stalled
             }
             Ok(Some(Found::Control)) => self.handle_control_frame(index),
+            // A probe, or a link that the embedder has been told is down, delivers no frames.
             Ok(Some(_)) => {
                 let _dropped = link.inbound.take();
                 Decoded::Continue
@@ -717,7 +762,8 @@ impl<D: Driver> Shard<D> {
         let link = &self.links[index].shared;
         match error {
             InboundError::LateReject(reject) => {
-                self.disconnect(link.id(), DownReason::Rejected(reject)); // H-9
+                // The acceptor reads nothing after its late reject, so it gets no goodbye (H-9).
+                self.disconnect(link.id(), DownReason::Rejected(reject));
                 return Decoded::Exhausted;
             }
             InboundError::Record(_) => self.shared.counters.broken_records.count(link.peer().replica),
@@ -759,6 +805,7 @@ impl<D: Driver> Shard<D> {
         let OwnedLink { inbound, shared, state, .. } = link;
         let token = Token(shared.id().0);
         if state.is_decoding() {
+            // An empty block goes back to the driver, so that a few blocks can serve many links.
             if let Some(block) = inbound.give_up_block() {
                 self.driver.recycle(block);
             }

@@ -352,6 +352,8 @@ fn a_rotation_back_does_not_retire_the_key_in_use() {
     let mut command = replink();
     command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(&old);
     assert_code(&finish(command.args(["--metrics", &metrics])), 0, "the key in new.key is retired");
+    let keys = replink_transport::Config::load(&config).unwrap().auth.keys.unwrap();
+    assert_eq!(keys.ids().collect::<Vec<_>>(), [replink_tests::fixtures::key(SECRET).id()]);
 }
 
 /// The replica is this process, which is not a `replink serve`, and its file does not name it.

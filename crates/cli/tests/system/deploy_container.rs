@@ -70,15 +70,14 @@ fn containerfile_copies_a_complete_workspace_and_uses_the_pinned_toolchain() {
     );
 }
 
-/// Copies the binary into `image`, with its shared libraries. The real image gets them from its base.
-fn fill(image: &Path) {
+/// Copies `command` to the path `name` in `image`, with its shared libraries. The real image gets them from its base.
+fn fill(image: &Path, command: &str, name: &str) {
     let copy = |from: &Path, to: &str| {
         let to = image.join(to.trim_start_matches('/'));
         fs::create_dir_all(to.parent().unwrap()).unwrap();
         fs::copy(from, to).unwrap();
     };
-    let command = env!("CARGO_BIN_EXE_replink");
-    copy(Path::new(command), "/replink");
+    copy(Path::new(command), name);
     let linked = String::from_utf8(run(Command::new("ldd").arg(command)).stdout).unwrap();
     for library in linked.split_whitespace().filter(|word| word.starts_with('/')) {
         copy(Path::new(library), library);
@@ -92,9 +91,9 @@ fn binary_runs_in_a_minimal_container() {
     const ENTER: &str = "mount --bind \"$0\" \"$0\" && mount --rbind /proc \"$0/proc\" && \
         mount -o remount,bind,ro \"$0\" && \
         exec unshare --map-user=65532 --map-group=65532 --root=\"$0\" --wd=/ \"$@\"";
-    let enter = |image: &Path| {
+    let enter = |image: &Path, program: &str| {
         let mut enter = Command::new("unshare");
-        enter.args(["--map-root-user", "--mount", "sh", "-c", ENTER]).arg(image).arg("/replink");
+        enter.args(["--map-root-user", "--mount", "sh", "-c", ENTER]).arg(image).arg(program);
         enter
             .envs(replink().get_envs().filter_map(|(name, value)| Some((name, value?))))
             .stdin(Stdio::null());
@@ -113,7 +112,7 @@ fn binary_runs_in_a_minimal_container() {
     assert!(toml.contains("replica-1.test:"), "{toml}");
     fs::write(cluster.config(), toml).unwrap();
     let image = cluster.path("image");
-    fill(&image);
+    fill(&image, env!("CARGO_BIN_EXE_replink"), "/replink");
     for folder in ["proc", "etc/replink"] {
         fs::create_dir_all(image.join(folder)).unwrap();
     }
@@ -121,14 +120,18 @@ fn binary_runs_in_a_minimal_container() {
     for file in ["cluster.toml", "cluster.key"] {
         fs::copy(cluster.path(file), image.join("etc/replink").join(file)).unwrap();
     }
-    let tried = enter(&image).arg("--version").output_guarded();
+    // Another program shows whether this machine can create a container. If only replink fails there, that is a fault.
+    let probe = cluster.path("probe");
+    fill(&probe, "/bin/true", "/true");
+    fs::create_dir(probe.join("proc")).unwrap();
+    let tried = enter(&probe, "/true").output_guarded();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
         return skipped(format_args!("cannot create a container: {tried:?}"));
     }
 
     let profile = Sandbox::denying(&["io_uring_setup", "io_uring_enter", "io_uring_register"]);
     let mut replicas = ["0", "1"].map(|id| {
-        let mut serve = enter(&image);
+        let mut serve = enter(&image, "/replink");
         serve.args(["serve", "--events=json", "--config=/etc/replink/cluster.toml", "--replica-id", id]);
         Running::new(profile.spawn(serve.stdout(Stdio::piped()).stderr(Stdio::piped())))
     });

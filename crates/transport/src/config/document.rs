@@ -480,7 +480,12 @@ mod tests {
     fn parsing_continues_after_an_error() {
         let errors = masked("a = b\nc = \"\\q\"\nd = 1__0\n\"f\\q\" = [\n").err().unwrap();
         assert!(errors.len() >= 5, "{}", errors.len());
-        let depth = "[".repeat(100);
-        assert!(masked(&format!("a = {depth}")).is_err());
+    }
+
+    #[test]
+    fn only_the_depth_makes_nested_arrays_invalid() {
+        let nested = |depth| masked(&format!("a = {}{}", "[".repeat(depth), "]".repeat(depth))).is_ok();
+        assert!(nested(10));
+        assert!(!nested(100));
     }
 }

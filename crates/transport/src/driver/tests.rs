@@ -1003,6 +1003,7 @@ fn dropping_a_registration_cancels_its_operations() {
             other_peer.write_all(b"heard").unwrap();
             let (heard, memory, received) = rig.received();
             assert_eq!(heard, token);
+            assert!(received > 0, "the token's new socket delivered nothing");
             assert_eq!(b"heard"[..received], bytes_of(&memory, received));
             drop(reused);
             rig.assert_idle();

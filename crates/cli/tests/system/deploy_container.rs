@@ -65,7 +65,7 @@ fn containerfile_copies_a_complete_workspace_and_uses_the_pinned_toolchain() {
     let pinned =
         toolchain.lines().find_map(|line| line.strip_prefix("channel = ")).unwrap().trim_matches('"');
     assert!(
-        text.contains(&format!("rust:{pinned}-bookworm"))
+        text.contains(&format!("rust:{pinned}-trixie"))
             && text.contains(&format!("RUSTUP_TOOLCHAIN={pinned}\n"))
     );
 }

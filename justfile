@@ -2,7 +2,7 @@
 ci *steps:
     .ci/run {{steps}}
 
-# Run the tests of the libraries and the CLI.
+# Run the tests of the CLI, and of the libraries apart from those for compio and openraft.
 test:
     cargo test
 

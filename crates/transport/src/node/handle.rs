@@ -340,7 +340,8 @@ impl<S: Socket> Handle<S> {
         self.reload_with(|accepted| accepted.reloaded(config))
     }
 
-    /// Replaces only the roster, for an embedder that stores it in its log. Otherwise like [`Handle::reload`].
+    /// Replaces only the roster, for an embedder that has no replicated log of rosters. One that has such a log calls
+    /// [`Handle::follow_log`]. Otherwise like [`Handle::reload`].
     ///
     /// The other settings are those of the last accepted reload, even if it is not in force yet. A membership
     /// change therefore never undoes a key rotation.

@@ -1,31 +1,27 @@
 //! [`Client`]: sends one group's RPCs to one node.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::error::{
-    Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError,
-    Timeout, Unreachable,
+    Fatal, InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, ReplicationClosed,
+    StreamingError, Timeout, Unreachable,
 };
-use openraft::network::{RPCOption, RaftNetwork};
+use openraft::network::{self, RPCOption, RaftNetwork};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, LogId, NodeId, RPCTypes, RaftTypeConfig, Snapshot, Vote};
 use replink_openraft_core::internals::{
-    Append, Appender, CallError, Failure, Kind, Rejection, Sender, Target,
+    Append, Appender, Backoff, CallError, ExtraHeartbeats, Failure, Kind, Outcome, Rejection, Sender, Target,
 };
 use serde::Serialize;
 
 use crate::snapshot::SnapshotBytes;
 use crate::version::Version;
-
-/// The pause between two heartbeats during a snapshot. A client cannot see `heartbeat_interval`, so this is its default.
-const SNAPSHOT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 
 type IdOf<C> = <C as RaftTypeConfig>::NodeId;
 type RpcError<C, E = openraft::error::Infallible> =
@@ -33,12 +29,14 @@ type RpcError<C, E = openraft::error::Infallible> =
 
 /// openraft's client for one node of a [`Group`](crate::Group). It holds no connection of its own, so any call can be dropped.
 ///
-/// If you wrap it in a `RaftNetwork` of your own, keep it between calls, and forward `full_snapshot` too.
+/// If you wrap it in a `RaftNetwork` of your own, keep it between calls, and forward `full_snapshot` and `backoff` too.
 pub struct Client<C: RaftTypeConfig, S> {
     sender: Sender<C::NodeId>,
-    /// Never locked. openraft requires `Sync`, and the future of a reply is not.
+    /// Never contended. openraft requires `Sync`, and the future of a reply is not.
     appender: Mutex<Appender<Version<C>>>,
     snapshots: Arc<S>,
+    /// The pauses after snapshots that have failed in a row.
+    snapshot_backoff: Option<Backoff>,
 }
 
 /// A request for a vote, as it is on the wire. A peer on 0.10 cannot decode postcard that lacks the last field.
@@ -52,7 +50,7 @@ struct WireVoteRequest<Id: NodeId> {
 
 impl<C: RaftTypeConfig, S> Client<C, S> {
     pub(crate) fn new(target: Target<C::NodeId>, snapshots: Arc<S>) -> Self {
-        Self { sender: Sender::new(target), appender: Mutex::default(), snapshots }
+        Self { sender: Sender::new(target), appender: Mutex::default(), snapshots, snapshot_backoff: None }
     }
 
     /// Converts the error of an RPC that the owner of `vote` has sent.
@@ -61,7 +59,7 @@ impl<C: RaftTypeConfig, S> Client<C, S> {
         E: Error + From<Timeout<C::NodeId>> + From<NetworkError> + From<Unreachable>,
     {
         let target = self.sender.target.id.clone();
-        match error.failure(action, &target) {
+        match self.sender.target.failure(error, action) {
             Failure::Timeout => {
                 let id = vote.leader_id.voted_for().unwrap_or_default();
                 Timeout { action, id, target, timeout }.into()
@@ -81,14 +79,20 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> RaftNetwork<C> for Cl
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
         let append = Append { vote, prev_log_id, entries, leader_commit };
         let appender = self.appender.get_mut().unwrap_or_else(PoisonError::into_inner);
-        match appender.append(&mut self.sender, &append, option.hard_ttl()).await {
+        let response = match appender.append(&mut self.sender, &append, option.hard_ttl()).await {
+            Ok(Outcome::Response(response)) => response,
+            Ok(Outcome::ReadAtMost(entries)) => return Err(PayloadTooLarge::new_entries_hint(entries).into()),
+            Err(error) => {
+                return Err(self.convert(&error, RPCTypes::AppendEntries, &append.vote, option.hard_ttl()));
+            }
+        };
+        Ok(match response {
             // `Success` acknowledges every entry of the request, whether or not it was sent.
-            Ok(Ok(matching)) if matching == append.last_log_id() => Ok(AppendEntriesResponse::Success),
-            Ok(Ok(matching)) => Ok(AppendEntriesResponse::PartialSuccess(matching)),
-            Ok(Err(Rejection::Conflict(_))) => Ok(AppendEntriesResponse::Conflict),
-            Ok(Err(Rejection::HigherVote(vote))) => Ok(AppendEntriesResponse::HigherVote(vote)),
-            Err(error) => Err(self.convert(&error, RPCTypes::AppendEntries, &append.vote, option.hard_ttl())),
-        }
+            Ok(matching) if matching == append.last_log_id() => AppendEntriesResponse::Success,
+            Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),
+            Err(Rejection::Conflict(_)) => AppendEntriesResponse::Conflict,
+            Err(Rejection::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
+        })
     }
 
     async fn vote(
@@ -121,11 +125,22 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> RaftNetwork<C> for Cl
         option: RPCOption,
     ) -> Result<SnapshotResponse<C::NodeId>, StreamingError<C, Fatal<C::NodeId>>> {
         let timeout = self.sender.time_limit(option.hard_ttl());
-        let heartbeats = send_heartbeats::<C>(self.sender.target.clone(), vote.clone(), timeout);
+        let heartbeats = ExtraHeartbeats::repeat(self.sender.target.clone(), vote.clone(), timeout);
         let snapshots = Arc::clone(&self.snapshots);
-        let transfer = self.sender.send_snapshot(&vote, snapshot.meta, timeout, |mut body| {
-            Box::pin(async move { snapshots.send(*snapshot.snapshot, &mut body).await })
-        });
+        let transfer = async {
+            let sent = self.sender.send_snapshot(&vote, snapshot.meta, timeout, |mut body| {
+                Box::pin(async move { snapshots.send(*snapshot.snapshot, &mut body).await })
+            });
+            let result = sent.await;
+            if result.is_ok() {
+                self.snapshot_backoff = None;
+            } else {
+                // openraft starts a new backoff for each snapshot, so it would load one from the state machine every 20 ms.
+                let backoff = self.snapshot_backoff.get_or_insert_with(|| Backoff::new(&self.sender.target));
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+            result
+        };
         let result = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
@@ -136,24 +151,10 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> RaftNetwork<C> for Cl
             .map(SnapshotResponse::new)
             .map_err(|error| self.convert(&error, RPCTypes::InstallSnapshot, &vote, timeout))
     }
-}
 
-/// Keeps the receiver of a snapshot from starting an election.
-///
-/// openraft 0.9 sends it no regular heartbeats, and has no pre-vote. After a long transfer, a voter would therefore have a
-/// higher term, reject the snapshot and depose the leader, again and again.
-async fn send_heartbeats<C: RaftTypeConfig>(
-    target: Target<C::NodeId>,
-    vote: Vote<C::NodeId>,
-    timeout: Duration,
-) -> Infallible {
-    let heartbeat =
-        Append::<Version<C>> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-    let mut sender = Sender::new(target);
-    loop {
-        tokio::time::sleep(SNAPSHOT_HEARTBEAT_INTERVAL).await;
-        // The transfer meets any fault or higher vote too, and reports it.
-        let _ = Appender::default().append(&mut sender, &heartbeat, timeout).await;
+    fn backoff(&self) -> network::Backoff {
+        let appender = self.appender.lock().unwrap_or_else(PoisonError::into_inner);
+        network::Backoff::new(appender.backoff(&self.sender))
     }
 }
 

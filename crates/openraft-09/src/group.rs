@@ -48,7 +48,7 @@ impl<D, S> Group<D, S> {
         C: RaftTypeConfig<Responder = OneshotResponder<C>>,
         D: Directory<C>,
     {
-        let driver = RosterDriver::new(Local::new(raft, &self.directory), self.router.clone(), None);
+        let driver = RosterDriver::new(Local::new(raft, &self.directory), self.router.clone(), self.id, None);
         drop(C::AsyncRuntime::spawn(driver.run()));
     }
 

@@ -1,6 +1,5 @@
 //! [`Local`]: shows the `Raft` of openraft 0.9 to the rules of membership.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -11,7 +10,7 @@ use openraft::{
 };
 use replink_openraft_core::Replica;
 use replink_openraft_core::internals::{
-    Answer, LocalRaft, Membership, PeerLog, Progress, RaftState, Vote, membership_version,
+    Answer, LocalRaft, Membership, PeerLog, Progress, RaftState, SharedDirectory, Vote, membership_version,
 };
 use tokio::sync::watch;
 
@@ -23,7 +22,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(1500);
 pub(crate) struct Local<C: RaftTypeConfig, D> {
     id: C::NodeId,
     raft: Raft<C>,
-    directory: Arc<D>,
+    directory: SharedDirectory<D>,
     server: watch::Receiver<RaftServerMetrics<C::NodeId, C::Node>>,
     data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
     /// The positions from which the last state was built.
@@ -45,11 +44,11 @@ impl<C: RaftTypeConfig> Positions<C> {
 }
 
 impl<C: RaftTypeConfig, D: Directory<C>> Local<C, D> {
-    pub(crate) fn new(raft: &Raft<C>, directory: &Arc<D>) -> Self {
+    pub(crate) fn new(raft: &Raft<C>, directory: &SharedDirectory<D>) -> Self {
         Self {
             id: node_id(raft),
             raft: raft.clone(),
-            directory: Arc::clone(directory),
+            directory: directory.clone(),
             server: raft.server_metrics(),
             data: raft.data_metrics(),
             seen: Positions::default(),
@@ -58,7 +57,8 @@ impl<C: RaftTypeConfig, D: Directory<C>> Local<C, D> {
     }
 
     fn membership(&self, entry: &EffectiveMembership<C::NodeId, C::Node>) -> Membership<C::NodeId> {
-        let places = entry.nodes().map(|(id, record)| (id, self.directory.locate(id, record)));
+        let directory = self.directory.get();
+        let places = entry.nodes().map(|(id, record)| (id, directory.locate(id, record)));
         Membership::new(entry.log_id().index(), places, entry.membership().get_joint_config())
     }
 
@@ -120,8 +120,9 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>, D: Directory<C>> LocalR
     }
 
     fn record(&self, id: &C::NodeId, proposed: Replica) -> Option<(C::Node, Replica)> {
-        let record = self.directory.record(id, proposed)?;
-        self.directory.locate(id, &record).map(|replica| (record, replica))
+        let directory = self.directory.get();
+        let record = directory.record(id, proposed)?;
+        directory.locate(id, &record).map(|replica| (record, replica))
     }
 
     /// openraft 0.9 has no conditional change, but refuses one while another is pending. So only a change that begins and

@@ -4,11 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{Instant, LogId, LogIdOptionExt, Raft, RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
 use replink_openraft_core::internals::{
-    Answer, Append, Appended, PeerLog, Rejection, Router, Service, Topic, Types,
+    Answer, Append, Appended, PeerLog, Rejection, Router, ServedRaft, Service, Timing, Topic, Types,
 };
 use replink_tokio::Body;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -60,6 +61,23 @@ impl<C: RaftTypeConfig, S> RaftService<C, S> {
             // The start of the log conflicts with nothing, so there is a `prev_log_id`.
             AppendEntriesResponse::Conflict => Err(Rejection::Conflict(prev_log_id?)),
             AppendEntriesResponse::HigherVote(vote) => Err(Rejection::HigherVote(vote)),
+        })
+    }
+}
+
+impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> ServedRaft for RaftService<C, S> {
+    fn timing(&self) -> Timing {
+        let config = self.raft.config();
+        Timing {
+            heartbeat_interval: Duration::from_millis(config.heartbeat_interval),
+            election_timeout_max: Duration::from_millis(config.election_timeout_max),
+            has_own_backoff: false,
+        }
+    }
+
+    fn is_leader(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            self.raft.with_raft_state(|state| state.server_state.is_leader()).await.unwrap_or(false)
         })
     }
 }

@@ -6,13 +6,21 @@
 //!
 //! openraft takes a response as proof that the follower has accepted the leader *since the call began*, and leases rest
 //! on that. A reply to an earlier call proves less. So a heartbeat follows it, and the caller gets that response.
+//!
+//! openraft's own task starts each repetition, which shows that the leader is alive. So the follower gets one of the
+//! [`ExtraHeartbeats`] in place of the copy.
 
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::backoff::{Backoff, DELAY_MIN};
 use crate::batch::Batch;
 use crate::error::CallError;
+use crate::heartbeats::ExtraHeartbeats;
+use crate::read_limit::{Offer, ReadLimit};
 use crate::sender::Sender;
 use crate::types::{Append, Appended, Rejection, Types};
 use crate::wire::Kind;
@@ -26,7 +34,16 @@ pub struct Appender<T: Types> {
     /// The last entry that the follower has acknowledged.
     acknowledged: Option<T::LogId>,
     /// The number of calls since the last one that was neither dropped nor timed out.
-    late_calls: u32,
+    late_calls: Arc<AtomicU32>,
+    heartbeats: ExtraHeartbeats,
+    read_limit: ReadLimit,
+}
+
+/// The result of a call that has not failed.
+pub enum Outcome<T: Types> {
+    Response(Appended<T>),
+    /// The batch is on its way. The caller must repeat the call for its response, and read at most this many entries for it.
+    ReadAtMost(u64),
 }
 
 struct Unreported<T: Types> {
@@ -43,7 +60,13 @@ enum State {
 
 impl<T: Types> Default for Appender<T> {
     fn default() -> Self {
-        Self { unreported: None, acknowledged: None, late_calls: 0 }
+        Self {
+            unreported: None,
+            acknowledged: None,
+            late_calls: Arc::default(),
+            heartbeats: ExtraHeartbeats::default(),
+            read_limit: ReadLimit::default(),
+        }
     }
 }
 
@@ -54,18 +77,42 @@ impl<T: Types> Appender<T> {
         sender: &mut Sender<T::NodeId>,
         rpc: &Append<T>,
         suggested: Duration,
-    ) -> Result<Appended<T>, CallError> {
-        if self.late_calls >= LATE_CALLS_MAX {
-            sender.target.report_late_responses(self.late_calls, suggested);
+    ) -> Result<Outcome<T>, CallError> {
+        let late_calls = self.late_calls.load(Ordering::Relaxed);
+        if late_calls >= LATE_CALLS_MAX {
+            sender.target.report_late_responses(late_calls, suggested);
         }
-        self.late_calls = self.late_calls.saturating_add(1);
+        self.late_calls.store(late_calls.saturating_add(1), Ordering::Relaxed);
+        let limit = self.read_limit.begin_call();
         let result = if rpc.entries.is_empty() {
             heartbeat(sender, rpc, suggested).await
         } else {
-            self.send_entries(sender, rpc, suggested).await
+            let unreported = self.unreported.take().filter(|earlier| earlier.is_start_of(rpc));
+            let is_repeated = unreported.is_some();
+            let unreported = match unreported {
+                Some(earlier) => earlier,
+                None => Unreported::new(send(sender, Kind::Append, rpc, suggested).await),
+            };
+            let unreported = self.unreported.insert(unreported);
+            if is_repeated && unreported.state == State::InFlight {
+                self.heartbeats.send(&sender.target, &rpc.vote, suggested);
+            }
+            if let Some(offer) = unreported.offer(sender, rpc)
+                && let Some(entries) = self.read_limit.revise(limit, offer)
+            {
+                return Ok(Outcome::ReadAtMost(entries as u64));
+            }
+            let response = if is_repeated {
+                unreported.resume(sender, rpc, suggested).await
+            } else {
+                poll_fn(|context| sender.poll_batch(&mut unreported.batch, context)).await
+            };
+            // A call that is dropped does not get here.
+            self.unreported = None;
+            response
         };
         if !result.as_ref().is_err_and(CallError::is_timeout) {
-            self.late_calls = 0;
+            self.late_calls.store(0, Ordering::Relaxed);
         }
         let response = result?;
         match &response {
@@ -78,30 +125,41 @@ impl<T: Types> Appender<T> {
             }
             Err(_) => {}
         }
-        Ok(response)
+        Ok(Outcome::Response(response))
     }
 
-    async fn send_entries(
-        &mut self,
-        sender: &mut Sender<T::NodeId>,
-        rpc: &Append<T>,
-        suggested: Duration,
-    ) -> Result<Appended<T>, CallError> {
-        let response = match &mut self.unreported {
-            Some(earlier) if earlier.is_start_of(rpc) => earlier.resume(sender, rpc, suggested).await,
-            unreported => {
-                let batch = send(sender, Kind::Append, rpc, suggested).await;
-                let batch = &mut unreported.insert(Unreported { batch, state: State::InFlight }).batch;
-                poll_fn(|context| sender.poll_batch(batch, context)).await
-            }
-        };
-        // A call that is dropped does not get here.
-        self.unreported = None;
-        response
+    /// Returns the pauses after a call that has not reached the follower.
+    ///
+    /// openraft pauses after every call until one succeeds. A call that merely has no response yet gets the shortest pause,
+    /// because the next heartbeat waits for it.
+    pub fn backoff(&self, sender: &Sender<T::NodeId>) -> impl Iterator<Item = Duration> + Send + use<T> {
+        let late_calls = Arc::clone(&self.late_calls);
+        let mut backoff = Backoff::new(&sender.target);
+        std::iter::repeat_with(move || {
+            if late_calls.load(Ordering::Relaxed) > 0 { DELAY_MIN } else { backoff.next_delay() }
+        })
     }
 }
 
 impl<T: Types> Unreported<T> {
+    fn new(batch: Batch<T>) -> Self {
+        Self { batch, state: State::InFlight }
+    }
+
+    /// Compares the batch with the entries of `rpc`, if openraft has read them from the log of a served `Raft`.
+    fn offer(&self, sender: &Sender<T::NodeId>, rpc: &Append<T>) -> Option<Offer> {
+        if self.batch.has_failed() {
+            return None;
+        }
+        sender.target.router.served_raft(sender.target.group)?;
+        Some(Offer {
+            offered: rpc.entries.len(),
+            last_index: T::index(&rpc.last_log_id()?),
+            sent: self.batch.count,
+            has_room: sender.has_room(&self.batch),
+        })
+    }
+
     fn is_start_of(&self, rpc: &Append<T>) -> bool {
         let Batch { vote, prev, last, count, .. } = &self.batch;
         *vote == rpc.vote

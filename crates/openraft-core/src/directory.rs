@@ -15,8 +15,12 @@ macro_rules! define_directory {
         ///
         /// A node ID must never be reused. A slot, which is a [`ReplicaId`], may pass to a new node once the removal of the
         /// old one has committed. All replicas must give the same answers.
+        ///
+        /// Implement it if your server has its own way to find nodes. It must answer without waiting. Unless a group drives
+        /// the roster, also give the cluster a link to each node, with `Cluster::set_members`.
         pub trait Directory<C: RaftTypeConfig>: Send + Sync + 'static {
-            /// Returns where the node is. With `None`, the node gets no link and counts as unreachable.
+            /// Returns where the node is. With `None`, the node gets no link and counts as unreachable, and
+            /// the adapter asks again for each RPC. openraft's clients keep the first slot that they get.
             fn locate(&self, id: &C::NodeId, node: &C::Node) -> Option<Replica>;
 
             /// Creates the record of a node that asks to join, or refuses the node with `None`, as the default does.

@@ -10,7 +10,7 @@ use crate::wire::Refusal;
 
 #[derive(Error, Debug)]
 pub enum CallError {
-    #[error("its record has no usable slot and address")]
+    #[error("its record has no usable slot and address, or the table of InConfig lacks it")]
     NoSlot,
     #[error("the request cannot be encoded: {0}")]
     Encode(CodecError),
@@ -42,7 +42,7 @@ impl CallError {
     }
 
     /// Classifies the error of the RPC `action` to the node `target`.
-    pub fn failure(&self, action: impl Display, target: impl Display) -> Failure {
+    pub(crate) fn failure(&self, action: impl Display, target: impl Display) -> Failure {
         let message = || format!("{action} to node {target}: {self}");
         let lost = match self {
             Self::Peer(error) if error.may_have_arrived() => Some(error.kind()),

@@ -12,21 +12,21 @@ macro_rules! define_group {
         use std::time::Duration;
 
         use serde::Serialize;
-        use $crate::internals::{Check, Router, Target};
-        use $crate::{Discovery, EmptyLogError};
+        use $crate::internals::{Check, Router, SharedDirectory, Slot, Target};
+        use $crate::{Discovery, EmptyLogError, InConfig, SlotError};
 
         /// The network of one Raft group, from [`Network::group`](crate::Network::group). Pass a clone to `Raft::new`, and then call
         /// [`serve`](Self::serve).
         pub struct Group<D = InRecord, S = $snapshots> {
             router: Router,
             id: u64,
-            directory: Arc<D>,
+            directory: SharedDirectory<D>,
             snapshots: Arc<S>,
         }
 
         impl Group {
             pub(crate) fn new(router: Router, id: u64) -> Self {
-                Self { router, id, directory: Arc::default(), snapshots: Arc::default() }
+                Self { router, id, directory: SharedDirectory::default(), snapshots: Arc::default() }
             }
         }
 
@@ -36,7 +36,7 @@ macro_rules! define_group {
                 Group {
                     router: self.router,
                     id: self.id,
-                    directory: Arc::new(directory),
+                    directory: SharedDirectory::new(directory),
                     snapshots: self.snapshots,
                 }
             }
@@ -55,9 +55,10 @@ macro_rules! define_group {
             /// Finds out whether the node `id`, whose log is empty, may start. It may have lost its disk, and would then found
             /// a second cluster or help to elect a leader that lacks a committed entry.
             ///
-            /// Call this on the group that will [drive the roster](Self::drive_roster), while the network is being
-            /// [served](crate::Network::serve) and before `Raft::new`. A node that has a log, or has just joined, needs no check.
-            /// One that has joined at an earlier start does, and its cluster must have `ClusterOptions::joined_in`.
+            /// Call this while the network is being [served](crate::Network::serve), and before `Raft::new`. A node that has a
+            /// log, or has just joined, needs no check. One that has joined at an earlier start does, and its cluster must have
+            /// `ClusterOptions::joined_in`. Each group that is checked must run on every replica. Only the one that
+            /// [drives the roster](Self::drive_roster) is kept out of elections while it catches up.
             ///
             /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise it waits for a
             /// majority of the founders, and for at least `listen`. That gives members outside the configuration the time to
@@ -78,14 +79,39 @@ macro_rules! define_group {
             where
                 D: Directory<C>,
             {
-                let slot = self.directory.locate(&id, node).map(|replica| replica.slot);
+                let slot = if let Some(replica) = self.directory.get().locate(&id, node) {
+                    Slot::Known(replica.slot)
+                } else {
+                    let directory = self.directory.clone();
+                    let id = id.clone();
+                    let node = node.clone();
+                    Slot::Missing(Arc::new(move || Some(directory.get().locate(&id, &node)?.slot)))
+                };
                 Target { router: self.router.clone(), group: self.id, id, slot }
+            }
+        }
+
+        impl<Id: Ord + fmt::Display, S> Group<InConfig<Id>, S> {
+            /// Replaces the table of this group and its clones while it runs, and links the cluster with the nodes of the
+            /// table's configuration. Call it for each group, on each replica. Later reloads keep those links, but the next
+            /// start needs the new table too.
+            ///
+            /// Add a node to the table before `Raft::add_learner`, and take it out once every group has committed its removal.
+            /// While a group [drives the roster](Self::drive_roster), the links follow that group's membership, at the addresses
+            /// in its table.
+            ///
+            /// # Errors
+            ///
+            /// Fails if a node has another slot than before, or if the cluster refuses the nodes, for example because they
+            /// lack this replica. The table and the links then stay as they are.
+            pub fn set_table(&self, table: InConfig<Id>) -> Result<(), SlotError> {
+                self.directory.set_table(&self.router, table)
             }
         }
 
         impl<D, S> Clone for Group<D, S> {
             fn clone(&self) -> Self {
-                let directory = Arc::clone(&self.directory);
+                let directory = self.directory.clone();
                 let snapshots = Arc::clone(&self.snapshots);
                 Self { router: self.router.clone(), id: self.id, directory, snapshots }
             }

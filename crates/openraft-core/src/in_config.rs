@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 
-use replink_tokio::{Config, ReplicaId};
+use replink_tokio::transport::config::NodeConfig;
+use replink_tokio::{Config, ReconfigureError, ReplicaId};
 use thiserror::Error;
 
 use crate::replica::Replica;
@@ -11,12 +12,14 @@ use crate::replica::Replica;
 /// The `Directory` for an existing log. It takes slots and addresses from the configuration, and ignores openraft's
 /// records, so they keep their type and their old addresses. Node IDs may have any type and size.
 ///
-/// Give all replicas the same table. A node that it lacks gets no link, so restart each replica with the new node in
-/// its table before `Raft::add_learner`. It refuses nodes that ask to join. Never give a removed node's slot to another.
-/// A reload of the configuration does not change the table.
+/// Give all replicas the same table. A node that it lacks is unreachable, so pass a table with the new node to
+/// `Group::set_table` on each replica before `Raft::add_learner`. A reload of the configuration does not change the table.
+/// It refuses nodes that ask to join. Never give a removed node's slot to another.
 #[derive(Clone, Debug)]
 pub struct InConfig<Id> {
     replicas: BTreeMap<Id, Replica>,
+    /// All of `config.nodes`, which may include replicas without a Raft node.
+    nodes: Vec<NodeConfig>,
 }
 
 impl<Id: Ord + Display> InConfig<Id> {
@@ -43,19 +46,41 @@ impl<Id: Ord + Display> InConfig<Id> {
             }
             replicas.insert(id, Replica::from(node));
         }
-        Ok(Self { replicas })
+        Ok(Self { replicas, nodes: config.nodes.clone() })
     }
 
     /// Returns the slot and the address of the node `id`.
     pub fn get(&self, id: &Id) -> Option<&Replica> {
         self.replicas.get(id)
     }
+
+    pub(crate) fn nodes(&self) -> &[NodeConfig] {
+        &self.nodes
+    }
+
+    /// Checks that `next` moves no node to another slot. openraft's clients for that node would keep the old one.
+    pub(crate) fn check_successor(&self, next: &Self) -> Result<(), SlotError> {
+        for (id, Replica { slot, .. }) in &self.replicas {
+            if let Some(Replica { slot: new, .. }) = next.get(id).filter(|new| new.slot != *slot) {
+                return Err(SlotError(format!(
+                    "node {id} has the slot {slot}, but {new} in the new table; keep its slot, or give it a new node ID"
+                )));
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Why [`InConfig::new`] has refused a table of slots.
+/// Why [`InConfig::new`] or `Group::set_table` has refused a table of slots.
 #[derive(Error, Clone)]
 #[error("{0}")]
 pub struct SlotError(String);
+
+impl SlotError {
+    pub(crate) fn from_links(error: &ReconfigureError) -> Self {
+        Self(format!("the cluster refuses the nodes of the new table: {error}"))
+    }
+}
 
 /// Shows the message, so that a `main` that returns this error prints the remedy.
 impl fmt::Debug for SlotError {

@@ -7,22 +7,26 @@
 )]
 
 mod appender;
+mod backoff;
 mod batch;
 mod directory;
 mod entry;
 mod error;
 mod group;
+mod heartbeats;
 mod history;
 mod in_config;
 mod membership;
 mod network;
 mod pipeline;
 mod queue;
+mod read_limit;
 mod replica;
 mod router;
 mod sender;
 mod server;
 mod service;
+mod shared_directory;
 mod shutdown;
 mod snapshot;
 mod target;
@@ -41,9 +45,11 @@ pub use wire::Encoding;
 /// What the adapters are built from. It may change in any release.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::appender::Appender;
+    pub use crate::appender::{Appender, Outcome};
+    pub use crate::backoff::Backoff;
     pub use crate::entry::check_entry;
     pub use crate::error::{CallError, Failure};
+    pub use crate::heartbeats::ExtraHeartbeats;
     pub use crate::membership::{
         Answer, Check, Founding, LocalRaft, Membership, Node, Overrides, PeerLog, Progress, RaftState,
         RosterDriver, Suffrage, Verdict, Vote, linkable, membership_version,
@@ -52,9 +58,10 @@ pub mod internals {
     pub use crate::router::Router;
     pub use crate::sender::Sender;
     pub use crate::server::serve;
-    pub use crate::service::Service;
+    pub use crate::service::{ServedRaft, Service, Timing};
+    pub use crate::shared_directory::SharedDirectory;
     pub use crate::snapshot::{copy_snapshot, send_from_start};
-    pub use crate::target::Target;
+    pub use crate::target::{Slot, Target};
     pub use crate::types::{Append, Appended, Rejection, Types, Value};
     pub use crate::warnings::Topic;
     pub use crate::wire::{Kind, Refusal};

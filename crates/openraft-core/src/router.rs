@@ -1,16 +1,22 @@
 //! [`Router`]: passes each request to its group, and holds the state that a network shares with its groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures_util::FutureExt;
-use replink_tokio::{Bytes, Cluster, HistoryId, JoinRequest, Received, ReplicaId, Responder};
+use replink_tokio::transport::config::NodeConfig;
+use replink_tokio::{
+    Bytes, Cluster, CommittedRoster, HistoryId, JoinRequest, LogRosters, Received, ReconfigureError,
+    ReplicaId, Responder,
+};
+use tokio::sync::Notify;
 use tokio::sync::mpsc::Sender;
 
 use crate::history::History;
 use crate::queue::Queue;
+use crate::service::ServedRaft;
 use crate::shutdown::shut_down_removed;
 use crate::warnings::{Topic, Warnings};
 use crate::wire::{Encoding, Header, Refusal};
@@ -28,13 +34,29 @@ pub struct Router {
 #[derive(Default)]
 struct Shared {
     groups: Mutex<BTreeMap<u64, Queue>>,
-    /// The queue of the task that drives the roster.
-    joins: Mutex<Option<Sender<JoinRequest>>>,
+    /// Each is kept alive by its group's task.
+    rafts: Mutex<BTreeMap<u64, Weak<dyn ServedRaft>>>,
+    driver: Mutex<Option<Driver>>,
+    /// Tells the driver that a group has a new table.
+    new_table: Notify,
     streams: AtomicU64,
     history: History,
-    /// Whether a leader has admitted this node with an empty log, and no task drives the roster yet.
-    is_refilling: AtomicBool,
+    /// The groups whose leader has admitted this node with an empty log, and which do not drive the roster yet.
+    refilling: Mutex<BTreeSet<u64>>,
     warnings: Warnings,
+}
+
+/// The task that drives the roster.
+#[derive(Clone)]
+struct Driver {
+    group: u64,
+    joins: Sender<JoinRequest>,
+}
+
+impl Driver {
+    fn is_running(&self) -> bool {
+        !self.joins.is_closed()
+    }
 }
 
 impl Router {
@@ -59,7 +81,7 @@ impl Router {
                 Some(Err(refusal)) => try_reply(responder, &refusal.reply()),
             },
             Received::Join(request) => match self.roster_driver() {
-                Some(joins) => drop(joins.try_send(request)), // If the queue is full, the joiner retries.
+                Some(driver) => drop(driver.joins.try_send(request)), // If the queue is full, the joiner retries.
                 None => return Some(Received::Join(request)),
             },
             Received::Removed(_) if self.roster_driver().is_some() => {
@@ -117,12 +139,12 @@ impl Router {
         &self.shared.history
     }
 
-    pub(crate) fn set_refilling(&self) {
-        self.shared.is_refilling.store(true, Ordering::Relaxed);
+    pub(crate) fn set_refilling(&self, group: u64) {
+        lock(&self.shared.refilling).insert(group);
     }
 
-    pub(crate) fn take_refilling(&self) -> bool {
-        self.shared.is_refilling.swap(false, Ordering::Relaxed)
+    pub(crate) fn take_refilling(&self, group: u64) -> bool {
+        lock(&self.shared.refilling).remove(&group)
     }
 
     /// Logs a warning about `replica`, at a limited rate.
@@ -141,15 +163,54 @@ impl Router {
         if groups.get(&id).is_some_and(Queue::is_closed) {
             groups.remove(&id);
         }
+        lock(&self.shared.rafts).retain(|_, raft| raft.strong_count() > 0);
+    }
+
+    pub(crate) fn set_served_raft(&self, group: u64, raft: Weak<impl ServedRaft>) {
+        lock(&self.shared.rafts).insert(group, raft);
+    }
+
+    pub(crate) fn served_raft(&self, group: u64) -> Option<Arc<dyn ServedRaft>> {
+        lock(&self.shared.rafts).get(&group)?.upgrade()
     }
 
     /// Sends requests to join to `joins` from now on. The task of an earlier queue ends.
-    pub(crate) fn set_roster_driver(&self, joins: Sender<JoinRequest>) {
-        *lock(&self.shared.joins) = Some(joins);
+    pub(crate) fn set_roster_driver(&self, group: u64, joins: Sender<JoinRequest>) {
+        *lock(&self.shared.driver) = Some(Driver { group, joins });
     }
 
-    pub(crate) fn roster_driver(&self) -> Option<Sender<JoinRequest>> {
-        lock(&self.shared.joins).clone().filter(|joins| !joins.is_closed())
+    fn roster_driver(&self) -> Option<Driver> {
+        lock(&self.shared.driver).clone().filter(Driver::is_running)
+    }
+
+    pub(crate) fn driving_group(&self) -> Option<u64> {
+        self.roster_driver().map(|driver| driver.group)
+    }
+
+    /// Makes the cluster follow the empty log of `group`, unless it follows the log of another group.
+    pub(crate) fn follow_empty_log(&self, group: u64) -> Result<(), ReconfigureError> {
+        // The lock keeps this from overwriting the first rosters of a driver that starts now.
+        let driver = lock(&self.shared.driver);
+        if driver.as_ref().is_some_and(|driver| driver.is_running() && driver.group != group) {
+            return Ok(());
+        }
+        let empty = CommittedRoster::default().with_history(self.history());
+        self.cluster.follow_log(LogRosters::new(empty.clone(), empty)).map(drop)
+    }
+
+    /// Links the cluster with the `nodes` of a new table. While a group drives the roster, its driver chooses the links instead.
+    pub(crate) fn set_members(&self, nodes: &[NodeConfig]) -> Result<(), ReconfigureError> {
+        let driver = lock(&self.shared.driver);
+        if driver.as_ref().is_some_and(Driver::is_running) {
+            self.shared.new_table.notify_one();
+            return Ok(());
+        }
+        self.cluster.set_members(nodes.iter().cloned())
+    }
+
+    /// Waits until a group has a new table. This is cancel-safe.
+    pub(crate) async fn new_table(&self) {
+        self.shared.new_table.notified().await;
     }
 
     /// Returns a number for a new stream of appends.

@@ -73,7 +73,8 @@ impl<Id: Value + Display> Sender<Id> {
                 Ok(()) => {}
                 // The peer has stopped reading, and its reply says why.
                 Err(Ok(error))
-                    if error.kind() == ErrorKind::StreamClosed && Some(error.peer()) == target.slot => {}
+                    if error.kind() == ErrorKind::StreamClosed && Some(error.peer()) == target.slot.get() => {
+                }
                 // `body` is dropped unfinished, so the peer cannot take a part of the snapshot for the whole.
                 Err(Ok(error)) => return Err(CallError::Peer(error)),
                 Err(Err(error)) => return Err(CallError::Snapshot(error)),
@@ -86,6 +87,11 @@ impl<Id: Value + Display> Sender<Id> {
             target.report_snapshot_error(error);
         }
         result.map(|response| response.vote)
+    }
+
+    /// Returns whether `batch` could have been twice as large.
+    pub(crate) fn has_room<T: Types>(&self, batch: &Batch<T>) -> bool {
+        2 * batch.size <= self.batch_size_max
     }
 
     /// Begins a series of batches, which the peer passes to its `Raft` in order.

@@ -13,6 +13,7 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use crate::heartbeats::Unanswered;
 use crate::queue::{Queue, Reply, Request};
 use crate::router::Router;
 use crate::service::{IdOf, LogIdOf, Service, VoteOf};
@@ -96,12 +97,15 @@ struct AppendStream<S: Service> {
 /// Routes the requests for `group` to `service` from now on, and returns the task that answers them.
 pub fn serve<S: Service>(router: Router, group: u64, service: S) -> impl Future<Output = ()> + Send {
     let (queue, requests) = Queue::new();
+    let service = Arc::new(service);
+    router.set_served_raft(group, Arc::<S>::downgrade(&service));
     router.add_group(group, queue);
     let server = Server {
-        service: Arc::new(service),
+        service,
         group,
         jobs: FuturesUnordered::new(),
         streams: BTreeMap::new(),
+        heartbeats: Unanswered::default(),
         snapshot_job: None,
         is_undecodable: false,
     };
@@ -118,6 +122,7 @@ struct Server<S: Service> {
     jobs: FuturesUnordered<BoxFuture<'static, ()>>,
     /// The latest stream from each peer.
     streams: BTreeMap<ReplicaId, AppendStream<S>>,
+    heartbeats: Unanswered,
     /// The vote of the latest snapshot, and the handle that ends its job. A group receives one at a time.
     snapshot_job: Option<(VoteOf<S>, AbortHandle)>,
     /// Whether the last request was undecodable. Only the first of a series is logged.
@@ -150,9 +155,7 @@ impl<S: Service> Server<S> {
         let service = Arc::clone(&self.service);
         let job = match rpc {
             Rpc::Append(rpc) => return self.append(header.stream, rpc, reply),
-            Rpc::Heartbeat(rpc) => {
-                answer(reply, async move { pin!(service.append(stream::iter([rpc]))).next().await? })
-            }
+            Rpc::Heartbeat(rpc) => self.heartbeat(rpc, reply),
             Rpc::Vote(rpc) => answer(reply, async move { service.vote(rpc).await }),
             Rpc::PreVote(rpc) => answer(reply, async move { service.pre_vote(rpc).await }),
             Rpc::TransferLeader(rpc) => answer(reply, async move { service.transfer_leader(rpc).await }),
@@ -177,6 +180,26 @@ impl<S: Service> Server<S> {
                 Err(Refusal::Malformed)
             }
         }
+    }
+
+    fn heartbeat(&mut self, rpc: Append<S::Types>, reply: Reply) -> BoxFuture<'static, ()> {
+        let service = Arc::clone(&self.service);
+        let outdated = self.heartbeats.push();
+        Box::pin(async move {
+            let give_up = async {
+                outdated.await;
+                // Until the `Raft` has taken the heartbeat, it keeps its place in the group's queue. Otherwise a stalled `Raft`
+                // would collect them without bound.
+                service.is_leader().await;
+            };
+            let mut responses = pin!(service.append(stream::iter([rpc])));
+            let response = tokio::select! {
+                biased;
+                response = responses.next() => response.flatten().ok_or(Refusal::NoGroup),
+                () = give_up => Err(Refusal::Busy),
+            };
+            reply.send(response).await;
+        })
     }
 
     fn append(&mut self, number: u64, rpc: Append<S::Types>, reply: Reply) {

@@ -1,8 +1,10 @@
 //! [`Service`]: the calls through which a group's task passes RPCs to one version of openraft.
 
 use std::io;
+use std::time::Duration;
 
 use futures_util::Stream;
+use futures_util::future::BoxFuture;
 use replink_tokio::Body;
 
 use crate::membership::Answer;
@@ -12,8 +14,24 @@ pub(crate) type IdOf<S> = <<S as Service>::Types as Types>::NodeId;
 pub(crate) type VoteOf<S> = <<S as Service>::Types as Types>::Vote;
 pub(crate) type LogIdOf<S> = <<S as Service>::Types as Types>::LogId;
 
+/// The timers in a `Raft`'s configuration.
+pub struct Timing {
+    pub heartbeat_interval: Duration,
+    pub election_timeout_max: Duration,
+    /// Whether the application has chosen the pauses between attempts to reach a node.
+    pub has_own_backoff: bool,
+}
+
+/// What a group's clients need from its `Raft`, whose types they do not know.
+pub trait ServedRaft: Send + Sync + 'static {
+    fn timing(&self) -> Timing;
+
+    /// Asks openraft's task whether this node leads. That task takes its messages in order, and none while it waits for its disk.
+    fn is_leader(&self) -> BoxFuture<'_, bool>;
+}
+
 /// A `Raft`, and the application's way to receive snapshots. A result of `None` means that the `Raft` has stopped.
-pub trait Service: Send + Sync + 'static {
+pub trait Service: ServedRaft {
     type Types: Types;
     type VoteRequest: Value;
     type VoteResponse: Value;

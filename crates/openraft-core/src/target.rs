@@ -1,13 +1,14 @@
 //! [`Target`]: encodes the requests for one node of one group, and decodes its replies.
 
 use std::fmt::{self, Display};
+use std::sync::Arc;
 use std::time::Duration;
 
 use replink_tokio::{Bytes, Call, CodecError, ErrorKind, HistoryId, PeerError, ReplicaId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::error::CallError;
+use crate::error::{CallError, Failure};
 use crate::router::Router;
 use crate::warnings::Topic;
 use crate::wire::{Encoding, Header, Kind, Refusal};
@@ -21,7 +22,24 @@ pub struct Target<Id> {
     pub router: Router,
     pub group: u64,
     pub id: Id,
-    pub slot: Option<ReplicaId>,
+    pub slot: Slot,
+}
+
+/// The directory's answer for a node.
+#[derive(Clone)]
+pub enum Slot {
+    Known(ReplicaId),
+    /// Asks again. openraft keeps a client, and the directory may learn of the node later.
+    Missing(Arc<dyn Fn() -> Option<ReplicaId> + Send + Sync>),
+}
+
+impl Slot {
+    pub(crate) fn get(&self) -> Option<ReplicaId> {
+        match self {
+            Self::Known(slot) => Some(*slot),
+            Self::Missing(locate) => locate(),
+        }
+    }
 }
 
 impl<Id: Serialize + Display> Target<Id> {
@@ -54,7 +72,8 @@ impl<Id: Serialize + Display> Target<Id> {
     }
 
     pub(crate) fn call(&self, request: Vec<u8>, timeout: Duration) -> Result<Call, CallError> {
-        Ok(self.router.cluster.request(self.slot.ok_or(CallError::NoSlot)?, &request.into()).timeout(timeout))
+        let slot = self.slot.get().ok_or(CallError::NoSlot)?;
+        Ok(self.router.cluster.request(slot, &request.into()).timeout(timeout))
     }
 
     pub(crate) fn decode<T: DeserializeOwned>(
@@ -63,10 +82,31 @@ impl<Id: Serialize + Display> Target<Id> {
     ) -> Result<T, CallError> {
         let reply = reply.map_err(CallError::Peer)?;
         let response = self.encoding().read_reply(&reply).map_err(CallError::Decode)?;
-        if let (Err(Refusal::OtherHistory(other)), Some(slot)) = (&response, self.slot) {
+        if let Err(Refusal::OtherHistory(other)) = &response
+            && let Some(slot) = self.slot.get()
+        {
             self.router.report_other_history(slot, *other);
         }
         response.map_err(CallError::Refused)
+    }
+
+    /// Classifies the error of the RPC `action`.
+    pub fn failure(&self, error: &CallError, action: impl Display) -> Failure {
+        if matches!(error, CallError::Peer(error) if error.kind() == ErrorKind::UnknownPeer) {
+            self.report_missing_link();
+        }
+        error.failure(action, &self.id)
+    }
+
+    /// Logs that the roster lacks the node, if that is the doing of another group.
+    fn report_missing_link(&self) {
+        let Self { group, id, .. } = self;
+        let Some(driving) = self.router.driving_group().filter(|driving| driving != group) else { return };
+        let message = format!(
+            "node {id} of group {group} has no link, because group {driving} drives the roster and lacks it; add a node to \
+             group {driving} first and remove it from there last, or do not call drive_roster"
+        );
+        self.warn(Topic::NotInRoster(*group), &message);
     }
 
     /// Logs that the node lacks the entry `lost`, which it has acknowledged. openraft would stop replicating to it in
@@ -116,7 +156,7 @@ impl<Id: Serialize + Display> Target<Id> {
     }
 
     fn warn(&self, topic: Topic, message: &str) {
-        if let Some(slot) = self.slot {
+        if let Some(slot) = self.slot.get() {
             self.router.warn(topic, slot, message);
         }
     }
@@ -139,7 +179,7 @@ impl<Id: fmt::Debug> fmt::Debug for Target<Id> {
         f.debug_struct("Client")
             .field("group", &self.group)
             .field("target", &self.id)
-            .field("slot", &self.slot)
+            .field("slot", &self.slot.get())
             .finish_non_exhaustive()
     }
 }

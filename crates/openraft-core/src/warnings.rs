@@ -24,6 +24,8 @@ pub enum Topic {
     UnsendableEntry,
     LeaderRestore,
     EmptyLog,
+    /// This group has a node that the driving group lacks.
+    NotInRoster(u64),
 }
 
 /// The time of the last warning about each topic and replica. All groups of a network share it.

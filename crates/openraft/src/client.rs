@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::network::{self, RPCOption, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -17,7 +17,7 @@ use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{RPCTypes, RaftTypeConfig};
 use replink_openraft_core::SnapshotBytes;
 use replink_openraft_core::internals::{
-    Append, CallError, FailedBatch, Failure, Kind, Pipeline, Rejection, Sender, Target, Value,
+    Append, Backoff, CallError, FailedBatch, Failure, Kind, Pipeline, Rejection, Sender, Target, Value,
 };
 
 use crate::version::Version;
@@ -46,7 +46,7 @@ impl<C: RaftTypeConfig, S> Client<C, S> {
         let target = &self.sender.target;
         let timeout = option.soft_ttl();
         let result = target.call_urgent(kind, rpc, timeout).await;
-        result.map_err(|error| rpc_error(&error, action, vote, &target.id, timeout))
+        result.map_err(|error| rpc_error(&error, action, vote, target, timeout))
     }
 }
 
@@ -88,7 +88,7 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
             entries,
             leader_commit,
         });
-        let target = self.sender.target.id.clone();
+        let target = self.sender.target.clone();
         let mut pipeline = Pipeline::new(&mut self.sender, self.append_kind, option.soft_ttl(), input);
         let responses = stream::poll_fn(move |context| pipeline.poll_response(context));
         let responses = responses.map(move |response| match response {
@@ -140,10 +140,15 @@ impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
             closed = cancel => return Err(closed.into()),
             result = transfer => result,
         };
-        let target = &self.sender.target.id;
+        let target = &self.sender.target;
         result
             .map(SnapshotResponse::new)
             .map_err(|error| rpc_error::<C>(&error, RPCTypes::InstallSnapshot, &vote, target, timeout).into())
+    }
+
+    fn backoff(&self) -> Option<network::Backoff> {
+        let mut backoff = Backoff::unless_configured(&self.sender.target)?;
+        Some(network::Backoff::new(std::iter::repeat_with(move || backoff.next_delay())))
     }
 }
 
@@ -158,13 +163,13 @@ fn rpc_error<C: RaftTypeConfig>(
     error: &CallError,
     action: RPCTypes,
     vote: &VoteOf<C>,
-    target: &C::NodeId,
+    target: &Target<C::NodeId>,
     timeout: Duration,
 ) -> RPCError<C> {
-    match error.failure(action, target) {
+    match target.failure(error, action) {
         Failure::Timeout => {
             let id = vote.leader_id().node_id().clone();
-            Timeout { action, id, target: target.clone(), timeout }.into()
+            Timeout { action, id, target: target.id.clone(), timeout }.into()
         }
         Failure::Network(message) => NetworkError::from_string(message).into(),
         Failure::Unreachable(message) => Unreachable::from_string(message).into(),

@@ -64,7 +64,8 @@ impl<D, S> Group<D, S> {
         SM: RaftStateMachine<C>,
         D: Directory<C>,
     {
-        drop(C::spawn(RosterDriver::new(Local::new(raft, &self.directory), self.router.clone(), None).run()));
+        let local = Local::new(raft, &self.directory);
+        drop(C::spawn(RosterDriver::new(local, self.router.clone(), self.id, None).run()));
     }
 
     /// Like [`drive_roster`](Self::drive_roster), with `overrides`. This is not part of the public API.
@@ -76,7 +77,7 @@ impl<D, S> Group<D, S> {
         D: Directory<C>,
     {
         let local = Local::new(raft, &self.directory);
-        drop(C::spawn(RosterDriver::new(local, self.router.clone(), Some(overrides)).run()));
+        drop(C::spawn(RosterDriver::new(local, self.router.clone(), self.id, Some(overrides)).run()));
     }
 
     /// Checks that an entry with `data` can be replicated. Call it before `Raft::client_write`.

@@ -13,7 +13,7 @@ use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{ChangeMembers, LogIdOptionExt, Precondition, Raft, RaftTypeConfig, ReadPolicy, ServerState};
 use replink_openraft_core::Replica;
 use replink_openraft_core::internals::{
-    Answer, LocalRaft, Membership, PeerLog, Progress, RaftState, Vote, membership_version,
+    Answer, LocalRaft, Membership, PeerLog, Progress, RaftState, SharedDirectory, Vote, membership_version,
 };
 use replink_tokio::CommittedRoster;
 
@@ -21,7 +21,7 @@ use crate::directory::Directory;
 
 pub(crate) struct Local<C: RaftTypeConfig, SM: RaftStateMachine<C>, D> {
     raft: Raft<C, SM>,
-    directory: Arc<D>,
+    directory: SharedDirectory<D>,
     server: WatchReceiverOf<C, RaftServerMetrics<C>>,
     data: WatchReceiverOf<C, RaftDataMetrics<C>>,
     phase: Phase,
@@ -36,10 +36,10 @@ enum Phase {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D> Local<C, SM, D> {
-    pub(crate) fn new(raft: &Raft<C, SM>, directory: &Arc<D>) -> Self {
+    pub(crate) fn new(raft: &Raft<C, SM>, directory: &SharedDirectory<D>) -> Self {
         Self {
             raft: raft.clone(),
-            directory: Arc::clone(directory),
+            directory: directory.clone(),
             server: raft.server_metrics(),
             data: raft.data_metrics(),
             phase: Phase::Starting,
@@ -74,9 +74,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> LocalRaft for 
             has_stored_entry: data.last_log.as_ref().is_some_and(is_from_candidate),
             has_applied_entry: data.last_applied.as_ref().is_some_and(is_from_candidate),
         });
+        let directory = self.directory.get();
         Some(RaftState {
-            latest: membership(&*self.directory, &server.membership_config),
-            committed: membership(&*self.directory, &server.committed_membership_config),
+            latest: membership(&*directory, &server.membership_config),
+            committed: membership(&*directory, &server.committed_membership_config),
             leader: server.current_leader,
             vote,
         })
@@ -98,8 +99,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D: Directory<C>> LocalRaft for 
     }
 
     fn record(&self, id: &C::NodeId, proposed: Replica) -> Option<(C::Node, Replica)> {
-        let record = self.directory.record(id, proposed)?;
-        let replica = self.directory.locate(id, &record)?;
+        let directory = self.directory.get();
+        let record = directory.record(id, proposed)?;
+        let replica = directory.locate(id, &record)?;
         Some((record, replica))
     }
 

@@ -2,7 +2,9 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{
@@ -11,9 +13,9 @@ use openraft::raft::{
 };
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
-use openraft::{Raft, RaftTypeConfig, ServerState, Snapshot};
+use openraft::{Config, Raft, RaftTypeConfig, ServerState, Snapshot};
 use replink_openraft_core::SnapshotBytes;
-use replink_openraft_core::internals::{Answer, Append, Appended, Rejection, Service};
+use replink_openraft_core::internals::{Answer, Append, Appended, Rejection, ServedRaft, Service, Timing};
 use replink_tokio::Body;
 
 use crate::local::answer_empty_log;
@@ -22,6 +24,21 @@ use crate::version::Version;
 pub(crate) struct RaftService<C: RaftTypeConfig, SM: RaftStateMachine<C>, S> {
     pub(crate) raft: Raft<C, SM>,
     pub(crate) snapshots: Arc<S>,
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, S: SnapshotBytes> ServedRaft for RaftService<C, SM, S> {
+    fn timing(&self) -> Timing {
+        let config = self.raft.config();
+        Timing {
+            heartbeat_interval: Duration::from_millis(config.heartbeat_interval),
+            election_timeout_max: Duration::from_millis(config.election_timeout_max),
+            has_own_backoff: config.backoff != Config::default().backoff,
+        }
+    }
+
+    fn is_leader(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.raft.is_initialized().await.is_ok() && self.raft.is_leader() })
+    }
 }
 
 impl<C, SM, S> Service for RaftService<C, SM, S>

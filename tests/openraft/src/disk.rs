@@ -22,6 +22,10 @@ pub struct Disk<V: Stored> {
     pub machine: Machine<V>,
     /// While this is set, appends wait, and with them the whole `Raft`.
     pub is_stalled: watch::Sender<bool>,
+    /// While this is set, appends return, but are not flushed. On 0.10, the `Raft` then keeps running.
+    pub is_flush_stalled: watch::Sender<bool>,
+    /// How often the entry at each index has been read.
+    pub reads: Arc<Mutex<BTreeMap<u64, u32>>>,
 }
 
 pub struct Log<V: Stored> {
@@ -49,18 +53,32 @@ impl<V: Stored> Disk<V> {
         self.log().entries.range(range).map(|(_, entry)| entry.clone()).collect()
     }
 
+    pub(crate) fn read(&self, range: impl RangeBounds<u64>) -> Vec<V::Entry> {
+        let range = (range.start_bound(), range.end_bound());
+        for (&index, _) in self.log().entries.range(range) {
+            *self.reads.lock().unwrap().entry(index).or_default() += 1;
+        }
+        self.entries(range)
+    }
+
     pub(crate) fn keep(&self, range: impl RangeBounds<u64>) {
         self.log().entries.retain(|index, _| range.contains(index));
     }
 
     pub(crate) async fn wait_while_stalled(&self) {
-        self.is_stalled.subscribe().wait_for(|&is_stalled| !is_stalled).await.unwrap();
+        wait_while(&self.is_stalled).await;
     }
+}
+
+pub(crate) async fn wait_while(flag: &watch::Sender<bool>) {
+    flag.subscribe().wait_for(|&is_set| !is_set).await.unwrap();
 }
 
 #[derive(Clone, Default)]
 pub struct Machine<V: Stored> {
     pub lines: watch::Sender<Vec<String>>,
+    /// While this is set, the installation of a snapshot waits.
+    pub is_stalled: watch::Sender<bool>,
     applied: Arc<Mutex<V::Meta>>,
     snapshot: Arc<Mutex<Option<Image<V>>>>,
     /// The file that openraft 0.9 has last opened to receive a snapshot.

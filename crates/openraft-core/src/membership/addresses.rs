@@ -10,6 +10,7 @@ use super::members::Membership;
 use crate::replica::Replica;
 
 /// The addresses that a cluster has started with, without those that have had their warning.
+#[derive(Default)]
 pub(super) struct ConfiguredAddresses(BTreeMap<ReplicaId, Address>);
 
 impl ConfiguredAddresses {

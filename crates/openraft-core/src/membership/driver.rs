@@ -75,12 +75,12 @@ type PendingJoin = BoxFuture<'static, Option<JoinRequest>>;
 
 impl<R: LocalRaft> RosterDriver<R> {
     /// Creates the driver, which takes the joiners from now on. An earlier driver ends.
-    pub fn new(raft: R, router: Router, overrides: Option<watch::Receiver<Overrides>>) -> Self {
+    pub fn new(raft: R, router: Router, group: u64, overrides: Option<watch::Receiver<Overrides>>) -> Self {
         let (sender, joins) = mpsc::channel(WAITING_JOINS_MAX);
-        router.set_roster_driver(sender);
+        router.set_roster_driver(group, sender);
         // Entries may arrive before the task first runs.
         router.histories().set_replaying(true);
-        let catch_up = CatchUp::new(&raft, router.take_refilling());
+        let catch_up = CatchUp::new(&raft, router.take_refilling(group));
         let overrides = overrides.unwrap_or_else(|| watch::Sender::default().subscribe());
         let configured = ConfiguredAddresses::of(&router.cluster);
         Self {
@@ -128,6 +128,8 @@ impl<R: LocalRaft> RosterDriver<R> {
                     pending_joins.extend(self.handle_join(request, &state));
                 }
                 () = self.raft.changed(is_replaying(&state)) => {}
+                // The new table's addresses are configured ones too, so they need no warning.
+                () = self.router.new_table() => self.configured = ConfiguredAddresses::default(),
                 Ok(()) = history.changed() => {}
                 Ok(()) = self.overrides.changed() => {}
             }

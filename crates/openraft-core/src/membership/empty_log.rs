@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use replink_tokio::{Bytes, CodecError, CommittedRoster, LogRosters, ReplicaId, Role};
+use replink_tokio::{Bytes, CodecError, CommittedRoster, ReplicaId, Role};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -128,8 +128,7 @@ impl<'a> Check<'a> {
         let router = self.router;
         // A cluster exchanges rosters only once it follows a log. Without that, the node could neither find a leader
         // that its configuration lacks, nor learn of its own removal.
-        let empty = CommittedRoster::default().with_history(router.history());
-        if let Err(error) = router.cluster.follow_log(LogRosters::new(empty.clone(), empty)) {
+        if let Err(error) = router.follow_empty_log(self.group) {
             tracing::error!("this node has an empty log, and cannot look for newer members: {error}");
         }
         // Founders that start together must be able to answer each other.
@@ -161,7 +160,7 @@ impl<'a> Check<'a> {
                     Some(Answer::Empty) => PeerLog::Empty,
                     Some(Answer::HasLog) => PeerLog::Written,
                     Some(Answer::Admitted) => {
-                        self.router.set_refilling();
+                        self.router.set_refilling(self.group);
                         return Ok(Discovery::Leader);
                     }
                     Some(Answer::LostLog) => return Err(EmptyLogError::LostLog),

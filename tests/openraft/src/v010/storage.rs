@@ -9,7 +9,7 @@ use openraft_010::type_config::alias::{EntryOf, SnapshotOf, StoredMembershipOf};
 use openraft_010::{EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder, StoredMembership};
 
 use super::{Disk, LogId, SnapshotMeta, Types, Vote};
-use crate::disk::{Builder, Image, Machine, Stored};
+use crate::disk::{Builder, Image, Machine, Stored, wait_while};
 
 type Snapshot = SnapshotOf<Types, Cursor<Vec<u8>>>;
 
@@ -29,7 +29,7 @@ impl RaftLogReader<Types> for Disk {
         &mut self,
         range: R,
     ) -> io::Result<Vec<EntryOf<Types>>> {
-        Ok(self.entries(range))
+        Ok(self.read(range))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -62,7 +62,15 @@ impl RaftLogStorage<Types> for Disk {
     ) -> io::Result<()> {
         self.wait_while_stalled().await;
         self.log().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
-        flushed.io_completed(Ok(()));
+        if *self.is_flush_stalled.borrow() {
+            let is_stalled = self.is_flush_stalled.clone();
+            tokio::spawn(async move {
+                wait_while(&is_stalled).await;
+                flushed.io_completed(Ok(()));
+            });
+        } else {
+            flushed.io_completed(Ok(()));
+        }
         Ok(())
     }
 
@@ -113,6 +121,7 @@ impl RaftStateMachine<Types> for Machine<Types> {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Cursor<Vec<u8>>) -> io::Result<()> {
+        wait_while(&self.is_stalled).await;
         self.install(Image { meta: meta.clone(), bytes: data.into_inner() });
         Ok(())
     }

@@ -12,7 +12,7 @@ use openraft_09::{
 use replink_openraft_09::Replica;
 
 use super::{Disk, File, LogId, SnapshotMeta, Types, Vote};
-use crate::disk::{Builder, Image, Machine, Stored};
+use crate::disk::{Builder, Image, Machine, Stored, wait_while};
 
 type Result<T = ()> = std::result::Result<T, StorageError<u128>>;
 
@@ -29,7 +29,7 @@ impl Stored for Types {
 
 impl RaftLogReader<Types> for Disk {
     async fn try_get_log_entries<R: RangeBounds<u64>>(&mut self, range: R) -> Result<Vec<Entry<Types>>> {
-        Ok(self.entries(range))
+        Ok(self.read(range))
     }
 }
 
@@ -65,6 +65,7 @@ impl RaftLogStorage<Types> for Disk {
         let disk = self.clone();
         tokio::spawn(async move {
             disk.wait_while_stalled().await;
+            wait_while(&disk.is_flush_stalled).await;
             flushed.log_io_completed(Ok(()));
         });
         Ok(())
@@ -116,6 +117,7 @@ impl RaftStateMachine<Types> for Machine<Types> {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, _: Box<File>) -> Result {
         assert_ne!(meta.snapshot_id, "");
+        wait_while(&self.is_stalled).await;
         self.install(Image { meta: meta.clone(), bytes: self.received.lock().unwrap().clone() });
         Ok(())
     }

@@ -9,7 +9,9 @@ mod joins;
 pub(crate) mod logs;
 pub(crate) mod node;
 mod other_history;
+mod own_membership;
 #[cfg(target_os = "linux")]
 mod real_sockets;
 mod recovery;
 mod seeds;
+mod steady_leader;

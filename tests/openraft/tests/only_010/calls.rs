@@ -602,3 +602,16 @@ fn a_key_rotation_fails_no_append_and_no_snapshot() {
         assert!(disk.lines() == [line(0, 512 << 10)]);
     });
 }
+
+#[test]
+fn a_backoff_in_openrafts_configuration_replaces_the_adapters() {
+    run_test(with_follower(config(2)).0, 0, async || {
+        let network = network(config(2)).await;
+        let own = openraft::Config { backoff: "1s".to_owned(), ..raft_config() };
+        for (settings, expected) in [(raft_config(), Some(2 * LATENCY)), (own, None)] {
+            Disk::default().start(node_id(0), settings, &network.group(0)).await;
+            let backoff = client(network.group(0)).await.backoff();
+            assert_eq!(backoff.and_then(|mut pauses| pauses.next()), expected);
+        }
+    });
+}

@@ -8,7 +8,7 @@ use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use openraft::{Entry, EntryPayload, RaftNetwork, RaftNetworkFactory, Snapshot};
 use replink_tokio::transport::config::ConfigBuilder;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Types;
 use crate::node::{
@@ -167,5 +167,61 @@ fn an_empty_log_votes_only_in_a_cluster_that_is_being_founded() {
             assert_eq!(response.vote_granted, is_granted);
             assert_eq!(response.is_granted_to(&request.vote), is_granted);
         }
+    });
+}
+
+#[test]
+fn a_heartbeat_during_a_flush_acknowledges_nothing() {
+    with_follower(config(2), async |network, disk| {
+        let mut client = client(&network).await;
+        disk.is_stalled.send_replace(true);
+        for _ in 0..5 {
+            timeout(SECOND / 2, client.append_entries(append(0..1), option())).await.unwrap_err();
+        }
+        disk.is_stalled.send_replace(false);
+        sleep(SECOND).await;
+        // Every reply has arrived, but each is older than this call.
+        turmoil::partition("host-0", "host-1");
+        timeout(SECOND, client.append_entries(append(0..1), option())).await.unwrap_err();
+    });
+}
+
+#[test]
+fn a_stalled_follower_takes_a_bounded_number_of_heartbeats() {
+    with_follower(config(2), async |network, disk| {
+        let mut client = client(&network).await;
+        disk.is_stalled.send_replace(true);
+        abandon(&mut client, append(0..1)).await;
+        let mut taken = 0;
+        while timeout(3 * LATENCY, client.append_entries(append(0..0), option())).await.is_err() {
+            taken += 1;
+        }
+        assert_eq!(taken, 256);
+        disk.is_stalled.send_replace(false);
+        sleep(SECOND).await;
+        assert!(client.append_entries(append(1..1), option()).await.unwrap().is_success());
+    });
+}
+
+#[test]
+fn the_pauses_start_short_and_grow_for_appends_and_for_snapshots() {
+    with_follower(config(2), async |network, _| {
+        let mut unserved =
+            RaftNetworkFactory::<Types>::new_client(&mut network.group(1), node_id(1), &replica(1)).await;
+        unserved.append_entries(append(0..1), option()).await.unwrap_err();
+        let mut pauses = unserved.backoff();
+        assert_eq!(pauses.next(), Some(2 * LATENCY));
+        assert_eq!(pauses.nth(20), Some(SECOND / 2));
+        // This call has not failed, and a long pause would delay the heartbeat that comes with its repetition.
+        abandon(&mut unserved, append(0..1)).await;
+        assert_eq!(pauses.next(), Some(2 * LATENCY));
+
+        let mut times = Vec::new();
+        for _ in 0..20 {
+            let start = Instant::now();
+            unserved.full_snapshot(vote(1), snapshot("line"), pending(), option()).await.unwrap_err();
+            times.push(start.elapsed());
+        }
+        assert!(times[0] < SECOND / 10 && times[19] >= SECOND / 2, "{times:?}");
     });
 }

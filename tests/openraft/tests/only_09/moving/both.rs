@@ -2,7 +2,7 @@
 
 use adapter::{Client, Group, InConfig, InStore};
 use openraft::error::{Fatal, InstallSnapshotError, ReplicationClosed, StreamingError};
-use openraft::network::RPCOption;
+use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     SnapshotResponse, VoteRequest, VoteResponse,
@@ -76,6 +76,10 @@ impl RaftNetwork<Types> for BothClients {
         } else {
             self.old.full_snapshot(vote, snapshot, cancel, option).await
         }
+    }
+
+    fn backoff(&self) -> Backoff {
+        self.new.backoff()
     }
 
     /// Only the old network sends a snapshot in chunks.

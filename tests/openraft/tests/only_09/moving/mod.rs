@@ -14,7 +14,7 @@ use replink_tokio::transport::config::Address;
 use replink_tokio::turmoil::start_cluster;
 use replink_tokio::{Cluster, ReplicaId};
 use tokio::task::spawn_local;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use turmoil::Sim;
 
 use self::both::BothNetworks;
@@ -90,7 +90,6 @@ impl World {
             Raft::new(id, settings.into(), group.clone(), log, state).await.unwrap()
         };
         group.serve(&raft);
-        group.drive_roster(&raft);
         raft
     }
 
@@ -105,8 +104,9 @@ impl World {
         loop {
             sleep(5 * LATENCY).await;
             let line = format!("{n} at {:?}", turmoil::sim_elapsed());
+            // openraft never answers a deposed leader's write if a snapshot replaces its entry.
             if leads(&raft)
-                && let Ok(response) = raft.client_write(line.clone()).await
+                && let Ok(Ok(response)) = timeout(SECOND, raft.client_write(line.clone())).await
             {
                 let term = response.log_id.leader_id.term;
                 let at = turmoil::sim_elapsed().unwrap();

@@ -63,6 +63,7 @@ systemd release="stable":
 # Check the licences, sources and advisories of all dependencies.
 deny:
     cargo deny check
+    cargo deny --manifest-path crates/openraft-010/Cargo.toml check
 
 # Fuzz one target: just fuzz acceptor 600
 fuzz target seconds="600":

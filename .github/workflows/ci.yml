@@ -124,3 +124,4 @@ jobs:
           persist-credentials: false
       - run: rustup toolchain install
       - run: cargo install cargo-deny --locked && cargo deny --locked check
+      - run: cargo deny --locked --manifest-path crates/openraft-010/Cargo.toml check

@@ -1,4 +1,4 @@
-"""The released openraft adapter and today's form one cluster. All nodes run `replica/raft.rs`.
+"""The released openraft adapter and today's two for 0.10 form one cluster. All nodes run `replica/raft.rs`.
 
 The store cannot show this, because it falls back to its older RPCs if a peer does not understand the adapter's.
 """
@@ -10,6 +10,7 @@ from support import for_each_release, free_addresses
 
 OLD = Path("compat-raft")
 NEW = SCRIPTED / "compat-raft"
+STABLE = SCRIPTED / "compat-stable-raft"
 
 # A joiner's node ID is not its slot, and need not fit into one.
 JOINER = 1000
@@ -79,3 +80,15 @@ class MixedCluster(ClusterTest):
 
     def test_todays_adapter_leads_with_postcard(self) -> None:
         self.check_every_rpc(NEW, OLD, "postcard")
+
+    def test_the_release_leads_the_stable_openraft_with_cbor(self) -> None:
+        self.check_every_rpc(OLD, STABLE, "cbor")
+
+    def test_the_release_leads_the_stable_openraft_with_postcard(self) -> None:
+        self.check_every_rpc(OLD, STABLE, "postcard")
+
+    def test_the_stable_openraft_leads_with_cbor(self) -> None:
+        self.check_every_rpc(STABLE, OLD, "cbor")
+
+    def test_the_stable_openraft_leads_with_postcard(self) -> None:
+        self.check_every_rpc(STABLE, OLD, "postcard")

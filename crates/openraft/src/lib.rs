@@ -8,13 +8,30 @@
 //!
 //! [`Network::handle`] only puts a request into its group's bounded queue, so a stalled group delays no other.
 
-mod client;
-mod directory;
+mod client {
+    replink_openraft_core::define_010_client!();
+}
+mod directory {
+    use openraft::{BasicNode, RaftTypeConfig};
+
+    replink_openraft_core::define_directory!();
+}
 mod group;
-mod local;
-mod network;
-mod service;
-mod version;
+mod local {
+    replink_openraft_core::define_010_local!(RaftTypeConfig);
+}
+mod network {
+    use crate::group::Group;
+
+    replink_openraft_core::define_network!();
+}
+mod release;
+mod service {
+    replink_openraft_core::define_010_service!();
+}
+mod version {
+    replink_openraft_core::define_010_version!();
+}
 
 pub use client::Client;
 pub use directory::{Directory, IdAsSlot, InRecord};
@@ -29,6 +46,6 @@ pub use replink_openraft_core::{
 /// What `replicated-kv` needs to stay compatible with its releases. This is not part of the public API.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::local::roster;
+    pub use crate::release::roster;
     pub use replink_openraft_core::internals::{Founding, Overrides, PeerLog, Verdict, linkable};
 }

@@ -9,6 +9,9 @@
 )]
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "tests fail by panicking")]
 
+// The manual's examples need openraft 0.9 under its own name.
+extern crate openraft as openraft_09;
+
 pub mod disk;
 pub mod history;
 pub mod v010;

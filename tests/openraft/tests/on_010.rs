@@ -1,4 +1,6 @@
-//! `replink-openraft`: the common tests, and single RPCs of openraft 0.10.
+//! The adapters for openraft 0.10: the common tests, single RPCs, and clusters with a node on 0.9.
+//!
+//! This package builds them against `replink-openraft`, and `stable/Cargo.toml` against `replink-openraft-010`.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "this is a test")]
 
 extern crate openraft_010 as openraft;
@@ -8,6 +10,7 @@ mod common;
 mod only_010 {
     mod calls;
     mod entries;
+    mod mixed;
 }
 
 use common::{logs, node};

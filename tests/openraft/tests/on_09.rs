@@ -1,13 +1,11 @@
-//! `replink-openraft-09`: the common tests, what is different in openraft 0.9, and clusters of both versions.
+//! `replink-openraft-09`: the common tests, and what is different in openraft 0.9.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "this is a test")]
 
-extern crate openraft_09 as openraft;
 extern crate replink_openraft_09 as adapter;
 
 mod common;
 mod only_09 {
     mod calls;
-    mod mixed;
     mod moving;
     mod restored_leader;
     mod slow;

@@ -14,11 +14,17 @@ use crate::packages::create_packages;
 /// How the tutorial's manifest refers to replink.
 const PATH_SOURCE: &str = "path = \"../replink/crates/tokio\"";
 
-/// How the manual refers to the adapter for openraft 0.10.
-const ADAPTER_PATH_SOURCE: &str = "path = \"../replink/crates/openraft\"";
+/// How the manual refers to the adapter for the prerelease of openraft 0.10.
+const PRERELEASE_PATH_SOURCE: &str = "path = \"../replink/crates/openraft\"";
 
 /// How it refers to the adapter for openraft 0.9.
-const STABLE_ADAPTER_PATH_SOURCE: &str = "path = \"../replink/crates/openraft-09\"";
+const PATH_SOURCE_09: &str = "path = \"../replink/crates/openraft-09\"";
+
+/// How it refers to the adapter for the stable openraft 0.10.
+const PATH_SOURCE_010: &str = "path = \"../replink/crates/openraft-010\"";
+
+/// The dependency of `examples/raft-log` that the manual does not list.
+const FUTURES_UTIL: &str = "futures-util = { version = \"0.3\", default-features = false }\n";
 
 /// The projects use the workspace's build directory, so that their other dependencies are built once. For the same reason
 /// the openraft example is a second program in each project.
@@ -44,32 +50,65 @@ fn the_tutorial_and_the_openraft_example_run_from_the_packages_and_from_git() {
     assert!(fs::read_to_string(outside.join("from-git/Cargo.lock")).unwrap().contains("git+file://"));
 }
 
+/// The two projects differ only in their openraft, so that the rest is built once.
 #[test]
-fn the_example_on_stable_openraft_runs_from_git_without_a_lock_file_or_a_prerelease() {
+fn the_examples_on_stable_openraft_run_from_git_without_a_lock_file_or_a_prerelease() {
     let outside = tempfile::tempdir().unwrap();
     let outside = outside.path();
     let git = format!("git = \"{}\"", commit_checkout(outside));
     fetch_repository(outside, &git);
 
-    let project = outside.join("on-stable");
-    fs::create_dir(&project).unwrap();
-    run(Command::new("cp").arg("-R").arg(root().join("examples/durable-log/src")).arg(&project));
+    let on_09 = manual_dependencies("serde_json").replace(PATH_SOURCE, &git).replace(PATH_SOURCE_09, &git);
+    let project = copy_example(outside, "durable-log");
+    run_without_prerelease(outside, &project, &on_09, "0.9", &["--found"]);
+
+    let others: Vec<&str> = on_09.lines().filter(|line| !line.contains("openraft")).collect();
+    let adapter = manual_dependencies(PATH_SOURCE_010).replace(PATH_SOURCE_010, &git);
+    let on_010 = format!("{}\n{adapter}{FUTURES_UTIL}", others.join("\n"));
+    let project = copy_example(outside, "raft-log");
+    for file in fs::read_dir(project.join("src")).unwrap().map(|entry| entry.unwrap().path()) {
+        let source = fs::read_to_string(&file).unwrap();
+        fs::write(file, source.replace("replink_openraft", "replink_openraft_010")).unwrap();
+    }
+    run_without_prerelease(outside, &project, &on_010, "0.10", &[]);
+}
+
+/// Returns the first block of TOML in the manual's page on openraft that contains `text`.
+fn manual_dependencies(text: &str) -> String {
     let manual = fs::read_to_string(root().join("docs/openraft.md")).unwrap();
-    let dependencies = manual.split("```").find_map(|block| block.strip_prefix("toml\n")).unwrap();
-    let dependencies = dependencies.replace(PATH_SOURCE, &git).replace(STABLE_ADAPTER_PATH_SOURCE, &git);
-    let manifest = format!("[package]\nname = \"on-stable\"\nedition = \"2024\"\n{dependencies}");
+    let mut blocks = manual.split("```").filter_map(|block| block.strip_prefix("toml\n"));
+    blocks.find(|block| block.contains(text)).unwrap().to_owned()
+}
+
+fn copy_example(outside: &Path, name: &str) -> PathBuf {
+    let project = outside.join(format!("outside-{name}"));
+    fs::create_dir(&project).unwrap();
+    run(Command::new("cp").arg("-R").arg(root().join("examples").join(name).join("src")).arg(&project));
+    project
+}
+
+/// Builds `project` on the version `openraft`, and commits a line on three nodes. Each gets its ID and `flags`.
+fn run_without_prerelease(
+    outside: &Path,
+    project: &Path,
+    dependencies: &str,
+    openraft: &str,
+    flags: &[&str],
+) {
+    let name = project.file_name().unwrap().to_str().unwrap();
+    let manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n{dependencies}");
     fs::write(project.join("Cargo.toml"), manifest).unwrap();
-    run(cargo(outside, &project, "build").arg("--offline"));
+    run(cargo(outside, project, "build").arg("--offline"));
 
     let lock = fs::read_to_string(project.join("Cargo.lock")).unwrap();
-    assert!(lock.contains("name = \"openraft\"\nversion = \"0.9."));
+    assert!(lock.contains(&format!("name = \"openraft\"\nversion = \"{openraft}.")));
     for version in lock.lines().filter(|line| line.starts_with("version = ")) {
         // Build metadata, which follows a `+`, may have hyphens too.
         assert!(!version.split('+').next().unwrap().contains('-'), "a prerelease: {version}");
     }
 
-    let project = Project::configure(&project, &outside.join("target/debug/on-stable"));
-    let [mut writer, one, two] = ["0", "1", "2"].map(|id| project.start_with(&[id, "--found"]));
+    let project = Project::configure(project, &outside.join("target/debug").join(name));
+    let [mut writer, one, two] = ["0", "1", "2"].map(|id| project.start_with(&[&[id], flags].concat()));
     writer.enter_until_committed("hello");
     one.wait_for(": hello");
     two.wait_for(": hello");
@@ -181,12 +220,8 @@ fn add_openraft_example(project: &Path, source: &str) {
     }
     // Cargo has pruned the lock file of what it did not need.
     fs::copy(root().join("Cargo.lock"), project.join("Cargo.lock")).unwrap();
-    let manual = fs::read_to_string(root().join("docs/openraft.md")).unwrap();
-    let mut dependencies =
-        "[dependencies]\nfutures-util = { version = \"0.3\", default-features = false }\n".to_owned();
-    for line in manual.lines().filter(|line| line.contains("openraft = {") && !line.contains("\"0.9\"")) {
-        writeln!(dependencies, "{}", line.replace(ADAPTER_PATH_SOURCE, source)).unwrap();
-    }
+    let adapter = manual_dependencies(PRERELEASE_PATH_SOURCE).replace(PRERELEASE_PATH_SOURCE, source);
+    let dependencies = format!("[dependencies]\n{FUTURES_UTIL}{adapter}");
     let manifest = fs::read_to_string(project.join("Cargo.toml")).unwrap();
     fs::write(project.join("Cargo.toml"), manifest.replace("[dependencies]\n", &dependencies)).unwrap();
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use replink_tests::packages::{Published, metadata, published, root, run};
+use replink_tests::packages::{Published, STABLE_ADAPTER, all_published, metadata, published, root, run};
 use replink_tests::skip::skipped;
 use replink_tests::{rules, snapshot};
 use serde_json::Value;
@@ -40,22 +40,27 @@ fn rustdoc() -> PathBuf {
     path
 }
 
+/// Writes the documentation of the packages that `selection` names, as JSON, into the directory `target`.
+fn document<'a>(target: &str, selection: impl IntoIterator<Item = &'a str>) {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["doc", "--quiet", "--offline", "--locked", "--all-features", "--lib", "--no-deps"]);
+    cargo.args(["--target-dir", target]).args(selection);
+    cargo.env("RUSTDOCFLAGS", "-Z unstable-options --output-format json --document-hidden-items");
+    run(cargo.env("RUSTDOC", rustdoc()));
+}
+
 #[test]
 fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
     if !has_pinned_compiler() {
         return skipped("the compiler is not the one that rust-toolchain.toml pins");
     }
-    let packages = published();
-    // One command for all, so that their dependencies are checked with one set of features.
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["doc", "--quiet", "--offline", "--locked", "--all-features", "--lib", "--no-deps"]);
-    cargo.args(packages.iter().flat_map(|package| ["-p", &package.name]));
-    cargo.env("RUSTDOCFLAGS", "-Z unstable-options --output-format json --document-hidden-items");
-    run(cargo.env("RUSTDOC", rustdoc()));
-
     let target = metadata(&["--no-deps"])["target_directory"].as_str().unwrap().to_owned();
+    // One command for a whole workspace, so that the dependencies are checked with one set of features.
+    document(&target, published().iter().flat_map(|package| ["-p", &package.name]));
+    document(&target, ["--manifest-path", STABLE_ADAPTER]);
+
     let mut listings = Listings::new();
-    for package in packages.into_iter().filter(Published::is_library) {
+    for package in all_published().into_iter().filter(Published::is_library) {
         let name = &package.name;
         let json = Path::new(&target).join(format!("doc/{}.json", name.replace('-', "_")));
         let api = public_api::Builder::from_rustdoc_json(&json).omit_blanket_impls(true).build().unwrap();

@@ -10,6 +10,9 @@ use replink_openraft::{Directory, Group, Replica};
 
 use crate::disk::{self, Machine};
 
+/// Whether these sources are being built against the stable release, by `stable/Cargo.toml`.
+pub const IS_STABLE: bool = matches!(env!("CARGO_PKG_NAME").as_bytes(), b"replink-openraft-010-tests");
+
 /// Draws openraft's election timeouts from the seed.
 pub type Runtime = DeterministicRng<TokioRuntime>;
 
@@ -61,9 +64,12 @@ pub fn metrics(raft: &Raft) -> RaftMetrics<Types> {
     raft.metrics().borrow_watched().clone()
 }
 
-/// Returns whether `raft` is a leader that a quorum has confirmed. Only then does it accept writes.
+/// Returns whether `raft` is a leader that has committed an entry. Only then does it accept writes and changes of membership.
 pub fn leads(raft: &Raft) -> bool {
-    raft.is_leader() && raft.metrics().borrow_watched().last_quorum_acked.is_some()
+    let metrics = metrics(raft);
+    raft.is_leader()
+        && metrics.last_quorum_acked.is_some()
+        && metrics.last_applied.is_some_and(|last| last.leader_id == metrics.vote.leader_id)
 }
 
 /// Returns whether a read from the state machine is now linearizable.

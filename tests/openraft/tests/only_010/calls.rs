@@ -4,7 +4,7 @@ use std::future::pending;
 use std::io::{self, Cursor};
 
 use adapter::{Client, Encoding, Group, InMemory, InRecord, Network, SnapshotBytes};
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
@@ -24,6 +24,7 @@ use crate::node::{
     Disk, LATENCY, SECOND, config, connect, founders, leads, metrics, node_id, raft_config, replica,
     run_host, run_test, simulation, until,
 };
+use crate::version::IS_STABLE;
 use crate::{Types, logs};
 
 type Response = Result<StreamAppendResult<Types>, RPCError<Types>>;
@@ -96,7 +97,16 @@ async fn send(
     client: &mut Client<Types, InMemory>,
     appends: Vec<AppendEntriesRequest<Types>>,
 ) -> Vec<Response> {
-    client.stream_append(stream::iter(appends), option()).await.unwrap().collect().await
+    collect(client, stream::iter(appends)).await
+}
+
+#[allow(clippy::useless_conversion, reason = "the stable release has another type of error")]
+async fn collect(
+    client: &mut Client<Types, InMemory>,
+    appends: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+) -> Vec<Response> {
+    let responses = client.stream_append(appends, option()).await.unwrap();
+    responses.map(|response| Ok(response?.map_err(Into::into))).collect().await
 }
 
 #[track_caller]
@@ -279,8 +289,10 @@ fn the_sender_logs_once_why_its_snapshots_fail() {
 }
 
 #[test]
-fn the_default_for_restoring_a_leader_causes_a_warning() {
-    for (enable_leader_restore, warnings) in [(None, 1), (Some(false), 0), (Some(true), 0)] {
+fn the_default_for_restoring_a_leader_causes_a_warning_on_the_prerelease() {
+    for (enable_leader_restore, warnings) in
+        [(None, usize::from(!IS_STABLE)), (Some(false), 0), (Some(true), 0)]
+    {
         logs::capture();
         run_test(simulation(), 0, async move || {
             let (network, _cluster) = connect(config(1), 0).await;
@@ -589,7 +601,7 @@ fn a_key_rotation_fails_no_append_and_no_snapshot() {
             append(n..n + 1, 8)
         });
         let (responses, installed, ()) = tokio::join!(
-            appends.stream_append(Box::pin(paced), option()).await.unwrap().collect::<Vec<_>>(),
+            collect(&mut appends, Box::pin(paced)),
             snapshots.full_snapshot(vote(), snapshot(512 << 10), pending(), option()),
             async {
                 sleep(SECOND).await;
@@ -604,10 +616,11 @@ fn a_key_rotation_fails_no_append_and_no_snapshot() {
 }
 
 #[test]
+#[allow(clippy::useless_conversion, reason = "the setting is optional in the stable release")]
 fn a_backoff_in_openrafts_configuration_replaces_the_adapters() {
     run_test(with_follower(config(2)).0, 0, async || {
         let network = network(config(2)).await;
-        let own = openraft::Config { backoff: "1s".to_owned(), ..raft_config() };
+        let own = openraft::Config { backoff: "1s".to_owned().into(), ..raft_config() };
         for (settings, expected) in [(raft_config(), Some(2 * LATENCY)), (own, None)] {
             Disk::default().start(node_id(0), settings, &network.group(0)).await;
             let backoff = client(network.group(0)).await.backoff();

@@ -9,7 +9,7 @@ use replink_tokio::turmoil::start_cluster;
 use tokio::sync::oneshot;
 
 use crate::logs;
-use crate::node::{config, connect, founders, node_id, replica, run_host, run_test, simulation, until};
+use crate::node::{config, founders, node_id, replica, run_host, run_test, simulation, until};
 
 struct Pair {
     old: v09::Raft,
@@ -40,7 +40,12 @@ fn with_pair(test: impl AsyncFnOnce(&Pair) + Copy + 'static) {
             network.serve(incoming, drop).await;
         });
         run_test(sim, 0, async move || {
-            let group = connect(config(2), 0).await.0.encoding(encoding).group(0);
+            let (cluster, incoming) =
+                start_cluster(config(2).build().unwrap(), ReplicaId(0), 0).await.unwrap();
+            let network = replink_openraft_09::Network::new(cluster.clone()).encoding(encoding);
+            let group = network.group(0);
+            tokio::spawn(network.serve(incoming, drop));
+            cluster.wait_for_peer(ReplicaId(1)).await.unwrap();
             let old_disk = v09::Disk::default();
             let old = old_disk.start(node_id(0), v09::raft_config(), &group).await;
             let (new, new_disk) = started.await.unwrap();

@@ -1,0 +1,101 @@
+//! What the stable openraft 0.10 does not share with its prerelease.
+
+use openraft::raft::VoteRequest;
+use openraft::type_config::alias::{LogIdOf, NodeIdOf, NodeOf, VoteOf};
+use openraft::{ChangeMembers, Config, Membership, RaftTypeConfig};
+use replink_openraft_core::internals::Router;
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// The wire has no room for a conflict's hint, so a leader finds the last shared entry by a binary search.
+pub(crate) type AppendResult<C> = openraft::raft::AppendResult<C>;
+pub(crate) type AppendResponse<C> = AppendResult<C>;
+
+pub(crate) fn append_response<C: RaftTypeConfig>(last: AppendResult<C>) -> AppendResponse<C> {
+    last
+}
+
+/// `enable_leader_restore` needs no warning, because a restored leader campaigns in a higher term.
+pub(crate) fn check_config(_: &Router, _: &Config) {}
+
+/// A `RaftTypeConfig` with openraft's own `Membership` and `MembershipEdit`, which `declare_raft_types!` chooses by default.
+///
+/// Only [`Group::drive_roster`](crate::Group::drive_roster) needs it. Every such type implements it.
+pub trait StandardMembership:
+    RaftTypeConfig<
+        Membership = Membership<NodeIdOf<Self>, NodeOf<Self>>,
+        MembershipEdit = ChangeMembers<NodeIdOf<Self>, NodeOf<Self>>,
+    >
+{
+}
+
+impl<C> StandardMembership for C where
+    C: RaftTypeConfig<
+            Membership = Membership<NodeIdOf<C>, NodeOf<C>>,
+            MembershipEdit = ChangeMembers<NodeIdOf<C>, NodeOf<C>>,
+        >
+{
+}
+
+/// A request for a vote, as it is on the wire. The other adapters know the first three fields, and ignore the last.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) struct WireVoteRequest<C: RaftTypeConfig> {
+    pub(crate) vote: VoteOf<C>,
+    last_log_id: Option<LogIdOf<C>>,
+    /// Lets a voter on the prerelease ignore its leader's lease. This version needs to know which leader has allowed that: a
+    /// delayed transfer from an earlier one must not end the lease of its successor.
+    leadership_transfer: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_absent")]
+    leadership_transfer_from: Option<VoteOf<C>>,
+}
+
+/// postcard reports a missing last field as an error. Without the field, the election is an ordinary one, which is always safe.
+#[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
+fn none_if_absent<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
+    Ok(Option::deserialize(from).unwrap_or(None))
+}
+
+impl<C: RaftTypeConfig> From<VoteRequest<C>> for WireVoteRequest<C> {
+    fn from(VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest<C>) -> Self {
+        let leadership_transfer = leadership_transfer_from.is_some();
+        Self { vote, last_log_id, leadership_transfer, leadership_transfer_from }
+    }
+}
+
+impl<C: RaftTypeConfig> From<WireVoteRequest<C>> for VoteRequest<C> {
+    fn from(WireVoteRequest { vote, last_log_id, leadership_transfer_from, .. }: WireVoteRequest<C>) -> Self {
+        Self { vote, last_log_id, leadership_transfer_from }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::Vote;
+
+    use super::*;
+
+    openraft::declare_raft_types!(Types);
+
+    fn encode(value: &impl Serialize) -> Vec<u8> {
+        postcard::to_stdvec(value).unwrap()
+    }
+
+    fn decode(bytes: &[u8]) -> VoteRequest<Types> {
+        postcard::from_bytes::<WireVoteRequest<Types>>(bytes).unwrap().into()
+    }
+
+    #[test]
+    fn only_a_transfer_that_names_its_leader_can_end_a_lease() {
+        let ordinary = VoteRequest::<Types>::new(Vote::new(2, 1), None);
+        let from_prerelease = |is_transfer: bool| encode(&(ordinary.vote, ordinary.last_log_id, is_transfer));
+        assert_eq!(encode(&WireVoteRequest::from(ordinary.clone())), from_prerelease(false));
+        assert_eq!(decode(&from_prerelease(false)), ordinary);
+        assert_eq!(decode(&from_prerelease(true)), ordinary);
+
+        let transfer =
+            VoteRequest { leadership_transfer_from: Some(Vote::new_committed(1, 0)), ..ordinary.clone() };
+        let bytes = encode(&WireVoteRequest::from(transfer.clone()));
+        assert!(bytes.starts_with(&from_prerelease(true)));
+        assert_eq!(decode(&bytes), transfer);
+    }
+}

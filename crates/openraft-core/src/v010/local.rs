@@ -1,0 +1,161 @@
+//! `Local`: shows openraft's `Raft` to the rules of membership.
+
+#[doc(hidden)]
+#[macro_export]
+macro_rules! define_010_local {
+    ($config:path) => {
+        use std::collections::BTreeMap;
+        use std::sync::Arc;
+
+        use futures_util::future::BoxFuture;
+        use openraft::async_runtime::WatchReceiver;
+        use openraft::errors::Fatal;
+        use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
+        use openraft::storage::RaftStateMachine;
+        use openraft::type_config::alias::{LogIdOf, StoredMembershipOf, WatchReceiverOf};
+        use openraft::vote::{RaftLeaderId, RaftVote};
+        use openraft::{
+            ChangeMembers, LogIdOptionExt, Precondition, Raft, RaftTypeConfig, ReadPolicy, ServerState,
+        };
+        use $crate::Replica;
+        use $crate::internals::{
+            Answer, LocalRaft, Membership, PeerLog, Progress, RaftState, SharedDirectory, Vote,
+            membership_version,
+        };
+
+        use crate::directory::Directory;
+
+        pub(crate) struct Local<C: RaftTypeConfig, SM: RaftStateMachine<C>, D> {
+            raft: Raft<C, SM>,
+            directory: SharedDirectory<D>,
+            server: WatchReceiverOf<C, RaftServerMetrics<C>>,
+            data: WatchReceiverOf<C, RaftDataMetrics<C>>,
+            phase: Phase,
+        }
+
+        #[derive(Clone, Copy, PartialEq)]
+        enum Phase {
+            /// The metrics may show no membership even if the log has one.
+            Starting,
+            Running,
+            Stopped,
+        }
+
+        impl<C: RaftTypeConfig, SM: RaftStateMachine<C>, D> Local<C, SM, D> {
+            pub(crate) fn new(raft: &Raft<C, SM>, directory: &SharedDirectory<D>) -> Self {
+                Self {
+                    raft: raft.clone(),
+                    directory: directory.clone(),
+                    server: raft.server_metrics(),
+                    data: raft.data_metrics(),
+                    phase: Phase::Starting,
+                }
+            }
+        }
+
+        impl<C: $config, SM: RaftStateMachine<C>, D: Directory<C>> LocalRaft for Local<C, SM, D> {
+            type Id = C::NodeId;
+            type Record = C::Node;
+
+            fn id(&self) -> &C::NodeId {
+                self.raft.node_id()
+            }
+
+            async fn state(&mut self) -> Option<RaftState<C::NodeId>> {
+                if self.phase == Phase::Starting {
+                    // openraft's task answers only after it has reported what the log holds.
+                    self.raft.is_initialized().await.ok()?;
+                    self.phase = Phase::Running;
+                }
+                let data = self.data.borrow_watched().clone();
+                let server = self.server.borrow_watched().clone();
+                if self.phase == Phase::Stopped || server.state == ServerState::Shutdown {
+                    return None;
+                }
+                let candidate = server.vote.leader_id();
+                let is_from_candidate =
+                    |entry: &LogIdOf<C>| *entry.committed_leader_id() == candidate.to_committed();
+                let vote = (candidate.term() > C::Term::default()).then(|| Vote {
+                    candidate: candidate.node_id().clone(),
+                    is_elected: server.vote.is_committed(),
+                    has_stored_entry: data.last_log.as_ref().is_some_and(is_from_candidate),
+                    has_applied_entry: data.last_applied.as_ref().is_some_and(is_from_candidate),
+                });
+                let directory = self.directory.get();
+                Some(RaftState {
+                    latest: membership(&*directory, &server.membership_config),
+                    committed: membership(&*directory, &server.committed_membership_config),
+                    leader: server.current_leader,
+                    vote,
+                })
+            }
+
+            async fn changed(&mut self, with_entries: bool) {
+                let result = tokio::select! {
+                    biased;
+                    result = self.server.changed() => result,
+                    result = self.data.changed(), if with_entries => result,
+                };
+                if result.is_err() {
+                    self.phase = Phase::Stopped;
+                }
+            }
+
+            fn progress(&self, id: &C::NodeId) -> Progress {
+                progress(&self.raft, id)
+            }
+
+            fn record(&self, id: &C::NodeId, proposed: Replica) -> Option<(C::Node, Replica)> {
+                let directory = self.directory.get();
+                let record = directory.record(id, proposed)?;
+                let replica = directory.locate(id, &record)?;
+                Some((record, replica))
+            }
+
+            fn add_learner(&self, id: C::NodeId, record: C::Node, version: u64) -> BoxFuture<'static, bool> {
+                let raft = self.raft.clone();
+                let latest = Arc::clone(&self.server.borrow_watched().membership_config);
+                Box::pin(async move {
+                    if membership_version(latest.log_id().index()) != version {
+                        return false;
+                    }
+                    let unchanged =
+                        Precondition::LastMembershipLogId { last_membership_log_id: latest.log_id().clone() };
+                    let change = ChangeMembers::AddNodes(BTreeMap::from([(id, record)]));
+                    raft.change_membership_if(change, true, [unchanged]).await.is_ok()
+                })
+            }
+
+            fn allow_elections(&self, is_allowed: bool) {
+                if self.raft.config().enable_elect {
+                    self.raft.runtime_config().elect(is_allowed);
+                }
+            }
+        }
+
+        /// Answers the question of the node `id`, whose log is empty.
+        pub(crate) async fn answer_empty_log<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+            raft: Raft<C, SM>,
+            id: C::NodeId,
+        ) -> Result<Answer, Fatal<C>> {
+            // This goes through openraft's task, so the metrics are no longer those from before it has read the log.
+            raft.is_initialized().await?;
+            let confirm =
+                async { raft.is_leader() && raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok() };
+            let own_log = || PeerLog::ending_at(raft.metrics().borrow_watched().last_log_index);
+            Ok(Answer::find(|| progress(&raft, &id), confirm, own_log).await)
+        }
+
+        fn progress<C: RaftTypeConfig>(raft: &Raft<C, impl RaftStateMachine<C>>, id: &C::NodeId) -> Progress {
+            Progress::of(id, raft.metrics().borrow_watched().replication.as_ref())
+        }
+
+        pub(crate) fn membership<C: $config>(
+            directory: &impl Directory<C>,
+            stored: &StoredMembershipOf<C>,
+        ) -> Membership<C::NodeId> {
+            let places = stored.nodes().map(|(id, record)| (id, directory.locate(id, record)));
+            Membership::new(stored.log_id().index(), places, stored.membership().get_joint_config())
+        }
+    };
+}

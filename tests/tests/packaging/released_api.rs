@@ -226,7 +226,16 @@ fn signature(line: &str) -> String {
         let names: Vec<&str> = without_modules(path).split("::").map(current_name).collect();
         names.join("::") + &piece[path.len()..]
     });
-    pieces.collect()
+    with_sorted_auto_bounds(pieces.collect())
+}
+
+/// Rustdoc orders the bounds of `Send` and `Sync` by how deeply the private fields are nested.
+fn with_sorted_auto_bounds(line: String) -> String {
+    let is_auto_trait = line.contains(" Send for ") || line.contains(" Sync for ");
+    let Some((head, bounds)) = line.split_once(" where ").filter(|_| is_auto_trait) else { return line };
+    let mut bounds: Vec<&str> = bounds.split(", ").collect();
+    bounds.sort_unstable();
+    format!("{head} where {}", bounds.join(", "))
 }
 
 /// Returns the path of the module, type, constant or free function that `line` declares, unless that path is internal.

@@ -10,6 +10,9 @@ use tokio::time::Instant;
 /// The least time between two warnings about the same topic and replica.
 const INTERVAL: Duration = Duration::from_secs(30);
 
+/// How long a fault must last for [`Topic::NotInRoster`]. Groups that remove a node one after another need no warning.
+const NOT_IN_ROSTER_GRACE: Duration = Duration::from_secs(3);
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     /// This replica has refused a request of another history.
@@ -28,7 +31,7 @@ pub enum Topic {
     NotInRoster(u64),
 }
 
-/// The time of the last warning about each topic and replica. All groups of a network share it.
+/// The earliest time of the next warning about each topic and replica. All groups of a network share it.
 #[derive(Default)]
 pub(crate) struct Warnings(Mutex<BTreeMap<(Topic, ReplicaId), Instant>>);
 
@@ -37,10 +40,17 @@ impl Warnings {
     pub(crate) fn warn(&self, topic: Topic, replica: ReplicaId, message: &str) {
         let now = Instant::now();
         let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if times.get(&(topic, replica)).is_some_and(|&last| now < last + INTERVAL) {
+        let key = (topic, replica);
+        let next = times.get(&key).copied();
+        let is_new_fault = next.is_none_or(|next| now > next + INTERVAL);
+        if is_new_fault && matches!(topic, Topic::NotInRoster(_)) {
+            times.insert(key, now + NOT_IN_ROSTER_GRACE);
             return;
         }
-        times.insert((topic, replica), now);
+        if next.is_some_and(|next| now < next) {
+            return;
+        }
+        times.insert(key, now + INTERVAL);
         drop(times);
         tracing::warn!("{message}");
     }

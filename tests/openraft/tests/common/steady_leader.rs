@@ -231,7 +231,7 @@ fn a_leader_whose_disk_hangs_sends_no_heartbeat_to_a_follower_that_it_waits_for(
         stall_installation(leader, installing).await;
         flushing.disk.is_flush_stalled.send_replace(true);
         let last_heard = async |node: &Node| {
-            node.raft().with_raft_state(|state| state.vote_last_modified()).await.unwrap()
+            node.raft().with_raft_state(openraft::RaftState::vote_last_modified).await.unwrap()
         };
         installing.raft().runtime_config().elect(false);
         flushing.raft().runtime_config().elect(false);

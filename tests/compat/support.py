@@ -135,7 +135,7 @@ def exported_metrics(address: str) -> set[str]:
 
 
 def secret(name: str) -> bytes:
-    """Returns the secret called `name`. It looks random, because `rotate` refuses a key that others could guess."""
+    """Returns the secret called `name`. It looks random, so that it causes no warning."""
     return hashlib.sha256(name.encode()).hexdigest().encode()
 
 

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replink_transport::config::{Config, ConfigErrors, Origin, SecretRemark, SecretSource};
+use replink_transport::config::{Config, ConfigErrors, Origin, Placeholder, SecretRemark, SecretSource};
 use replink_transport::frame::KeyId;
 use zeroize::Zeroizing;
 
@@ -92,7 +92,10 @@ impl ConfigFile {
         let rotated = parse(&edit::accept_no_other(&both, &[]).map_err(|error| problem(path, error))?)?;
         // `rotated` has no other key, so all its warnings are about the new one.
         for warning in &rotated.auth.secret_remarks {
-            if let SecretRemark::Placeholder { kind, .. } = warning {
+            // An operator may have chosen a passphrase or a pattern on purpose, and must be able to return to it.
+            if let SecretRemark::Placeholder { kind, .. } = warning
+                && !matches!(kind, Placeholder::Prose | Placeholder::Repetition)
+            {
                 return Err(problem(
                     new_key,
                     format_args!(

@@ -337,6 +337,18 @@ fn overwritten_key_file_is_not_reloaded() {
     assert_eq!(serve.events("reloaded"), [] as [serde_json::Value; 0]);
 }
 
+#[test]
+fn a_rotation_to_a_passphrase_succeeds_with_a_warning() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", b"a passphrase that an operator has chosen on purpose");
+    cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+    let metrics = free_addresses(1)[0].to_string();
+    let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
+    let mut command = replink();
+    command.arg("rotate").arg("--config").arg(cluster.config()).arg("--new-key").arg(cluster.path("new.key"));
+    assert_code(&finish(command.args(["--metrics", &metrics])), 0, "INSECURE:");
+}
+
 /// The configuration may name the same file by an absolute path, as here, and by the relative path that
 /// `rotate` writes.
 #[test]

@@ -158,16 +158,18 @@ fn no_dependency_exceeds_the_minimum_rust_version() {
         array(&all["resolve"]["nodes"]).into_iter().map(|node| (text(&node["id"]), node)).collect();
     let published: BTreeSet<String> =
         published().iter().map(|package| text(&package.metadata["id"])).collect();
-    let oldest = published.iter().map(|id| version(&packages[id]["rust_version"])).min().unwrap();
-    let (mut waiting, mut seen) = (published.into_iter().collect::<Vec<_>>(), BTreeSet::new());
-    while let Some(id) = waiting.pop() {
+    // Each published package has its own minimum.
+    let mut waiting: Vec<_> =
+        published.iter().map(|id| (id.clone(), version(&packages[id]["rust_version"]))).collect();
+    let mut seen = BTreeSet::new();
+    while let Some((id, oldest)) = waiting.pop() {
         let needed = &packages[&id]["rust_version"];
         assert!(needed.is_null() || version(needed) <= oldest, "{id} needs {needed}");
         for dependency in array(&nodes[&id]["deps"]) {
             let builds = array(&dependency["dep_kinds"]).iter().any(|kind| kind["kind"] != "dev");
-            if builds && !seen.contains(&text(&dependency["pkg"])) {
-                seen.insert(text(&dependency["pkg"]));
-                waiting.push(text(&dependency["pkg"]));
+            let next = (text(&dependency["pkg"]), oldest.clone());
+            if builds && seen.insert(next.clone()) {
+                waiting.push(next);
             }
         }
     }

@@ -48,6 +48,8 @@ pub enum Outcome<T: Types> {
 
 struct Unreported<T: Types> {
     batch: Batch<T>,
+    /// Whether the batch holds all entries of its call.
+    was_whole: bool,
     state: State,
 }
 
@@ -91,7 +93,7 @@ impl<T: Types> Appender<T> {
             let is_repeated = unreported.is_some();
             let unreported = match unreported {
                 Some(earlier) => earlier,
-                None => Unreported::new(send(sender, Kind::Append, rpc, suggested).await),
+                None => Unreported::new(send(sender, Kind::Append, rpc, suggested).await, rpc),
             };
             let unreported = self.unreported.insert(unreported);
             if is_repeated && unreported.state == State::InFlight {
@@ -142,8 +144,8 @@ impl<T: Types> Appender<T> {
 }
 
 impl<T: Types> Unreported<T> {
-    fn new(batch: Batch<T>) -> Self {
-        Self { batch, state: State::InFlight }
+    fn new(batch: Batch<T>, rpc: &Append<T>) -> Self {
+        Self { was_whole: batch.count == rpc.entries.len(), batch, state: State::InFlight }
     }
 
     /// Compares the batch with the entries of `rpc`, if openraft has read them from the log of a served `Raft`.
@@ -157,6 +159,7 @@ impl<T: Types> Unreported<T> {
             last_index: T::index(&rpc.last_log_id()?),
             sent: self.batch.count,
             has_room: sender.has_room(&self.batch),
+            was_whole: self.was_whole,
         })
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct Offer {
     pub(crate) sent: usize,
     /// Whether the batch could have been twice as large.
     pub(crate) has_room: bool,
+    /// Whether the batch holds all entries of the call that sent it. A later call may offer entries that have arrived since.
+    pub(crate) was_whole: bool,
 }
 
 impl ReadLimit {
@@ -37,13 +39,17 @@ impl ReadLimit {
 
     /// Returns the new limit that openraft must get, if any. `limit` is the result of [`begin_call`](Self::begin_call).
     pub(crate) fn revise(&mut self, limit: Option<usize>, offer: Offer) -> Option<usize> {
-        let Offer { offered, last_index, sent, has_room } = offer;
+        let Offer { offered, last_index, sent, has_room, was_whole } = offer;
         self.backlog_end = self.backlog_end.max(last_index);
         let is_at_limit = limit == Some(offered);
         self.entries = if limit.is_some_and(|limit| offered > limit) {
             // The caller ignores limits, and would never get a response if it got another.
             return None;
         } else if offered > 2 * sent {
+            if was_whole && has_room {
+                // The batch is small only because the log had no more. Its length says nothing about the next batch.
+                return None;
+            }
             sent
         } else if is_at_limit && sent == offered && has_room {
             // The entries have become smaller. A larger step would read too many if large and small ones alternate.
@@ -79,7 +85,8 @@ mod tests {
             let fitting = (2..=offered).take_while(|&count| size(count) <= BATCH_SIZE).last().unwrap_or(1);
             let sent = *in_flight.get_or_insert(fitting);
             let last_index = (next + offered) as u64;
-            let offer = Offer { offered, last_index, sent, has_room: 2 * size(sent) <= BATCH_SIZE };
+            let has_room = 2 * size(sent) <= BATCH_SIZE;
+            let offer = Offer { offered, last_index, sent, has_room, was_whole: sent == offered };
             if read_limit.revise(limit, offer).is_none() {
                 in_flight = None;
                 next += sent;
@@ -108,9 +115,15 @@ mod tests {
     }
 
     #[test]
+    fn entries_that_arrive_during_a_small_batch_are_not_limited_by_its_length() {
+        let offer = Offer { offered: 101, last_index: 101, sent: 1, has_room: true, was_whole: true };
+        assert_eq!(ReadLimit::default().revise(None, offer), None);
+    }
+
+    #[test]
     fn a_caller_that_ignores_the_limit_gets_no_other() {
         let mut read_limit = ReadLimit::default();
-        let offer = Offer { offered: 100, last_index: 100, sent: 3, has_room: false };
+        let offer = Offer { offered: 100, last_index: 100, sent: 3, has_room: false, was_whole: false };
         for expected in [Some(3), None] {
             let limit = read_limit.begin_call();
             assert_eq!(read_limit.revise(limit, offer), expected);

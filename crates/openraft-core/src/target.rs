@@ -98,14 +98,20 @@ impl<Id: Serialize + Display> Target<Id> {
         error.failure(action, &self.id)
     }
 
-    /// Logs that the roster lacks the node, if that is the doing of another group.
+    /// Logs that the cluster's roster lacks the node, unless this group drives that roster and is about to add it.
     fn report_missing_link(&self) {
         let Self { group, id, .. } = self;
-        let Some(driving) = self.router.driving_group().filter(|driving| driving != group) else { return };
-        let message = format!(
-            "node {id} of group {group} has no link, because group {driving} drives the roster and lacks it; add a node to \
-             group {driving} first and remove it from there last, or do not call drive_roster"
-        );
+        let message = match self.router.driving_group() {
+            Some(driving) if driving == *group => return,
+            Some(driving) => format!(
+                "node {id} of group {group} has no link, because group {driving} drives the roster and lacks it; add a node \
+                 to group {driving} first and remove it from there last, or do not call drive_roster"
+            ),
+            None => format!(
+                "node {id} of group {group} has no link, because the cluster's nodes lack its slot; the last table that was \
+                 set chooses the links, so list the nodes of all groups in each table, and check this node's slot"
+            ),
+        };
         self.warn(Topic::NotInRoster(*group), &message);
     }
 

@@ -27,7 +27,7 @@ pub enum Topic {
     UnsendableEntry,
     LeaderRestore,
     EmptyLog,
-    /// This group has a node that the driving group lacks.
+    /// This group has a node that the cluster's roster lacks.
     NotInRoster(u64),
 }
 

@@ -260,3 +260,15 @@ fn a_warning_names_a_group_whose_node_the_driving_group_has_removed() {
         });
     }
 }
+
+#[test]
+fn a_warning_names_a_group_whose_node_the_table_of_another_group_lacks() {
+    with_hosts(Roster::Fixed, async |hosts| {
+        let [leader, _follower, removed] = hosts.found_three().await;
+        removed.stop().await;
+        leader.groups[0].raft.change_membership([node_id(0), node_id(1)], false).await.unwrap();
+        leader.groups[0].group.set_table(table(TWO)).unwrap();
+        sleep(20 * SECOND).await;
+        assert_eq!(logs::count(&format!("node {} of group 1 has no link", node_id(2))), 1);
+    });
+}

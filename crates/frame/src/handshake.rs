@@ -105,14 +105,17 @@ fn check(
     used: impl FnOnce(&HandshakeFields) -> UsedFields,
 ) -> Result<(), HandshakeFrameError> {
     if header.command != expected {
-        return Err(HandshakeFrameError::UnexpectedCommand { expected, found: header.command }); // H-8
+        // H-8: the command identifies a frame, not its position in the stream.
+        return Err(HandshakeFrameError::UnexpectedCommand { expected, found: header.command });
     }
     if header.size.get() != HEADER_SIZE_U32 {
-        return Err(HandshakeFrameError::Size { found: header.size.get() }); // H-10
+        // H-10: a handshake frame has no body.
+        return Err(HandshakeFrameError::Size { found: header.size.get() });
     }
     let fields = HandshakeFields::view(header);
+    // H-6: nothing falls back to another version.
     let version = Version::from_wire(fields.version)
-        .ok_or(HandshakeFrameError::UnsupportedVersion { found: fields.version })?; // H-6
+        .ok_or(HandshakeFrameError::UnsupportedVersion { found: fields.version })?;
     let used = used(fields);
 
     // H-10: find the first nonzero unused byte, in offset order.
@@ -270,8 +273,8 @@ handshake_frame! {
             mac: authenticated,
             status: true,
             flags: ok,
-            // A status from a newer protocol version may also carry a retry delay.
-            retry_after: fields.status.carries_retry() || fields.status.name().is_none(), // D-8
+            // D-8: a status from a newer protocol version may also carry a retry delay.
+            retry_after: fields.status.carries_retry() || fields.status.name().is_none(),
             ephemeral: ok && fields.flags().contains(Flags::EPHEMERAL),
         }
     }

@@ -237,14 +237,17 @@ fn check_hello<'a>(
         return Err(Status::DUPLICATE_REPLICA.into()); // I-2: this node's own Hello, reflected
     }
     if anonymous {
-        return Err(Status::AUTH_REQUIRED.into()); // H-2, H-12
+        // H-2, H-12: a zero nonce says that the dialer has no key.
+        return Err(Status::AUTH_REQUIRED.into());
     }
     let pair = Pair::new(hello.sender(), config.local.replica);
     let key = match hello.version() {
-        Version::V1 => config.ring.nth_key_for(pair, key_index), // D-6
+        // D-6: a version 1 Hello names no key.
+        Version::V1 => config.ring.nth_key_for(pair, key_index),
         Version::V2 => config.ring.find(fields.key_id, pair),
     };
-    let key = key.ok_or(Status::UNKNOWN_KEY)?; // K-2
+    // K-2: this status makes the dialer try its next key.
+    let key = key.ok_or(Status::UNKNOWN_KEY)?;
     if hello.version() == Version::V2 && !config.releases.contains(&hello.release()) {
         return Err(Status::RELEASE_MISMATCH.into());
     }
@@ -308,9 +311,11 @@ impl Handshake {
     /// Checks a Finish in the order of D-4. In version 1 this also identifies the dialer's key (D-6).
     fn check_finish(&mut self, frame: &[u8; 256]) -> Result<Finish, RejectReason> {
         let (local, hello) = (&self.config.local, &self.hello);
-        let finish = Finish::parse(frame)?; // H-8, H-10
+        // H-8, H-10: only a Finish without stray bytes passes.
+        let finish = Finish::parse(frame)?;
         if finish.version() != hello.version() {
-            return Err(Status::UNSUPPORTED_VERSION.into()); // H-6
+            // H-6: the version cannot change within a handshake.
+            return Err(Status::UNSUPPORTED_VERSION.into());
         }
         if finish.cluster() != local.cluster {
             return Err(Status::CLUSTER_MISMATCH.into());
@@ -330,7 +335,8 @@ impl Handshake {
                 mac.matches(received).then_some(&self.key)
             }
         };
-        let key = Arc::clone(key.ok_or(Status::MAC_MISMATCH)?); // H-3
+        // H-3: the MACs were compared in constant time.
+        let key = Arc::clone(key.ok_or(Status::MAC_MISMATCH)?);
         if hello.version() == Version::V2 {
             let (theirs, hello_fields) = (finish.fields(), hello.fields());
             let repeated = theirs.flags == self.challenge.fields().flags

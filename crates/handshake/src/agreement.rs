@@ -49,7 +49,8 @@ impl Agreement {
             context.key = None; // Version 1 rejects have no MAC (H-7), so do not keep a key that may be retired.
         }
         let acceptor = VerifiedAcceptor { replica: peer.replica, nonce: theirs.nonce };
-        let late_reject = LateRejectVerifier::new(context, Some(acceptor)); // H-9
+        // H-9: the acceptor may still refuse the Finish.
+        let late_reject = LateRejectVerifier::new(context, Some(acceptor));
         Session::new(&config.local, peer, session, Some(late_reject))
     }
 }

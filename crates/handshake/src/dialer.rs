@@ -225,10 +225,12 @@ impl Dialer {
         let v1 = config.version == Version::V1;
         if local.replica >= target.peer && !config.flags.is_introduction(offered, target.lane) {
             let error = DialError::Direction { local: local.replica, peer: target.peer };
-            return Err(DialFailed::silent(link, error)); // H-1
+            // H-1: only the lower id dials.
+            return Err(DialFailed::silent(link, error));
         }
         if v1 && (config.flags.offered() != Flags::NONE || target.lane != 0) {
-            return Err(DialFailed::silent(link, DialError::NotInVersion1)); // H-13
+            // H-13: version 1 cannot carry flags or a lane.
+            return Err(DialFailed::silent(link, DialError::NotInVersion1));
         }
         let pair = Pair::new(local.replica, target.peer);
         let Some(key) = config.ring.keys_for(pair).nth(target.key_index) else {
@@ -314,7 +316,8 @@ impl<L> AwaitChallenge<L> {
         let challenge = Challenge::parse(frame)?;
         if challenge.version() != config.version {
             let (asked, answered) = (config.version, challenge.version());
-            return Err(DialError::Version { asked, answered }); // H-6
+            // H-6: accepting another version would allow a downgrade.
+            return Err(DialError::Version { asked, answered });
         }
         // H-7. Check for a reject first, because a wrong cluster or id may be the reason for it.
         if let Some(reject) = self.context.read(&challenge) {
@@ -333,21 +336,25 @@ impl<L> AwaitChallenge<L> {
         }
         let theirs = challenge.fields();
         if theirs.nonce == [0; 32] {
-            return Err(DialError::ZeroNonce); // H-2
+            // H-2: a zero nonce counts as absent.
+            return Err(DialError::ZeroNonce);
         }
         let key = match config.version {
             Version::V1 => {
                 let pair = Pair::new(config.local.replica, self.peer);
-                let mac = |key: &Key| self.v1(&challenge).mac(key, Direction::Acceptor); // H-4
+                // H-4: version 1 names no key, so the MAC has to identify it.
+                let mac = |key: &Key| self.v1(&challenge).mac(key, Direction::Acceptor);
                 config.ring.find_by_mac(pair, &theirs.mac, mac)
             }
             Version::V2 => {
                 let RejectContext { binding, .. } = &self.context;
-                let mac = acceptor_v2(&config.local.app, &self.key, hello.bytes(), &challenge, binding); // H-5
+                // H-5: the MAC covers the Hello as it was sent.
+                let mac = acceptor_v2(&config.local.app, &self.key, hello.bytes(), &challenge, binding);
                 mac.matches(&theirs.mac).then_some(&self.key)
             }
         };
-        self.key = Arc::clone(key.ok_or(DialError::Mac)?); // H-3
+        // H-3: the MACs were compared in constant time.
+        self.key = Arc::clone(key.ok_or(DialError::Mac)?);
         Ok(challenge)
     }
 
@@ -391,7 +398,8 @@ impl<L> AwaitChallenge<L> {
         let selected = challenge.fields().flags();
         let secret = self.ephemeral.take().filter(|_| selected.contains(Flags::EPHEMERAL));
         if secret.is_some() && has_low_order(&challenge.fields().ephemeral) {
-            return Err(self.refuse(challenge, DialError::LowOrderShare)); // K-4
+            // K-4: such a share would make the shared secret predictable.
+            return Err(self.refuse(challenge, DialError::LowOrderShare));
         }
         let (config, hello) = (&*self.config, &self.context.hello);
         let local = &config.local;

@@ -52,14 +52,16 @@ impl DialerRejectContext<'_> {
     /// The checks are those of a Finish, in the same order (D-4). If the MAC does not verify, the reject is
     /// returned as unauthenticated (D-5).
     pub(crate) fn read(&self, frame: &[u8; 256]) -> Result<PeerReject, RejectReason> {
-        let reject = Challenge::parse(frame)?; // H-10
+        // H-10: unused bytes must be zero.
+        let reject = Challenge::parse(frame)?;
         let (fields, hello) = (reject.fields(), self.hello.fields());
         if let Some(index) = fields.nonce.iter().position(|&byte| byte != 0) {
             let offset = RESERVED_COMMAND_OFFSET + offset_of!(HandshakeFields, nonce) + index;
             return Err(HandshakeFrameError::UnusedByte { offset }.into());
         }
         if reject.version() != Version::V2 {
-            return Err(Status::UNSUPPORTED_VERSION.into()); // H-6
+            // H-6: the version cannot change within a handshake.
+            return Err(Status::UNSUPPORTED_VERSION.into());
         }
         if reject.cluster() != self.local.cluster {
             return Err(Status::CLUSTER_MISMATCH.into());
@@ -67,7 +69,8 @@ impl DialerRejectContext<'_> {
         if reject.sender() != self.hello.sender() {
             return Err(Status::DIRECTIONAL_RULE.into()); // H-1: not the replica that sent the Hello
         }
-        let authenticated = self.mac(&reject).matches(&fields.mac); // H-3
+        // H-3: `matches` takes constant time.
+        let authenticated = self.mac(&reject).matches(&fields.mac);
         let repeated = fields.key_id == hello.key_id
             && fields.incarnation == hello.incarnation
             && fields.lane == hello.lane

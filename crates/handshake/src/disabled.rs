@@ -27,7 +27,8 @@ use crate::{
 /// ([H-1](crate::protocol#h-1)).
 pub fn dial<L>(link: L, local: &Local, peer: ReplicaId) -> Result<(Authenticated<L>, Hello), DialFailed<L>> {
     if local.replica >= peer {
-        return Err(DialFailed::silent(link, DialError::Direction { local: local.replica, peer })); // H-1
+        // H-1: only the lower id dials.
+        return Err(DialFailed::silent(link, DialError::Direction { local: local.replica, peer }));
     }
     let hello = Hello::new(local.cluster, local.replica, Version::V1);
     let (app, binding) = (local.app.clone(), ChannelBinding::None);

@@ -118,7 +118,8 @@ impl LateRejectVerifier {
         let mut reject = context.read(&challenge)?;
         if let Some(acceptor) = acceptor {
             if challenge.cluster() != context.hello.cluster() || challenge.sender() != acceptor.replica {
-                return None; // F-3
+                // F-3: it must name this cluster, and the acceptor that has authenticated.
+                return None;
             }
             // D-7: a reject of our Finish repeats the nonce of our Challenge. A different nonce means that
             // the acceptor answered a replay of our Hello on another connection.

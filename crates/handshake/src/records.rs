@@ -217,7 +217,8 @@ impl Ratchet {
     /// stack.
     fn cipher(&self) -> Result<Cipher, RecordError> {
         if self.number >= NUMBERS_END {
-            return Err(RecordError::Numbers); // S-4
+            // S-4: the direction ends before a record number could repeat.
+            return Err(RecordError::Numbers);
         }
         let (key, base) = self.key.split_first_chunk().expect("the first 16 of 32 bytes are the key");
         let mut nonce: [u8; 16] = base.try_into().expect("the last 16 of 32 bytes are the nonce base");

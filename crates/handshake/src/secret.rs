@@ -99,7 +99,8 @@ impl Secret {
     pub fn pair_bytes(app: &App, root: &Self, a: ReplicaId, b: ReplicaId) -> Zeroizing<[u8; 32]> {
         let Pair { lower, higher } = Pair::new(a, b);
         let ids = [lower.0, higher.0];
-        let derive = || derive_secret(app, " replica-auth v2 pair-secret", &[root.bytes(), &ids]); // K-3
+        // K-3: both ends of a pair get the same secret, and no other pair does.
+        let derive = || derive_secret(app, " replica-auth v2 pair-secret", &[root.bytes(), &ids]);
         Zeroizing::new(*with_stack_wipe(derive))
     }
 

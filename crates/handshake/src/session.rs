@@ -242,7 +242,8 @@ impl ReceivingControl {
     pub fn open_control(&mut self, header: &GenericHeader) -> Result<ControlMessage, ControlError> {
         let frame = ControlFrame::parse(header, self.cluster)?;
         let version = self.peer.version;
-        let control = self.opener.as_mut().ok_or(ControlError::NotOnThisLink { version })?; // H-13
+        // H-13: version 1 has no control frames.
+        let control = self.opener.as_mut().ok_or(ControlError::NotOnThisLink { version })?;
         control.verify(&frame)
     }
 }

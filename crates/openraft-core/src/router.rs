@@ -1,4 +1,11 @@
 //! [`Router`]: passes each request to its group, and holds the state that a network shares with its groups.
+//!
+//! Two terms recur:
+//!
+//! - A *history* is one log, from a founding or a restore on. Each request names its sender's history, and the router refuses
+//!   those of another. [`History`] holds this node's.
+//! - At most one group *drives the roster*: a task of that group, the driver, links the cluster with the group's Raft members
+//!   and answers requests to join.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -109,7 +116,8 @@ impl Router {
 
     fn check_history(&self, header: Header, peer: ReplicaId) -> Result<(), Refusal> {
         let Err(own) = self.shared.history.admit(header) else { return Ok(()) };
-        // An append has only a hash of the history. The same leader's heartbeats cause the warning.
+        // An append carries only a hash of its history, so a warning could not name it. The operator still gets one, because
+        // that leader also sends heartbeats, which carry the history itself.
         if let Some(other) = header.history() {
             let message = format!(
                 "refused the Raft traffic of replica {peer}: it belongs to history {other}, and this replica to {own}; \
@@ -131,11 +139,13 @@ impl Router {
         self.warn(Topic::ForeignRefusal, peer, &message);
     }
 
+    /// Returns the history that this node's requests name now.
     pub(crate) fn history(&self) -> Option<HistoryId> {
         self.shared.history.get()
     }
 
-    pub(crate) fn histories(&self) -> &History {
+    /// Returns the state behind [`history`](Self::history), which the driver watches and tells about replays.
+    pub(crate) fn history_state(&self) -> &History {
         &self.shared.history
     }
 

@@ -28,7 +28,7 @@ type SnapshotBody = dyn AsyncWrite + Unpin + Send;
 pub(crate) struct Envelope {
     /// `Append` or `Heartbeat`.
     pub(crate) kind: Kind,
-    /// The header's field of that name.
+    /// Identifies the stream and the sender's history. See [`Kind::stream_field`].
     stream: u64,
     pub(crate) timeout: Duration,
 }

@@ -28,7 +28,7 @@ enum Rpc<S: Service> {
     PreVote(S::VoteRequest),
     TransferLeader(S::TransferRequest),
     Snapshot((VoteOf<S>, S::SnapshotMeta)),
-    /// The question of this node, whose log is empty.
+    /// The sender, which has this ID and an empty log, asks what the receiver's log holds.
     EmptyLog(IdOf<S>),
 }
 

@@ -236,7 +236,8 @@ impl InboundHandshake<'_> {
             Accepted::Proved(verified) => Ok(verified.admit()),
             Accepted::Unproved(authenticated) => Ok(authenticated),
             Accepted::Rejected(mut leaving) => {
-                drive(&mut leaving).await; // H-7, H-9
+                // H-7, H-9: send the reject, so that the dialer learns the reason.
+                drive(&mut leaving).await;
                 Err(leaving.finish().into())
             }
             Accepted::Failed(failure) => Err(failure),

@@ -259,7 +259,8 @@ impl Endpoint {
 
     /// Returns the handshake version that this endpoint dials with.
     pub fn version(&self) -> Version {
-        self.keyed.as_ref().map_or(Version::V1, |keyed| keyed.dialer.config().version) // H-12
+        // H-12: a link without a key has version 1.
+        self.keyed.as_ref().map_or(Version::V1, |keyed| keyed.dialer.config().version)
     }
 
     /// Returns the number of keys that can be tried when dialing `peer` ([K-2](crate::protocol#k-2),

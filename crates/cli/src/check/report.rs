@@ -109,7 +109,7 @@ fn link_with_deprecated(config: &Config) -> Value {
 
 fn nodes(config: &Config, replica: Option<ReplicaId>, names: Option<&Names>) -> Value {
     let nodes = config.nodes.iter().map(|node| {
-        // H-1
+        // H-1: the lower id dials.
         let direction = replica.map(|replica| match node.id.cmp(&replica) {
             std::cmp::Ordering::Less => "dials this replica",
             std::cmp::Ordering::Equal => "this replica",
@@ -222,7 +222,8 @@ fn sealed(config: &Config) -> String {
     const RISK: &str =
         "an on-path attacker can read and modify frames after the handshake; use a trusted network";
     match config.link.sealed {
-        _ if !config.auth.enabled => format!("no: authentication is disabled; {RISK}"), // H-12
+        // H-12: without a key there is nothing to derive record keys from.
+        _ if !config.auth.enabled => format!("no: authentication is disabled; {RISK}"),
         Policy::Off => format!("no: {RISK}"),
         Policy::Required => "every link: encrypted and authenticated".to_owned(),
         Policy::Optional => {

@@ -84,7 +84,7 @@ fn probe_node(config: &Config, node: &NodeConfig, options: &ProbeOptions) -> Exi
         ));
     }
     if replica > peer {
-        // H-1
+        // H-1: the peer would reject this Hello for its direction alone.
         return fail(format_args!(
             "replica {replica} can't probe replica {peer}, because the lower ID dials; to test this link, run the probe on \
              the machine of replica {peer}, with --replica-id {peer} --peer {replica}"

@@ -102,19 +102,22 @@ fn read_state(state: &[u8; STATE_LEN]) -> Result<TicketState, TicketError> {
 
     let wrong = |offset| TicketError::Field { offset };
     let side = match side {
-        1 if local < replica => Side::Dialer, // H-1
+        // H-1: the lower id has dialed.
+        1 if local < replica => Side::Dialer,
         2 if local > replica => Side::Acceptor,
         _ => return Err(wrong(1)),
     };
     let version = Version::from_wire(version).ok_or(wrong(2))?;
     let authentication = match authentication {
-        0 if version == Version::V1 && key_id.0 == [0; 8] => Authentication::Disabled, // H-12
+        // H-12: a link without a key has version 1.
+        0 if version == Version::V1 && key_id.0 == [0; 8] => Authentication::Disabled,
         1 => Authentication::PreSharedKey(key_id),
         _ => return Err(wrong(3)),
     };
     let sealed = flags.contains(Flags::SEALED);
     if sealed && version == Version::V1 {
-        return Err(wrong(24)); // H-13
+        // H-13: version 1 has no session key to seal with.
+        return Err(wrong(24));
     }
     let control = if version == Version::V2 {
         let receiving_counter = fields.counter()?;
@@ -139,7 +142,8 @@ fn read_state(state: &[u8; STATE_LEN]) -> Result<TicketState, TicketError> {
             records,
         })
     } else if local_release == 0 {
-        fields.zeros::<160>()?; // H-13
+        // H-13: version 1 has no control state.
+        fields.zeros::<160>()?;
         None
     } else {
         return Err(wrong(48));

@@ -79,7 +79,7 @@ impl<R: LocalRaft> RosterDriver<R> {
         let (sender, joins) = mpsc::channel(WAITING_JOINS_MAX);
         router.set_roster_driver(group, sender);
         // Entries may arrive before the task first runs.
-        router.histories().set_replaying(true);
+        router.history_state().set_replaying(true);
         let catch_up = CatchUp::new(&raft, router.take_refilling(group));
         let overrides = overrides.unwrap_or_else(|| watch::Sender::default().subscribe());
         let configured = ConfiguredAddresses::of(&router.cluster);
@@ -108,7 +108,7 @@ impl<R: LocalRaft> RosterDriver<R> {
 
     /// Returns `None` when Raft has stopped or the queue of joiners has closed.
     async fn drive(&mut self) -> Option<()> {
-        let mut history = self.router.histories().watch();
+        let mut history = self.router.history_state().watch();
         let first = self.raft.state().await?;
         self.skip_histories_before_join(&first);
         // Holds at most one join, because Raft makes one membership change at a time.
@@ -142,7 +142,7 @@ impl<R: LocalRaft> RosterDriver<R> {
         if state.committed.version < membership.roster.version()
             && let Some(history) = membership.roster.history()
         {
-            self.router.histories().skip_to(history);
+            self.router.history_state().skip_to(history);
         }
     }
 
@@ -150,7 +150,7 @@ impl<R: LocalRaft> RosterDriver<R> {
     async fn follow(&mut self) -> Option<RaftState<R::Id>> {
         let state = self.raft.state().await?;
         let precedes_join = state.committed.get(self.raft.id()).is_none();
-        self.router.histories().set_replaying(is_replaying(&state) || precedes_join);
+        self.router.history_state().set_replaying(is_replaying(&state) || precedes_join);
         let overrides = self.overrides.borrow().clone();
         let is_catching_up = self.catch_up.update(&self.raft, &state);
         let source = RosterSource {

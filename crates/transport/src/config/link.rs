@@ -177,7 +177,8 @@ impl Default for LinkConfig {
         let (limits, mesh) = (OutboundLimits::default(), MeshSettings::new(BTreeMap::new(), None));
         Self {
             sealed: Policy::Optional,
-            forward_secrecy: Policy::Optional, // S-5
+            // S-5: without it, any holder of the key can decrypt a recording.
+            forward_secrecy: Policy::Optional,
             lanes: mesh.lanes,
             busy_poll: Duration::ZERO,
             driver: DriverChoice::Auto,

@@ -265,7 +265,8 @@ impl SecretsDraft {
         let accepted = secrets.map(|(_, secret)| secret).chain(files.map(|(secret, _)| secret));
         let accepted: Vec<Key> = accepted.map(|secret| key(&secret)).collect();
         if let Some(path) = &self.pairwise {
-            return loader.pair_file(path, accepted); // K-3
+            // K-3: a pair file takes the place of the shared secret.
+            return loader.pair_file(path, accepted);
         }
         let (offered, source) = inline.or(file).or(variable)?;
         Some(LoadedKeys { ring: Arc::new(KeyRing::new(offered, accepted)), source, pairwise: None })

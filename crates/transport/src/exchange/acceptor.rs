@@ -211,7 +211,8 @@ impl<L> Accepting<L> {
                 if rejected.rejection().status == Status::MAC_MISMATCH {
                     self.try_next_key(claimed, version);
                 }
-                self.reject(rejected, now) // H-9
+                // H-9: the dialer already counts the link as up, so it gets a late reject.
+                self.reject(rejected, now)
             }
             // I-1: this end has not opted in to introductions, which says nothing about the settings of its links.
             Err(AcceptFailed::RejectedByPeer { reject, .. })

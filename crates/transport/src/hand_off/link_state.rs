@@ -370,7 +370,8 @@ pub(super) fn issue(
         Some(keyed) if is_authenticated || !endpoint.is_migrating() => {
             issuer.issue(halves, endpoint.local(), &keyed.dialer.config().ring, binding)
         }
-        _ => disabled::issue(issuer, halves, endpoint.local(), binding), // H-12
+        // H-12: the ticket of an unauthenticated link has a MAC key that is not secret.
+        _ => disabled::issue(issuer, halves, endpoint.local(), binding),
     }
 }
 
@@ -389,7 +390,7 @@ pub(super) fn redeem(
                 .required(config.flags.required);
             redemption.redeem(ticket, &terms, binding)
         }
-        // H-12
+        // H-12: only an endpoint that allows unauthenticated links redeems their tickets.
         _ => disabled::redeem(redemption, ticket, endpoint.local(), &endpoint.roster(), binding),
     }
 }

@@ -227,7 +227,8 @@ impl Joiner {
         let asked = std::mem::replace(&mut self.next, self.first.clone()).address;
         let is_redirect = matches!(result, Ok((_, Reply::Redirect(..))));
         let failure = match result.map(|(_, reply)| reply) {
-            Ok(Reply::Joined(_, roster)) if roster.check().is_err() => "its roster is invalid".to_owned(), // I-4
+            // I-4: a peer's roster is checked before it is used.
+            Ok(Reply::Joined(_, roster)) if roster.check().is_err() => "its roster is invalid".to_owned(),
             Ok(Reply::Joined(id, roster)) => match roster.get(id).cloned() {
                 Some(member) if member.address.canonical() == self.address.canonical() => {
                     return ControlFlow::Break(Ok(Joined { member, roster }));

@@ -56,7 +56,8 @@ impl Joins {
         if view.config.node(view.local()).is_some_and(|own| is_same(&own.address, address)) {
             return Err(Reply::refused(&format!("{address} is the address of replica {}", view.local())));
         }
-        let id = view.has_pair_secrets().then_some(from.replica); // I-2
+        // I-2: only a pair secret proves the joiner's id.
+        let id = view.has_pair_secrets().then_some(from.replica);
         let joined = view.rosters.committed.version().saturating_add(1);
         let linked = view.config.nodes.iter().map(|node| Member { joined, ..node.clone().into() });
         let members: Vec<_> = view.rosters.committed.members().iter().cloned().chain(linked).collect();

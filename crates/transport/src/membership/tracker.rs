@@ -89,10 +89,12 @@ impl Tracker {
         }
         self.foreigners.reconfigure(view);
         for token in self.joins.reconfigure(view) {
-            self.actions.push_back(Action::Reply(token, Reply::Retry)); // I-3
+            // I-3: the key of this join has been retired.
+            self.actions.push_back(Action::Reply(token, Reply::Retry));
         }
         match self.learned.as_ref().map(|learned| &learned.claim) {
-            Some(claim) if !view.rosters.is_newer(&claim.roster) => self.unlearn(view), // I-6
+            // I-6: the committed roster has caught up with the learned one.
+            Some(claim) if !view.rosters.is_newer(&claim.roster) => self.unlearn(view),
             // I-6: trust ends with the role or the key of its source. Another peer may still vouch for the roster.
             Some(claim) if !view.is_credible(claim.from) => {
                 self.unlearn(view);
@@ -114,9 +116,10 @@ impl Tracker {
         match request {
             Request::Roster(roster) => {
                 let own = view.rosters.committed.clone();
+                // I-12: only a settled replica of the same history is a witness.
                 let confirms = roster.version() == own.version()
                     && view.rosters.is_settled()
-                    && !view.rosters.is_foreign(&roster); // I-12
+                    && !view.rosters.is_foreign(&roster);
                 let reply = if confirms { Reply::Confirmed(own) } else { Reply::Roster(own) };
                 self.actions.push_back(Action::Reply(token, reply));
                 self.handle_claim(Claim { from, roster, is_vouched: false }, view, now);
@@ -207,7 +210,8 @@ impl Tracker {
     fn handle_claim(&mut self, claim: Claim, view: View<'_>, now: Instant) {
         let roster = &claim.roster;
         if roster.check().is_err() {
-            return; // I-4
+            // I-4: an invalid roster counts for nothing.
+            return;
         }
         let newest = self.findings.announced.as_ref().unwrap_or(&view.rosters.committed);
         if roster.version() > newest.version() {
@@ -309,7 +313,8 @@ impl Tracker {
 
     fn believe(&mut self, claim: Claim, view: View<'_>, now: Instant) {
         if self.findings.removed_at.is_some() {
-            return; // I-7
+            // I-7: a removed replica learns nothing more.
+            return;
         }
         let version = claim.roster.version();
         if view.rosters.is_removal(&claim.roster) {

@@ -130,7 +130,8 @@ impl DownReason {
 /// because the peer processes nothing after sending one.
 pub(crate) fn owed_for(error: &InboundError) -> Option<GoodbyeReason> {
     match *error {
-        InboundError::LateReject(_) => None, // H-9
+        // H-9: the peer has stopped reading frames.
+        InboundError::LateReject(_) => None,
         InboundError::Frame(FrameError::Size { found, limit })
             if found > limit && limit as usize > HEADER_SIZE =>
         {

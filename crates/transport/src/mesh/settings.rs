@@ -139,7 +139,8 @@ impl MeshSettings {
                 keys.contains(&id) && self.pairs.get(&id).is_none_or(|&only| only == peer.replica)
             }
             (Authentication::Disabled, keys) => {
-                keys.is_none() || self.migrating && !self.learned.contains(&peer.replica) // I-6
+                // I-6: a learned member needs a key even during a migration.
+                keys.is_none() || self.migrating && !self.learned.contains(&peer.replica)
             }
             _ => false,
         }

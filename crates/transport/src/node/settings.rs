@@ -221,7 +221,8 @@ impl Settings {
 
     /// Returns what the embedder has said about the membership, if this node takes part in introductions.
     pub(super) fn membership(&self) -> Option<View<'_>> {
-        let rosters = self.rosters.as_ref().filter(|_| self.config.auth.enabled)?; // I-1
+        // I-1: introductions need a key.
+        let rosters = self.rosters.as_ref().filter(|_| self.config.auth.enabled)?;
         Some(View { config: &self.config, rosters })
     }
 

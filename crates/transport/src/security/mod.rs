@@ -43,7 +43,7 @@ impl SecurityStatus {
         {
             warnings.push(SecurityWarning::PublicUnsealed { address });
         }
-        // S-5
+        // S-5: any holder of the key could then decrypt a recording.
         if config.can_seal() && link.forward_secrecy == Policy::Off {
             warnings.push(SecurityWarning::SealedNotForwardSecret);
         }

@@ -16,7 +16,10 @@ use super::replay::Replay;
 use super::replica::{Replica, World};
 use crate::rules::{Broken, broken};
 
-/// How late followers may learn of a commit. It is several times the patience of an inquiry.
+/// How late followers may learn of a commit.
+///
+/// A replica that asks its voters about a newer roster waits only so long for them. This delay is several times as long, so that
+/// some of those inquiries end before the voters know the roster.
 const LATE_COMMIT: u64 = 4 * SECOND;
 
 /// The poll of one process.
@@ -174,7 +177,8 @@ impl Cluster {
 
     /// Kills all members, which keep their logs but forget how much of them is committed.
     ///
-    /// The leader remembers it while a wiped replica relies on that.
+    /// While a wiped replica gets the log again, the leader keeps its commit index. That replica's copy is gone, so the others
+    /// might not be a majority that could establish the index again.
     pub(super) fn restart_all(&mut self) {
         let has_wiped = self.members().any(|replica| replica.replay.is_some());
         for index in 0..self.replicas.len() {

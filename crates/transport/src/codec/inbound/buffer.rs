@@ -238,7 +238,8 @@ impl RecordReader {
         if *head == [0; RECORD_HEAD_LEN] && may_be_clear && self.opener.number() == 0 {
             return Ok(if unread.len() < HEADER_SIZE { Next::Incomplete } else { Next::Clear });
         }
-        let len = self.opener.ciphertext_len(*head)?; // S-3
+        // S-3: check the length before waiting for that many bytes.
+        let len = self.opener.ciphertext_len(*head)?;
         let Some((ciphertext, tail)) = tail.split_at_checked(len) else { return Ok(self.incomplete()) };
         let Some(tag) = tail.first_chunk::<RECORD_TAG_LEN>() else { return Ok(self.incomplete()) };
         match direct {

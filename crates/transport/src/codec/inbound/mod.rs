@@ -453,7 +453,8 @@ impl Inbound {
     fn cleartext_error(&self, header: &GenericHeader) -> InboundError {
         match header.command.class() {
             CommandClass::Handshake => self.handshake_frame_error(header, true),
-            _ => RecordError::Length { found: 0 }.into(), // S-3
+            // S-3: a header starts with zeros, which are no record length.
+            _ => RecordError::Length { found: 0 }.into(),
         }
     }
 

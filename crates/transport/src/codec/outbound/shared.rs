@@ -245,7 +245,8 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let mut queue = self.lock();
         if queue.end.is_none() {
             queue.outbound.goodbye(reason);
-            queue.has_goodbye = self.peer.version == Version::V2; // H-13
+            // H-13: version 1 has no goodbye frame.
+            queue.has_goodbye = self.peer.version == Version::V2;
             queue.end = Some(End::Leaving);
             self.write_if_idle(queue);
         }
@@ -645,7 +646,8 @@ impl<W: GatherWrite> SharedOutbound<W> {
                 queue = self.lock();
                 if let Err(error) = sealed {
                     self.fail(queue, io::ErrorKind::Other);
-                    return Err(io::Error::other(error)); // S-4
+                    // S-4: a direction that cannot seal its next record ends.
+                    return Err(io::Error::other(error));
                 }
                 sealing.lend()
             }

@@ -32,5 +32,6 @@ pub mod sealed;
 pub mod session;
 pub mod sweep;
 pub mod ticket;
+mod waiting;
 pub mod wire;
 pub mod writer;

@@ -5,9 +5,9 @@ use replink_handshake::{Acceptor, Availability, Side};
 use super::established;
 use super::forgery::{try_each, with_fields};
 use super::recording::Handshake;
-use crate::acceptor::{Reached, Waiting};
 use crate::link::End;
 use crate::node::{Knobs, peer};
+use crate::waiting::{Reached, Waiting};
 use crate::wire::{self, Frame};
 
 /// Returns the number of frames that the attacker tried.

@@ -19,7 +19,7 @@ const DEFAULT_SCRATCH_LEN: usize = 4096;
 /// only `#[serde(default)]`. A variant that it does not know is an error for that payload.
 ///
 /// **For fields of bytes, use `Bytes`**, with the `serde` feature of its crate. serde treats a `Vec<u8>` as a list of
-/// numbers, so one of 4 KiB streams about 55 times slower.
+/// numbers, so one of 4 KiB streams many times slower.
 ///
 /// # Values that fail at the sender
 ///

@@ -329,6 +329,7 @@ fn every_metric_is_documented_and_no_other_is_named() {
         "replink_frame",
         "replink_handshake",
         "replink_tokio",
+        "replink_compio",
         "replink_requests",
         "replink_c",
         "replink_ops",

@@ -134,7 +134,7 @@ fn an_idle_shard_has_a_timeout_on_every_driver() {
 
 #[test]
 fn errors_have_descriptive_messages() {
-    let (status, message) = parse(&TEXT.replace("32 bytes or more", "short")).unwrap_err();
+    let (status, message) = parse(&TEXT.replace("32-bytes-or-more", "short")).unwrap_err();
     assert_eq!(status, ReplinkStatus::Config);
     assert!(message.contains("/cluster.toml") && message.contains("shared_secret"), "{message}");
     assert!(!message.contains("a-secret-for-tests"), "the message leaks the secret: {message}");

@@ -430,7 +430,7 @@ impl LiveLink {
             Grace::Until(grace_until) => return grace_until,
             Grace::Unused { .. } if now < until => self.grace = Grace::Unused { attended_at: Some(now) },
             Grace::Unused { attended_at: Some(at) } if now <= at + LINGER_TIME_MAX => {
-                self.grace = Grace::Until(until)
+                self.grace = Grace::Until(until);
             }
             Grace::Unused { .. } => {
                 self.grace = Grace::Until(now + LINGER_TIME_MAX);

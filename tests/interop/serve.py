@@ -48,8 +48,10 @@ class Serve:
         ports = {0: 1, SERVED: self.port, 2: self.listener.getsockname()[1]}
         nodes = "".join(f'[[cluster.nodes]]\nid = {replica}\naddress = "{loopback}:{ports[replica]}"\n'
                         for replica in roster)
+        # The server dials replica 2 at once, and that connection waits in the listener's backlog until a scenario wants it.
+        patience = f'handshake_timeout = "{DEADLINE_SECONDS}s"'
         (directory / "cluster.toml").write_text(
-            f'[cluster]\nname = "{CLUSTER}"\n{cluster}\n[cluster.auth]\n{shared}\n{auth}\n'
+            f'[cluster]\nname = "{CLUSTER}"\n{cluster}\n[cluster.auth]\n{shared}\n{patience}\n{auth}\n'
             f'[cluster.link]\nheartbeat_interval = "200ms"\nheartbeat_timeout = "30s"\nreconnect_max = "100ms"\n{link}\n'
             f'{nodes}')
         self.process = subprocess.Popen(

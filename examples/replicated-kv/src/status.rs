@@ -39,6 +39,7 @@ struct ReplicaView {
     /// `unreachable` if the replica did not respond.
     state: String,
     /// Why there is no link to an unreachable replica, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<Cause>,
     term: Option<u64>,
     last_log: Option<u64>,

@@ -102,8 +102,9 @@ pub(crate) fn voter(id: u8, host: &str, joined: u64) -> Member {
     Member::new(ReplicaId(id), address(host), Role::Voter, joined)
 }
 
+/// It has no pattern, whose warning would be among those that tests count.
 pub(crate) fn shared_key() -> Secret {
-    Secret::new(vec![7; 32]).unwrap()
+    Secret::new(b"4be1c07a93d5f2688e0b7d31c6a49f52".to_vec()).unwrap()
 }
 
 /// Returns a configuration file with these nodes, which may be none.

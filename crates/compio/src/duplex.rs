@@ -99,8 +99,8 @@ impl fmt::Debug for Duplex {
     }
 }
 
-/// The two halves of a compio stream. An operation takes its half along. If the operation is dropped, nobody knows what
-/// it has transferred, so that half is gone for good.
+/// The two halves of a compio stream. Each operation owns its half while it runs. Dropping an operation loses the count of
+/// the bytes that it has transferred, so its half is never used again.
 struct Halves<R, W> {
     reader: Cell<Option<R>>,
     writer: Cell<Option<W>>,

@@ -1,4 +1,4 @@
-//! `replink-openraft-09`: the common tests, and what is different in openraft 0.9.
+//! Runs the common tests on `replink-openraft-09`, and the tests that apply only to openraft 0.9.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "this is a test")]
 
 extern crate replink_openraft_09 as adapter;

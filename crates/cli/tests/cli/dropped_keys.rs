@@ -1,4 +1,4 @@
-//! Tests what operators are told when the replicas do not get the same new key.
+//! Tests the warnings after a key change that leaves the replicas with different keys.
 
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;

@@ -1,7 +1,7 @@
 //! [`Driver`]: runs a link's reads, writes and timers as its [`LiveLink`] directs.
 //!
-//! Two parties poll a driver: the *caller* of `receive`, and the link's own *task*. An operation wakes whoever polled it
-//! last, so each operation has one party that is responsible for it.
+//! Two parties poll a driver: the *caller* of `receive`, and the link's own *task*. An operation wakes only the party that
+//! polled it last, so exactly one party is responsible for each operation.
 //!
 //! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime.
 //! - **Reads** wake the caller, so that a frame reaches it directly. But the caller may stop receiving, or drop its

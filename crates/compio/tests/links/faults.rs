@@ -198,7 +198,7 @@ fn a_dropped_link_sends_its_queue_and_a_goodbye() {
     on_each_driver(async |_| {
         let (dialed, mut accepted) = pair(PATIENT).await;
         let sender = dialed.sender();
-        send(&accepted.sender(), numbered(6)).await; // Nobody will take this frame.
+        send(&accepted.sender(), numbered(6)).await; // The dialer never receives this frame.
         for number in 0..50 {
             send(&sender, numbered(number)).await;
         }

@@ -2,7 +2,7 @@
 //!
 //! Three threads use a link: the caller's receiver, the caller's sender, and the *keeper*, which writes the control
 //! frames that no sender takes along. Writing holds `Shared::writer`, for as long as the peer takes. The receiver only
-//! ever takes `Shared::rules`, which nobody holds during I/O, so it never waits for a write.
+//! ever takes `Shared::rules`. That lock is never held during I/O, so the receiver never waits for a write.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

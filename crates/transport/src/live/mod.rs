@@ -47,7 +47,7 @@ const OWED_PONGS_MAX: usize = 4 * PINGS_IN_FLIGHT_MAX;
 /// ```
 ///
 /// Each call on the receiving side can make a control frame due, so check [`LiveLink::has_output`] after it. While
-/// nobody receives, [`LiveLink::handle_timer`] keeps the pings going.
+/// no receive is in progress, [`LiveLink::handle_timer`] keeps the pings going.
 #[derive(Debug)]
 pub struct LiveLink {
     peer: Peer,

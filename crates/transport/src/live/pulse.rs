@@ -37,7 +37,7 @@ impl Pulse {
     pub(super) fn new(heartbeat: Heartbeat, version: Version, now: Instant) -> Self {
         let has_pings = version == Version::V2;
         let ping_at = (has_pings && !heartbeat.interval().is_zero()).then(|| now + heartbeat.interval());
-        let peer_pings = PeerPings::Stuck { ping_at: None }; // Nobody has begun to read.
+        let peer_pings = PeerPings::Stuck { ping_at: None }; // This end has not begun to read.
         Self { heartbeat, has_pings, ping_at, peer_pings, heard_at: now, is_extended: false }
     }
 

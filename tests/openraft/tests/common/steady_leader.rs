@@ -166,7 +166,7 @@ async fn assert_is_replaced(followers: &[Node]) {
 fn a_leader_keeps_its_term_and_soon_replicates_again_after_resets() {
     keeps_term(async |[leader, follower, _]| {
         for _ in 0..4 {
-            // The delay of a dial starts anew once a link has lasted for a while.
+            // Let the link last long enough to reset the dialer's backoff.
             sleep(SECOND * 22 / 10).await;
             follower.connections.borrow_mut().abort_all();
             until(|| !leader.cluster.peers()[0].is_up).await;

@@ -679,7 +679,7 @@ impl<D: Driver> Control<D> {
             }
             LinkReport::PeerFault(reason) => {
                 self.sync_all_activity(now);
-                // A probe at fault is told why, like any peer (C-3).
+                // C-3: a probe that breaks the protocol gets a goodbye with the reason, as any peer does.
                 if let Some((probe, goodbye)) = self.links.probe(id).zip(reason.owed()) {
                     probe.outbound.goodbye(goodbye);
                 }

@@ -44,9 +44,14 @@ def documented_options(program: Path, *command: str) -> Iterator[list[str]]:
 
 
 def listed_names(checkout: Path, page: str, start: str, column: int) -> set[str]:
-    """Returns the code spans in one column of the first table from the line that begins with `start`."""
-    rest = (checkout / "docs" / page).read_text().split(f"\n{start}", 1)[1]
-    rows = rest.split("\n|---", 1)[1].split("\n\n")[0].splitlines()[1:]
+    """Returns the code spans in one column of the first table from the line that begins with `start`.
+
+    The cluster kit's page of the same name may continue that table.
+    """
+    texts = [path.read_text() for path in (checkout / "docs").rglob(page)]
+    rests = [text.split(f"\n{start}", 1)[1] for text in texts if f"\n{start}" in text]
+    assert rests, f"{page} has no {start}"
+    rows = [row for rest in rests for row in rest.split("\n|---", 1)[1].split("\n\n")[0].splitlines()[1:]]
     return {name for row in rows for name in re.findall(r"`(.+?)`", row.split("|")[column + 1])}
 
 

@@ -405,7 +405,10 @@ class Backups(StoreTest):
     def follow_released_manual(self, scenario: str) -> None:
         """Runs the release's own test of its recovery page. Replica 1 runs the release, and all else is today's."""
         tree = self.directory / "tree"
-        for name in ["docs/recovery.md", *(f"{MANUAL_TESTS}/{script}" for script in ["scenarios", "without-systemd"])]:
+        # The page is not at the same path in every release.
+        found = run("git", "-C", ROOT, "grep", "-l", "^### Restore the store$", self.RELEASE.name, "--", "*.md")
+        page = found.stdout.strip().removeprefix(f"{self.RELEASE.name}:")
+        for name in [page, *(f"{MANUAL_TESTS}/{script}" for script in ["scenarios", "without-systemd"])]:
             (tree / name).parent.mkdir(parents=True, exist_ok=True)
             (tree / name).write_text(run("git", "-C", ROOT, "show", f"{self.RELEASE.name}:{name}").stdout)
         chooser = tree / "replicated-kv"

@@ -1,4 +1,4 @@
-//! Finds the rules of `docs/internals/protocol.md`, and their citations in comments and documents.
+//! Finds the rules of the protocol, and their citations in comments and documents.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,9 +6,12 @@ use std::sync::LazyLock;
 
 use crate::packages::root;
 
-/// The text of the protocol.
+/// The protocol of the transport, and that of the cluster kit.
+const DOCUMENTS: [&str; 2] = ["docs/internals/protocol.md", "docs/internals/cluster-protocol.md"];
+
+/// The text of both documents of the protocol.
 pub static PROTOCOL: LazyLock<String> =
-    LazyLock::new(|| fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap());
+    LazyLock::new(|| DOCUMENTS.map(|name| fs::read_to_string(root().join(name)).unwrap()).concat());
 
 static PREFIXES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| defined().filter_map(prefix).collect());
 

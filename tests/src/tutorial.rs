@@ -1,4 +1,4 @@
-//! Follows the steps of `docs/tutorial.md` with real processes.
+//! Follows the steps of `docs/cluster/tutorial.md` with real processes.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -15,7 +15,7 @@ use crate::watchdog::test_deadline;
 
 /// Returns the tutorial's code blocks in this language.
 pub fn blocks(language: &str) -> Vec<String> {
-    let tutorial = fs::read_to_string(root().join("docs/tutorial.md")).unwrap();
+    let tutorial = fs::read_to_string(root().join("docs/cluster/tutorial.md")).unwrap();
     let fence = format!("```{language}\n");
     tutorial.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
 }

@@ -31,13 +31,14 @@ fn document(name: &str) -> String {
     fs::read_to_string(root().join(name)).unwrap()
 }
 
-/// Returns the path and text of each page of the manual, and of the READMEs that describe the CLI.
+/// Returns the path and text of each page of the manual, and of the other documents that describe the CLI.
 fn manual() -> Vec<(PathBuf, String)> {
-    let docs = fs::read_dir(root().join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let folders = ["docs", "docs/cluster"].map(|folder| fs::read_dir(root().join(folder)).unwrap());
+    let docs = folders.into_iter().flatten().map(|entry| entry.unwrap().path());
     let pages = docs.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
-    let readmes = ["README.md", "crates/cli/README.md"].map(|name| root().join(name));
-    let all: Vec<_> =
-        pages.chain(readmes).map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect();
+    let others = ["README.md", "crates/cli/README.md", "examples/replicated-kv/RECOVERY.md"];
+    let paths = pages.chain(others.map(|name| root().join(name)));
+    let all: Vec<_> = paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect();
     assert!(all.len() > 8, "found only {} documents", all.len());
     all
 }
@@ -319,7 +320,9 @@ fn every_metric_is_documented_and_no_other_is_named() {
     let (own, process): (Vec<&str>, Vec<&str>) =
         exported.iter().partition(|name| name.starts_with("replink_"));
     let reference = document("docs/reference.md");
-    assert_same("metrics", column(&table(&reference, "| Metric |"), 0), own);
+    let kit_reference = document("docs/cluster/reference.md");
+    let rows = [table(&reference, "| Metric |"), table(&kit_reference, "| Metric |")].concat();
+    assert_same("metrics", column(&rows, 0), own);
     for name in process {
         assert!(reference.contains(&format!("`{name}`")), "{name} is not in docs/reference.md");
     }

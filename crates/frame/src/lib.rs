@@ -46,7 +46,23 @@ mod macros;
 mod status;
 mod version;
 
+// The two files link to each other, but form one page here. The first definition of a link wins, so these
+// definitions replace those in the files.
+/// [the protocol of the cluster kit]: #the-protocol-of-the-cluster-kit
+/// [I-1]: #i-1
+/// [I-2]: #i-2
+/// [the protocol]: #the-protocol
+/// [D-3]: #d-3
+/// [D-10]: #d-10
+/// [D-12]: #d-12
+/// [H-1]: #h-1
+/// [H-11]: #h-11
+/// [H-12]: #h-12
+/// [K-3]: #k-3
+///
 #[doc = include_str!("protocol.md")]
+///
+#[doc = include_str!("cluster-protocol.md")]
 #[allow(clippy::doc_markdown, reason = "the specification is language-neutral Markdown, not rustdoc")]
 pub mod protocol {}
 

@@ -108,3 +108,8 @@ pub struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/embedding.md")]
 pub struct Embedding;
+
+/// Runs the examples in `docs/cluster/messages.md` as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/cluster/messages.md")]
+pub struct Messages;

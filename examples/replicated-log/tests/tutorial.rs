@@ -1,4 +1,5 @@
-//! Checks that `docs/tutorial.md` shows this package's code, and follows its steps with three processes.
+//! Checks that `docs/cluster/tutorial.md` shows this package's code, and follows its steps with three
+//! processes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::path::Path;

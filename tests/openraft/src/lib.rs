@@ -17,7 +17,8 @@ pub mod history;
 pub mod v010;
 pub mod v09;
 
-/// Runs the examples in `docs/openraft.md` as doctests, except those that quote `examples/durable-log`.
+/// Runs the examples in `docs/cluster/openraft.md` as doctests, except those that quote
+/// `examples/durable-log`.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/openraft.md")]
+#[doc = include_str!("../../../docs/cluster/openraft.md")]
 pub struct Manual;

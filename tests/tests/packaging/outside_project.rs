@@ -75,7 +75,7 @@ fn the_examples_on_stable_openraft_run_from_git_without_a_lock_file_or_a_prerele
 
 /// Returns the first block of TOML in the manual's page on openraft that contains `text`.
 fn manual_dependencies(text: &str) -> String {
-    let manual = fs::read_to_string(root().join("docs/openraft.md")).unwrap();
+    let manual = fs::read_to_string(root().join("docs/cluster/openraft.md")).unwrap();
     let mut blocks = manual.split("```").filter_map(|block| block.strip_prefix("toml\n"));
     blocks.find(|block| block.contains(text)).unwrap().to_owned()
 }

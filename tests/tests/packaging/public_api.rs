@@ -81,7 +81,7 @@ fn check_rules(package: &str, documentation: &Value) {
     let protocol = &*rules::PROTOCOL;
     for item in documentation["index"].as_object().unwrap().values().filter(|item| item["crate_id"] == 0) {
         let text = item["docs"].as_str().unwrap_or_default();
-        if text == protocol.trim_end() {
+        if package == "replink-frame" && item["name"] == "protocol" {
             continue; // the rules themselves
         }
         for prose in text.split("```").step_by(2) {
@@ -91,7 +91,7 @@ fn check_rules(package: &str, documentation: &Value) {
                 let is_link = link.ends_with(&format!("protocol#{anchor}"));
                 assert!(is_link, "{package}: {} names {rule} without a link to it", item["name"]);
                 let has_anchor = protocol.contains(&format!("<a id=\"{anchor}\"></a>**{rule}"));
-                assert!(has_anchor, "{rule} has no anchor in docs/internals/protocol.md");
+                assert!(has_anchor, "{rule} has no anchor in the protocol");
             }
         }
     }

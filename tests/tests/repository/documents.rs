@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use replink_tests::packages::root;
+use replink_tests::rules::PROTOCOL;
 
 /// Returns the files under `directory` that have this extension, apart from build output.
 pub(crate) fn files_with_extension(directory: &Path, extension: &str) -> Vec<PathBuf> {
@@ -28,9 +29,15 @@ fn prose(document: &Path) -> String {
     fs::read_to_string(document).unwrap().split("```").step_by(2).collect()
 }
 
-/// Returns the targets of the inline links that point into the repository.
+/// Returns the label and the target of each line of the form `[label]: target`.
+fn link_definitions(prose: &str) -> impl Iterator<Item = (&str, &str)> {
+    prose.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: "))
+}
+
+/// Returns the targets of the links that point into the repository.
 fn local_links(prose: &str) -> impl Iterator<Item = &str> {
-    let targets = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let inline = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let targets = inline.chain(link_definitions(prose).map(|(_, target)| target));
     // A target with `::` is a rustdoc link.
     targets.filter(|target| !target.contains("://") && !target.contains("::") && !target.contains(' '))
 }
@@ -64,6 +71,19 @@ fn every_link_and_anchor_resolves() {
         }
     }
     assert!(broken.is_empty(), "broken links: {broken:#?}");
+}
+
+/// `replink_frame::protocol` shows both documents on one page, where a link to a file leads nowhere.
+#[test]
+fn rustdoc_replaces_each_link_between_the_protocol_documents() {
+    let source = fs::read_to_string(root().join("crates/frame/src/lib.rs")).unwrap();
+    for link in local_links(&PROTOCOL).filter(|link| !link.starts_with('#')) {
+        let definition = link_definitions(&PROTOCOL).find(|(_, target)| *target == link);
+        let (label, _) = definition.unwrap_or_else(|| panic!("the link to {link} needs a label"));
+        let (_, anchor) = link.split_once('#').unwrap();
+        let replacement = format!("/// [{label}]: #{anchor}\n");
+        assert!(source.contains(&replacement), "crates/frame/src/lib.rs lacks {replacement}");
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Runs the store's procedures in `docs/recovery.md` as they are written. `just systemd` runs the same scenarios.
+//! Runs the store's procedures in `RECOVERY.md` as they are written. `just systemd` runs the same scenarios.
 
 use std::path::Path;
 use std::process::Command;

@@ -150,7 +150,7 @@ fn with_hosts(roster: Roster, test: impl AsyncFnOnce(Hosts) + 'static) {
     run_test(sim, 9, async move || test(Hosts(hosts)).await);
 }
 
-/// The steps of `docs/openraft.md` and `docs/recovery.md`.
+/// The steps of `docs/cluster/openraft.md` and `docs/cluster/recovery.md`.
 #[test]
 fn a_sole_founder_grows_and_replaces_a_wiped_node_without_a_restart() {
     for roster in [Roster::Fixed, Roster::DrivenByFirstGroup] {

@@ -1,4 +1,4 @@
-//! Lost disks and restores, with the steps of `docs/recovery.md`. The test is host 9.
+//! Lost disks and restores, with the steps of `docs/cluster/recovery.md`. The test is host 9.
 //!
 //! The line `history N` commits a history. A node's replay can be halted at the line [`BARRIER`].
 

@@ -6,7 +6,7 @@
 //! application that has dropped its receiver.
 //!
 //! A *successor* is the process that takes over the links in a hot upgrade. IDs such as M-10 name the rules in section 8
-//! of `docs/internals/protocol.md`.
+//! of `docs/internals/cluster-protocol.md`.
 
 mod drain;
 mod intake;

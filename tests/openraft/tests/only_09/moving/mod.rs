@@ -1,4 +1,5 @@
-//! Follows `docs/moving.md`: three replicas move from a plain network to replink and back, while their leader writes.
+//! Follows `docs/cluster/moving.md`: three replicas move from a plain network to replink and back, while
+//! their leader writes.
 
 mod both;
 mod plain;

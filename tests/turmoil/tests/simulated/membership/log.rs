@@ -1,4 +1,5 @@
-//! A toy log of rosters. It [elects](super::election) its leader, and keeps the rules of `docs/membership.md`.
+//! A toy log of rosters. It [elects](super::election) its leader, and keeps the rules of
+//! `docs/cluster/membership.md`.
 //!
 //! An entry reaches a follower only over a link. It commits once a majority of the previous roster's voters has stored it,
 //! and only then does the leader append the next one.

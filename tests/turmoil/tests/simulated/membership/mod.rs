@@ -1,4 +1,5 @@
-//! Tests of membership that changes. The seeded ones run the recipe of `docs/membership.md` under turmoil.
+//! Tests of membership that changes. The seeded ones run the recipe of `docs/cluster/membership.md` under
+//! turmoil.
 
 mod catching_up;
 mod changes;

@@ -1,4 +1,4 @@
-//! The recipe of `docs/membership.md`, with `join` and `Cluster::start` from the simulation.
+//! The recipe of `docs/cluster/membership.md`, with `join` and `Cluster::start` from the simulation.
 
 use std::error::Error;
 use std::time::Duration;

@@ -239,7 +239,7 @@ fn connect(port: u16) -> Duration {
     socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()).unwrap();
     let link = Link::new(socket.into()).unwrap();
     let deadline = started + Duration::from_secs(10);
-    let link = blocking::dial(link, &endpoint, DialTarget::new(ReplicaId(2)), deadline).unwrap();
+    let link = blocking::initiate(link, &endpoint, DialTarget::new(ReplicaId(2)), deadline).unwrap();
     let (mut sender, mut receiver) = blocking::open(link, endpoint.outbound_limits()).unwrap();
     // Only a pong shows that the node has admitted the link.
     sender.ping().unwrap();

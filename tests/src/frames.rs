@@ -45,7 +45,7 @@ impl Ends {
             LinkKind::Sealed => run_handshake(&Sides::with_flags(Flags::SEALED)),
             LinkKind::V1 => run_handshake(&Sides::new(Version::V1)),
             LinkKind::Disabled => {
-                let (lower, hello) = disabled::dial((), &local(0), ReplicaId(2)).unwrap();
+                let (lower, hello) = disabled::initiate((), &local(0), ReplicaId(2)).unwrap();
                 let waiting = disabled::accept((), &local(2), acceptor_config(2).roster);
                 (lower, waiting.receive(hello.bytes(), Availability::Open).unwrap())
             }

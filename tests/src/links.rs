@@ -92,7 +92,7 @@ pub fn shake_hands(
             blocking::accept(link, acceptor, Availability::Open, test_deadline())
         });
         let target = DialTarget::new(acceptor.local().replica);
-        let dialed = blocking::dial(Link::new(ours).unwrap(), dialer, target, test_deadline());
+        let dialed = blocking::initiate(Link::new(ours).unwrap(), dialer, target, test_deadline());
         (dialed, accepting.join().unwrap())
     })
 }

@@ -131,7 +131,8 @@ impl ClusterFixture {
         from: u8,
     ) -> Result<(blocking::Sender, blocking::Receiver), DialFailure> {
         let link = Link::new(connect_from(from, self.address(replica))).unwrap();
-        let dialed = blocking::dial(link, endpoint, DialTarget::new(ReplicaId(replica)), test_deadline())?;
+        let dialed =
+            blocking::initiate(link, endpoint, DialTarget::new(ReplicaId(replica)), test_deadline())?;
         Ok(blocking::open(dialed, endpoint.outbound_limits()).unwrap())
     }
 

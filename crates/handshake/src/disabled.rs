@@ -18,14 +18,18 @@ use crate::{
     Sending, Session,
 };
 
-/// Dials without authentication. The link is up as soon as the Hello is sent. A refusal arrives as a late
-/// reject ([H-9](crate::protocol#h-9)).
+/// Runs the dialer's side on `link`, without authentication. The link is up as soon as the Hello is sent. A refusal
+/// arrives as a late reject ([H-9](crate::protocol#h-9)).
 ///
 /// # Errors
 ///
 /// Returns [`DialError::Direction`] if `peer` does not have a higher id than this node
 /// ([H-1](crate::protocol#h-1)).
-pub fn dial<L>(link: L, local: &Local, peer: ReplicaId) -> Result<(Authenticated<L>, Hello), DialFailed<L>> {
+pub fn initiate<L>(
+    link: L,
+    local: &Local,
+    peer: ReplicaId,
+) -> Result<(Authenticated<L>, Hello), DialFailed<L>> {
     if local.replica >= peer {
         // H-1: only the lower id dials.
         return Err(DialFailed::silent(link, DialError::Direction { local: local.replica, peer }));
@@ -35,6 +39,12 @@ pub fn dial<L>(link: L, local: &Local, peer: ReplicaId) -> Result<(Authenticated
     let late_reject = LateRejectVerifier::new(RejectContext { app, key: None, hello, binding }, None);
     let session = Session::new(local, unauthenticated_peer(peer, Side::Dialer), None, Some(late_reject));
     Ok((Authenticated::new(link, session), hello))
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `initiate`")]
+pub fn dial<L>(link: L, local: &Local, peer: ReplicaId) -> Result<(Authenticated<L>, Hello), DialFailed<L>> {
+    initiate(link, local, peer)
 }
 
 /// Returns whether `frame` is an unauthenticated Hello. A node that accepts both kinds uses this to choose

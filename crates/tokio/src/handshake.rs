@@ -32,7 +32,7 @@ use crate::{FramedLink, StreamEndpoint};
 /// # Panics
 ///
 /// Panics if the runtime has no timer (`enable_time`).
-pub async fn connect<S>(
+pub async fn initiate<S>(
     endpoint: &StreamEndpoint,
     stream: S,
     peer: impl Into<DialTarget>,
@@ -40,19 +40,19 @@ pub async fn connect<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    connect_bound(endpoint, stream, ChannelBinding::None, peer).await
+    initiate_bound(endpoint, stream, ChannelBinding::None, peer).await
 }
 
-/// Like [`connect`], with a channel binding.
+/// Like [`initiate`], with a channel binding.
 ///
 /// # Errors
 ///
-/// See [`connect`].
+/// See [`initiate`].
 ///
 /// # Panics
 ///
-/// See [`connect`].
-pub async fn connect_bound<S>(
+/// See [`initiate`].
+pub async fn initiate_bound<S>(
     endpoint: &StreamEndpoint,
     stream: S,
     binding: ChannelBinding,
@@ -66,6 +66,33 @@ where
     let mut dialing = Dialing::on(stream, &endpoint.endpoint, peer.into(), binding, deadline, fresh()?);
     drive(&mut dialing).await;
     Ok(FramedLink::opened(dialing.finish()?, endpoint, inside_tls))
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `initiate`")]
+pub async fn connect<S>(
+    endpoint: &StreamEndpoint,
+    stream: S,
+    peer: impl Into<DialTarget>,
+) -> Result<FramedLink<S>, DialFailure>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    initiate(endpoint, stream, peer).await
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `initiate_bound`")]
+pub async fn connect_bound<S>(
+    endpoint: &StreamEndpoint,
+    stream: S,
+    binding: ChannelBinding,
+    peer: impl Into<DialTarget>,
+) -> Result<FramedLink<S>, DialFailure>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    initiate_bound(endpoint, stream, binding, peer).await
 }
 
 /// Dials `peer` at each of `addresses` in turn, until one authenticates. `connect` opens each connection.
@@ -94,7 +121,7 @@ where
 ///
 /// # Panics
 ///
-/// See [`connect`].
+/// See [`initiate`].
 pub async fn dial<S, C, F>(
     endpoint: &StreamEndpoint,
     peer: impl Into<DialTarget>,
@@ -121,7 +148,7 @@ where
 ///
 /// # Panics
 ///
-/// See [`connect`].
+/// See [`initiate`].
 pub async fn dial_bound<S, C, F>(
     endpoint: &StreamEndpoint,
     peer: impl Into<DialTarget>,
@@ -169,7 +196,7 @@ where
 ///
 /// # Panics
 ///
-/// See [`connect`].
+/// See [`initiate`].
 pub async fn accept<S>(endpoint: &StreamEndpoint, stream: S) -> Result<FramedLink<S>, AcceptFailure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -185,7 +212,7 @@ where
 ///
 /// # Panics
 ///
-/// See [`connect`].
+/// See [`initiate`].
 pub async fn accept_bound<S>(
     endpoint: &StreamEndpoint,
     stream: S,

@@ -57,7 +57,7 @@ pub trait Stream: Read + Write {
 /// # Errors
 ///
 /// Returns a [`DialFailure`](replink_transport::exchange::DialFailure) if the handshake fails.
-pub fn dial<S: Stream>(
+pub fn initiate<S: Stream>(
     stream: S,
     endpoint: &Endpoint,
     peer: ReplicaId,

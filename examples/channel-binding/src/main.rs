@@ -35,7 +35,7 @@ fn main() -> Result<(), Failure> {
     let dialer = link::replica(0, SECRET)?;
     let stream = TlsStream::connect(TcpStream::connect(address)?, client, deadline)?;
     let binding = stream.binding()?;
-    let mut link = link::dial(stream, &dialer, ReplicaId(2), binding)?;
+    let mut link = link::initiate(stream, &dialer, ReplicaId(2), binding)?;
     link.send(&b"hello inside of TLS"[..])?;
     let answer = link.receive()?;
     let agree = link.receive()?.body == link.exported().bytes()[..];

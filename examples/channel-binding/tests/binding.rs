@@ -41,7 +41,7 @@ fn acceptor(identity: &Identity, bound: bool) -> (SocketAddr, JoinHandle<Outcome
 fn dial(address: SocketAddr, client: &Arc<ClientConfig>, bound: bool) -> Outcome {
     let stream = TlsStream::connect(TcpStream::connect(address)?, Arc::clone(client), test_deadline())?;
     let binding = if bound { stream.binding()? } else { ChannelBinding::None };
-    link::dial(stream, &link::replica(0, SECRET)?, ReplicaId(2), binding)
+    link::initiate(stream, &link::replica(0, SECRET)?, ReplicaId(2), binding)
 }
 
 /// Starts a relay that terminates TLS towards both ends and forwards handshake frames in alternating

@@ -177,7 +177,7 @@ fn without_authentication(
     pool: &mut Vec<Frame>,
     reached: &mut Reached,
 ) {
-    let (link, hello) = match disabled::dial((), &knobs.local(), ReplicaId(target.peer)) {
+    let (link, hello) = match disabled::initiate((), &knobs.local(), ReplicaId(target.peer)) {
         Ok(up) => up,
         Err(failed) => {
             assert!(matches!(failed.error, DialError::Direction { .. }));

@@ -12,6 +12,7 @@
     clippy::unwrap_used,
     reason = "the test reads the output, and notices a panic"
 )]
+#![allow(deprecated, reason = "this program is also built against releases that lack the new names")]
 
 mod script;
 mod storage;

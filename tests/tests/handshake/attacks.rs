@@ -703,7 +703,7 @@ fn late_reject_from_another_cluster_or_replica_is_ignored() {
     }
     // With authentication disabled, any server at the dialed address may send a reject.
     let local = &Sides::new(Version::V1).dialer.local;
-    let (dialed, _) = disabled::dial((), local, ReplicaId(2)).unwrap();
+    let (dialed, _) = disabled::initiate((), local, ReplicaId(2)).unwrap();
     let mut reject = Challenge::new(cluster_id("other"), ReplicaId(1), Version::V1);
     reject.fields_mut().status = Status::CLUSTER_MISMATCH;
     let recognized = late_reject(dialed, reject.bytes()).unwrap();

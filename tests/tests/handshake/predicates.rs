@@ -22,12 +22,20 @@ fn bindings_are_equal_only_if_mode_and_value_are() {
     }
 }
 
+#[test]
+#[expect(deprecated, reason = "tests the deprecated function")]
+fn the_deprecated_dial_still_sends_an_unauthenticated_hello() {
+    let (link, hello) = disabled::dial((), &local(0), ReplicaId(2)).unwrap();
+    assert_eq!(link.peer().replica, ReplicaId(2));
+    assert!(disabled::is_hello(hello.bytes()));
+}
+
 /// H-12: an acceptor that allows both kinds of peer skips authentication only for a Hello that `is_hello`
 /// recognizes.
 #[test]
 fn only_a_version_1_hello_without_a_nonce_is_unauthenticated() {
     let ((), hello) = {
-        let (dialed, hello) = disabled::dial((), &local(0), ReplicaId(2)).unwrap();
+        let (dialed, hello) = disabled::initiate((), &local(0), ReplicaId(2)).unwrap();
         (dialed.into_parts().0, hello)
     };
     assert!(disabled::is_hello(hello.bytes()));
@@ -72,6 +80,6 @@ fn replica_address_is_recognized_in_ipv4_mapped_form() {
 fn authenticated_peer_reports_its_key_id() {
     let run = Sides::new(Version::V2).run();
     assert_eq!(run.dialed.peer().authentication.key_id(), Some(key(SECRET).id()));
-    let (unauthenticated, _) = disabled::dial((), &local(0), ReplicaId(2)).unwrap();
+    let (unauthenticated, _) = disabled::initiate((), &local(0), ReplicaId(2)).unwrap();
     assert_eq!(unauthenticated.peer().authentication.key_id(), None);
 }

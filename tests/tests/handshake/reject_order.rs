@@ -426,7 +426,7 @@ fn authenticated_and_unauthenticated_nodes_refuse_each_other() {
     // An unauthenticated dialer gets `auth_required` regardless of `min_version`, provided that the earlier
     // checks pass.
     let sides = Sides::new(Version::V2);
-    let plain = |local: &Local| disabled::dial((), local, ReplicaId(2)).unwrap();
+    let plain = |local: &Local| disabled::initiate((), local, ReplicaId(2)).unwrap();
     let (dialed, hello) = plain(&dialer_config(0).local);
     let (reply, rejection) = refusal(&sides, hello.bytes(), BUSY);
     assert_eq!(rejection.status, Status::AUTH_REQUIRED);

@@ -179,7 +179,7 @@ fn on_link(end: Authenticated<()>, frame: &Frame) -> String {
 fn disabled_link(accepted: bool) -> Authenticated<()> {
     let sides = sides(Version::V1);
     let local = &sides.acceptor.local;
-    let (dialed, hello) = disabled::dial((), &sides.dialer.local, local.replica).unwrap();
+    let (dialed, hello) = disabled::initiate((), &sides.dialer.local, local.replica).unwrap();
     let roster: Roster = sides.acceptor.roster;
     let accepted_end =
         disabled::accept((), local, roster).receive(hello.bytes(), Availability::Open).unwrap();

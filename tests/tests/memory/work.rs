@@ -73,7 +73,7 @@ impl World {
             });
             let link = Link::new(connected).unwrap();
             let dialed =
-                blocking::dial(link, &dialer, DialTarget::new(ReplicaId(1)), test_deadline()).unwrap();
+                blocking::initiate(link, &dialer, DialTarget::new(ReplicaId(1)), test_deadline()).unwrap();
             (dialed, accepting.join().unwrap())
         });
         let limits = dialer.outbound_limits();

@@ -272,7 +272,7 @@ fn dialer_refuses_a_node_with_the_wrong_id() {
         let failure = poll_while(&mut node, || {
             let link = replink_transport::Link::new(fixture.raw(2, 1).0).unwrap();
             let target = DialTarget::new(ReplicaId(1));
-            replink_transport::blocking::dial(
+            replink_transport::blocking::initiate(
                 link,
                 &endpoint,
                 target,

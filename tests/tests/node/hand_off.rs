@@ -25,7 +25,7 @@ use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::config::{Address, Config};
 use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
-use replink_transport::membership::CommittedRoster;
+use replink_transport::membership::{CommittedRoster, LogRosters};
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
     HandOverError, LinkDown, Node, NodeOptions, Placement, ReloadError, TakeOverError, Warning,
@@ -181,7 +181,7 @@ fn successor_keeps_the_link_of_a_member_that_only_its_roster_has() {
             if !is_known_at_start {
                 poll_until(&mut replicas, "the founder's link is up", |all| all[0].links() == 1);
                 assert_eq!(replicas[0].frames().count(), 0, "a parked link delivers nothing");
-                replicas[0].handle().set_roster(roster.nodes(), roster).unwrap();
+                replicas[0].handle().follow_log(LogRosters::new(roster.clone(), roster)).unwrap();
             }
             poll_until(&mut replicas, "the joiner's frame arrives", |all| all[0].frames().count() == 1);
             assert_eq!((replicas[2].downs().count(), replicas[2].ups().count()), (0, 2));
@@ -201,7 +201,7 @@ fn successor_closes_the_link_of_a_replica_that_is_no_member() {
             take_over_first(&mut replicas, config, NodeOptions::new(ReplicaId(0)));
             replicas[2].handle().send(ReplicaId(0), &prepare(1, 0), Bytes::new()).unwrap();
             if sets_roster {
-                replicas[0].handle().set_roster(roster.nodes(), roster).unwrap();
+                replicas[0].handle().follow_log(LogRosters::new(roster.clone(), roster)).unwrap();
             }
             poll_until(&mut replicas, "replica 2 has lost its link", |all| all[2].downs().count() > 0);
             assert_eq!(replicas[0].frames().count(), 0);

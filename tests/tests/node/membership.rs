@@ -11,7 +11,7 @@ use replink_tests::free_addresses::free_addresses;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::NodeConfig;
 use replink_transport::membership::{
-    CommittedRoster, HistoryId, Join, Member, MembershipEvent, Standing, join,
+    CommittedRoster, HistoryId, Join, LogRosters, Member, MembershipEvent, NotServing, Standing, join,
 };
 use replink_transport::mesh::Role;
 use replink_transport::{Config, Event, Node, NodeOptions, ReplicaId, Shard};
@@ -54,16 +54,16 @@ fn a_replica_joins_and_links() {
         let first = CommittedRoster::new(0, [founder.clone()]);
         let mut shard = start(config.clone(), first.nodes(), NodeOptions::new(founder.id));
         let handle = shard.handle();
-        handle.set_roster(first.nodes(), first).unwrap();
+        handle.follow_log(LogRosters::new(first.clone(), first)).unwrap();
 
         let request =
             Join::new(free_addresses(1)[0], founder.address.clone()).timeout(Duration::from_secs(600));
         let joiner = thread::spawn(move || {
             let joined = join(&config, request).unwrap();
-            let options = NodeOptions::new(joined.member.id).joined_at(joined.roster.version());
+            let options = NodeOptions::new(joined.member.id).joined_in(joined.roster.clone());
             let mut shard = start(config, joined.roster.nodes(), options);
-            let standing = shard.handle().set_roster(Vec::<Member>::new(), CommittedRoster::default());
-            assert_eq!(standing, Ok(Standing::Absent));
+            let standing = shard.handle().follow_log(LogRosters::default());
+            assert_eq!(standing, Ok(Standing::Member));
             let peer =
                 wait_for(&mut shard, |event| if let Event::Up(up) = event { Some(up.peer) } else { None });
             (peer.replica, shard)
@@ -72,13 +72,31 @@ fn a_replica_joins_and_links() {
             Event::Join(request) => {
                 let second = CommittedRoster::new(1, [founder.clone(), request.member().clone()]);
                 request.accept();
-                handle.set_roster(second.nodes(), second).unwrap();
+                handle.follow_log(LogRosters::new(second.clone(), second)).unwrap();
                 None
             }
             Event::Up(up) => Some(up.peer.replica),
             _ => None,
         });
         assert_eq!((joiner.join().unwrap().0, peer), (ReplicaId(0), ReplicaId(1)));
+    });
+}
+
+#[test]
+#[expect(deprecated, reason = "tests the deprecated methods")]
+fn with_joined_at_and_set_roster_a_joiner_serves_once_its_log_has_reached_the_join() {
+    with_watchdog(|| {
+        let folder = tempfile::tempdir().unwrap();
+        let founder = founder();
+        let joiner = Member::new(ReplicaId(1), free_addresses(1)[0], Role::Voter, 1);
+        let joined = CommittedRoster::new(1, [founder.clone(), joiner.clone()]);
+        let options = NodeOptions::new(joiner.id).joined_at(joined.version());
+        let shard = start(load(folder.path(), "ab"), joined.nodes(), options);
+        let replayed = CommittedRoster::new(0, [founder]);
+        assert_eq!(shard.handle().set_roster(replayed.nodes(), replayed), Ok(Standing::Absent));
+        assert_eq!(shard.handle().may_serve(), Err(NotServing::CatchingUp));
+        assert_eq!(shard.handle().set_roster(joined.nodes(), joined), Ok(Standing::Member));
+        assert_eq!(shard.handle().may_serve(), Ok(()));
     });
 }
 
@@ -97,12 +115,14 @@ fn log_changes_and_file_changes_do_not_undo_each_other() {
         };
 
         let members = [founder, Member::new(ReplicaId(1), free_addresses(1)[0], Role::Voter, 1)];
-        assert!(handle.set_roster(members.clone(), CommittedRoster::new(0, members.clone())).is_err());
-        handle.set_roster(members.clone(), CommittedRoster::new(1, members.clone())).unwrap();
+        let committed = |version| CommittedRoster::new(version, members.clone());
+        assert!(handle.follow_log(LogRosters::new(committed(0), committed(0))).is_err());
+        handle.follow_log(LogRosters::new(committed(1), committed(1))).unwrap();
         assert_eq!(changed(), ["cluster.nodes"]);
         handle.reload(load(folder.path(), "cd")).unwrap();
         assert_eq!(changed(), ["cluster.auth secrets"]);
-        handle.set_roster(members[..1].to_vec(), CommittedRoster::new(1, members)).unwrap();
+        let alone = CommittedRoster::new(2, members[..1].to_vec());
+        handle.follow_log(LogRosters::new(alone.clone(), alone)).unwrap();
         assert_eq!(changed(), ["cluster.nodes"]);
     });
 }

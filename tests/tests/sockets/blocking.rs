@@ -1,7 +1,7 @@
 //! Tests of the `blocking` module over loopback sockets: connecting, sending, receiving and closing.
 
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, AsRawFd};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -460,7 +460,7 @@ fn handshake_with_a_silent_peer_times_out() {
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
         let deadline = Instant::now() + Duration::from_millis(50);
         let failed =
-            blocking::dial(Link::new(ours).unwrap(), &endpoint(0, AUTH), target, deadline).unwrap_err();
+            blocking::initiate(Link::new(ours).unwrap(), &endpoint(0, AUTH), target, deadline).unwrap_err();
         assert_eq!(
             failed.to_string(),
             "timed out after 0 of 256 bytes of the peer's challenge; is it a replica at all?"
@@ -478,8 +478,9 @@ fn busy_reject_carries_the_retry_delay() {
             blocking::accept(Link::new(theirs).unwrap(), &acceptor, busy, test_deadline()).unwrap_err()
         });
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let failed = blocking::dial(Link::new(ours).unwrap(), &endpoint(0, AUTH), target, test_deadline())
-            .unwrap_err();
+        let failed =
+            blocking::initiate(Link::new(ours).unwrap(), &endpoint(0, AUTH), target, test_deadline())
+                .unwrap_err();
         let DialFailure::Handshake(DialError::Rejected(reject)) = &failed else { panic!("{failed:?}") };
         assert_eq!((reject.status, reject.retry_after_ms, reject.authenticated), (Status::BUSY, 250, true));
         assert!(failed.to_string().contains("a retry in 250 ms"), "{failed}");
@@ -520,7 +521,7 @@ fn tcp_user_timeout_ends_the_link_with_an_io_error() {
                 .unwrap()
         });
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let link = blocking::dial(Link::new(ours).unwrap(), &dialer, target, test_deadline()).unwrap();
+        let link = blocking::initiate(Link::new(ours).unwrap(), &dialer, target, test_deadline()).unwrap();
         let _never_read_from = accepting.join().unwrap();
         let socket = socket2::SockRef::from(link.link());
         socket.set_tcp_user_timeout(Some(Duration::from_millis(100))).unwrap();
@@ -573,7 +574,7 @@ fn nonblocking_socket_is_switched_to_blocking() {
             receive(&mut receiver).unwrap().frame().body.len()
         });
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let link = blocking::dial(Link::new(ours).unwrap(), &dialer, target, test_deadline()).unwrap();
+        let link = blocking::initiate(Link::new(ours).unwrap(), &dialer, target, test_deadline()).unwrap();
         let (mut sender, _receiver) = blocking::open(link, limits).unwrap();
         let (header, body) = plain(16 << 20, 1);
         sender.send(&header, body).unwrap();
@@ -691,5 +692,22 @@ fn deprecated_io_methods_still_transfer_frames() {
             panic!("expected a frame")
         };
         assert_eq!(frame.into_body(), body);
+    });
+}
+
+#[test]
+#[expect(deprecated, reason = "tests the deprecated function")]
+fn the_deprecated_dial_still_runs_the_handshake_on_an_open_link() {
+    with_watchdog(|| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let ours = Link::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap()).unwrap();
+        let theirs = Link::new(listener.accept().unwrap().0).unwrap();
+        let accepting = thread::spawn(move || {
+            blocking::accept(theirs, &endpoint(ACCEPTOR, AUTH), Availability::Open, test_deadline()).unwrap()
+        });
+        let target = DialTarget::new(ReplicaId(ACCEPTOR));
+        let link = blocking::dial(ours, &endpoint(0, AUTH), target, test_deadline()).unwrap();
+        assert_eq!(link.peer().replica, ReplicaId(ACCEPTOR));
+        assert_eq!(accepting.join().unwrap().peer().replica, ReplicaId(0));
     });
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use futures_util::future::{join, try_join};
-use replink_tokio::{StreamEndpoint, accept, connect};
+use replink_tokio::{StreamEndpoint, accept, initiate};
 use replink_transport::frame::{Command, GenericHeader};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::WebPkiClientVerifier;
@@ -58,7 +58,7 @@ async fn open_links(client: StreamEndpoint, server: StreamEndpoint) -> Result<()
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     loop {
         let [dialed, accepted] = socket_pair(&listener).await?;
-        let handshake = join(connect(&client, dialed, RECEIVER), accept(&server, accepted));
+        let handshake = join(initiate(&client, dialed, RECEIVER), accept(&server, accepted));
         let (dialed, accepted) = Box::pin(handshake).await;
         let mut dialed = dialed?;
         let mut accepted = accepted?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use replink_ops::{MetricsServer, Monitor};
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Address;
-use replink_transport::membership::{CommittedRoster, HistoryId, Join, JoinError, Member, join};
+use replink_transport::membership::{CommittedRoster, HistoryId, Join, JoinError, LogRosters, Member, join};
 use replink_transport::{Config, Event, Handle, Node, NodeOptions, ReplicaId};
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ fn start(cluster: &Cluster, replica: u8, version: u64, members: &[u8]) -> Handle
     let node = Node::bind(config.with_nodes(roster.nodes()).unwrap(), NodeOptions::new(ReplicaId(replica)));
     let mut shard = node.unwrap().into_shards(1).unwrap().remove(0);
     let handle = shard.handle();
-    handle.set_roster(roster.nodes(), roster).unwrap();
+    handle.follow_log(LogRosters::new(roster.clone(), roster)).unwrap();
     thread::spawn(move || {
         while !shard.is_stopped() {
             let mut events = shard.poll(None).unwrap();

@@ -113,7 +113,7 @@ fn a_framed_link_echoes_frames() {
                 let link = if endpoint.endpoint().local().replica == ReplicaId(0) {
                     let socket =
                         tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-                    replink_tokio::connect(&endpoint, socket, ReplicaId(1)).await.unwrap()
+                    replink_tokio::initiate(&endpoint, socket, ReplicaId(1)).await.unwrap()
                 } else {
                     replink_tokio::accept(&endpoint, accept_on_tokio(listener).await).await.unwrap()
                 };

@@ -108,7 +108,7 @@ async fn echo_inside_tls(endpoint: StreamEndpoint, listener: std::net::TcpListen
         let socket = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let session = tokio_rustls::TlsConnector::from(tls.client).connect(name(), socket).await.unwrap();
         let binding = binding(session.get_ref().1).unwrap();
-        echo(replink_tokio::connect_bound(&endpoint, session, binding, ReplicaId(1)).await.unwrap()).await;
+        echo(replink_tokio::initiate_bound(&endpoint, session, binding, ReplicaId(1)).await.unwrap()).await;
     } else {
         let socket = accept_on_tokio(listener).await;
         let session = tokio_rustls::TlsAcceptor::from(tls.server).accept(socket).await.unwrap();

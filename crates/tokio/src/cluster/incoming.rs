@@ -38,7 +38,7 @@ pub enum Received<C: Codec = Raw> {
     /// A message or request could not be decoded. The link stays up, and a requester gets an error.
     Undecodable(PeerError),
     /// A holder of the key asks to join. Only a cluster that has called
-    /// [`follow_log`](super::Cluster::follow_log) or `set_roster` gets this and [`Removed`](Self::Removed).
+    /// [`follow_log`](super::Cluster::follow_log) gets this and [`Removed`](Self::Removed).
     Join(JoinRequest),
     /// A peer has committed a roster with this version, in which this replica is not a member. The cluster keeps
     /// running until it is shut down.

@@ -355,7 +355,7 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.handle().downcast_ref()
     }
 
-    /// Replaces the configuration, for example to rotate a key. See [`Handle::reload`].
+    /// Call this when the configuration file has changed, for example to rotate a key. See [`Handle::reload`].
     ///
     /// The members from [`follow_log`](Self::follow_log) or [`set_members`](Self::set_members) replace the roster of
     /// `config`.
@@ -367,8 +367,8 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.reload(config).inspect(|()| self.shared.with_time(Layer::refresh))
     }
 
-    /// Makes the links follow the membership in the server's log. Pass the first rosters to [`ClusterOptions::follow_log`],
-    /// and call this whenever either has changed. See [`Handle::follow_log`].
+    /// Call this if the server's replicated log holds the membership, whenever its latest or its committed roster has
+    /// changed. Pass the first rosters to [`ClusterOptions::follow_log`]. See [`Handle::follow_log`].
     ///
     /// From the first call on, replicas can [join](crate::join()) through this one, and it finds the members that its
     /// roster lacks. Such a learned member comes up and exchanges messages like any other, but is not in
@@ -393,12 +393,10 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.may_serve()
     }
 
-    /// Like [`follow_log`](Self::follow_log), for a server that works out the members to link with itself. Pass the first
-    /// arguments to [`ClusterOptions::roster`]. [`Handle::set_roster`] describes them.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason, and keeps the old rosters.
+    /// Like [`follow_log`](Self::follow_log), but it cannot say that the log is incomplete. [`ClusterOptions::roster`] takes
+    /// the same arguments.
+    #[doc(hidden)]
+    #[deprecated(note = "use `follow_log`, which also knows when the log is incomplete")]
     pub fn set_roster(
         &self,
         linked: impl IntoIterator<Item: Into<NodeConfig>>,
@@ -408,7 +406,9 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.set_roster(linked, committed).inspect(|_| self.shared.with_time(Layer::refresh))
     }
 
-    /// Replaces the roster, which must have this replica. New members are dialed. The roster stays in force across
+    /// Call this to replace only the roster, if it comes neither from the file nor from a replicated log.
+    ///
+    /// The roster must have this replica. New members are dialed. The roster stays in force across
     /// [reloads](Self::reload). Unlike [`follow_log`](Self::follow_log), this lets no replica join, and a replica that
     /// has missed a change may not find the others.
     ///

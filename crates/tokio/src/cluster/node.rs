@@ -76,6 +76,7 @@ impl<S: Socket> AnyNode for ClusterNode<S> {
         committed: CommittedRoster,
     ) -> Result<Standing, ReconfigureError> {
         let mut members = lock(&self.members);
+        #[expect(deprecated, reason = "serves the deprecated `Cluster::set_roster`")]
         let standing = self.handle.set_roster(linked, committed).map_err(roster_error)?;
         *members = None; // The node keeps this roster across reloads.
         Ok(standing)

@@ -40,14 +40,14 @@ impl ClusterOptions {
         NodeOptions::new(replica).into()
     }
 
-    /// Creates the default options for the replica that has `identity`, and that peers now dial at `address`. See
-    /// [`NodeOptions::from_identity`].
+    /// Use this in place of [`new`](Self::new) for a replica that has stored its `identity`. Peers now dial it at `address`.
+    /// See [`NodeOptions::from_identity`].
     pub fn from_identity(identity: &Identity, address: impl Into<Address>) -> Self {
         NodeOptions::from_identity(identity, address).into()
     }
 
-    /// Makes the first call of [`Cluster::follow_log`](super::Cluster::follow_log) before the cluster accepts, dials or takes
-    /// over any link.
+    /// Use this if the server has read its log before the cluster starts. It makes the first call of
+    /// [`Cluster::follow_log`](super::Cluster::follow_log) before the cluster accepts, dials or takes over any link.
     pub fn follow_log(self, rosters: LogRosters) -> Self {
         Self { node: self.node.follow_log(rosters), ..self }
     }
@@ -58,20 +58,22 @@ impl ClusterOptions {
         self.has_own_thread || !matches!(self.origin, Origin::Bind)
     }
 
-    /// Passes the version at which this replica joined, or 0 for a founder. A replica that has joined should use
-    /// [`joined_in`](Self::joined_in). See [`NodeOptions::joined_at`](NodeOptions::joined_at()).
+    /// Sets the version of a committed roster that has this replica, or 0 for a founder.
+    #[doc(hidden)]
+    #[deprecated(note = "use `from_identity` or `joined_in`, which take the roster of the join")]
+    #[expect(deprecated, reason = "forwards to the deprecated option of the node")]
     pub fn joined_at(self, version: u64) -> Self {
         Self { node: self.node.joined_at(version), ..self }
     }
 
-    /// Passes [`Joined::roster`](crate::Joined::roster), which a replica that has joined must do at every start. See
-    /// [`NodeOptions::joined_in`].
+    /// Use this at every start of a replica that has joined, if it stores its [`Joined::roster`](crate::Joined::roster) and
+    /// no [`Identity`]. See [`NodeOptions::joined_in`].
     pub fn joined_in(self, roster: CommittedRoster) -> Self {
         Self { node: self.node.joined_in(roster), ..self }
     }
 
-    /// Makes the first call of [`Cluster::set_roster`](super::Cluster::set_roster) before the cluster accepts, dials or takes
-    /// over any link.
+    /// Use this if the cluster starts before its log is open, as in a hot upgrade, to pass the members that the previous
+    /// process knew. See [`NodeOptions::roster`].
     pub fn roster(
         self,
         linked: impl IntoIterator<Item: Into<NodeConfig>>,

@@ -88,7 +88,7 @@ impl<C: Codec> Replies<C> {
     /// **A follower that lags can miss a request.** Once there is a majority, the requests that still wait for capacity are
     /// cancelled, and no `PeerDown` reports that. Let followers detect gaps, for example from an entry's index.
     ///
-    /// With [`follow_log`](super::Cluster::follow_log) or `set_roster`, a majority of the committed roster's voters must agree too. So while
+    /// With [`follow_log`](super::Cluster::follow_log), a majority of the committed roster's voters must agree too. So while
     /// the voters change, the two sides of a partition cannot both have a majority.
     ///
     /// ```no_run

@@ -69,11 +69,11 @@ enum Caller {
 /// #     Ok(Endpoint::new(EndpointSettings::new(local, keys, roster))?.into())
 /// # }
 /// use replink_tokio::transport::frame::{Command, GenericHeader, ReplicaId};
-/// use replink_tokio::{LinkEnd, accept, connect};
+/// use replink_tokio::{LinkEnd, accept, initiate};
 ///
 /// let (ours, theirs) = tokio::io::duplex(4096); // or any other stream
 /// # let (zero, one) = (endpoint(0)?, endpoint(1)?);
-/// let (ours, theirs) = tokio::join!(connect(&zero, ours, ReplicaId(1)), accept(&one, theirs));
+/// let (ours, theirs) = tokio::join!(initiate(&zero, ours, ReplicaId(1)), accept(&one, theirs));
 /// let (mut ours, mut theirs) = (ours?, theirs?);
 ///
 /// let header = GenericHeader::new(ours.cluster(), Command::PREPARE, 5);

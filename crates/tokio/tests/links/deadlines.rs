@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt, SinkExt};
 use replink_tests::links::{ACCEPTOR, AUTH};
-use replink_tokio::{FramedLink, LinkEnd, SendFailure, accept, connect};
+use replink_tokio::{FramedLink, LinkEnd, SendFailure, accept, initiate};
 use replink_transport::exchange::{AcceptFailure, LINGER_TIME_MAX, StreamError};
 use replink_transport::frame::{GoodbyeReason, ReplicaId};
 use replink_transport::memory::BLOCK_SIZE;
@@ -111,7 +111,7 @@ async fn faulty_link(size: usize) -> (FramedLink<FaultyStream>, FramedLink<Duple
     let (near, far) = duplex(size);
     let (dialer, acceptor) = (endpoint(0, AUTH, SETTINGS), endpoint(ACCEPTOR, AUTH, SILENT));
     let (near, far) =
-        tokio::join!(connect(&dialer, FaultyStream::new(near), ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+        tokio::join!(initiate(&dialer, FaultyStream::new(near), ReplicaId(ACCEPTOR)), accept(&acceptor, far));
     (near.unwrap(), far.unwrap())
 }
 

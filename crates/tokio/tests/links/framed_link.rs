@@ -10,7 +10,7 @@ use crate::support::{PLAIN, SILENT, arrived, endpoint, frame, linked, run, run_p
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use replink_tests::links::{ACCEPTOR, AUTH};
-use replink_tokio::{LinkEnd, SendFailure, accept, connect};
+use replink_tokio::{LinkEnd, SendFailure, accept, initiate};
 use replink_transport::SendCause;
 use replink_transport::frame::{GoodbyeReason, ReplicaId};
 use tokio::io::{
@@ -345,7 +345,7 @@ fn close_reports_frames_lost_in_the_streams_buffer() {
         let (near, far) = duplex(1024);
         let (dialer, acceptor) = (endpoint(0, AUTH, SILENT), endpoint(ACCEPTOR, AUTH, SILENT));
         let near = BufStream::with_capacity(1024, 8192, near);
-        let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+        let (near, far) = tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
         let (mut near, mut far) = (near.unwrap(), far.unwrap());
         let (header, body) = frame(0, 5000);
         near.queue(&header, body).unwrap();
@@ -411,7 +411,7 @@ fn slow_frame_does_not_time_out_the_link() {
             });
             let (dialer, acceptor) = (endpoint(0, AUTH, pings), endpoint(ACCEPTOR, AUTH, ours));
             let (near, far) =
-                tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+                tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
             let (mut near, mut far) = (near.unwrap(), far.unwrap());
             let (header, body) = frame(1, 3000); // half a minute
             near.queue(&header, body).unwrap();
@@ -509,7 +509,7 @@ fn stream_is_read_to_eof_after_the_peers_goodbye() {
             let (near, far) = (Pipe::new(near, ends), Pipe::new(far, true));
             let (dialer, acceptor) = (endpoint(0, AUTH, &settings), endpoint(ACCEPTOR, AUTH, &settings));
             let (near, far) =
-                tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+                tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
             let (mut near, mut far) = (near.unwrap(), far.unwrap());
             near.leave(GoodbyeReason::SHUTDOWN);
             near.flush().await.unwrap();

@@ -13,7 +13,7 @@ use replink_tests::nodes::{ClusterFixture, Replica, Seen, poll_while, start_all}
 use replink_tests::skip::local_host_or_1;
 use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::{test_deadline, with_watchdog};
-use replink_tokio::{Acceptor, LinkEnd, StreamEndpoint, accept, connect, connect_tcp, dial};
+use replink_tokio::{Acceptor, LinkEnd, StreamEndpoint, accept, connect_tcp, dial, initiate};
 use replink_transport::exchange::{AcceptFailure, DialFailure, StreamError};
 use replink_transport::frame::{GoodbyeReason, ReplicaId, Status};
 use replink_transport::gate::{Refused, Terms};
@@ -34,8 +34,31 @@ async fn outcome(
     acceptor: &StreamEndpoint,
 ) -> (Result<bool, DialFailure>, Result<bool, AcceptFailure>) {
     let (near, far) = duplex(1 << 16);
-    let (near, far) = tokio::join!(connect(dialer, near, ReplicaId(ACCEPTOR)), accept(acceptor, far));
+    let (near, far) = tokio::join!(initiate(dialer, near, ReplicaId(ACCEPTOR)), accept(acceptor, far));
     (near.map(|link| link.is_sealed()), far.map(|link| link.is_sealed()))
+}
+
+#[test]
+#[expect(deprecated, reason = "tests the deprecated functions")]
+fn the_deprecated_names_still_run_the_dialers_handshake() {
+    run(|| async {
+        let dialer = endpoint(0, AUTH, SILENT);
+        let acceptor = endpoint(ACCEPTOR, AUTH, SILENT);
+        let peer = ReplicaId(ACCEPTOR);
+        let (near, far) = duplex(1 << 16);
+        let (near, far) = tokio::join!(replink_tokio::connect(&dialer, near, peer), accept(&acceptor, far));
+        assert_eq!(near.unwrap().peer().replica, peer);
+        assert_eq!(far.unwrap().peer().replica, ReplicaId(0));
+
+        let binding = ChannelBinding::TlsExporter([7; 32]);
+        let (near, far) = duplex(1 << 16);
+        let (near, far) = tokio::join!(
+            replink_tokio::connect_bound(&dialer, near, binding, peer),
+            replink_tokio::accept_bound(&acceptor, far, binding)
+        );
+        assert_eq!(near.unwrap().peer().replica, peer);
+        assert_eq!(far.unwrap().peer().replica, ReplicaId(0));
+    });
 }
 
 fn with_runtime<T>(work: impl Future<Output = T>) -> T {
@@ -55,8 +78,13 @@ fn interoperates_with_the_blocking_driver_in_both_roles() {
                     let made = if we_dial {
                         blocking::accept(link, endpoint, Availability::Open, test_deadline()).unwrap()
                     } else {
-                        blocking::dial(link, endpoint, DialTarget::new(ReplicaId(ACCEPTOR)), test_deadline())
-                            .unwrap()
+                        blocking::initiate(
+                            link,
+                            endpoint,
+                            DialTarget::new(ReplicaId(ACCEPTOR)),
+                            test_deadline(),
+                        )
+                        .unwrap()
                     };
                     let (mut sender, mut receiver) =
                         blocking::open(made, endpoint.outbound_limits()).unwrap();
@@ -84,7 +112,7 @@ fn interoperates_with_the_blocking_driver_in_both_roles() {
                     ours.set_nonblocking(true).unwrap();
                     let stream = TcpStream::from_std(ours).unwrap();
                     let mut link = if we_dial {
-                        connect(&us, stream, ReplicaId(ACCEPTOR)).await.unwrap()
+                        initiate(&us, stream, ReplicaId(ACCEPTOR)).await.unwrap()
                     } else {
                         accept(&us, stream).await.unwrap()
                     };
@@ -120,7 +148,7 @@ fn interoperates_with_a_node() {
             poll_while(&mut node, move || {
                 with_runtime(async {
                     let stream = TcpStream::connect(address).await.unwrap();
-                    let mut link = connect(&us, stream, ReplicaId(1)).await.unwrap();
+                    let mut link = initiate(&us, stream, ReplicaId(1)).await.unwrap();
                     assert!(link.is_sealed() && link.lack().is_none());
                     for view in 0..20 {
                         let (header, body) = frame(view, 1000);
@@ -198,7 +226,7 @@ fn silent_peer_hits_the_handshake_timeout() {
         let ((near, _kept), (far, _too)) = (duplex(1000), duplex(1000));
         let before = tokio::time::Instant::now();
         let (dialed, accepted) =
-            tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+            tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
         assert!(matches!(dialed, Err(DialFailure::Stream(StreamError::TimedOut { .. }))), "{dialed:?}");
         assert!(matches!(accepted, Err(AcceptFailure::Stream(StreamError::TimedOut { .. }))), "{accepted:?}");
         assert!(before.elapsed() >= Duration::from_secs(3) && before.elapsed() < Duration::from_secs(4));
@@ -288,7 +316,7 @@ fn acceptor_limits_pending_connections() {
         let (near, far) = duplex(1000);
         let dialer = endpoint(0, AUTH, SILENT);
         let admission = acceptor.admit(HERE).unwrap();
-        let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
+        let (near, far) = tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
         assert_eq!((near.unwrap().peer().replica.0, far.unwrap().peer().replica.0), (ACCEPTOR, 0));
         assert_eq!(acceptor.pending(), 0);
         assert!(acceptor.admit(HERE).is_ok() && acceptor.admit(HERE).is_ok(), "both slots are free");
@@ -297,14 +325,14 @@ fn acceptor_limits_pending_connections() {
         acceptor.replace(endpoint(ACCEPTOR, OTHER, SILENT), Terms::new(), [HERE]);
         let (near, far) = duplex(1000);
         let admission = acceptor.admit(ELSEWHERE).unwrap();
-        let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
+        let (near, far) = tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
         assert!(near.is_err() && far.is_err());
 
         acceptor.drain();
         let (near, far) = duplex(1000);
         let dialer = endpoint(0, OTHER, SILENT);
         let admission = acceptor.admit(HERE).unwrap();
-        let (near, _far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
+        let (near, _far) = tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
         let Err(DialFailure::Handshake(DialError::Rejected(reject))) = near else { panic!("{near:?}") };
         assert_eq!(reject.status, Status::DRAINING);
     });
@@ -323,7 +351,7 @@ fn only_roster_addresses_advance_the_version_1_key() {
             let is_linked = async |from, secrets| {
                 let ((near, far), dialer) = (duplex(1000), version_one(0, secrets));
                 let accepting = acceptor.admit(from).unwrap().accept(far);
-                let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accepting);
+                let (near, far) = tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), accepting);
                 near.is_ok() && far.is_ok()
             };
             assert!(!is_linked(from, THIRD).await, "the dialer closes after the Challenge");

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use replink_tests::links::{ACCEPTOR, AUTH, config_with};
 use replink_tests::nodes::prepare;
 use replink_tests::watchdog::with_watchdog;
-use replink_tokio::{FramedLink, StreamEndpoint, accept, connect};
+use replink_tokio::{FramedLink, StreamEndpoint, accept, initiate};
 use replink_transport::OwnedFrame;
 use replink_transport::frame::{GenericHeader, ReplicaId};
 use tokio::io::{DuplexStream, duplex};
@@ -42,7 +42,7 @@ pub fn endpoint(replica: u8, auth: &str, link: &str) -> StreamEndpoint {
 pub async fn linked(size: usize, ours: &str, theirs: &str) -> [FramedLink<DuplexStream>; 2] {
     let (near, far) = duplex(size);
     let (dialer, acceptor) = (endpoint(0, AUTH, ours), endpoint(ACCEPTOR, AUTH, theirs));
-    let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+    let (near, far) = tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
     [near.unwrap(), far.unwrap()]
 }
 

@@ -70,12 +70,15 @@ pub(crate) fn connect_until(address: SocketAddr, endpoint: &Endpoint, until: Ins
     Link::connect(address, endpoint.source(), endpoint.socket_options(), remaining)
 }
 
-/// Runs the dialer's side of the handshake on a connected link, before `deadline`.
+/// Runs the dialer's side of the handshake on a link that is already connected, before `deadline`.
+///
+/// This offers only the first key. Trying the others, or none during a migration, takes new connections, so prefer
+/// [`connect`].
 ///
 /// # Errors
 ///
 /// Returns a [`DialFailure`] other than [`DialFailure::Connect`].
-pub fn dial(
+pub fn initiate(
     link: Link,
     endpoint: &Endpoint,
     target: DialTarget,
@@ -86,6 +89,17 @@ pub fn dial(
     let mut timeouts = Timeouts::default();
     timeouts.drive(&mut dialing);
     finish_dial(endpoint, dialing, timeouts)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `initiate`")]
+pub fn dial(
+    link: Link,
+    endpoint: &Endpoint,
+    target: DialTarget,
+    deadline: Instant,
+) -> Result<Authenticated<Link>, DialFailure> {
+    initiate(link, endpoint, target, deadline)
 }
 
 fn finish_dial(

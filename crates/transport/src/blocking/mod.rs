@@ -64,7 +64,9 @@ use replink_handshake::Authenticated;
 use crate::ack_timeout::ACK_CHECK_INTERVAL;
 use crate::{Inbound, Link, Outbound, OutboundLimits};
 
-pub use handshake::{accept, accept_trying_keys, connect, connect_with_address, dial};
+#[allow(deprecated, reason = "released names stay available")]
+pub use handshake::dial;
+pub use handshake::{accept, accept_trying_keys, connect, connect_with_address, initiate};
 pub use live::{LiveReceiver, LiveSender, keep_alive};
 pub use receiver::Receiver;
 pub use sender::{SendFailure, Sender};

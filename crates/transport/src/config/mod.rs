@@ -211,11 +211,10 @@ impl Config {
         ConfigBuilder::new(name.into())
     }
 
-    /// Replaces [`Config::nodes`], for embedders that keep the membership in their own log.
+    /// Use this on a file that was just loaded, to replace its [`Config::nodes`] with a roster from another source.
     ///
-    /// Use this on a file that was just loaded. To change only the roster of a running node, call
-    /// [`Handle::set_nodes`](crate::node::Handle::set_nodes), because reloading an older configuration would undo a
-    /// key rotation.
+    /// To change only the roster of a running node, call [`Handle::set_nodes`](crate::node::Handle::set_nodes), because
+    /// reloading an older configuration would undo a key rotation.
     ///
     /// # Errors
     ///

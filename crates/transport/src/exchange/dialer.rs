@@ -138,7 +138,7 @@ impl<L> Dialing<L> {
                     State::AwaitingChallenge { waiting, outgoing, incoming: Incoming::new(Step::Challenge) }
                 })
             }
-            _ => disabled::dial(link, &self.local, target.peer).map(|(unauthenticated, hello)| {
+            _ => disabled::initiate(link, &self.local, target.peer).map(|(unauthenticated, hello)| {
                 let outgoing = Outgoing::new(Step::Hello, hello.bytes());
                 State::SendingFinish { authenticated: unauthenticated, outgoing }
             }),

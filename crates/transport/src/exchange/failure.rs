@@ -122,7 +122,7 @@ pub enum AcceptFailure {
     #[error("{0}")]
     Left(Declined),
     /// The peer began an introduction, which this end does not answer ([I-1](crate::protocol#i-1)).
-    #[error("the peer asked for a roster or to join, and this replica has not called set_roster")]
+    #[error("the peer asked for a roster or to join, and this replica has not called follow_log")]
     DeclinedIntroduction,
     /// The connection ended or stalled during the handshake.
     #[error(transparent)]

@@ -18,7 +18,7 @@ use crate::exchange::{DialFailure, Exchange, Want};
 pub enum CallError {
     /// The peer holds the key, but treats the Hello as one for a link ([I-1](crate::protocol#i-1)).
     #[error(
-        "the replica there answers no introductions: it runs an older release, or has not called set_roster"
+        "the replica there answers no introductions: it runs an older release, or has not called set_roster or follow_log"
     )]
     Unanswered,
     /// The host name did not resolve.

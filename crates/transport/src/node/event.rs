@@ -99,7 +99,7 @@ pub enum Event<'a> {
     /// A new configuration is in force.
     Reloaded(Reloaded),
     /// A holder of the key asks to join. Only a node that has called
-    /// [`Handle::follow_log`](super::Handle::follow_log) or `set_roster` emits this and [`Event::Membership`].
+    /// [`Handle::follow_log`](super::Handle::follow_log) emits this and [`Event::Membership`].
     Join(JoinRequest),
     /// A replica has joined or was refused, or a peer has a newer roster.
     Membership(MembershipEvent),
@@ -338,7 +338,7 @@ pub enum Warning {
         /// The number of voters before the reload.
         before: usize,
     },
-    /// The roster from `set_roster` has a member for which the pair file has no secret. Only that member gets no link.
+    /// The roster from `follow_log` has a member for which the pair file has no secret. Only that member gets no link.
     NoPairSecret {
         /// The member.
         peer: ReplicaId,

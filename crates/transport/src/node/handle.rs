@@ -319,10 +319,10 @@ impl<S: Socket> Handle<S> {
         self.shared.settings.current().config.clone()
     }
 
-    /// Replaces the configuration: secrets, accepted keys, allow list, roster and limits.
+    /// Call this when the configuration file has changed, to replace the secrets, accepted keys, allow list, roster and limits.
     ///
-    /// Nothing is kept from the old configuration. An embedder that stores the roster in its log must add it
-    /// to every reloaded file with [`Config::with_nodes`], or use [`Handle::follow_log`].
+    /// The rosters from [`Handle::follow_log`] stay in force. Nothing else is kept, so a caller of [`Handle::set_nodes`]
+    /// must add its roster to every reloaded file with [`Config::with_nodes`].
     ///
     /// Links whose key is no longer accepted close with `key_retired` and reconnect, spread over
     /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD). A first or larger `receive_buffer_size`
@@ -340,8 +340,8 @@ impl<S: Socket> Handle<S> {
         self.reload_with(|accepted| accepted.reloaded(config))
     }
 
-    /// Replaces only the roster, for an embedder that has no replicated log of rosters. One that has such a log calls
-    /// [`Handle::follow_log`]. Otherwise like [`Handle::reload`].
+    /// Call this to replace only the roster, if it comes neither from the file nor from a replicated log. An embedder with
+    /// such a log calls [`Handle::follow_log`]. Otherwise like [`Handle::reload`].
     ///
     /// The other settings are those of the last accepted reload, even if it is not in force yet. A membership
     /// change therefore never undoes a key rotation.
@@ -354,9 +354,9 @@ impl<S: Socket> Handle<S> {
         self.reload_with(|accepted| accepted.with_nodes(nodes))
     }
 
-    /// Makes the links follow the membership in the embedder's log ([I-14](crate::protocol#i-14)). Pass the first rosters to
-    /// [`NodeOptions::follow_log`], and call this whenever either has changed. They stay in force across reloads, until
-    /// [`Handle::set_nodes`] is called.
+    /// Call this if the embedder's replicated log holds the membership, whenever its latest or its committed roster has
+    /// changed ([I-14](crate::protocol#i-14)). Pass the first rosters to [`NodeOptions::follow_log`]. The rosters stay in
+    /// force across reloads, until [`Handle::set_nodes`] is called.
     ///
     /// The node links with the members of both rosters. It ignores a roster that is older than its committed one, so the
     /// log may replay its entries. A committed roster that names no history keeps that of the previous one. Either roster may
@@ -402,21 +402,10 @@ impl<S: Socket> Handle<S> {
         }
     }
 
-    /// Like [`Handle::follow_log`], for an embedder that works out the members to link with itself. Pass the first arguments
-    /// to [`NodeOptions::roster`]. Prefer `follow_log`, which also knows when the log is incomplete.
-    ///
-    /// `linked` is the latest roster that the log has stored, committed or not. Add each member that it has dropped, as a
-    /// standby, until that change commits. The difference between the arguments is how the node knows that a change is
-    /// pending. Until the log has a committed roster, pass the default one.
-    ///
-    /// A replica that has joined must set [`NodeOptions::joined_in`].
-    ///
-    /// # Errors
-    ///
-    /// Returns a [`ReloadError`] and keeps the old rosters.
-    ///
-    /// [`NodeOptions::roster`]: super::NodeOptions::roster()
-    /// [`NodeOptions::joined_in`]: super::NodeOptions::joined_in()
+    /// Like [`Handle::follow_log`], but it cannot say that the log is incomplete.
+    /// [`NodeOptions::roster`](super::NodeOptions::roster()) describes the arguments.
+    #[doc(hidden)]
+    #[deprecated(note = "use `follow_log`, which also knows when the log is incomplete")]
     pub fn set_roster(
         &self,
         linked: impl IntoIterator<Item: Into<NodeConfig>>,

@@ -56,7 +56,8 @@ fn local() -> Local {
 /// Creates a link owned by shard 0.
 fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
     // Creating a session needs more stack than loom's threads have.
-    let session = std::thread::spawn(|| disabled::dial((), &local(), ReplicaId(1)).unwrap().0.into_parts().1);
+    let session =
+        std::thread::spawn(|| disabled::initiate((), &local(), ReplicaId(1)).unwrap().0.into_parts().1);
     let (receiving, sending) = session.join().unwrap().split();
     let limits = OutboundLimits { frame_size: 1024, queue_frames: 8, queue_bytes: 8192 };
     let open = OpenLink {

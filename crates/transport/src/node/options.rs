@@ -46,6 +46,8 @@ pub struct NodeOptions {
     /// The allocator for received frames. See [`FrameMemory`].
     pub memory: Option<Arc<dyn FrameMemory>>,
     /// The version of a committed roster that has this replica, unless it is a founder.
+    #[doc(hidden)]
+    #[deprecated(note = "use `from_identity` or `joined_in`, which take the roster of the join")]
     pub joined_at: Option<u64>,
     /// See [`NodeOptions::joined_in`].
     pub(super) joined_in: Option<CommittedRoster>,
@@ -82,6 +84,7 @@ impl NodeOptions {
             commands: CommandPolicy::default(),
             busy_max: BUSY_MAX,
             memory: None,
+            #[expect(deprecated, reason = "the deprecated field needs a value")]
             joined_at: None,
             joined_in: None,
             roster: None,
@@ -90,7 +93,7 @@ impl NodeOptions {
         }
     }
 
-    /// Creates the default options for the replica that has `identity`, and that peers now dial at `address`.
+    /// Use this in place of [`new`](Self::new) for a replica that has stored its `identity`. Peers now dial it at `address`.
     ///
     /// The configuration need not list this replica, or any other. The node starts with the identity's roster, as with
     /// [`joined_in`](Self::joined_in). Add [`follow_log`](Self::follow_log) for what the log has stored since.
@@ -100,8 +103,8 @@ impl NodeOptions {
         Self { own: Some(own), ..Self::new(member.id) }.joined_in(identity.roster().clone())
     }
 
-    /// Makes the first call of [`Handle::follow_log`](super::Handle::follow_log) before the node accepts, dials or takes
-    /// over any link.
+    /// Use this if the embedder has read its log before the node starts. It makes the first call of
+    /// [`Handle::follow_log`](super::Handle::follow_log) before the node accepts, dials or takes over any link.
     pub fn follow_log(self, rosters: LogRosters) -> Self {
         Self { log: Some(rosters), ..self }
     }
@@ -111,26 +114,32 @@ impl NodeOptions {
         Self { release: Some(release), ..self }
     }
 
-    /// Tells a replica that has [joined](crate::membership::Join) the version of a committed roster that has it. Prefer
-    /// [`joined_in`](Self::joined_in), which takes that roster. A founder passes 0.
-    ///
-    /// While the replica replays older rosters, [`Handle::set_roster`](super::Handle::set_roster) only adds links. A member with its id
-    /// in one of those rosters is not taken for this replica.
+    /// Sets the version of a committed roster that has this replica, or 0 for a founder.
+    #[doc(hidden)]
+    #[deprecated(note = "use `from_identity` or `joined_in`, which take the roster of the join")]
+    #[expect(deprecated, reason = "sets the deprecated field")]
     pub fn joined_at(self, version: u64) -> Self {
         Self { joined_at: Some(version), ..self }
     }
 
-    /// Gives a replica that has [joined](crate::membership::Join) its [`Joined::roster`](crate::membership::Joined::roster).
-    /// Pass it at every start.
+    /// Use this at every start of a replica that has [joined](crate::membership::Join), if it stores its
+    /// [`Joined::roster`](crate::membership::Joined::roster) and no [`Identity`].
     ///
-    /// This implies [`joined_at`](Self::joined_at()). The node starts with `roster`, and keeps it as the committed one until
-    /// the log has reached its version. So [`Standing::Absent`](crate::membership::Standing::Absent) always means that the
-    /// replica was removed.
+    /// The node starts with `roster`, and keeps it as the committed one until the log has reached its version. So
+    /// [`Standing::Absent`](crate::membership::Standing::Absent) always means that the replica was removed, and a member
+    /// with the same id in an older roster is not taken for this replica.
     pub fn joined_in(self, roster: CommittedRoster) -> Self {
+        #[expect(deprecated, reason = "the node reads the version from the deprecated field")]
         Self { joined_at: Some(roster.version()), joined_in: Some(roster), ..self }
     }
 
-    /// Makes the first call of [`Handle::set_roster`](super::Handle::set_roster) before the node accepts, dials or takes over any link.
+    /// Use this if the node starts before its log is open, as in a hot upgrade, to pass the members that the previous
+    /// process knew. They apply before the node accepts, dials or takes over any link, and until the first call of
+    /// [`Handle::follow_log`](super::Handle::follow_log).
+    ///
+    /// `linked` holds the members to link with: the latest roster that the log has stored, committed or not, and as a
+    /// standby each member of `committed` that it drops. A change is pending if the arguments differ. If the log has no
+    /// committed roster, pass the default one.
     pub fn roster(
         self,
         linked: impl IntoIterator<Item: Into<NodeConfig>>,

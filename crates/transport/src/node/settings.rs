@@ -15,7 +15,7 @@ use crate::mesh::{CommandPolicy, MeshSettings, Role};
 /// A configuration with the values derived from it. A reload replaces it as a whole.
 #[derive(Clone)]
 pub(super) struct Settings {
-    /// After `set_roster`, its `nodes` are the members to link with, and this replica.
+    /// After `follow_log`, its `nodes` are the members to link with, and this replica.
     pub(super) config: Config,
     pub(super) endpoint: Endpoint,
     pub(super) mesh: MeshSettings,
@@ -24,7 +24,7 @@ pub(super) struct Settings {
     release: Option<u32>,
     /// Whether the listener was supplied or inherited, so that the configured listen address does not apply.
     pub(super) has_external_listener: bool,
-    /// See [`NodeOptions::joined_at`].
+    /// The version of the roster in [`NodeOptions::joined_in`].
     joined_at: Option<u64>,
     /// `None` until the embedder calls `follow_log` or `set_roster`.
     pub(super) rosters: Option<Rosters>,
@@ -59,6 +59,7 @@ impl Settings {
     ) -> Result<Self, UnusableConfig> {
         let config = with_own_entry(config, options);
         let settings = Self::build(config, options.replica, options.release, incarnation, options.commands)?;
+        #[expect(deprecated, reason = "`joined_in` sets this field too")]
         let settings = Self { joined_at: options.joined_at, ..settings };
         settings.with_first_rosters(options).map_err(|error| match error {
             ReloadError::Config(error) => error,
@@ -130,7 +131,7 @@ impl Settings {
         self.derive(config, Some(rosters))
     }
 
-    /// Returns the settings after `set_nodes`, which ends the effect of `set_roster`.
+    /// Returns the settings after `set_nodes`, which ends the effect of `follow_log`.
     pub(super) fn with_nodes(&self, nodes: Vec<NodeConfig>) -> Result<Self, ReloadError> {
         self.derive(self.config.clone().with_nodes(nodes).map_err(UnusableConfig::from)?, None)
     }
@@ -251,7 +252,7 @@ impl Settings {
         resolved
     }
 
-    /// Returns whether the embedder has called `set_roster`.
+    /// Returns whether the embedder has called `follow_log` or `set_roster`.
     pub(super) fn has_rosters(&self) -> bool {
         self.rosters.is_some()
     }
@@ -261,7 +262,7 @@ impl Settings {
         self.rosters.iter().flat_map(Rosters::committed_voters).collect()
     }
 
-    /// Returns whether pair secrets are in use and none is valid with `peer`, which only `set_roster` permits.
+    /// Returns whether pair secrets are in use and none is valid with `peer`, which only a log's roster permits.
     pub(super) fn lacks_secret_for(&self, peer: ReplicaId) -> bool {
         let is_peer = peer != self.endpoint.local().replica;
         is_peer && self.membership().is_some() && self.endpoint.key_count(peer) == 0
@@ -269,7 +270,7 @@ impl Settings {
 
     /// Returns the endpoint that checks the links of a predecessor.
     ///
-    /// Until the first `set_roster`, this process cannot know which members have joined. So it takes a link with any
+    /// Until the first `follow_log`, this process cannot know which members have joined. So it takes a link with any
     /// replica, and control parks those that the file lacks.
     #[cfg(all(target_os = "linux", feature = "hand-off"))]
     pub(super) fn successor_endpoint(&self) -> Endpoint {

@@ -68,7 +68,7 @@ pub struct NodeStats {
     pub handshake_times: Histogram,
     /// The round-trip times of pings on all links.
     pub round_trips: Histogram,
-    /// The state of the membership, once [`Handle::follow_log`](super::Handle::follow_log) or `set_roster` has been called.
+    /// The state of the membership, once [`Handle::follow_log`](super::Handle::follow_log) has been called.
     pub membership: Option<MembershipStats>,
 }
 

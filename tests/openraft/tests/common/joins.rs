@@ -64,7 +64,7 @@ fn the_links_follow_a_node_from_its_join_to_its_removal() {
         assert_eq!(roles(&leaders_cluster), [(1, Role::Voter), (2, Role::Standby)]);
 
         let config = config(2).build().unwrap().with_nodes(roster.nodes()).unwrap();
-        let options = ClusterOptions::new(member.id).joined_at(roster.version());
+        let options = ClusterOptions::new(member.id).joined_in(roster.clone());
         let (cluster, incoming) = start_cluster(config, options, 0).await.unwrap();
         let (network, disk) = (Network::new(cluster.clone()), Disk::default());
         let raft = disk.start(node_id(9), raft_config(), &network.group(0)).await;
@@ -201,7 +201,7 @@ fn a_joiner_replays_a_log_whose_founders_have_left() {
                 let Joined { member, roster, .. } = join(&base, request).await.unwrap();
                 (
                     base.with_nodes(roster.nodes()).unwrap(),
-                    ClusterOptions::new(member.id).joined_at(roster.version()),
+                    ClusterOptions::new(member.id).joined_in(roster.clone()),
                 )
             };
             let (cluster, incoming) = start_cluster(config, options, 0).await.unwrap();

@@ -72,7 +72,8 @@ impl Node {
         Self::start(n, file.clone(), options, Disk::default()).await.serve()
     }
 
-    /// Joins through node 0. The node gets only the version of its join, so the adapter must make the first `set_roster`.
+    /// Joins through node 0. The node gets only the version of its join, so the adapter must make the first `follow_log`.
+    #[expect(deprecated, reason = "tests the deprecated option")]
     async fn join(n: u8, file: &Config) -> Self {
         let (listener, address) = listen();
         let join = Join::new(address, file.nodes[0].address.clone()).timeout(PATIENCE);

@@ -114,7 +114,7 @@ async fn run_node(n: u8, world: Shared) -> turmoil::Result {
     }
     let (config, options) = match &origin {
         Origin::Joined(Joined { member, roster, .. }) => {
-            (config.with_nodes(roster.nodes())?, ClusterOptions::new(member.id).joined_at(roster.version()))
+            (config.with_nodes(roster.nodes())?, ClusterOptions::new(member.id).joined_in(roster.clone()))
         }
         _ => (config, ReplicaId(n).into()),
     };

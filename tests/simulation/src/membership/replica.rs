@@ -189,6 +189,7 @@ impl Replica {
     }
 
     /// Chooses how the next process starts, and returns its options.
+    #[expect(deprecated, reason = "some simulated embedders use the calls of 0.1.2")]
     pub(super) fn prepare_start(&mut self, world: &mut World) -> NodeOptions {
         let plan = &world.plan;
         let joined_at = if plan.has(Defect::JoinedAtForgotten) { 0 } else { self.member.joined };
@@ -315,6 +316,7 @@ impl Replica {
         *highest = roster.version().max(*highest);
     }
 
+    #[expect(deprecated, reason = "some simulated embedders use the calls of 0.1.2")]
     fn set_roster(&mut self, world: &mut World) {
         if let Start::File { roster_at } = &mut self.start {
             *roster_at = None;
@@ -453,6 +455,7 @@ impl Replica {
         Ok(())
     }
 
+    #[expect(deprecated, reason = "some simulated embedders use the calls of 0.1.2")]
     fn handle_membership(&mut self, event: &MembershipEvent, world: &mut World) -> Result<(), Broken> {
         match event {
             MembershipEvent::OtherHistory { roster, .. } if world.log.contains(roster) => {

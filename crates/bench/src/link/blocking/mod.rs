@@ -37,7 +37,7 @@ fn link(cluster: &Cluster) -> Result<(Halves, Halves), Failure> {
         });
         let target = DialTarget::new(ReplicaId(1));
         let ours =
-            open(&dialer, |deadline| Ok(blocking::dial(Link::new(stream)?, &dialer, target, deadline)?));
+            open(&dialer, |deadline| Ok(blocking::initiate(Link::new(stream)?, &dialer, target, deadline)?));
         let theirs = accepting.join().map_err(|_| "the acceptor panicked")?;
         Ok((ours?, theirs?))
     })

@@ -752,7 +752,7 @@ impl Layer {
         self.cx.settings().members.iter().copied().filter(|&(id, _)| id != self.cx.replica())
     }
 
-    /// Returns the voters of the committed roster, which may include this replica. There are none without `set_roster`.
+    /// Returns the voters of the committed roster, which may include this replica. There are none without `follow_log`.
     pub fn committed_voters(&self) -> &[ReplicaId] {
         &self.cx.settings().committed_voters
     }

@@ -6,7 +6,7 @@ use crate::driver::Socket;
 use crate::mesh::MeshSettings;
 use crate::node::link::OpenLink;
 
-/// Links that wait for the embedder's first `set_roster`, which may add their peers (I-11).
+/// Links that wait for the embedder's first `follow_log`, which may add their peers (I-11).
 ///
 /// They are neither read nor written, so an embedder that has removed a peer from its file gets no frame from it.
 pub(super) struct ParkedLinks<S: Socket> {

@@ -220,7 +220,7 @@ impl Node {
     /// most.
     ///
     /// If a log defines the membership, pass it with [`NodeOptions::roster`]. Otherwise a link with a replica that `config`
-    /// lacks is neither read nor written until [`Handle::set_roster`] adds that replica. It closes if the first call does not,
+    /// lacks is neither read nor written until [`Handle::follow_log`] adds that replica. It closes if the first call does not,
     /// or after [`Handle::leave_max`].
     ///
     /// # Errors

@@ -110,7 +110,7 @@ fn a_connection_from_before_the_start_gets_every_option() {
         let mut shards = node.into_shards(1).unwrap();
         let deadline = Instant::now() + DEADLINE;
         let dialing = std::thread::spawn(move || {
-            blocking::dial(early, &dialer, DialTarget::new(ReplicaId(1)), deadline)
+            blocking::initiate(early, &dialer, DialTarget::new(ReplicaId(1)), deadline)
         });
         poll_until(&mut shards, |shard| link_sizes(shard).is_some());
         assert_eq!(link_sizes(&shards[0]), Some(FIRST), "{driver}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use replink_tokio::turmoil::start_cluster;
-use replink_tokio::{Bytes, CommittedRoster, Raw, Received, ReplicaId, Standing};
+use replink_tokio::{Bytes, CommittedRoster, LogRosters, Raw, Received, ReplicaId, Standing};
 use tokio::time::{sleep, timeout};
 
 use super::simulation::{AN_INQUIRY, Simulation, address, file, keys_only, voter};
@@ -116,7 +116,7 @@ fn a_learned_member_exchanges_messages_but_is_no_peer_and_expires() {
         world.elect("leader");
         world.client("stale", async move {
             let (cluster, mut incoming) = start_cluster::<Raw>(file(first.nodes()), ReplicaId(1), 0).await?;
-            assert_eq!(cluster.set_roster(first.nodes(), first)?, Standing::Member);
+            assert_eq!(cluster.follow_log(LogRosters::new(first.clone(), first))?, Standing::Member);
             while !matches!(incoming.recv().await, Some(Received::Message(ReplicaId(4), _))) {}
             drop(incoming);
             let learned = || cluster.stats().membership.unwrap().learned.len();
@@ -148,10 +148,10 @@ fn a_member_gets_the_reply_to_its_request_to_leave() {
         let (before, after) = (both.clone(), rest.clone());
         world.sim.client("leader", async move {
             let (cluster, mut incoming) = start_cluster::<Raw>(file(before.nodes()), ReplicaId(2), 0).await?;
-            cluster.set_roster(before.nodes(), before)?;
+            cluster.follow_log(LogRosters::new(before.clone(), before))?;
             loop {
                 if let Some(Received::Request(_, responder)) = incoming.recv().await {
-                    cluster.set_roster(after.nodes(), after)?;
+                    cluster.follow_log(LogRosters::new(after.clone(), after))?;
                     sleep(Duration::from_secs(1)).await;
                     responder.reply(&Bytes::from("removed")).await?;
                     break cluster.shutdown(Duration::from_secs(5)).await;
@@ -161,12 +161,12 @@ fn a_member_gets_the_reply_to_its_request_to_leave() {
         });
         world.client("leaving", async move {
             let (cluster, _incoming) = start_cluster::<Raw>(file(both.nodes()), ReplicaId(1), 0).await?;
-            cluster.set_roster(both.nodes(), both)?;
+            cluster.follow_log(LogRosters::new(both.clone(), both))?;
             cluster.wait_for_peer(ReplicaId(2)).await?;
             let mut reply = cluster.request(ReplicaId(2), &Bytes::from("leave")).into_future();
             assert!(timeout(Duration::from_millis(500), &mut reply).await.is_err());
             assert!(cluster.set_members(rest.nodes()).is_err());
-            assert_eq!(cluster.set_roster(rest.nodes(), rest)?, Standing::Absent);
+            assert_eq!(cluster.follow_log(LogRosters::new(rest.clone(), rest))?, Standing::Absent);
             assert_eq!(reply.await?, "removed");
             Ok(())
         });

@@ -101,6 +101,7 @@ fn a_leftover_at_the_address_of_a_voter_removes_nobody() {
 }
 
 #[test]
+#[expect(deprecated, reason = "tests a pending change that only the arguments of `set_roster` show")]
 fn a_change_during_an_inquiry_does_not_let_a_leftover_in() {
     Site::test(|site| {
         let before = roster_of(1, 0..3);
@@ -149,6 +150,7 @@ fn a_hint_is_unlearned_when_the_voters_return() {
 }
 
 #[test]
+#[expect(deprecated, reason = "only `set_roster` keeps the links of one roster while it announces another")]
 fn a_stale_voter_does_not_pass_on_the_roster_of_a_former_voter() {
     let demoted = as_standby(founder(3));
     // The false roster gives the ids 0 and 1 to new members, or only moves them.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replink_tokio::transport::handshake::Secret;
 use replink_tokio::turmoil::{join, start_cluster};
-use replink_tokio::{CommittedRoster, Config, Join, JoinError, Raw, Received, ReplicaId};
+use replink_tokio::{CommittedRoster, Config, Join, JoinError, LogRosters, Raw, Received, ReplicaId};
 
 use super::log::{Disk, Log};
 use super::recipe::run;
@@ -95,7 +95,7 @@ fn a_refusal_reaches_the_joiner_as_text() {
         world.sim.host("member", || async {
             let roster = CommittedRoster::new(0, [voter(1, "member", 0)]);
             let (cluster, mut incoming) = start_cluster::<Raw>(file(roster.nodes()), ReplicaId(1), 0).await?;
-            cluster.set_roster(roster.nodes(), roster)?;
+            cluster.follow_log(LogRosters::new(roster.clone(), roster))?;
             while let Some(Received::Join(request)) = incoming.recv().await {
                 let reason = format!("\x1b[2Jno {}", String::from_utf8_lossy(request.data()));
                 request.refuse(&reason);

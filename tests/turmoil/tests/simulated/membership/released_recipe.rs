@@ -1,4 +1,5 @@
 //! The recipe in the manual of 0.1.2. Servers have copied it, so it must keep working. Never change it.
+#![expect(deprecated, reason = "the released recipe calls `set_roster`")]
 
 use std::error::Error;
 use std::time::Duration;

@@ -94,6 +94,7 @@ impl Site {
         self.replica(host).cluster.stats().links.iter().any(|link| link.peer.replica == ReplicaId(peer))
     }
 
+    #[expect(deprecated, reason = "these replicas have no log, and I-13 covers callers of `set_roster`")]
     pub(crate) fn commit(&self, host: &str, roster: &CommittedRoster) {
         self.replica(host).cluster.set_roster(roster.nodes(), roster.clone()).unwrap();
     }
@@ -146,6 +147,7 @@ async fn serve(
 }
 
 /// Returns the options of a member that has committed `roster`, and has no change pending.
+#[expect(deprecated, reason = "these replicas have not stored the roster of their join")]
 pub(crate) fn options(member: &Member, roster: &CommittedRoster) -> ClusterOptions {
     ClusterOptions::new(member.id).joined_at(member.joined).roster(roster.nodes(), roster.clone())
 }

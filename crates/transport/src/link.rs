@@ -269,7 +269,7 @@ impl GatherWrite for Link {
     }
 }
 
-// These two methods are here so that `codec` knows no socket.
+// These two deprecated methods are here because `codec` is sans-I/O, and must not import this module.
 impl Inbound {
     /// Reads once from `link` into the codec, retrying after a signal. Returns the number of bytes read. Zero
     /// means end of stream.

@@ -3,6 +3,7 @@
 
 mod documents;
 mod harness;
+mod impls;
 mod module_paths;
 #[cfg(not(target_os = "linux"))]
 mod platform;

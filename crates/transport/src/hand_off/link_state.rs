@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::channel::Channel;
 use super::{HandOffError, RefusedLink, StateError};
 use crate::codec::inbound::InboundState;
-use crate::codec::outbound::{OutboundState, SEALED_MAX};
+use crate::codec::outbound::{self, OutboundState, SEALED_MAX};
 use crate::memory::BLOCK_SIZE;
 use crate::{Endpoint, Inbound, Outbound, OutboundLimits};
 
@@ -26,8 +26,8 @@ pub(crate) fn pack<T>(
     (inbound, outbound): (Inbound, Outbound),
     emit: impl FnOnce(&[&[u8]]) -> Result<T, HandOffError>,
 ) -> Result<T, HandOffError> {
-    let inbound = inbound.export()?;
-    let (sending, outbound) = outbound.export();
+    let inbound = InboundState::export(inbound)?;
+    let (sending, outbound) = OutboundState::export(outbound);
     let state = |_| HandOffError::Format { what: "the link's buffers are too large to serialize" };
     let head = StateHead::of(&inbound, &outbound).map_err(state)?.write();
 
@@ -97,8 +97,8 @@ pub(crate) fn unpack<S: Source>(
         return Err(malformed("the state and the ticket disagree on whether the link is sealed").into());
     }
     let exported = InboundState { receiving, begun, control, direct, unread, ciphertext: unopened };
-    let inbound = Inbound::resume(exported, limits.frame_size).map_err(StateError::Frame)?;
-    let outbound = Outbound::resume(sending, limits, sealed, frame_sizes.into_iter(), unwritten.into());
+    let inbound = exported.resume(limits.frame_size).map_err(StateError::Frame)?;
+    let outbound = outbound::resume(sending, limits, sealed, frame_sizes.into_iter(), unwritten.into());
     Ok((inbound, outbound))
 }
 

@@ -45,6 +45,7 @@ mod lane;
 mod layer;
 mod limits;
 mod link;
+mod link_sender;
 mod liveness;
 #[cfg(all(test, loom))]
 mod loom_tests;
@@ -66,6 +67,8 @@ mod wait;
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -94,7 +97,8 @@ pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreacha
 pub use hand_off::simulated::{SimulatedExport, SimulatedImport};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub use hand_off::transfer::{HandOverError, HandedOver, TakeOverError};
-pub use handle::{Handle, LinkSender, To, WhenDrained, WhenUp};
+pub use handle::{Handle, To, WhenUp};
+pub use link_sender::{LinkSender, WhenDrained};
 pub use options::{BUSY_MAX, NodeOptions, Placement};
 pub use own_address::{AddressMismatch, check_own_address};
 pub use settings::ReloadError;
@@ -336,6 +340,37 @@ impl Node {
             }
         }
         Ok(shards)
+    }
+}
+
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+impl Node {
+    /// Takes over from the process that calls [`Handle::hand_over`] at the other end of `stream`.
+    ///
+    /// The node inherits the listener, the links and the incarnation. The links come up when the shards are
+    /// first polled, and yield every frame that the predecessor had not. This call blocks until `deadline` at
+    /// most.
+    ///
+    /// If a log defines the membership, pass it with [`NodeOptions::roster`]. Otherwise a link with a replica that `config`
+    /// lacks is neither read nor written until [`Handle::follow_log`] adds that replica. It closes if the first call does not,
+    /// or after [`Handle::leave_max`].
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`TakeOverError`] if the transfer as a whole fails. A single refused link is only logged:
+    /// the predecessor closes it and its peer reconnects.
+    pub fn take_over(
+        config: Config,
+        options: NodeOptions,
+        stream: &UnixStream,
+        deadline: Instant,
+    ) -> Result<Self, TakeOverError> {
+        hand_off::transfer::take_over(config, options, stream, deadline)
+    }
+
+    /// Returns how many links were inherited from the predecessor.
+    pub fn taken_over(&self) -> usize {
+        self.inherited.0.len()
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Config::endpoint`], which gives links without a node the safeguards that a node applies to its own.
 //!
-//! The method is here because `config` does not depend on this module.
+//! The method is here because this module imports `config`, so `config` cannot import it without a cycle.
 
 use replink_frame::ReplicaId;
 

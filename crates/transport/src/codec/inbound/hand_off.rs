@@ -22,44 +22,44 @@ pub(crate) struct InboundState {
     pub(crate) ciphertext: Vec<u8>,
 }
 
-impl Inbound {
+impl InboundState {
     /// Exports everything that another process needs to resume the link.
     ///
     /// # Panics
     ///
     /// Panics if the receive buffer is lent out, because it may hold received data.
-    pub(crate) fn export(mut self) -> Result<InboundState, InboundError> {
-        assert!(self.lent.is_none(), "the receive buffer is lent out");
-        self.release_taken();
-        if let Some(error) = self.failed {
+    pub(crate) fn export(mut inbound: Inbound) -> Result<Self, InboundError> {
+        assert!(inbound.lent.is_none(), "the receive buffer is lent out");
+        inbound.release_taken();
+        if let Some(error) = inbound.failed {
             return Err(error);
         }
-        let mut direct = self.direct.map(BodyMemory::into_received);
-        let control = match self.ready {
+        let mut direct = inbound.direct.map(BodyMemory::into_received);
+        let control = match inbound.ready {
             Some(Ready::Control(control)) => Some(control),
             Some(Ready::Direct) => {
-                direct = Some(self.direct_body.into_received());
+                direct = Some(inbound.direct_body.into_received());
                 None
             }
             Some(Ready::Ahead { .. }) | None => None, // a read-ahead frame is exported as unread bytes
         };
-        let (opener, ciphertext) = self.records.map(|records| records.into_parts()).unzip();
-        Ok(InboundState {
-            receiving: self.receiving.with_opener(opener),
-            begun: self.begun,
+        let (opener, ciphertext) = inbound.records.map(|records| records.into_parts()).unzip();
+        Ok(Self {
+            receiving: inbound.receiving.with_opener(opener),
+            begun: inbound.begun,
             control,
-            direct: direct.map(|body| (self.direct_header, body)),
-            unread: self.ahead.unread().to_vec(),
+            direct: direct.map(|body| (inbound.direct_header, body)),
+            unread: inbound.ahead.unread().to_vec(),
             ciphertext: ciphertext.unwrap_or_default(),
         })
     }
 
-    /// Restores an exported codec. The partial frame is validated as if it had just arrived: its header
+    /// Restores the codec. The partial frame is validated as if it had just arrived: its header
     /// against `frame_limit`, and its body against the header. The caller has checked that only a sealed link
     /// has ciphertext.
-    pub(crate) fn resume(exported: InboundState, frame_limit: u32) -> Result<Self, FrameError> {
-        let InboundState { receiving, begun, control, direct, unread, ciphertext } = exported;
-        let mut inbound = Self::new(receiving, frame_limit);
+    pub(crate) fn resume(self, frame_limit: u32) -> Result<Inbound, FrameError> {
+        let Self { receiving, begun, control, direct, unread, ciphertext } = self;
+        let mut inbound = Inbound::new(receiving, frame_limit);
         inbound.begun = begun;
         inbound.ready = control.map(Ready::Control);
         if let Some((header, body)) = direct {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use replink_handshake::Sending;
 
 use super::segments::Segments;
-use super::{CONTROL_FRAMES_MAX, Outbound, OutboundLimits};
+use super::{Outbound, OutboundLimits};
 
 /// The exported queue of an [`Outbound`].
 pub(crate) struct OutboundState {
@@ -17,75 +17,54 @@ pub(crate) struct OutboundState {
 }
 
 impl OutboundState {
-    /// Returns the bytes of the queued frames, in order.
-    pub(crate) fn unwritten(&self) -> impl Iterator<Item = &[u8]> {
-        self.segments.batch().iter()
-    }
-}
-
-impl OutboundLimits {
-    /// Returns the most frames that a queue can hold: application frames, control frames, and one goodbye,
-    /// which is always accepted.
-    pub(crate) fn held_frames_max(&self) -> u64 {
-        u64::from(self.queue_frames.max(1)) + CONTROL_FRAMES_MAX as u64 + 1
-    }
-
-    /// Returns the most bytes that a queue can hold.
-    pub(crate) fn held_bytes_max(&self) -> u64 {
-        let application_bytes = self.queue_bytes.max(u64::from(self.frame_size));
-        application_bytes.saturating_add(self.held_frames_max() * 256)
-    }
-}
-
-impl Outbound {
-    /// Returns whether an in-flight operation holds a batch.
-    pub(crate) fn is_lent(&self) -> bool {
-        self.lent
-    }
-
     /// Exports everything that another process needs to resume the link.
     ///
     /// # Panics
     ///
     /// Panics if a batch is lent out.
-    pub(crate) fn export(mut self) -> (Sending, OutboundState) {
-        assert!(!self.lent, "a batch is lent out");
-        let sealed = self.sealing.as_ref().map_or(0, |sealing| sealing.plaintext_len());
-        let mut begin = self.written + sealed as u64;
-        let mut waiting = self.ends.iter().skip_while(|&&end| end <= begin).copied().collect::<Vec<_>>();
+    pub(crate) fn export(mut outbound: Outbound) -> (Sending, Self) {
+        assert!(!outbound.lent, "a batch is lent out");
+        let sealed = outbound.sealing.as_ref().map_or(0, |sealing| sealing.plaintext_len());
+        let mut begin = outbound.written + sealed as u64;
+        let mut waiting = outbound.ends.iter().skip_while(|&&end| end <= begin).copied().collect::<Vec<_>>();
         waiting.dedup(); // a withdrawn frame has the same end offset as the previous frame
         let frame_sizes = waiting.into_iter().map(|end| {
             let size = end - std::mem::replace(&mut begin, end);
             u32::try_from(size).expect("a frame size fits in u32")
         });
         let frame_sizes = frame_sizes.collect();
-        let (seals, ciphertext) = self.sealing.take().map(|sealing| sealing.into_parts()).unzip();
+        let (seals, ciphertext) = outbound.sealing.take().map(|sealing| sealing.into_parts()).unzip();
         let ciphertext = ciphertext.unwrap_or_default();
-        (self.sending.with_sealer(seals), OutboundState { ciphertext, frame_sizes, segments: self.segments })
+        (outbound.sending.with_sealer(seals), Self { ciphertext, frame_sizes, segments: outbound.segments })
     }
 
-    /// Restores an exported codec. The caller has checked that `frame_sizes` add up to the length of
-    /// `unwritten`, that only a sealed link has ciphertext, and that the ciphertext is within `SEALED_MAX`.
-    pub(crate) fn resume(
-        sending: Sending,
-        limits: OutboundLimits,
-        ciphertext: Vec<u8>,
-        frame_sizes: impl Iterator<Item = u32>,
-        unwritten: Bytes,
-    ) -> Self {
-        let mut outbound = Self::new(sending, limits);
-        let sealed = ciphertext.len() as u64;
-        if let Some(sealing) = outbound.sealing.as_mut().filter(|_| sealed > 0) {
-            sealing.resume_with(ciphertext);
-            // The number of frames in the ciphertext is unknown. Count it as one, so that its loss is
-            // reported.
-            outbound.count(u32::try_from(sealed).expect("the ciphertext is within SEALED_MAX"));
-        }
-        frame_sizes.for_each(|size| outbound.count(size));
-        assert_eq!(outbound.queued, sealed + unwritten.len() as u64, "the sizes of the frames add up");
-        *outbound.segments = Segments::of(unwritten);
-        outbound
+    /// Returns the bytes of the queued frames, in order.
+    pub(crate) fn unwritten(&self) -> impl Iterator<Item = &[u8]> {
+        self.segments.batch().iter()
     }
+}
+
+/// Restores an exported codec. The caller has checked that `frame_sizes` add up to the length of
+/// `unwritten`, that only a sealed link has ciphertext, and that the ciphertext is within `SEALED_MAX`.
+pub(crate) fn resume(
+    sending: Sending,
+    limits: OutboundLimits,
+    ciphertext: Vec<u8>,
+    frame_sizes: impl Iterator<Item = u32>,
+    unwritten: Bytes,
+) -> Outbound {
+    let mut outbound = Outbound::new(sending, limits);
+    let sealed = ciphertext.len() as u64;
+    if let Some(sealing) = outbound.sealing.as_mut().filter(|_| sealed > 0) {
+        sealing.resume_with(ciphertext);
+        // The number of frames in the ciphertext is unknown. Count it as one, so that its loss is
+        // reported.
+        outbound.count(u32::try_from(sealed).expect("the ciphertext is within SEALED_MAX"));
+    }
+    frame_sizes.for_each(|size| outbound.count(size));
+    assert_eq!(outbound.queued, sealed + unwritten.len() as u64, "the sizes of the frames add up");
+    *outbound.segments = Segments::of(unwritten);
+    outbound
 }
 
 #[cfg(test)]
@@ -135,14 +114,8 @@ mod tests {
 
     fn export_and_resume(outbound: Outbound) -> Outbound {
         let limits = outbound.limits;
-        let (sending, exported) = outbound.export();
+        let (sending, exported) = OutboundState::export(outbound);
         let unwritten = exported.unwritten().collect::<Vec<_>>().concat();
-        Outbound::resume(
-            sending,
-            limits,
-            exported.ciphertext,
-            exported.frame_sizes.into_iter(),
-            unwritten.into(),
-        )
+        resume(sending, limits, exported.ciphertext, exported.frame_sizes.into_iter(), unwritten.into())
     }
 }

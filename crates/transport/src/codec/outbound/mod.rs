@@ -23,7 +23,7 @@ use segments::Segments;
 
 pub use error::{SendCause, SendError};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub(crate) use hand_off::OutboundState;
+pub(crate) use hand_off::{OutboundState, resume};
 #[cfg(feature = "node")]
 pub(crate) use queue::FollowUp;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
@@ -48,6 +48,21 @@ pub struct OutboundLimits {
     /// The most bytes in the queue. An empty queue accepts any frame within `frame_size`. The value is capped
     /// at `isize::MAX`, which is 2 GiB on 32-bit targets.
     pub queue_bytes: u64,
+}
+
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+impl OutboundLimits {
+    /// Returns the most frames that a queue can hold: application frames, control frames, and one goodbye,
+    /// which is always accepted.
+    pub(crate) fn held_frames_max(&self) -> u64 {
+        u64::from(self.queue_frames.max(1)) + CONTROL_FRAMES_MAX as u64 + 1
+    }
+
+    /// Returns the most bytes that a queue can hold.
+    pub(crate) fn held_bytes_max(&self) -> u64 {
+        let application_bytes = self.queue_bytes.max(u64::from(self.frame_size));
+        application_bytes.saturating_add(self.held_frames_max() * 256)
+    }
 }
 
 impl Default for OutboundLimits {
@@ -454,6 +469,12 @@ impl Outbound {
         self.withdrawn += 1;
         self.forget_withdrawn();
         true
+    }
+
+    /// Returns whether an in-flight operation holds a batch.
+    #[cfg(all(feature = "hand-off", target_os = "linux"))]
+    pub(crate) fn is_lent(&self) -> bool {
+        self.lent
     }
 
     /// Drops withdrawn entries from the front of `ends`. Those further back must stay, because a frame's

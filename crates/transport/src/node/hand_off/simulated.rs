@@ -9,6 +9,7 @@ use replink_handshake::{Nonce, TicketIssuer, TicketRedeemer};
 use zeroize::Zeroizing;
 
 use super::collector::{Collector, ExportedLink};
+use super::transfer::export_links;
 use crate::config::Config;
 use crate::driver::{Driver, Socket};
 use crate::hand_off::HandOffError;
@@ -24,38 +25,7 @@ use crate::node::{BindError, NodeOptions, assemble};
 use crate::sync::lock;
 
 /// How long a simulated hand-off lets each `Messenger` drain.
-const DRAIN_MAX: Duration = Duration::from_secs(1);
-
-impl<S: Socket> Handle<S> {
-    /// Starts a simulated hand-off. The shards, which must still be polled, export all links. If they have a
-    /// `Messenger`, [`SimulatedExport::is_complete`] must be called after each poll.
-    ///
-    /// Returns `None` if the node is already stopping.
-    #[doc(hidden)]
-    pub fn simulate_hand_off(&self) -> Option<SimulatedExport<S>> {
-        self.simulate_hand_off_with_grace(DRAIN_MAX)
-    }
-
-    /// Like [`Handle::simulate_hand_off`], and lets each `Messenger` drain for at most `grace`.
-    #[doc(hidden)]
-    pub fn simulate_hand_off_with_grace(&self, grace: Duration) -> Option<SimulatedExport<S>> {
-        if self.is_stopped() || self.shared.lifecycle.is_stopping() {
-            return None;
-        }
-        let settings = self.shared.settings.current();
-        let layers = LayerHandOff::begin(&self.shared, self.shared.now() + grace)?;
-        let export =
-            SimulatedExport { node: self.clone(), layers, stage: Mutex::new(Stage::Draining), settings };
-        export.advance();
-        Some(export)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `simulate_hand_off`")]
-    pub fn surrender(&self) -> Option<SimulatedExport<S>> {
-        self.simulate_hand_off()
-    }
-}
+pub(in crate::node) const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// The sending side of a simulated hand-off. Links that are not [given](Self::give) away close when it is
 /// dropped.
@@ -78,6 +48,18 @@ enum Stage<S> {
 }
 
 impl<S: Socket> SimulatedExport<S> {
+    /// Lets each `Messenger` of `node` drain for at most `grace`. Returns `None` if the node is already stopping.
+    pub(in crate::node) fn begin(node: &Handle<S>, grace: Duration) -> Option<Self> {
+        if node.is_stopped() || node.shared.lifecycle.is_stopping() {
+            return None;
+        }
+        let settings = node.shared.settings.current();
+        let layers = LayerHandOff::begin(&node.shared, node.shared.now() + grace)?;
+        let export = Self { node: node.clone(), layers, stage: Mutex::new(Stage::Draining), settings };
+        export.advance();
+        Some(export)
+    }
+
     /// Starts the next step if the message layers are ready for it. Returns whether every link has been exported.
     pub fn is_complete(&self) -> bool {
         self.advance();
@@ -94,7 +76,9 @@ impl<S: Socket> SimulatedExport<S> {
             *stage = match *stage {
                 Stage::Draining if self.layers.begin_export() => Stage::Preparing,
                 Stage::Draining => Stage::Cancelled,
-                Stage::Preparing => self.node.export_links(None).map_or(Stage::Cancelled, Stage::Exporting),
+                Stage::Preparing => {
+                    export_links(&self.node.shared, None).map_or(Stage::Cancelled, Stage::Exporting)
+                }
                 Stage::Exporting(_) | Stage::Cancelled => return,
             };
         }

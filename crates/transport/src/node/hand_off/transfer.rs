@@ -23,6 +23,7 @@ use crate::node::layer::hand_off::LayerHandOff;
 use crate::node::link::{OpenLink, SharedLink};
 use crate::node::mailbox::ControlCommand;
 use crate::node::settings::Settings;
+use crate::node::shared::Shared;
 use crate::node::{BindError, Node, NodeOptions};
 
 /// File descriptors kept free for the shards while inherited links are received.
@@ -100,176 +101,131 @@ pub enum TakeOverError {
 
 debug_as_display!(TakeOverError);
 
-impl<S: Socket> Handle<S> {
-    /// Asks control to export all links by `deadline`. Returns `None` if the node is already stopping.
-    pub(in crate::node) fn export_links(&self, deadline: Option<Instant>) -> Option<Arc<Collector<S>>> {
-        let mailboxes = Arc::clone(&self.shared.mailboxes);
-        let stop = Arc::new(move || mailboxes.wake(0)); // Control may be waiting to stop.
-        let collector =
-            self.shared.lifecycle.begin_stopping().then(|| Arc::new(Collector::new(stop, deadline)))?;
-        self.shared.mailboxes.send_to_control(ControlCommand::HandOff(Arc::clone(&collector)));
-        Some(collector)
-    }
+/// Asks control to export all links by `deadline`. Returns `None` if the node is already stopping.
+pub(super) fn export_links<S: Socket>(
+    shared: &Shared<S>,
+    deadline: Option<Instant>,
+) -> Option<Arc<Collector<S>>> {
+    let mailboxes = Arc::clone(&shared.mailboxes);
+    let stop = Arc::new(move || mailboxes.wake(0)); // Control may be waiting to stop.
+    let collector = shared.lifecycle.begin_stopping().then(|| Arc::new(Collector::new(stop, deadline)))?;
+    shared.mailboxes.send_to_control(ControlCommand::HandOff(Arc::clone(&collector)));
+    Some(collector)
 }
 
-impl Handle {
-    /// Passes the node's listener and links to the process that calls [`Node::take_over`] at the other end of
-    /// `stream`.
-    ///
-    /// The peers notice nothing and no frame is lost. The successor gets all input not yet yielded and all
-    /// frames not yet written. **`stream` must be private, because session keys pass over it.**
-    ///
-    /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
-    /// shard emits [`Event::Stopped`](crate::node::Event::Stopped). The embedder must pass on its own state, such
-    /// as its log position, before the successor handles any frame. A handshake that the peer may already
-    /// consider complete gets up to half a second to finish, and other handshakes are cancelled. Links that a
-    /// reload has retired close with a goodbye instead.
-    ///
-    /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
-    /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
-    /// quarters of that time, or for so long that the other links would time out. Their peers reconnect. In
-    /// that case exit the process once the other shards have stopped, because a stuck shard 0 keeps accepting
-    /// connections.
-    ///
-    /// If shards have a `Messenger`, this first lets those drain for at most half of the time. The successor waits
-    /// meanwhile, so its deadline must allow for that.
-    ///
-    /// Afterwards, drop every [`LinkSender`](crate::node::LinkSender) or exit soon. A sender keeps its connection
-    /// open, so the peer would not notice if the successor died.
-    ///
-    /// # Errors
-    ///
-    /// Each [`HandOverError`] says whether this node keeps running.
-    pub fn hand_over(&self, stream: &UnixStream, deadline: Instant) -> Result<HandedOver, HandOverError> {
-        if self.is_stopped() || self.shared.lifecycle.is_stopping() {
-            return Err(HandOverError::Stopping); // The successor would get the listener but no links.
-        }
-        let (initial, settings) = (self.shared.settings.current(), OnceCell::new());
-        let mut predecessor =
-            Predecessor::begin(stream, &initial.endpoint, deadline).map_err(HandOverError::NotBegun)?;
-        let now = Instant::now();
-        let time_left = deadline.saturating_duration_since(now);
-        let drain_until = now + time_left / 2;
-        let step_max = LAYER_STEP_MAX.min(time_left / 8);
-        // The layers drain before the listener is sent, so the node keeps running if the successor fails meanwhile.
-        let layers = LayerHandOff::begin(&self.shared, drain_until).ok_or(HandOverError::Stopping)?;
-        wait_for_step(&layers, drain_until + step_max);
-        // Duplicate it only now. A copy held while waiting would keep the port open through a shutdown.
-        let listener = self.shared.listener.try_clone().map_err(HandOverError::Listener)?;
-        if let Some(listener) = &listener {
-            predecessor.listener(listener).map_err(HandOverError::NotBegun)?;
-        }
-        if !layers.begin_export() {
-            return Err(HandOverError::Stopping);
-        }
-        wait_for_step(&layers, Instant::now() + step_max);
-        let up = self.shared.routes.all();
-        // Read the settings again, because a reload may have happened while waiting for the successor.
-        let until = export_deadline(&self.shared.settings.current().mesh, deadline);
-        let collector = self.export_links(Some(until)).ok_or(HandOverError::Stopping)?;
-        let (links, requested) = collector.wait(until);
-        // The successor keeps no link unless the whole transfer succeeds.
-        let mut done =
-            HandedOver { undelivered: self.shared.layer.undelivered(&[]), ..HandedOver::default() };
-        // A reload may also have changed the links' keys.
-        predecessor.set_endpoint(&settings.get_or_init(|| self.shared.settings.current()).endpoint);
-        let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
-        let is_late = |link: &SharedLink<_>| {
-            !was_exported(link.id()) && matches!(link.outbound.ended(), None | Some(SendCause::HandedOff))
+/// Runs the predecessor's side of the transfer, for [`Handle::hand_over`].
+pub(in crate::node) fn hand_over(
+    node: &Handle,
+    stream: &UnixStream,
+    deadline: Instant,
+) -> Result<HandedOver, HandOverError> {
+    if node.is_stopped() || node.shared.lifecycle.is_stopping() {
+        return Err(HandOverError::Stopping); // The successor would get the listener but no links.
+    }
+    let (initial, settings) = (node.shared.settings.current(), OnceCell::new());
+    let mut predecessor =
+        Predecessor::begin(stream, &initial.endpoint, deadline).map_err(HandOverError::NotBegun)?;
+    let now = Instant::now();
+    let time_left = deadline.saturating_duration_since(now);
+    let drain_until = now + time_left / 2;
+    let step_max = LAYER_STEP_MAX.min(time_left / 8);
+    // The layers drain before the listener is sent, so the node keeps running if the successor fails meanwhile.
+    let layers = LayerHandOff::begin(&node.shared, drain_until).ok_or(HandOverError::Stopping)?;
+    wait_for_step(&layers, drain_until + step_max);
+    // Duplicate it only now. A copy held while waiting would keep the port open through a shutdown.
+    let listener = node.shared.listener.try_clone().map_err(HandOverError::Listener)?;
+    if let Some(listener) = &listener {
+        predecessor.listener(listener).map_err(HandOverError::NotBegun)?;
+    }
+    if !layers.begin_export() {
+        return Err(HandOverError::Stopping);
+    }
+    wait_for_step(&layers, Instant::now() + step_max);
+    let up = node.shared.routes.all();
+    // Read the settings again, because a reload may have happened while waiting for the successor.
+    let until = export_deadline(&node.shared.settings.current().mesh, deadline);
+    let collector = export_links(&node.shared, Some(until)).ok_or(HandOverError::Stopping)?;
+    let (links, requested) = collector.wait(until);
+    // The successor keeps no link unless the whole transfer succeeds.
+    let mut done = HandedOver { undelivered: node.shared.layer.undelivered(&[]), ..HandedOver::default() };
+    // A reload may also have changed the links' keys.
+    predecessor.set_endpoint(&settings.get_or_init(|| node.shared.settings.current()).endpoint);
+    let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
+    let is_late = |link: &SharedLink<_>| {
+        !was_exported(link.id()) && matches!(link.outbound.ended(), None | Some(SendCause::HandedOff))
+    };
+    let up: BTreeMap<_, _> = up.into_iter().chain(requested).map(|link| (link.id(), link)).collect();
+    for late in up.into_values().filter(|link| is_late(link)) {
+        // Its shard is stuck. The successor's new link would otherwise wait for this one to end.
+        late.abort();
+        done.lost.push(HandOffError::Late);
+    }
+    let mut transferred = Vec::new();
+    let mut links = links.into_iter();
+    while let Some(ExportedLink { shared, inbound, outbound }) = links.next() {
+        let given = match shared.socket().try_clone() {
+            Ok(link) => predecessor.link(link, inbound, outbound),
+            Err(error) => {
+                shared.socket().shutdown();
+                Err(HandOffError::Link(error))
+            }
         };
-        let up: BTreeMap<_, _> = up.into_iter().chain(requested).map(|link| (link.id(), link)).collect();
-        for late in up.into_values().filter(|link| is_late(link)) {
-            // Its shard is stuck. The successor's new link would otherwise wait for this one to end.
-            late.abort();
-            done.lost.push(HandOffError::Late);
-        }
-        let mut transferred = Vec::new();
-        let mut links = links.into_iter();
-        while let Some(ExportedLink { shared, inbound, outbound }) = links.next() {
-            let given = match shared.socket().try_clone() {
-                Ok(link) => predecessor.link(link, inbound, outbound),
-                Err(error) => {
-                    shared.socket().shutdown();
-                    Err(HandOffError::Link(error))
-                }
-            };
-            match given {
-                Ok(()) => {
-                    done.links += 1;
-                    transferred.push(shared.id());
-                }
-                Err(error) if predecessor.is_over() => {
-                    links.for_each(|link| link.shared.socket().shutdown());
-                    return Err(HandOverError::BrokenOff { done, source: error });
-                }
-                Err(error) => done.lost.push(error),
+        match given {
+            Ok(()) => {
+                done.links += 1;
+                transferred.push(shared.id());
             }
+            Err(error) if predecessor.is_over() => {
+                links.for_each(|link| link.shared.socket().shutdown());
+                return Err(HandOverError::BrokenOff { done, source: error });
+            }
+            Err(error) => done.lost.push(error),
         }
-        match predecessor.finish() {
-            Ok(()) => Ok(HandedOver { undelivered: self.shared.layer.undelivered(&transferred), ..done }),
-            Err(source) => Err(HandOverError::BrokenOff { done, source }),
-        }
+    }
+    match predecessor.finish() {
+        Ok(()) => Ok(HandedOver { undelivered: node.shared.layer.undelivered(&transferred), ..done }),
+        Err(source) => Err(HandOverError::BrokenOff { done, source }),
     }
 }
 
-impl Node {
-    /// Takes over from the process that calls [`Handle::hand_over`] at the other end of `stream`.
-    ///
-    /// The node inherits the listener, the links and the incarnation. The links come up when the shards are
-    /// first polled, and yield every frame that the predecessor had not. This call blocks until `deadline` at
-    /// most.
-    ///
-    /// If a log defines the membership, pass it with [`NodeOptions::roster`]. Otherwise a link with a replica that `config`
-    /// lacks is neither read nor written until [`Handle::follow_log`] adds that replica. It closes if the first call does not,
-    /// or after [`Handle::leave_max`].
-    ///
-    /// # Errors
-    ///
-    /// Returns a [`TakeOverError`] if the transfer as a whole fails. A single refused link is only logged:
-    /// the predecessor closes it and its peer reconnects.
-    pub fn take_over(
-        config: Config,
-        options: NodeOptions,
-        stream: &UnixStream,
-        deadline: Instant,
-    ) -> Result<Self, TakeOverError> {
-        let mut successor = Successor::begin(stream, deadline)?;
-        let settings = Settings::new(config, &options, successor.node().incarnation)?;
-        // Find errors that would end this process while the predecessor still has everything.
-        if settings.config.link.driver == DriverChoice::IoUring {
-            SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).map_err(TakeOverError::Driver)?;
-        }
-        // Hold some descriptors back, so that the links cannot use up those that the shards need.
-        let reserve: Vec<_> = (0..RESERVED_DESCRIPTORS).map_while(|_| stream.try_clone().ok()).collect();
-        let (mut listener, mut inherited) = (None, InheritedLinks::default());
-        let endpoint = settings.successor_endpoint();
-        while let Some(next) = successor.next(&endpoint)? {
-            match next {
-                Taken::Listener(found) => listener = Some(found),
-                Taken::Link { link, inbound, outbound } => {
-                    inherited.0.push(OpenLink { socket: link.into_nonblocking(), inbound, outbound });
-                }
-                // The listener is sent before any link, so this refusal is about the listener.
-                Taken::Refused(refused) if listener.is_none() => {
-                    return Err(TakeOverError::Listener(refused));
-                }
-                Taken::Refused(refused) => warn_refused(&refused),
+/// Runs the successor's side of the transfer, for [`Node::take_over`].
+pub(in crate::node) fn take_over(
+    config: Config,
+    options: NodeOptions,
+    stream: &UnixStream,
+    deadline: Instant,
+) -> Result<Node, TakeOverError> {
+    let mut successor = Successor::begin(stream, deadline)?;
+    let settings = Settings::new(config, &options, successor.node().incarnation)?;
+    // Find errors that would end this process while the predecessor still has everything.
+    if settings.config.link.driver == DriverChoice::IoUring {
+        SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).map_err(TakeOverError::Driver)?;
+    }
+    // Hold some descriptors back, so that the links cannot use up those that the shards need.
+    let reserve: Vec<_> = (0..RESERVED_DESCRIPTORS).map_while(|_| stream.try_clone().ok()).collect();
+    let (mut listener, mut inherited) = (None, InheritedLinks::default());
+    let endpoint = settings.successor_endpoint();
+    while let Some(next) = successor.next(&endpoint)? {
+        match next {
+            Taken::Listener(found) => listener = Some(found),
+            Taken::Link { link, inbound, outbound } => {
+                inherited.0.push(OpenLink { socket: link.into_nonblocking(), inbound, outbound });
             }
+            // The listener is sent before any link, so this refusal is about the listener.
+            Taken::Refused(refused) if listener.is_none() => {
+                return Err(TakeOverError::Listener(refused));
+            }
+            Taken::Refused(refused) => warn_refused(&refused),
         }
-        drop(reserve);
-        let listener = listener.ok_or(TakeOverError::NoListener)?;
-        let failed = |source| BindError::Listen { address: "the predecessor's listener".to_owned(), source };
-        let address = listener.local_addr().map_err(failed)?;
-        let settings = settings.with_inherited_listener(address);
-        let mut node = Self::from_parts(settings, options, listener, address);
-        node.inherited = inherited;
-        Ok(node)
     }
-
-    /// Returns how many links were inherited from the predecessor.
-    pub fn taken_over(&self) -> usize {
-        self.inherited.0.len()
-    }
+    drop(reserve);
+    let listener = listener.ok_or(TakeOverError::NoListener)?;
+    let failed = |source| BindError::Listen { address: "the predecessor's listener".to_owned(), source };
+    let address = listener.local_addr().map_err(failed)?;
+    let settings = settings.with_inherited_listener(address);
+    let mut node = Node::from_parts(settings, options, listener, address);
+    node.inherited = inherited;
+    Ok(node)
 }
 
 /// Blocks until the layers have finished their current step, or `deadline` has passed.

@@ -19,9 +19,8 @@ use super::handle::Handle;
 use super::lane::PeerLane;
 use super::link::SharedLink;
 use super::mailbox::ControlCommand;
-use super::shard::Shard;
 use super::shared::Shared;
-use crate::driver::{Driver, Socket};
+use crate::driver::Socket;
 use crate::internals::{
     BufferPool, HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting,
 };
@@ -29,42 +28,17 @@ use crate::mesh::LinkId;
 use crate::sync::lock;
 use crate::{DURATION_MAX, SendCause};
 
-impl<S: Socket> Handle<S> {
-    /// Prepares the node for a message layer on shard 0. The arguments of the first call apply to all shards.
-    ///
-    /// Frames with `command` pass the node's command policy, because they carry items of several kinds. The layer
-    /// applies the policy to those. The links of a removed member stay up until the layer
-    /// [releases](Host::release) them, or for at most `removal_grace`.
-    #[doc(hidden)]
-    pub fn attach_layer(&self, command: Command, removal_grace: Duration) -> Box<dyn Host> {
-        self.attach_layer_on(0, command, removal_grace)
-    }
-
-    fn attach_layer_on(&self, shard: usize, command: Command, removal_grace: Duration) -> Box<dyn Host> {
-        self.shared.layer.attach(command, removal_grace.min(DURATION_MAX));
-        Box::new(NodeHost { node: self.clone(), shard, is_running: AtomicBool::new(true) })
-    }
-}
-
-impl<D: Driver> Shard<D> {
-    /// Like [`Handle::attach_layer`], for a layer on this shard whose loop the application runs. A hand-off waits for
-    /// that layer to finish each [`HandOffStep`].
-    #[doc(hidden)]
-    pub fn attach_layer(
-        &self,
-        command: Command,
-        removal_grace: Duration,
-    ) -> (Box<dyn Host>, Box<dyn ShardHost>) {
-        let node = self.handle();
-        let host = node.attach_layer_on(self.index(), command, removal_grace);
-        node.shared.layer.add_host(self.index());
-        (host, Box::new(NodeShard { shared: Arc::clone(&node.shared), index: self.index() }))
-    }
-}
-
-struct NodeShard<S> {
+pub(super) struct NodeShard<S> {
     shared: Arc<Shared<S>>,
     index: usize,
+}
+
+impl<S> NodeShard<S> {
+    /// Registers a layer on shard `index`, so that a hand-off waits for it until this is dropped.
+    pub(super) fn attach(shared: Arc<Shared<S>>, index: usize) -> Self {
+        shared.layer.add_host(index);
+        Self { shared, index }
+    }
 }
 
 impl<S> Drop for NodeShard<S> {
@@ -102,7 +76,7 @@ impl<S: Socket> ShardHost for NodeShard<S> {
     }
 }
 
-struct NodeHost<S: Socket> {
+pub(super) struct NodeHost<S: Socket> {
     node: Handle<S>,
     shard: usize,
     /// Whether this layer has neither drained nor been dropped.
@@ -110,6 +84,12 @@ struct NodeHost<S: Socket> {
 }
 
 impl<S: Socket> NodeHost<S> {
+    /// Prepares `node` for a layer on `shard`. See [`Handle::attach_layer`].
+    pub(super) fn attach(node: Handle<S>, shard: usize, command: Command, removal_grace: Duration) -> Self {
+        node.shared.layer.attach(command, removal_grace.min(DURATION_MAX));
+        Self { node, shard, is_running: AtomicBool::new(true) }
+    }
+
     /// Stops counting this layer. Returns whether it was the last one, and whether a shutdown was announced.
     fn leave(&self) -> (bool, bool) {
         self.node.shared.layer.leave(self.is_running.swap(false, Ordering::Relaxed))

@@ -53,7 +53,7 @@ use std::task;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use replink_frame::GenericHeader;
+use replink_frame::{Command, GenericHeader};
 use replink_handshake::ControlMessage;
 
 use self::owned_links::{LinkIndex, OwnedLinks};
@@ -62,11 +62,13 @@ use super::event::{Event, LinkUp};
 use super::hand_off::collector::{ExportedLink, PendingLink};
 use super::handle::{Handle, To};
 use super::lane::PeerLane;
+use super::layer::{NodeHost, NodeShard};
 use super::link::{Ending, OwnedLink, SharedLink};
 use super::mailbox::{ControlCommand, LinkReport, Message, ShardCommand};
 use super::shared::Shared;
 use crate::codec::NextWrite;
 use crate::driver::{Completion, Driver, Released, Socket, SystemDriver, Token, Waker};
+use crate::internals::{Host, ShardHost};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::mesh::{DownReason, LinkId, Loss};
 use crate::{Flushed, Found, InboundError, Received, SendCause, SendError, Sent, TakeOutboundError};
@@ -359,6 +361,19 @@ impl<D: Driver> Shard<D> {
     /// Returns a handle to the node for use on any thread. It has the same default lane as this shard.
     pub fn handle(&self) -> Handle<D::Socket> {
         self.handle.clone()
+    }
+
+    /// Like [`Handle::attach_layer`], for a layer on this shard whose loop the application runs. A hand-off waits for
+    /// that layer to finish each [`HandOffStep`](crate::internals::HandOffStep).
+    #[doc(hidden)]
+    pub fn attach_layer(
+        &self,
+        command: Command,
+        removal_grace: Duration,
+    ) -> (Box<dyn Host>, Box<dyn ShardHost>) {
+        let host = NodeHost::attach(self.handle(), self.index, command, removal_grace);
+        let shard = NodeShard::attach(Arc::clone(&self.shared), self.index);
+        (Box::new(host), Box::new(shard))
     }
 
     /// Returns a waker that interrupts [`Shard::poll`] from any thread.

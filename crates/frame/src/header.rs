@@ -175,7 +175,7 @@ impl GenericHeader {
     /// enforce that, write this next to the struct:
     ///
     /// ```text
-    /// const _: () = assert!(size_of::<Append>() <= replink_requests::MARK_OFFSET);
+    /// const _: () = assert!(size_of::<Append>() <= replink_requests::tables::MARK_OFFSET);
     /// ```
     #[inline]
     pub fn fields<T: FromBytes + KnownLayout + Immutable + Unaligned>(&self) -> &T {

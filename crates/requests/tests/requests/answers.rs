@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::support::{CLUSTER, COMMANDS, plain, read, reply, request, route};
 use bytes::Bytes;
 use replink_frame::GenericHeader;
-use replink_requests::{
+use replink_requests::tables::{
     AnswerLimits, Answered, Answers, IncomingRequest, PartError, RequestFrame, Route, StreamId,
     UnansweredCause, Unmatched, Unsent,
 };

@@ -7,9 +7,10 @@ use std::time::Instant;
 use crate::support::{CLUSTER, COMMANDS, at, plain, route};
 use bytes::Bytes;
 use replink_frame::GenericHeader;
-use replink_requests::{
-    AnswerLimits, Answered, Answers, IncomingRequest, PartError, Reply, RequestFrame, RequestId,
-    RequestOptions, Requests, Route, StreamId, Unmatched, Unsent,
+use replink_requests::RequestId;
+use replink_requests::tables::{
+    AnswerLimits, Answered, Answers, IncomingRequest, PartError, Reply, RequestFrame, RequestOptions,
+    Requests, Route, StreamId, Unmatched, Unsent,
 };
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::mesh::LinkId;

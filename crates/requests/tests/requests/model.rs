@@ -8,7 +8,8 @@ use std::mem;
 use std::time::Instant;
 
 use crate::support::{CLUSTER, COMMANDS, at, plain, read, reply, route};
-use replink_requests::{Reply, RequestId, RequestOptions, Requests, Unmatched};
+use replink_requests::RequestId;
+use replink_requests::tables::{Reply, RequestOptions, Requests, Unmatched};
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::mesh::LinkId;
 

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId};
-use replink_requests::{
-    AnswerLimits, Answers, Commands, IncomingRequest, PartError, Reply, RequestFrame, RequestId,
-    RequestOptions, Requests, Route, StreamId, Unsent,
+use replink_requests::RequestId;
+use replink_requests::tables::{
+    AnswerLimits, Answers, Commands, IncomingRequest, PartError, Reply, RequestFrame, RequestOptions,
+    Requests, Route, StreamId, Unsent,
 };
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
@@ -257,7 +258,7 @@ fn link_failure_fails_requests_and_late_answers_are_dropped() {
             };
             zero.answers.answer(question, header, Bytes::new(), send).unwrap()
         });
-        assert_eq!(late.collect::<Vec<_>>(), [replink_requests::Answered::Dropped; 50]);
+        assert_eq!(late.collect::<Vec<_>>(), [replink_requests::tables::Answered::Dropped; 50]);
         one.ask(99, 0, "hello", LONG);
         until(&mut [&mut zero, &mut one], "it is answered", |all| all[1].ends.len() == 1);
         assert_eq!(one.ends[&99], End::Whole(Bytes::from("re: hello")));

@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 use crate::support::{CLUSTER, COMMANDS, at, plain, read, reply, route};
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader};
-use replink_requests::{
-    Reply, RequestId, RequestOptions, RequestStats, Requests, TooMany, Unmatched, Unsent,
-};
+use replink_requests::RequestId;
+use replink_requests::tables::{Reply, RequestOptions, RequestStats, Requests, TooMany, Unmatched, Unsent};
 use replink_transport::mesh::LinkId;
 
 const LIFE: u64 = 0x1234_5678_9abc_def0;

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use replink_frame::{ClusterId, Command, GenericHeader, ReplicaId};
-use replink_requests::{Commands, MARK_OFFSET, Route};
+use replink_requests::tables::{Commands, MARK_OFFSET, Route};
 use replink_transport::mesh::LinkId;
 
 pub const COMMANDS: Commands = Commands::new(Command(100), Command(101));

@@ -7,8 +7,7 @@ use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligne
 
 use super::item::{COMMAND, Class, ITEM_COST, Item, Kind, Tag};
 use super::totals::Totals;
-use crate::MARK_OFFSET;
-use crate::mark;
+use crate::mark::{self, MARK_OFFSET};
 
 /// The largest body of a pack (M-5). Pieces are sent in this size too.
 pub(crate) const CHUNK_SIZE: usize = 64 * 1024;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use replink_requests::{Answers, Commands, RequestFrame, Route, Unsent};
+use replink_requests::tables::{Answers, Commands, RequestFrame, Route, Unsent};
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT};
 use replink_tests::random::Random;
@@ -624,7 +624,7 @@ fn spawn_plain_peer(node: Node) -> Arc<AtomicUsize> {
     let (handle, counter) = (shard.handle(), Arc::clone(&unknown));
     let mut answers = Answers::new(
         Commands::new(Command::REQUEST, Command::REPLY),
-        replink_requests::AnswerLimits::default(),
+        replink_requests::tables::AnswerLimits::default(),
     );
     let on_event = move |event: Event<'_>| {
         let Event::Frame { link, peer, lane, frame } = event else { return };

@@ -13,7 +13,7 @@ pub enum Unmatched {
     #[error("the frame refers to a request or stream that has ended")]
     Late,
     /// The frame is for another table. After a hot upgrade it may be for the previous process; pass it to
-    /// [`Requests::cancel_foreign`](crate::Requests::cancel_foreign) then.
+    /// [`Requests::cancel_foreign`](crate::tables::Requests::cancel_foreign) then.
     #[error("the frame refers to no request of this process")]
     Foreign,
     /// The request was sent on another link.

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, GenericHeader};
 use replink_transport::mesh::LinkId;
 
+use crate::RequestId;
 use crate::mark::{Key, LAST, Mark, NEW_REQUEST, PART, REFUSED, WHOLE};
-use crate::{Commands, Route, Unmatched, Unsent};
+use crate::tables::{Commands, Route, Unmatched, Unsent};
 use flow_control::FlowControlQueue;
 
-pub use outcome::{Reply, RequestId, RequestOptions, RequestStats, TooMany};
+pub use outcome::{Reply, RequestOptions, RequestStats, TooMany};
 
 /// The table of outstanding requests. Each has a waiter `T`, which is returned when the request ends.
 ///

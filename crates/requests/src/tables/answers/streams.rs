@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use replink_transport::mesh::LinkId;
 
 use super::{IncomingRequest, StreamId};
-use crate::Route;
 use crate::mark::Key;
+use crate::tables::Route;
 
 #[derive(Default)]
 pub(super) struct Streams {

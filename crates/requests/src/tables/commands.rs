@@ -26,22 +26,22 @@ impl Commands {
         Self { request, reply }
     }
 
-    /// Returns the request command, whose frames go to [`Answers`](crate::Answers).
+    /// Returns the request command, whose frames go to [`Answers`](crate::tables::Answers).
     pub const fn request(self) -> Command {
         self.request
     }
 
-    /// Returns the reply command, whose frames go to [`Requests`](crate::Requests).
+    /// Returns the reply command, whose frames go to [`Requests`](crate::tables::Requests).
     pub const fn reply(self) -> Command {
         self.reply
     }
 
-    /// Returns whether a frame should go to [`Answers`](crate::Answers).
+    /// Returns whether a frame should go to [`Answers`](crate::tables::Answers).
     pub fn is_request(self, header: &GenericHeader) -> bool {
         header.command == self.request
     }
 
-    /// Returns whether a frame should go to [`Requests`](crate::Requests).
+    /// Returns whether a frame should go to [`Requests`](crate::tables::Requests).
     pub fn is_reply(self, header: &GenericHeader) -> bool {
         header.command == self.reply
     }

@@ -1,19 +1,10 @@
-//! The options, results, errors and counters of [`Requests`](crate::Requests).
+//! The options, results, errors and counters of [`Requests`](crate::tables::Requests).
 
-use std::fmt;
 use std::time::Instant;
 
 use thiserror::Error;
 
-/// Identifies a request within its table. Ids are never reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct RequestId(pub(crate) u64);
-
-impl fmt::Display for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "request {}", self.0)
-    }
-}
+use crate::RequestId;
 
 /// The deadline and the flow-control window of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,7 +68,7 @@ pub enum Reply<'a, T> {
 #[expect(clippy::exhaustive_structs, reason = "it only returns the caller's value")]
 pub struct TooMany<T>(pub T);
 
-/// The counters of [`Requests`](crate::Requests). A started request that is in none of the six outcome
+/// The counters of [`Requests`](crate::tables::Requests). A started request that is in none of the six outcome
 /// counters is outstanding.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]

@@ -12,7 +12,7 @@ use replink_frame::{Command, GenericHeader};
 use replink_transport::mesh::LinkId;
 
 use crate::mark::{LAST, MORE, Mark, NEW_REQUEST, PART, REFUSED, STOP, WHOLE};
-use crate::{Commands, Route, Unmatched, Unsent};
+use crate::tables::{Commands, Route, Unmatched, Unsent};
 use backlog::Backlog;
 use streams::Streams;
 
@@ -36,7 +36,7 @@ const RENEWED_MAX: usize = 1024;
 ///
 /// ```
 /// use bytes::Bytes;
-/// use replink_requests::{Answers, RequestFrame, Route, Unsent};
+/// use replink_requests::tables::{Answers, RequestFrame, Route, Unsent};
 /// use replink_transport::frame::{Command, GenericHeader};
 /// use replink_transport::node::{Event, Handle, To};
 ///

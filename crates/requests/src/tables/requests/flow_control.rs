@@ -5,8 +5,8 @@ use std::collections::btree_map::Entry;
 
 use replink_transport::mesh::LinkId;
 
-use crate::Route;
 use crate::mark::{Key, MORE, STOP};
+use crate::tables::Route;
 
 /// The flow-control frames that wait for a flush. There is at most one per request; a newer one replaces an
 /// older one.

@@ -1,4 +1,4 @@
-//! The limits, results, errors and counters of [`Answers`](crate::Answers).
+//! The limits, results, errors and counters of [`Answers`](crate::tables::Answers).
 
 use std::fmt;
 
@@ -7,10 +7,10 @@ use replink_frame::ClusterId;
 use replink_transport::SendCause;
 use thiserror::Error;
 
-use crate::Route;
 use crate::mark::{Key, Mark};
+use crate::tables::Route;
 
-/// The per-link limits of [`Answers`](crate::Answers).
+/// The per-link limits of [`Answers`](crate::tables::Answers).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct AnswerLimits {
@@ -161,7 +161,7 @@ pub enum PartError {
     Unsendable(SendCause),
 }
 
-/// The counters of [`Answers`](crate::Answers).
+/// The counters of [`Answers`](crate::tables::Answers).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct AnswerStats {

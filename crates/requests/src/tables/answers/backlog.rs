@@ -7,7 +7,7 @@ use replink_frame::{GenericHeader, HEADER_SIZE};
 use replink_transport::mesh::LinkId;
 
 use super::AnswerLimits;
-use crate::Route;
+use crate::tables::Route;
 
 /// A link has a backlog, possibly empty, exactly while its send queue is known to be full.
 #[derive(Default)]

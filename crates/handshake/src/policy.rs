@@ -71,6 +71,7 @@ const SETTINGS: [(Flags, &str); 2] =
 
 /// Returns the names of the configuration settings behind `flags`, for error messages. Returns both names if
 /// `flags` contains neither feature.
+#[doc(hidden)]
 pub fn settings_of(flags: Flags) -> String {
     let of = |&(flag, setting): &(Flags, &'static str)| flags.contains(flag).then_some(setting);
     let (one, other) = (of(&SETTINGS[0]), of(&SETTINGS[1]));

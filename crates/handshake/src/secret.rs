@@ -15,6 +15,7 @@ use crate::key_bytes::with_stack_wipe;
 pub const SECRET_LEN_MIN: usize = 32;
 
 /// The former name of [`SECRET_LEN_MIN`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `SECRET_LEN_MIN`")]
 pub const MIN_SECRET_LEN: usize = SECRET_LEN_MIN;
 

@@ -16,6 +16,7 @@ pub(crate) const LOSS_WINDOW: Duration = Duration::from_secs(300);
 const LOSSES_MAX: usize = 100;
 
 /// Returns the name of `status` as the metrics spell it, or `status_N` if the code is unknown.
+#[doc(hidden)]
 pub fn status_name(status: Status) -> String {
     status.name().map_or_else(|| format!("status_{}", status.0), str::to_owned)
 }

@@ -81,6 +81,7 @@ impl Link {
     /// # Errors
     ///
     /// Returns the socket's error.
+    #[doc(hidden)]
     #[deprecated(note = "this also aborts connections to slow readers; use `Link::unacknowledged_for`")]
     pub fn set_user_timeout(&self, timeout: Duration) -> io::Result<()> {
         #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -277,6 +278,7 @@ impl Inbound {
     /// # Errors
     ///
     /// See [`Link::receive`].
+    #[doc(hidden)]
     #[deprecated(note = "use `Link::receive` with `Inbound::room` and `Inbound::received`")]
     pub fn read_from(&mut self, link: &Link) -> io::Result<usize> {
         loop {
@@ -294,6 +296,7 @@ impl Outbound {
     /// # Errors
     ///
     /// Returns the socket's error.
+    #[doc(hidden)]
     #[deprecated(note = "use `GatherWrite::write_gathered` with `Outbound::slices` and `Outbound::advance`")]
     pub fn write_to(&mut self, link: &Link) -> io::Result<usize> {
         loop {

@@ -19,6 +19,7 @@ pub use node::{
 pub use replicas::Replicas;
 
 /// The former name of [`POLL_TIMEOUT`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `POLL_TIMEOUT`")]
 pub const PATIENCE: Duration = POLL_TIMEOUT;
 

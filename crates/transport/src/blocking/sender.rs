@@ -71,6 +71,7 @@ impl Sender {
     /// # Errors
     ///
     /// See [`Sender::send`].
+    #[doc(hidden)]
     #[deprecated(note = "use `Sender::queue`, and `Sender::flush` on backpressure")]
     pub fn queue_or_flush(
         &mut self,

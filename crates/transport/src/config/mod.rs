@@ -74,26 +74,32 @@ pub use self::units::{duration_text, parse_size, releases_text, size_text};
 pub use crate::mesh::Role;
 
 /// The former name of [`DriverChoice`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `DriverChoice`")]
 pub type Driver = DriverChoice;
 
 /// The former name of [`ACCEPTED_SECRETS_MAX`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `ACCEPTED_SECRETS_MAX`")]
 pub const MAX_ACCEPTED_SECRETS: usize = ACCEPTED_SECRETS_MAX;
 
 /// The former name of [`CONFIG_FILE_BYTES_MAX`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `CONFIG_FILE_BYTES_MAX`")]
 pub const MAX_CONFIG_FILE_BYTES: usize = CONFIG_FILE_BYTES_MAX;
 
 /// The former name of [`DURATION_MAX`](crate::DURATION_MAX).
+#[doc(hidden)]
 #[deprecated(note = "renamed to `DURATION_MAX`")]
 pub const MAX_DURATION: Duration = crate::DURATION_MAX;
 
 /// The former name of [`PAIR_SECRETS_MAX`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `PAIR_SECRETS_MAX`")]
 pub const MAX_PAIR_SECRETS: usize = PAIR_SECRETS_MAX;
 
 /// The former name of [`SECRET_FILE_BYTES_MAX`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `SECRET_FILE_BYTES_MAX`")]
 pub const MAX_SECRET_FILE_BYTES: usize = SECRET_FILE_BYTES_MAX;
 
@@ -116,7 +122,7 @@ pub struct Config {
     /// This node's software release, which it sends in the handshake.
     pub release: u32,
     /// The peer releases to accept; others are rejected with `release_mismatch`. Version 1 peers send no
-    /// release and are not checked. [`releases_text`] formats the range.
+    /// release and are not checked.
     pub releases: RangeInclusive<u32>,
     /// The `[cluster.auth]` table.
     pub auth: AuthConfig,

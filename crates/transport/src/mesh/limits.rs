@@ -19,7 +19,9 @@ pub(super) const LANES_WAIT_MAX: Duration = Duration::from_secs(60);
 pub const ARRIVING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval at which a warning about a persistent condition is repeated for the same peer.
+#[doc(hidden)]
 pub const WARN_AGAIN: Duration = Duration::from_secs(60);
 
 /// The number of unanswered pings remembered per link. Older ones are forgotten.
+#[doc(hidden)]
 pub const PINGS_IN_FLIGHT_MAX: usize = 16;

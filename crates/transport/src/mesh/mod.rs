@@ -88,6 +88,7 @@ pub const PROBE_LANE: u16 = u16::MAX;
 pub const PINGS_UNDER_WAY_MAX: usize = PINGS_IN_FLIGHT_MAX;
 
 /// The former name of [`MeshWarning`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `MeshWarning`")]
 pub type Warning = MeshWarning;
 
@@ -245,6 +246,7 @@ impl Mesh {
     }
 
     /// Returns whether `link` is up and its peer's role permits `command`.
+    #[doc(hidden)]
     #[deprecated(note = "use `MeshSettings::permits`")]
     pub fn may_send(&self, link: LinkId, command: Command) -> bool {
         let link = self.links.get(&link).filter(|link| link.is_up());
@@ -252,6 +254,7 @@ impl Mesh {
     }
 
     /// Returns whether this replica's role permits `command`.
+    #[doc(hidden)]
     #[deprecated(note = "use `MeshSettings::permits`")]
     pub fn we_may_send(&self, command: Command) -> bool {
         let role = self.settings.members.get(&self.local).copied().unwrap_or_default();

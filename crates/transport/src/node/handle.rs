@@ -176,6 +176,7 @@ impl<S: Socket> Handle<S> {
     /// # Errors
     ///
     /// The same as [`Handle::queue`].
+    #[doc(hidden)]
     #[deprecated(note = "use `queue((peer, lane), ..)`")]
     pub fn queue_on(
         &self,
@@ -192,6 +193,7 @@ impl<S: Socket> Handle<S> {
     /// # Errors
     ///
     /// The same as [`Handle::queue`].
+    #[doc(hidden)]
     #[deprecated(note = "use `send((peer, lane), ..)`")]
     pub fn send_on(
         &self,
@@ -208,6 +210,7 @@ impl<S: Socket> Handle<S> {
     /// # Errors
     ///
     /// The same as [`Handle::queue`].
+    #[doc(hidden)]
     #[deprecated(note = "use `send(To::back(link, peer, lane), ..)`")]
     pub fn send_back(
         &self,

@@ -187,6 +187,7 @@ pub enum Placement {
 
 impl Placement {
     /// The former default, which is now the same as [`Placement::Balanced`].
+    #[doc(hidden)]
     #[deprecated(note = "use `Placement::Balanced`")]
     #[expect(non_upper_case_globals, reason = "it stands in for an enum variant")]
     pub const RoundRobin: Self = Self::Balanced;

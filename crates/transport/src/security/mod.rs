@@ -159,6 +159,7 @@ fn public_address(config: &Config, replica: ReplicaId) -> Option<SocketAddr> {
 }
 
 /// Returns whether `address` is routable on the internet.
+#[doc(hidden)]
 pub fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {

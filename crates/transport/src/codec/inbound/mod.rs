@@ -650,6 +650,7 @@ impl Inbound {
     /// # Errors
     ///
     /// See [`Inbound::find`].
+    #[doc(hidden)]
     #[deprecated(note = "use `Inbound::find`")]
     pub fn is_ready(&mut self) -> Result<bool, InboundError> {
         Ok(self.find()?.is_some())

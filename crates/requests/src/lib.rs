@@ -1,8 +1,6 @@
 //! Messages, requests and broadcasts over replica links, for servers that run their own event loop.
 //!
-// Rustdoc takes the first definition of a link, so these replace the README's links to docs.rs.
-//! [`tables`]: tables
-#![cfg_attr(feature = "node", doc = "[`Messenger`]: Messenger\n[`Class`]: Class\n[`Received`]: Received")]
+#![cfg_attr(feature = "node", doc = "Start with [`Messenger`].")]
 //!
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -1,10 +1,12 @@
 //! Checks that a crate's API listing still contains every item that the released commits offered.
 //!
-//! A listing has one line per item, in the format of the `public-api` crate. Items may move between modules, so lines
-//! are compared without module paths. The path under which each item was exported is checked separately.
+//! A listing has one line per item, in the format of the `public-api` crate. Our items may move between modules and
+//! crates, so lines are compared without our module paths, and [`OwnTypes`] tells types of the same name apart. The path
+//! under which each item was exported is checked separately. An item of any other crate must keep its whole path.
 //!
 //! The hidden `internals` modules are exempt, apart from the types that the rest of the API re-exports or uses.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
@@ -39,7 +41,7 @@ const RENAMED: [(&str, &str); 13] = [
 ];
 
 /// Parts of lines that a program cannot depend on: the absence of an auto trait, an unstable one, and a destructor.
-const UNUSABLE: [&str; 5] = ["impl !", "> !", " Freeze for ", " Drop for ", "::drop(&mut self)"];
+const UNUSABLE: [&str; 5] = ["impl !", "> !", "::Freeze for ", "::Drop for ", "::drop(&mut self)"];
 
 /// Released types that are now hidden. Rustdoc lists no auto traits for them, so the compiler checks those below.
 const HIDDEN: [&str; 2] = ["SimulatedExport", "SimulatedImport"];
@@ -98,10 +100,11 @@ fn all_breaks(released: &Listings, current: &Listings) -> Vec<String> {
     // Today's internals are removed too, so that none can stand in for an offered item of the same name.
     let current = without_internals(current);
     let all: String = current.values().map(String::as_str).collect();
+    let types = OwnTypes::of(current.values().map(String::as_str));
     let mut found = Vec::new();
     for (package, released) in without_internals(released) {
         let listing = current.get(&package).map_or("", String::as_str);
-        let breaks = breaks(&released, &with_reexported_items(listing, &all));
+        let breaks = breaks(&released, &with_reexported_items(listing, &all), &types);
         found.extend(breaks.iter().map(|line| format!("{package}: {line}")));
     }
     found
@@ -159,7 +162,11 @@ fn reexported_internals<'a>(lines: &[&'a str]) -> BTreeSet<&'a str> {
 
 /// Returns the paths in `line` that lead into one of our crates.
 fn own_paths(line: &str) -> impl Iterator<Item = &str> {
-    line.split(|c| !is_in_path(c)).filter(|path| path.starts_with("replink_"))
+    line.split(|c| !is_in_path(c)).filter(|path| is_own(path))
+}
+
+fn is_own(path: &str) -> bool {
+    path.starts_with("replink_")
 }
 
 fn is_bridge(line: &str) -> bool {
@@ -185,26 +192,78 @@ fn with_reexported_items(listing: &str, all: &str) -> String {
         let continues = |name| ["::", ": ", "("].iter().any(|next| line.contains(&format!(" {name}{next}")));
         reexported.iter().any(|name| line.ends_with(&format!(" {name}")) || continues(name))
     };
-    listing.lines().chain(all.lines().filter(describes)).flat_map(|line| [line, "\n"]).collect()
+    // `describes` is slow, and most lines name none of these items.
+    let candidates = all.lines().filter(|line| reexported.iter().any(|name| line.contains(name)));
+    listing.lines().chain(candidates.filter(describes)).flat_map(|line| [line, "\n"]).collect()
 }
 
-fn breaks(released: &str, current: &str) -> Vec<String> {
-    let signatures = |listing: &str| listing.lines().map(signature).collect::<BTreeSet<_>>();
-    let (before, now) = (signatures(released), signatures(current));
+/// One path for each of today's types, grouped by the type's name.
+#[derive(Default)]
+struct OwnTypes<'a>(BTreeMap<&'a str, Vec<&'a str>>);
+
+impl<'a> OwnTypes<'a> {
+    fn of(listings: impl Iterator<Item = &'a str>) -> Self {
+        let mut types = Self::default();
+        for listing in listings {
+            // A listing declares a type under each of its paths, but its `impl` lines use only one of them.
+            let declared: BTreeSet<&str> = listing.lines().filter_map(exported_path).collect();
+            let impls = listing.lines().filter(|line| line.starts_with("impl"));
+            let implemented: BTreeSet<&str> = impls.flat_map(own_paths).collect();
+            for path in declared.intersection(&implemented) {
+                types.0.entry(item_name(path)).or_default().push(path);
+            }
+        }
+        types
+    }
+
+    /// Returns the type that `path` names, or `None` if the crate no longer declares one of that name.
+    ///
+    /// `path` may lead through private modules, so this chooses the type with which it shares the most modules.
+    fn resolve(&self, path: &str) -> Option<&'a str> {
+        let shared =
+            |other: &str| other.split("::").zip(path.split("::")).take_while(|(a, b)| a == b).count();
+        let in_crate = self.0.get(item_name(path))?.iter().copied().filter(|other| shared(other) > 0);
+        in_crate.max_by_key(|other| (shared(other), Reverse(other.len())))
+    }
+
+    /// Returns whether two lines with the same [`signature`] name different types in the same place.
+    fn differ(&self, released: &str, current: &str) -> bool {
+        own_paths(released).zip(own_paths(current)).any(|(old, new)| {
+            let resolved = self.resolve(old).zip(self.resolve(new));
+            resolved.is_some_and(|(old, new)| old != new && item_name(old) == item_name(new))
+        })
+    }
+}
+
+/// Groups the lines of `listing` by their [`signature`].
+fn by_signature(listing: &str) -> BTreeMap<String, Vec<&str>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for line in listing.lines() {
+        groups.entry(signature(line)).or_default().push(line);
+    }
+    groups
+}
+
+fn breaks(released: &str, current: &str, types: &OwnTypes<'_>) -> Vec<String> {
+    let before = by_signature(released);
+    let now = by_signature(current);
     let mut breaks = Vec::new();
 
-    for line in before.iter().filter(|line| !UNUSABLE.iter().any(|part| line.contains(part))) {
+    for (line, originals) in
+        before.iter().filter(|(line, _)| !UNUSABLE.iter().any(|part| line.contains(part)))
+    {
         // Dropping `#[non_exhaustive]` or a `where` clause, or making a function `const`, only allows more.
         let unbounded = line.split(" where ").next().unwrap().to_owned();
         let relaxed =
             [line.replace("#[non_exhaustive] ", ""), unbounded, line.replace("pub fn ", "pub const fn ")];
-        let is_kept = now.contains(line) || relaxed.iter().any(|line| now.contains(line));
+        let successors = || relaxed.iter().chain([line]).filter_map(|line| now.get(line)).flatten();
+        let is_kept = originals.iter().all(|old| successors().any(|new| !types.differ(old, new)));
         if !is_kept && !is_auto_trait_of_hidden_type(line) {
             breaks.push(format!("removed or changed: {line}"));
         }
         if let Some(name) = line.strip_prefix("pub enum ") {
             let variant = format!("pub {}::", name.split('<').next().unwrap());
-            let added = now.difference(&before).filter(|line| line.starts_with(&variant));
+            let added = now.keys().filter(|line| line.starts_with(&variant) && !before.contains_key(*line));
             breaks.extend(added.map(|line| format!("added to an exhaustive enum: {line}")));
         }
     }
@@ -215,7 +274,7 @@ fn breaks(released: &str, current: &str) -> Vec<String> {
     breaks
 }
 
-/// Returns `line` without module paths, and with renamed types under their new names.
+/// Returns `line` without our module paths, and with renamed types under their new names.
 fn signature(line: &str) -> String {
     let current_name = |name| RENAMED.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| *new);
     // Callers cannot tell a tuple struct whose fields are private from any other struct with private fields.
@@ -223,6 +282,9 @@ fn signature(line: &str) -> String {
     let line = bare.filter(|line| line.contains("pub struct ")).unwrap_or(line);
     let pieces = line.split_inclusive(|c| !is_in_path(c)).map(|piece| {
         let path = piece.trim_end_matches(|c| !is_in_path(c));
+        if !is_own(path) {
+            return piece.to_owned();
+        }
         let names: Vec<&str> = without_modules(path).split("::").map(current_name).collect();
         names.join("::") + &piece[path.len()..]
     });
@@ -231,7 +293,7 @@ fn signature(line: &str) -> String {
 
 /// Rustdoc orders the bounds of `Send` and `Sync` by how deeply the private fields are nested.
 fn with_sorted_auto_bounds(line: String) -> String {
-    let is_auto_trait = line.contains(" Send for ") || line.contains(" Sync for ");
+    let is_auto_trait = line.contains("::Send for ") || line.contains("::Sync for ");
     let Some((head, bounds)) = line.split_once(" where ").filter(|_| is_auto_trait) else { return line };
     let mut bounds: Vec<&str> = bounds.split(", ").collect();
     bounds.sort_unstable();
@@ -264,6 +326,7 @@ fn is_in_path(c: char) -> bool {
 fn a_type_may_move_to_another_crate_if_it_is_reexported_unchanged() {
     let released = "pub enum replink_x::Kind\npub replink_x::Kind::A\n";
     let moved = released.replace("_x", "_y");
+    let breaks = |released, current: &str| breaks(released, current, &OwnTypes::default());
     assert_eq!(breaks(released, &with_reexported_items("pub use replink_x::Kind\n", &moved)), [""; 0]);
     assert_eq!(
         breaks(released, &with_reexported_items("pub use replink_x::Kind\n", "pub enum replink_y::Kind\n")),
@@ -277,6 +340,7 @@ fn removals_are_breaks_but_moves_and_aliased_renames_are_not() {
     let released =
         "pub enum replink_x::Loan\npub replink_x::Loan::A\npub fn replink_x::Loan::get(&self) -> u8\n";
     let moved = released.replace("x::Loan", "x::codec::NextWrite");
+    let breaks = |released, current: &str| breaks(released, current, &OwnTypes::default());
     let aliased = format!("{moved}pub enum replink_x::Loan\n");
     assert_eq!(breaks(released, &aliased), [""; 0]);
     assert_eq!(breaks(released, &released.replace("x::", "x::y::")), ["no longer exported: replink_x::Loan"]);
@@ -329,7 +393,7 @@ impl core::marker::Copy for replink_x::Class
     assert_eq!(breaks_between(&[released], &[&released.replace("::a::", "::b::")]), [""; 0]);
     assert_eq!(
         breaks_between(&[released], &[&released.replace("Copy", "Sync")]),
-        ["x: removed or changed: impl Copy for Class"]
+        ["x: removed or changed: impl core::marker::Copy for Class"]
     );
     let hidden = released.replace("x::Class", "x::internals::a::Class");
     let found = breaks_between(&[released], &[&hidden]);
@@ -350,7 +414,7 @@ pub fn replink_x::open() -> replink_x::internals::a::Outer
     assert_eq!(
         breaks_between(&[released], &[&released.replace("u8", "u16").replace("Copy", "Sync")]),
         [
-            "x: removed or changed: impl Copy for Inner",
+            "x: removed or changed: impl core::marker::Copy for Inner",
             "x: removed or changed: pub fn Inner::get(&self) -> u8"
         ]
     );
@@ -387,4 +451,69 @@ fn the_releases_offer_class_and_sim_socket_but_no_other_internal_type() {
         assert!(offered.contains("pub fn replink_sim::SimSocket::peer_address("));
         assert!(release == releases()[0] || offered.contains("pub replink_requests::Class::Urgent"));
     }
+}
+
+#[test]
+fn a_foreign_type_is_not_mistaken_for_another_of_the_same_name() {
+    let swaps = [
+        ("std::time::Instant", "tokio::time::instant::Instant"),
+        ("tokio::sync::mpsc::bounded::Receiver<u8>", "tokio::sync::oneshot::Receiver<u8>"),
+        ("impl std::io::Write", "impl core::fmt::Write"),
+        ("std::io::error::Error", "replink_x::Error"),
+        ("replink_x::Error", "std::io::error::Error"),
+    ];
+    for (old, new) in swaps {
+        let released = format!("pub fn replink_x::Timer::get(&self) -> core::option::Option<{old}>\n");
+        assert_eq!(breaks_between(&[&released], &[&released]), [""; 0]);
+        assert_eq!(breaks_between(&[&released], &[&released.replace(old, new)]).len(), 1, "{old} to {new}");
+    }
+}
+
+/// Declares three types named `Sender`: two in the package `x`, and one in `y`.
+const SENDERS: [&str; 2] = [
+    "\
+pub struct replink_x::Sender
+impl core::marker::Send for replink_x::Sender
+pub struct replink_x::blocking::Sender
+impl core::marker::Send for replink_x::blocking::Sender
+",
+    "\
+pub struct replink_y::Sender
+impl core::marker::Send for replink_y::Sender
+",
+];
+
+#[test]
+fn a_type_of_ours_is_not_mistaken_for_another_of_the_same_name() {
+    let [x, y] = SENDERS;
+    let returning = |path: &str| format!("{y}pub fn replink_y::open() -> {path}\n");
+    let released = returning("replink_x::blocking::private::Sender");
+    assert_eq!(
+        breaks_between(&[x, &released], &[x, &returning("replink_x::blocking::moved::Sender")]),
+        [""; 0]
+    );
+    for other in ["replink_x::private::Sender", "replink_y::Sender"] {
+        assert_eq!(
+            breaks_between(&[x, &released], &[x, &returning(other)]),
+            ["y: removed or changed: pub fn open() -> Sender"]
+        );
+    }
+}
+
+#[test]
+fn a_method_of_another_type_of_the_same_name_does_not_replace_a_removed_one() {
+    let current = format!("{}pub fn replink_x::Sender::close(self)\n", SENDERS[0]);
+    let released = format!("{current}pub fn replink_x::blocking::Sender::close(self)\n");
+    assert_eq!(
+        breaks_between(&[&released], &[&current]),
+        ["x: removed or changed: pub fn Sender::close(self)"]
+    );
+}
+
+#[test]
+fn a_type_may_move_into_a_module_if_its_old_path_stays() {
+    let released = "pub struct replink_x::Table\nimpl core::marker::Send for replink_x::Table\n";
+    let moved = released.replace("x::", "x::tables::");
+    assert_eq!(breaks_between(&[released], &[&format!("{moved}pub struct replink_x::Table\n")]), [""; 0]);
+    assert_eq!(breaks_between(&[released], &[&moved]), ["x: no longer exported: replink_x::Table"]);
 }

@@ -133,6 +133,14 @@ store-faults seconds="180" seed="1":
 msrv *cargo:
     .ci/msrv {{cargo}}
 
+# Check the published crates with the oldest versions that they allow of their direct dependencies.
+minimal-versions:
+    .ci/minimal-versions
+
+# Check the traits and structs of the releases with cargo-semver-checks, which this installs.
+semver:
+    .ci/run semver
+
 # Create the published packages, and build each one from its own contents.
 packages:
     .ci/packages
@@ -146,7 +154,7 @@ reviewed:
     .ci/reviewed
 
 # Run the checks for a release that `.ci/run` does not include. RELEASING.md has the other steps.
-release-check: reviewed features msrv packages docs-rs compat
+release-check: reviewed features msrv minimal-versions packages docs-rs compat semver
     ! grep -n '^repository = "https://example' Cargo.toml
 
 # Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 15 minutes. See --help, or try: just workloads quorum --rounds 5

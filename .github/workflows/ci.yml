@@ -11,6 +11,9 @@ on:
 permissions:
   contents: read
 
+env:
+  ALLOWED_SKIPS: .github/allowed-skips.txt # Any other skip fails `.ci/run`.
+
 concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}-${{ github.event_name }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
@@ -26,7 +29,21 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # The compatibility step builds the released commits.
       - run: rustup toolchain install # Installs the version in rust-toolchain.toml.
+      # Ubuntu restricts user namespaces by default, and the tests of network faults need them.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
+
+  # No trait or struct of a release has changed in a way that breaks its users.
+  semver:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5.0.0
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      - run: rustup toolchain install
+      - run: .ci/run semver
 
   # Builds the store and what `cargo test` builds, and runs the frame, handshake and codec tests.
   # `.ci/platforms` reads these commands.
@@ -76,7 +93,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [aarch64, benchmark_features, container, verifpal_models]
+        step: [aarch64, benchmark_features, container, minimal_versions, verifpal_models]
     steps:
       - uses: actions/checkout@v5.0.0
         with:

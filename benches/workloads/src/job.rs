@@ -16,7 +16,15 @@ pub(crate) struct Job {
     pub(crate) tuning: Tuning,
 }
 
-/// The traffic of a window. Sizes count payload bytes. Each message also carries 8 bytes for its sequence number.
+impl Job {
+    /// Returns whether the base of this job's ratios is rustls on compio. No other base makes bare round trips.
+    pub(crate) fn is_compared_on_compio(&self) -> bool {
+        self.contender.is_on_compio() || matches!(self.workload, Workload::RoundTrip { .. })
+    }
+}
+
+/// The traffic of a window. Sizes count payload bytes. Each message also carries 8 bytes for its sequence number,
+/// or a frame's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Workload {
     /// One end sends messages to the other as fast as possible.
@@ -25,6 +33,8 @@ pub(crate) enum Workload {
     Quorum { size: usize, in_flight: usize },
     /// One end keeps `in_flight` requests of [`REQUEST_SIZE`] unanswered, and the other end echoes them.
     Request { in_flight: usize },
+    /// The same with bare frames, which have neither a calling task nor a time limit.
+    RoundTrip { in_flight: usize },
     /// Both ends open and authenticate one connection after another.
     Handshake,
     /// One end makes a small request every millisecond, while its bulk transfers saturate a shaped link.
@@ -40,7 +50,8 @@ pub(crate) enum Workload {
 impl Workload {
     /// Returns whether only the CPU limits the rate.
     pub(crate) fn is_cpu_bound(self) -> bool {
-        matches!(self, Self::Stream { .. } | Self::Quorum { .. } | Self::Request { .. } | Self::Handshake)
+        use Workload::{Handshake, Quorum, Request, RoundTrip, Stream};
+        matches!(self, Stream { .. } | Quorum { .. } | Request { .. } | RoundTrip { .. } | Handshake)
     }
 
     pub(crate) fn is_distant(self) -> bool {
@@ -53,6 +64,7 @@ impl Workload {
             Self::Stream { .. } => format!("Stream of {}", self.label()),
             Self::Quorum { .. } => format!("Commits of {}", self.label()),
             Self::Request { .. } => format!("Requests of {}", self.label()),
+            Self::RoundTrip { .. } => format!("Round trips of {}", self.label()),
             Self::Handshake => "Handshakes, against mutual TLS".to_owned(),
             _ => return None,
         })
@@ -66,9 +78,12 @@ impl Workload {
             _ => format!("{size} B"),
         };
         match self {
+            Self::Stream { size: 0 } => "headers".to_owned(),
             Self::Stream { size } => bytes(size),
             Self::Quorum { size, in_flight } => format!("{}, {in_flight} in flight", bytes(size)),
-            Self::Request { in_flight } => format!("{}, {in_flight} in flight", bytes(REQUEST_SIZE)),
+            Self::Request { in_flight } | Self::RoundTrip { in_flight } => {
+                format!("{}, {in_flight} in flight", bytes(REQUEST_SIZE))
+            }
             Self::DistantReply { size } => format!("{} parts", bytes(size)),
             Self::Bulk { lanes: 1 } | Self::DistantBulk => "1 lane".to_owned(),
             Self::Bulk { lanes } => format!("{lanes} lanes"),
@@ -92,10 +107,20 @@ pub(crate) enum Contender {
     AsyncThreads,
     /// replink's shard API
     Shard,
+    /// The shard API on the `poll` driver, for round trips
+    ShardPoll,
     /// The shard API, with a leader that proposes once per poll instead of after each acknowledgement
     ShardBatched,
     /// replink's message layer on a shard
     Messenger,
+    /// `replink-compio`'s links
+    Compio,
+    /// A shard that a compio task waits for
+    CompioShard,
+    /// rustls on compio with AES-128-GCM and large buffers, the base of the ratios on compio
+    CompioTls,
+    /// Unencrypted TCP on compio
+    CompioTcp,
     /// tokio-rustls with its default cipher and buffers
     Rustls,
     /// tokio-rustls with AES-128-GCM and large buffers, the base of the ratios
@@ -120,6 +145,11 @@ impl Contender {
             Self::Shard => "replink, shard API",
             Self::ShardBatched => "replink, shard API, batched",
             Self::Messenger => "replink, message layer on a shard",
+            Self::ShardPoll => "replink, shard API, `poll`",
+            Self::Compio => "replink-compio",
+            Self::CompioShard => "replink, a shard on compio",
+            Self::CompioTls => "rustls on compio, tuned",
+            Self::CompioTcp => "raw TCP on compio",
             Self::Rustls => "tokio-rustls",
             Self::RustlsTuned => "tokio-rustls, tuned",
             Self::RustlsThreads => "tokio-rustls, tuned, multi-thread",
@@ -134,11 +164,24 @@ impl Contender {
         matches!(self, Self::AsyncThreads | Self::RustlsThreads)
     }
 
+    pub(crate) fn is_on_compio(self) -> bool {
+        matches!(self, Self::Compio | Self::CompioShard | Self::CompioTls | Self::CompioTcp)
+    }
+
     pub(crate) fn supports(self, workload: Workload) -> bool {
-        use Workload::{Bulk, Idle, Quorum, Request, Stream};
+        use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, Stream};
         match self {
-            Self::Async | Self::Rustls | Self::RustlsTuned => workload != Idle,
-            Self::Shard => matches!(workload, Stream { .. } | Quorum { .. } | Bulk { .. } | Idle),
+            Self::Compio => matches!(workload, Stream { .. } | Quorum { .. } | RoundTrip { .. } | Idle),
+            Self::CompioShard | Self::CompioTls | Self::CompioTcp => {
+                matches!(workload, Stream { .. } | Quorum { .. } | RoundTrip { .. })
+            }
+            // Only on compio does the base carry the same header.
+            _ if workload == (Stream { size: 0 }) => false,
+            Self::Async | Self::Rustls | Self::RustlsTuned => !matches!(workload, RoundTrip { .. } | Idle),
+            Self::Shard => {
+                matches!(workload, Stream { .. } | Quorum { .. } | RoundTrip { .. } | Bulk { .. } | Idle)
+            }
+            Self::ShardPoll => matches!(workload, RoundTrip { .. }),
             Self::ShardBatched => matches!(workload, Quorum { .. }),
             Self::AsyncThreads | Self::RustlsThreads | Self::Messenger | Self::TonicStream => {
                 matches!(workload, Stream { .. } | Quorum { .. } | Request { .. })

@@ -1,4 +1,4 @@
-//! Compares replink with raw TCP, tokio-rustls, tonic and quinn on consensus traffic. Runs on Linux only.
+//! Compares replink with raw TCP, rustls, tonic and quinn on consensus traffic. Runs on Linux only.
 //!
 //! A *window* is one measurement of one contender on one workload. Each window runs in a child process of its
 //! own, so that no contender inherits another's heap, threads or sockets. A *round* runs every window once.
@@ -62,7 +62,7 @@ fn publish(options: &Options, all: &[Series]) -> Result<()> {
     }
     if let Some(path) = &options.chart {
         let summary =
-            Summary::of(all).context("the chart needs replink and tokio-rustls on a loopback workload")?;
+            Summary::of(all).context("the chart needs replink and rustls on a loopback workload")?;
         fs::write(path, chart::render(&summary))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }

@@ -10,25 +10,29 @@ use crate::job::{Contender, Driver, Tuning, Workload};
 /// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their size.
 const SIZE_MAX: usize = 1 << 20;
 
-/// Compares replink with raw TCP, tokio-rustls, tonic and quinn in interleaved rounds, and prints Markdown tables.
+/// Compares replink with raw TCP, rustls, tonic and quinn in interleaved rounds, and prints Markdown tables.
 #[derive(Debug, Parser)]
 #[command(name = "workloads")]
 pub(crate) struct Options {
     /// The workloads to run
-    #[arg(value_delimiter = ',', default_value = "stream,quorum,request,handshake,bulk,distance,idle")]
+    #[arg(
+        value_delimiter = ',',
+        default_value = "stream,quorum,request,round-trip,handshake,bulk,distance,idle"
+    )]
     kinds: Vec<Kind>,
     /// The transports to measure
     #[arg(
         short,
         long,
         value_delimiter = ',',
-        default_value = "async,messenger,shard,rustls-tuned,async-threads,rustls-threads,tonic,tonic-stream,quinn,tcp"
+        default_value = "compio,compio-shard,compio-tls,compio-tcp,async,messenger,shard,shard-poll,rustls-tuned,\
+                         async-threads,rustls-threads,tonic,tonic-stream,quinn,tcp"
     )]
     pub(crate) contenders: Vec<Contender>,
-    /// Message sizes [default: 64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 4KiB,64KiB for distance]
+    /// Message sizes [default: 0,64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 4KiB,64KiB for distance]
     #[arg(short, long, value_delimiter = ',', value_parser = parse_size)]
     sizes: Vec<usize>,
-    /// Uncommitted entries in the quorum workload, and unanswered requests in the request workload
+    /// Uncommitted entries in the quorum workload, and unanswered requests or round trips
     #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = value_parser!(u8).range(1..=128))]
     in_flight: Vec<u8>,
     /// Lanes, connections or QUIC streams in the bulk workload
@@ -52,7 +56,7 @@ pub(crate) struct Options {
     /// Sets replink's `driver`. The async API cannot use `io_uring`
     #[arg(long)]
     driver: Option<Driver>,
-    /// Sets replink's `busy_poll`, for example to 200us. It has no effect on the async API
+    /// Sets replink's `busy_poll`, for example to 200us. It has no effect on compio or a multi-thread runtime
     #[arg(long, value_parser = parse_duration)]
     busy_poll: Option<Duration>,
     /// Another build of this program, whose shard API is measured as an extra contender
@@ -80,6 +84,8 @@ enum Kind {
     Quorum,
     /// Requests and replies of 128 B over loopback
     Request,
+    /// Frames of 128 B and their echoes over loopback
+    RoundTrip,
     /// Handshakes over loopback, against mutual TLS
     Handshake,
     /// Small requests under bulk transfers at 1 Gbit/s. Needs iproute2, and root or user namespaces
@@ -96,11 +102,11 @@ impl Options {
         let sizes = |default: &[usize]| if self.sizes.is_empty() { default } else { &self.sizes }.to_vec();
         let mut workloads = Vec::new();
         if self.kinds.contains(&Kind::Stream) {
-            let sizes = sizes(&[64, 4 << 10, 64 << 10, 1 << 20]);
+            let sizes = sizes(&[0, 64, 4 << 10, 64 << 10, 1 << 20]);
             workloads.extend(sizes.into_iter().map(|size| Workload::Stream { size }));
         }
         if self.kinds.contains(&Kind::Quorum) {
-            for size in sizes(&[128, 16 << 10]) {
+            for size in sizes(&[128, 16 << 10]).into_iter().filter(|&size| size > 0) {
                 let quorum = |&in_flight: &u8| Workload::Quorum { size, in_flight: in_flight.into() };
                 workloads.extend(self.in_flight.iter().map(quorum));
             }
@@ -109,6 +115,10 @@ impl Options {
             workloads
                 .extend(self.in_flight.iter().map(|&count| Workload::Request { in_flight: count.into() }));
         }
+        if self.kinds.contains(&Kind::RoundTrip) {
+            workloads
+                .extend(self.in_flight.iter().map(|&count| Workload::RoundTrip { in_flight: count.into() }));
+        }
         if self.kinds.contains(&Kind::Handshake) {
             workloads.push(Workload::Handshake);
         }
@@ -116,8 +126,8 @@ impl Options {
             workloads.extend(self.lanes.iter().map(|&lanes| Workload::Bulk { lanes }));
         }
         if self.kinds.contains(&Kind::Distance) {
-            workloads
-                .extend(sizes(&[4 << 10, 64 << 10]).into_iter().map(|size| Workload::DistantReply { size }));
+            let sizes = sizes(&[4 << 10, 64 << 10]).into_iter().filter(|&size| size > 0);
+            workloads.extend(sizes.map(|size| Workload::DistantReply { size }));
             workloads.push(Workload::DistantBulk);
         }
         if self.kinds.contains(&Kind::Idle) {
@@ -133,8 +143,8 @@ impl Options {
 
 fn parse_size(text: &str) -> Result<usize, String> {
     let size = parse_size::parse_size(text).map_err(|error| error.to_string())?;
-    let size = usize::try_from(size).ok().filter(|size| (1..=SIZE_MAX).contains(size));
-    size.ok_or_else(|| "must be between 1 and 1MiB".to_owned())
+    let size = usize::try_from(size).ok().filter(|size| *size <= SIZE_MAX);
+    size.ok_or_else(|| "must be at most 1MiB".to_owned())
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {

@@ -1,4 +1,4 @@
-//! Compares each contender with tokio-rustls, round by round.
+//! Compares each contender with rustls, round by round.
 
 use std::iter;
 
@@ -8,7 +8,7 @@ use crate::contenders::TLS_PROVIDER;
 use crate::job::{Contender, Outcome};
 use crate::rounds::Series;
 
-/// Returns the base of the single-threaded contenders: the tuned tokio-rustls, or the untuned one if only that was
+/// Returns the base of the single-threaded contenders outside compio: the tuned tokio-rustls, or the untuned one if only that was
 /// measured.
 pub(crate) fn base(all: &[Series]) -> Option<Contender> {
     let was_measured = |contender: &Contender| all.iter().any(|series| series.job.contender == *contender);
@@ -17,14 +17,18 @@ pub(crate) fn base(all: &[Series]) -> Option<Contender> {
 
 pub(crate) fn describe_base(all: &[Series]) -> String {
     let tuned = if base(all) == Some(Contender::Rustls) { "" } else { "tuned " };
-    format!("{tuned}tokio-rustls with {TLS_PROVIDER}")
+    format!("{tuned}rustls with {TLS_PROVIDER}")
 }
 
-/// Returns the per-round ratios of `series` to tokio-rustls on the same kind of runtime. Returns `None` for a base
+/// Returns the per-round ratios of `series` to rustls on the same kind of runtime. Returns `None` for a base
 /// itself, and if the base was not measured.
 pub(crate) fn of(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<Spread> {
     let contender = series.job.contender;
-    let base = if contender.is_multi_thread() { Contender::RustlsThreads } else { base(all)? };
+    let base = match contender {
+        _ if series.job.is_compared_on_compio() => Contender::CompioTls,
+        _ if contender.is_multi_thread() => Contender::RustlsThreads,
+        _ => base(all)?,
+    };
     if base == contender {
         return None;
     }

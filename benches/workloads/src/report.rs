@@ -6,19 +6,22 @@ use replink_benches::Spread;
 
 use crate::contenders::TLS_PROVIDER;
 use crate::delay_line::ROUND_TRIP;
-use crate::job::{Contender, Driver, IDLE_LINKS, Outcome, Workload};
+use crate::job::{Contender, Driver, IDLE_LINKS, Job, Outcome, Workload};
 use crate::options::Options;
 use crate::ratios;
 use crate::rounds::{Series, glibc_tunables, is_disturbed};
 use crate::summary::{COLUMNS, Summary};
 
 /// The rows of the README's table: small and large items, alone and pipelined.
-const HEADLINES: [Workload; 7] = [
+const HEADLINES: [Workload; 10] = [
+    Workload::Stream { size: 0 },
     Workload::Stream { size: 64 },
+    Workload::Stream { size: 4 << 10 },
     Workload::Stream { size: 64 << 10 },
     Workload::Quorum { size: 128, in_flight: 1 },
     Workload::Quorum { size: 128, in_flight: 64 },
     Workload::Quorum { size: 16 << 10, in_flight: 64 },
+    Workload::RoundTrip { in_flight: 1 },
     Workload::Request { in_flight: 1 },
     Workload::Handshake,
 ];
@@ -32,9 +35,15 @@ pub(crate) struct Section {
 
 /// Returns a description of the run, a summary, and the tables of every workload in `all`.
 pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
-    let select = |wanted: fn(Workload) -> bool| -> Vec<_> {
-        all.iter().filter(|series| wanted(series.job.workload)).collect()
+    let select_on = |is_on_compio: bool, wanted: fn(Workload) -> bool| -> Vec<_> {
+        let is_wanted = |job: &Job| job.is_compared_on_compio() == is_on_compio && wanted(job.workload);
+        all.iter().filter(|series| is_wanted(&series.job)).collect()
     };
+    let select = |wanted| select_on(false, wanted);
+    let frame_streams = select_on(true, |workload| matches!(workload, Workload::Stream { .. }));
+    let frame_quorums = select_on(true, |workload| matches!(workload, Workload::Quorum { .. }));
+    let round_trips = select_on(true, |workload| matches!(workload, Workload::RoundTrip { .. }));
+    let idlers: Vec<_> = all.iter().filter(|series| series.job.workload == Workload::Idle).collect();
     let streams = select(|workload| matches!(workload, Workload::Stream { .. }));
     let quorums = select(|workload| matches!(workload, Workload::Quorum { .. }));
     let requests = select(|workload| matches!(workload, Workload::Request { .. }));
@@ -53,6 +62,16 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
         section("method", [Some(preamble(options, all))]),
         section("headlines", [headlines(all)]),
         section("summary", [summary(all)]),
+        section(
+            "compio",
+            [
+                grid("Stream of frames", &frame_streams, rate),
+                grid("CPU µs per frame", &frame_streams, cpu),
+                grid("Commits of frames", &frame_quorums, rate),
+                grid("Round trips", &round_trips, rate),
+                grid("CPU µs per round trip", &round_trips, cpu),
+            ],
+        ),
         section("streams", [grid("Stream", &streams, rate), grid("CPU µs per message", &streams, cpu)]),
         section(
             "commits",
@@ -68,7 +87,7 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
         ),
         section("bulk", [bulk(&shaped, all)]),
         section("distance", [distant_replies, distant_bulk(&distant, all)]),
-        section("idle", [idle(&select(|workload| workload == Workload::Idle))]),
+        section("idle", [idle(&idlers)]),
     ];
     sections.into_iter().flatten().collect()
 }
@@ -81,7 +100,7 @@ fn section(name: &'static str, parts: impl IntoIterator<Item = Option<String>>) 
 
 fn headlines(all: &[Series]) -> Option<String> {
     let rows = HEADLINES.into_iter().filter_map(|workload| {
-        let cells = [Contender::Async, Contender::AsyncThreads].map(|contender| {
+        let cells = [Contender::Compio, Contender::Async, Contender::AsyncThreads].map(|contender| {
             let series = all.iter().find(|s| s.job.workload == workload && s.job.contender == contender)?;
             ratio(series, all, |outcome| outcome.rate)
         });
@@ -91,7 +110,7 @@ fn headlines(all: &[Series]) -> Option<String> {
         Some(iter::once(workload.title()?).chain(cells.map(Option::unwrap_or_default)).collect())
     });
     let title = format!("Rate relative to {}", ratios::describe_base(all));
-    table(&[&title, "Current-thread runtime", "Multi-thread runtime"], rows)
+    table(&[&title, "Thread per core, on compio", "tokio, current-thread", "tokio, multi-thread"], rows)
 }
 
 fn summary(all: &[Series]) -> Option<String> {
@@ -121,7 +140,7 @@ fn preamble(options: &Options, all: &[Series]) -> String {
         let length = humantime::format_duration(series.job.length);
         format!("At a distance, medians of {} rounds with {length} windows.\n", series.outcomes.len())
     });
-    let base = ratios::base(all).map(|base| format!("Ratios are to {}. ", base.name()));
+    let base = ratios::base(all).map(|base| format!("Outside compio, ratios are to {}. ", base.name()));
     let tunables = glibc_tunables().map(|value| format!("Every contender has `GLIBC_TUNABLES={value}`.\n"));
     let notes: String = distance.into_iter().chain(tunables).chain(base).collect();
     format!(
@@ -200,9 +219,13 @@ fn idle(series: &[&Series]) -> Option<String> {
     let mebibytes =
         |series: &Series| median_of(series, |outcome| outcome.anonymous_bytes as f64) / 1_048_576.0;
     let rows = series.iter().map(|own| {
-        let poll = series.iter().find(|s| s.name == own.name && s.job.tuning.driver == Some(Driver::Poll));
+        // The setting `driver` does not concern a link on compio.
+        let driver_of =
+            |series: &Series| series.job.tuning.driver.filter(|_| !series.job.contender.is_on_compio());
+        let driver = driver_of(own);
+        let poll = series.iter().find(|s| s.name == own.name && driver_of(s) == Some(Driver::Poll));
         vec![
-            format!("{}, `{}`", own.name, own.job.tuning.driver.map_or("auto", Driver::name)),
+            driver.map_or_else(|| own.name.clone(), |driver| format!("{}, `{}`", own.name, driver.name())),
             number(mebibytes(own)),
             poll.map(|poll| format!("{:.1}×", mebibytes(own) / mebibytes(poll))).unwrap_or_default(),
         ]
@@ -251,7 +274,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::job::{Job, Tuning};
+    use crate::job::Tuning;
 
     fn stream(contender: Contender, size: usize, millions: [f64; 3]) -> Series {
         let (workload, length) = (Workload::Stream { size }, Duration::ZERO);
@@ -294,7 +317,7 @@ mod tests {
             stream(Contender::RustlsThreads, 64, [2.0; 3]),
         ];
         let summary = text("summary", &all);
-        assert!(summary.ends_with("| Stream of 64 B | 1.5× | 0.5× |  |  |\n"), "{summary}");
+        assert!(summary.ends_with("| Stream of 64 B |  |  | 1.5× | 0.5× |  |  |\n"), "{summary}");
         let headlines = text("headlines", &all);
         assert!(headlines.ends_with("| **1.5×** (1.5–1.5) | **0.5×** (0.5–0.5) |\n"), "{headlines}");
     }

@@ -145,6 +145,7 @@ fn plan(options: &Options, workload: Workload) -> Result<Vec<Series>> {
         Workload::Stream { .. }
         | Workload::Quorum { .. }
         | Workload::Request { .. }
+        | Workload::RoundTrip { .. }
         | Workload::Handshake => (options.window / 5, options.window),
         // Congestion control needs longer to settle on a shaped link.
         Workload::Bulk { .. } => (options.window / 2, options.window),
@@ -153,10 +154,12 @@ fn plan(options: &Options, workload: Workload) -> Result<Vec<Series>> {
         Workload::Idle => (Duration::ZERO, options.idle),
     };
     let tuning = options.tuning();
-    let tunings = if workload == Workload::Idle && tuning.driver.is_none() {
-        [Driver::IoUring, Driver::Poll].map(|driver| Tuning { driver: Some(driver), ..tuning }).to_vec()
-    } else {
-        vec![tuning]
+    let tunings = |contender: Contender| {
+        if workload == Workload::Idle && tuning.driver.is_none() && !contender.is_on_compio() {
+            [Driver::IoUring, Driver::Poll].map(|driver| Tuning { driver: Some(driver), ..tuning }).to_vec()
+        } else {
+            vec![tuning]
+        }
     };
 
     let own = env::current_exe()?;
@@ -164,7 +167,7 @@ fn plan(options: &Options, workload: Workload) -> Result<Vec<Series>> {
     let baseline = options.baseline.iter().map(|program| (Contender::Shard, program, ", baseline"));
     let mut series = Vec::new();
     for (contender, program, suffix) in current.chain(baseline).filter(|entry| entry.0.supports(workload)) {
-        series.extend(tunings.iter().map(|&tuning| Series {
+        series.extend(tunings(contender).into_iter().map(|tuning| Series {
             name: format!("{}{suffix}", contender.name()),
             job: Job { workload, contender, warm_up, length, tuning },
             program: program.clone(),

@@ -11,7 +11,9 @@ pub(crate) struct Column {
     pub(crate) title: &'static str,
 }
 
-pub(crate) const COLUMNS: [Column; 4] = [
+pub(crate) const COLUMNS: [Column; 6] = [
+    Column { contender: Contender::Compio, title: "Links on compio" },
+    Column { contender: Contender::CompioShard, title: "A `Shard` on compio" },
     Column { contender: Contender::Async, title: "`Cluster`, current-thread runtime" },
     Column { contender: Contender::AsyncThreads, title: "`Cluster`, multi-thread runtime" },
     Column { contender: Contender::Messenger, title: "`Messenger` on a `Shard`" },

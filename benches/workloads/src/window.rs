@@ -30,6 +30,7 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
         Workload::Stream { .. }
         | Workload::Quorum { .. }
         | Workload::Request { .. }
+        | Workload::RoundTrip { .. }
         | Workload::Handshake
         | Workload::Idle => None,
     };

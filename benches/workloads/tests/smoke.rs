@@ -78,6 +78,26 @@ fn requests_are_echoed() {
 }
 
 #[test]
+fn every_contender_on_compio_carries_frames() {
+    let contenders = "--contenders=compio,compio-shard,compio-tls,compio-tcp";
+    let report = report(&["stream,quorum", contenders, "--sizes=0,20KiB", "--in-flight=64"]);
+    for title in ["Stream of frames | headers | 20 KiB |", "Commits of frames | 20 KiB, 64 in flight |"] {
+        let rows = rows(&report, title);
+        assert_eq!(rows.len(), 4, "{report}");
+        assert!(rows.iter().all(|row| row[1].contains('×') != row[0].starts_with("rustls")), "{report}");
+    }
+}
+
+#[test]
+fn round_trips_compare_compio_and_both_drivers() {
+    let report = report(&["round-trip"]);
+    for title in ["Round trips", "CPU µs per round trip"] {
+        let rows = rows(&report, &format!("{title} | 128 B, 1 in flight | 128 B, 64 in flight |"));
+        assert_eq!(rows.len(), 6, "{report}");
+    }
+}
+
+#[test]
 fn handshakes_are_compared_with_mutual_tls() {
     let report = report(&["handshake"]);
     let rows = rows(&report, "Handshakes | one at a time |");
@@ -135,8 +155,8 @@ fn every_contender_crosses_the_shaped_link() {
 fn idle_links_report_their_memory() {
     let report = report(&["idle", "--idle=20ms", "--driver=poll"]);
     let rows = rows(&report, "100 links, idle for 20ms");
-    assert_eq!(rows[0][0], "replink, shard API, `poll`");
-    assert!(rows[0][1].parse::<f64>().unwrap() > 0.0, "{report}");
+    assert_eq!([rows[0][0], rows[1][0]], ["replink-compio", "replink, shard API, `poll`"]);
+    assert!(rows.iter().all(|row| row[1].parse::<f64>().unwrap() > 0.0), "{report}");
 }
 
 #[test]
@@ -171,7 +191,7 @@ fn a_run_updates_a_page_and_draws_the_chart() {
 #[test]
 fn invalid_options_are_refused() {
     for (arguments, expected) in [
-        (&["--sizes=2MiB"][..], "between 1 and 1MiB"),
+        (&["--sizes=2MiB"][..], "at most 1MiB"),
         (&["--window=0s"], "above zero"),
         (&["--rounds=0"], "--rounds"),
         (&["idle", "--contenders=quinn"], "no selected contender"),

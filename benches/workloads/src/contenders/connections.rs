@@ -45,6 +45,28 @@ impl Protocol {
         }
         provider
     }
+
+    /// Returns a server's configuration with a new certificate, and that certificate.
+    pub(super) fn server_config(self) -> Result<(ServerConfig, CertificateDer<'static>)> {
+        let identity = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
+        let certificate = identity.cert.der().clone();
+        let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+        let config = ServerConfig::builder_with_provider(self.provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate.clone()], key)?;
+        Ok((config, certificate))
+    }
+
+    /// Returns the configuration of a client that trusts `certificate`.
+    pub(super) fn client_config(self, certificate: CertificateDer<'static>) -> Result<ClientConfig> {
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate)?;
+        Ok(ClientConfig::builder_with_provider(self.provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth())
+    }
 }
 
 /// A TCP connection, or a bidirectional QUIC stream.
@@ -75,16 +97,8 @@ impl Server {
         protocol: Protocol,
         serve: impl Fn(Connection) -> F + Send + Sync + 'static,
     ) -> Result<Self> {
-        let identity = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
-        let certificate = identity.cert.der().clone();
-        let chain = vec![certificate.clone()];
-        let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+        let (config, certificate) = protocol.server_config()?;
         let serve = move |connection| spawn_task(serve(connection));
-
-        let config = ServerConfig::builder_with_provider(protocol.provider().into())
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_single_cert(chain, key)?;
         let address;
         if protocol == Protocol::Quic {
             let config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(config)?));
@@ -102,12 +116,7 @@ impl Server {
 
     /// Opens `count` TCP connections, or `count` streams of one QUIC connection in order of falling priority.
     pub(super) async fn connect(&self, count: u16) -> Result<Vec<Connection>> {
-        let mut roots = RootCertStore::empty();
-        roots.add(self.certificate.clone())?;
-        let config = ClientConfig::builder_with_provider(self.protocol.provider().into())
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let config = self.protocol.client_config(self.certificate.clone())?;
         let mut connections = Vec::new();
         if self.protocol == Protocol::Quic {
             let socket = self.testbed.bind(End::Sender, UdpSocket::bind)?;
@@ -141,7 +150,7 @@ impl Server {
 }
 
 /// Lets rustls encrypt a full codec buffer, and the message that overfilled it, before it writes to the socket.
-fn raise_write_limit<Side>(tls: &mut ConnectionCommon<Side>) {
+pub(super) fn raise_write_limit<Side>(tls: &mut ConnectionCommon<Side>) {
     tls.set_buffer_limit(Some(2 * TUNED_BUFFER_SIZE));
 }
 

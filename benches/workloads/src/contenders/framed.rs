@@ -124,7 +124,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
         }
         Workload::DistantBulk => return start(testbed, Workload::Bulk { lanes: 2 }, protocol),
         Workload::Handshake => return handshakes::start_mutual_tls(testbed, protocol),
-        Workload::Idle => return unsupported(workload),
+        Workload::RoundTrip { .. } | Workload::Idle => return unsupported(workload),
     }
     Ok(())
 }

@@ -2,15 +2,18 @@
 
 mod callers;
 mod cluster;
+mod compio;
 mod connections;
 mod framed;
 mod grpc;
 mod grpc_service;
 mod handshakes;
+mod headers;
 mod messages;
 mod messenger;
 mod raw;
 mod replicas;
+mod round_trips;
 mod shard;
 
 use anyhow::{Result, bail};
@@ -19,7 +22,7 @@ use bytes::Bytes;
 use self::connections::Protocol;
 pub(crate) use self::connections::TLS_PROVIDER;
 use self::shard::Proposals;
-use crate::job::{Contender, Job, Workload};
+use crate::job::{Contender, Driver, Job, Tuning, Workload};
 use crate::testbed::Testbed;
 
 /// Starts the traffic of `job`, and returns without waiting for it.
@@ -29,8 +32,15 @@ pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
         Contender::Async if workload == Workload::Handshake => handshakes::start_replink(testbed, tuning),
         Contender::Async | Contender::AsyncThreads => cluster::start(testbed, workload, tuning),
         Contender::Shard => shard::start(testbed, workload, tuning, Proposals::AfterEachEvent),
+        Contender::ShardPoll => {
+            let tuning = Tuning { driver: Some(Driver::Poll), ..tuning };
+            shard::start(testbed, workload, tuning, Proposals::AfterEachEvent)
+        }
         Contender::ShardBatched => shard::start(testbed, workload, tuning, Proposals::AfterEachPoll),
         Contender::Messenger => messenger::start(testbed, workload, tuning),
+        Contender::Compio | Contender::CompioShard | Contender::CompioTls | Contender::CompioTcp => {
+            compio::start(testbed, job)
+        }
         Contender::Rustls => framed::start(testbed, workload, Protocol::Tls),
         Contender::RustlsTuned | Contender::RustlsThreads => {
             framed::start(testbed, workload, Protocol::TunedTls)

@@ -25,12 +25,28 @@ pub(super) struct Replica {
 }
 
 impl Replica {
+    pub(super) fn id(&self) -> ReplicaId {
+        self.id
+    }
+
+    pub(super) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(super) fn into_listener(self) -> TcpListener {
+        self.listener
+    }
+
     pub(super) fn endpoint(&self) -> Result<StreamEndpoint> {
         Ok(StreamEndpoint::of(&self.config, self.id, None, incarnation()?)?)
     }
 
     pub(super) fn into_node(self) -> Result<Node> {
-        Ok(Node::with_listener(self.config, NodeOptions::new(self.id), self.listener)?)
+        self.into_node_with(|options| options)
+    }
+
+    pub(super) fn into_node_with(self, change: impl FnOnce(NodeOptions) -> NodeOptions) -> Result<Node> {
+        Ok(Node::with_listener(self.config, change(NodeOptions::new(self.id)), self.listener)?)
     }
 
     pub(super) async fn into_cluster(self) -> Result<(Cluster, Incoming)> {
@@ -47,6 +63,7 @@ pub(super) fn configure(
     let (receivers, lanes) = match workload {
         Workload::Stream { .. }
         | Workload::Request { .. }
+        | Workload::RoundTrip { .. }
         | Workload::Handshake
         | Workload::DistantReply { .. }
         | Workload::DistantBulk => (&[RECEIVER][..], 1),

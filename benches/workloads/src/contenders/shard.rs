@@ -8,7 +8,9 @@ use bytes::Bytes;
 use replink_transport::frame::{ClusterId, Command, GenericHeader};
 use replink_transport::node::{Event, Handle, Shard};
 
+use super::headers::{self, sequence};
 use super::replicas::{self, FOLLOWERS, RECEIVER, Replica, follower_index};
+use super::round_trips::RoundTrips;
 use super::{payload, unsupported};
 use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Tuning, Workload};
 use crate::meter::METER;
@@ -37,7 +39,10 @@ pub(super) fn start(
             let (shard, outbox) = open(receiver)?;
             match workload {
                 Workload::Stream { size } => receive_stream(shard, size),
-                Workload::Quorum { .. } | Workload::Bulk { .. } | Workload::Idle => follow(shard, &outbox),
+                Workload::Quorum { .. } | Workload::Bulk { .. } | Workload::Idle => {
+                    follow(shard, &outbox, &Bytes::new())
+                }
+                Workload::RoundTrip { .. } => follow(shard, &outbox, &payload(REQUEST_SIZE)),
                 _ => unsupported(workload),
             }
         });
@@ -47,6 +52,7 @@ pub(super) fn start(
         match workload {
             Workload::Stream { size } => send_stream(shard, &outbox, size),
             Workload::Quorum { size, in_flight } => lead(shard, &outbox, size, in_flight, proposals),
+            Workload::RoundTrip { in_flight } => make_round_trips(shard, &outbox, in_flight),
             Workload::Bulk { lanes } => request_under_bulk(shard, &outbox, lanes),
             Workload::Idle => count_links(shard),
             _ => unsupported(workload),
@@ -64,9 +70,7 @@ struct Outbox {
 impl Outbox {
     #[inline]
     fn header(&self, command: Command, sequence: u64, len: usize) -> GenericHeader {
-        let mut header = GenericHeader::new(self.cluster, command, len);
-        header.reserved_command[..8].copy_from_slice(&sequence.to_le_bytes());
-        header
+        headers::numbered(self.cluster, command, sequence, len)
     }
 
     /// Queues a message for the receiver. Returns `false` if the send queue is full.
@@ -84,11 +88,6 @@ impl Outbox {
         let stats = self.handle.stats();
         stats.links.iter().filter(|link| link.peer.lane == lane).map(|link| link.sent.queued_bytes).sum()
     }
-}
-
-#[inline]
-fn sequence(header: &GenericHeader) -> u64 {
-    u64::from_le_bytes(std::array::from_fn(|index| header.reserved_command[index]))
 }
 
 fn open(replica: Replica) -> Result<(Shard, Outbox)> {
@@ -179,15 +178,31 @@ fn lead(
     }
 }
 
-/// Acknowledges entries and requests, and counts bulk messages.
-fn follow(mut shard: Shard, outbox: &Outbox) -> Result<()> {
+fn make_round_trips(mut shard: Shard, outbox: &Outbox, in_flight: usize) -> Result<()> {
+    wait_for_links(&mut shard, 1)?;
+    let body = payload(REQUEST_SIZE);
+    let mut round_trips = RoundTrips::new(in_flight);
+    loop {
+        while let Some(sequence) = round_trips.begin() {
+            let header = outbox.header(Command::PREPARE, sequence, body.len());
+            outbox.handle.queue(RECEIVER, &header, body.clone())?;
+        }
+        poll(&mut shard, None, |event| match event {
+            Event::Frame { frame, .. } => round_trips.answer(sequence(frame.header()), frame.body().len()),
+            _ => Ok(()),
+        })?;
+    }
+}
+
+/// Answers entries and requests with `body`, and counts bulk messages.
+fn follow(mut shard: Shard, outbox: &Outbox, body: &Bytes) -> Result<()> {
     loop {
         poll(&mut shard, None, |event| {
             match event {
                 Event::Frame { frame, .. } if frame.body().len() == BULK_SIZE => METER.advance(),
                 Event::Frame { peer, lane, frame, .. } => {
-                    let header = outbox.header(Command::PREPARE_OK, sequence(frame.header()), 0);
-                    outbox.handle.queue((peer, lane), &header, Bytes::new())?;
+                    let header = outbox.header(Command::PREPARE_OK, sequence(frame.header()), body.len());
+                    outbox.handle.queue((peer, lane), &header, body.clone())?;
                 }
                 _ => {}
             }

@@ -9,6 +9,8 @@
 mod acceptor;
 #[cfg(feature = "shard")]
 mod alarm;
+#[cfg(feature = "shard")]
+mod busy_poll;
 #[cfg(feature = "cluster")]
 mod cluster;
 #[cfg(feature = "stream")]

@@ -165,6 +165,10 @@ impl Poller for RuntimePoller {
     }
 
     #[inline]
+    fn honors_busy_poll(&self) -> bool {
+        true
+    }
+
     fn has_news(&self) -> bool {
         !self.deferred.is_empty() || self.ready_queue.has_tokens()
     }

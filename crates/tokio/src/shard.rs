@@ -15,6 +15,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::alarm::Alarm;
+use crate::busy_poll::Spinner;
 use crate::poller::{ReadyQueue, RuntimePoller};
 
 /// The number of consecutive polls after which a busy shard yields to other tasks.
@@ -25,7 +26,8 @@ pub type RuntimeDriver = PollDriver<RuntimePoller>;
 
 /// Starts `node` with `shards` shards, at least one. Each must then be polled, in any runtime.
 ///
-/// The runtime does the waiting, so `cluster.link.busy_poll` has no effect.
+/// With `cluster.link.busy_poll`, a shard keeps a current-thread runtime awake after its last work, while other tasks still
+/// run. The setting has no effect in a multi-thread runtime.
 ///
 /// # Errors
 ///
@@ -35,10 +37,11 @@ pub fn into_shards(node: Node, shards: usize) -> io::Result<Vec<AsyncShard>> {
     let pollers: Vec<_> = (0..shards.max(1)).map(|_| RuntimePoller::new()).collect();
     let ready_queue: Vec<_> = pollers.iter().map(|poller| Arc::clone(poller.ready_queue())).collect();
     let shards = node.into_shards_by(pollers)?;
+    let spinner = Spinner::new(shards[0].handle().config().link.busy_poll);
     Ok(shards
         .into_iter()
         .zip(ready_queue)
-        .map(|(shard, ready_queue)| AsyncShard::new(shard, ready_queue))
+        .map(|(shard, ready_queue)| AsyncShard { spinner, ..AsyncShard::new(shard, ready_queue) })
         .collect())
 }
 
@@ -70,13 +73,15 @@ pub struct AsyncShard<D: Driver = RuntimeDriver> {
     shard: Shard<D>,
     ready_queue: Arc<ReadyQueue>,
     alarm: Alarm,
+    spinner: Spinner,
     consecutive_polls: u32,
 }
 
 impl<D: Driver> AsyncShard<D> {
     /// Wraps a shard whose driver never blocks, and wakes the task of `ready_queue` when it has work.
     pub(crate) fn new(shard: Shard<D>, ready_queue: Arc<ReadyQueue>) -> Self {
-        Self { shard, ready_queue, alarm: Alarm::default(), consecutive_polls: 0 }
+        let spinner = Spinner::new(Duration::ZERO);
+        Self { shard, ready_queue, alarm: Alarm::default(), spinner, consecutive_polls: 0 }
     }
 
     /// Waits for work, performs it, and returns the resulting events. Events that the caller does not take
@@ -136,6 +141,7 @@ impl<D: Driver> AsyncShard<D> {
     /// Performs the work that there is now.
     #[inline]
     pub(crate) fn poll_now(&mut self) -> io::Result<Events<'_, D>> {
+        self.spinner.handle_work();
         self.shard.poll(Some(Duration::ZERO))
     }
 
@@ -154,6 +160,7 @@ impl<D: Driver> AsyncShard<D> {
         let has_ready_sockets = self.ready_queue.register_task(context.waker());
         let deadline = if has_ready_sockets { None } else { self.shard.prepare_wait() };
         let Some(deadline) = deadline else { return self.continue_or_yield(context) };
+        self.spinner.keep_awake(context);
         if self.alarm.covers(deadline, context) {
             self.consecutive_polls = 0;
             return Poll::Pending;

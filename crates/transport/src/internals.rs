@@ -21,6 +21,10 @@ pub use crate::codec::inbound::copied_bytes;
 #[cfg(feature = "sockets")]
 pub use crate::link::enable_keepalive;
 
+// For `replink-tokio`.
+#[cfg(feature = "node")]
+pub use crate::driver::busy_poll::BusyPoll;
+
 // For `replink rotate` and the file watcher of `replink-ops`.
 #[cfg(feature = "node")]
 pub use crate::config::mounts::is_mount_point;

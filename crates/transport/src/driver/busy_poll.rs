@@ -10,7 +10,7 @@ use super::Token;
 /// latency. That pays only if work arrives within the budget. The budget therefore halves after each miss,
 /// and returns to the configured limit as soon as work arrives within that limit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BusyPoll {
+pub struct BusyPoll {
     limit: Duration,
     current: Duration,
 }
@@ -20,12 +20,24 @@ const SHRINK_MAX: u32 = 16;
 
 impl BusyPoll {
     /// Creates a budget. A `limit` of zero disables spinning.
-    pub(super) fn new(limit: Duration) -> Self {
+    pub fn new(limit: Duration) -> Self {
         Self { limit, current: limit }
     }
 
-    pub(super) fn is_off(&self) -> bool {
+    /// Returns whether spinning is disabled.
+    #[inline]
+    pub fn is_off(&self) -> bool {
         self.limit.is_zero()
+    }
+
+    /// Returns the longest spin.
+    pub fn limit(&self) -> Duration {
+        self.limit
+    }
+
+    /// Returns how long the next spin may last.
+    pub fn current(&self) -> Duration {
+        self.current
     }
 
     /// Calls `found` until it returns true or the budget or `timeout` runs out. Returns whether it succeeded.
@@ -50,7 +62,7 @@ impl BusyPoll {
     }
 
     /// Adjusts the budget. `after` is how long work took to arrive, or `None` if none did.
-    pub(super) fn adapt(&mut self, after: Option<Duration>) {
+    pub fn adapt(&mut self, after: Option<Duration>) {
         self.current = match after {
             Some(after) if after <= self.limit => self.limit,
             _ => (self.current / 2).max(self.limit / SHRINK_MAX),

@@ -8,7 +8,7 @@
 //! [`SystemDriver`] uses `io_uring` on Linux and otherwise falls back to [`poll`]. A simulated driver can run
 //! whole clusters of production code on a virtual network and clock.
 
-mod busy_poll;
+pub(crate) mod busy_poll;
 mod completions;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub mod io_uring;

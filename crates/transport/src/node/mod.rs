@@ -268,7 +268,7 @@ impl Node {
         let link = &self.settings.config.link;
         Self::check_external_poller(&self.settings.config)?;
         let replica = self.settings.endpoint.local().replica;
-        if !link.busy_poll.is_zero() {
+        if !link.busy_poll.is_zero() && !pollers.iter().all(Poller::honors_busy_poll) {
             tracing::warn!(%replica, "cluster.link.busy_poll has no effect: this program's async runtime polls the links");
         }
         tracing::info!(%replica, driver = "runtime", shards = pollers.len(), "starting");

@@ -173,12 +173,16 @@ impl IoUringDriver {
         Registration::new(token, &self.departures)
     }
 
+    #[inline]
     fn unregister_departed(&mut self) {
-        let departed = self.departures.take();
-        if departed.is_empty() {
-            return;
+        if self.departures.any() {
+            self.unregister(&self.departures.take());
         }
-        for token in &departed {
+    }
+
+    #[cold]
+    fn unregister(&mut self, departed: &[Token]) {
+        for token in departed {
             match self.registered.remove(token) {
                 Some(Registered::Listening(listening)) => listening.abandon(&mut self.ring),
                 Some(Registered::Connecting(connecting)) => self.ring.cancel(connecting.id),
@@ -193,7 +197,7 @@ impl IoUringDriver {
         self.listeners.retain(is_registered);
         self.polled.retain(is_registered);
         self.remainders.retain(is_registered);
-        self.completed.forget(&departed);
+        self.completed.forget(departed);
     }
 
     fn connection(&mut self, token: Token) -> Option<(&mut Connection, &mut Ring)> {

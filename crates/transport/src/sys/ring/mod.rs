@@ -94,8 +94,6 @@ pub(crate) struct Ring {
     blocks: SpareBlocks,
     /// The number of in-flight receives for which the kernel picks a block.
     want_blocks: usize,
-    /// Scratch space for raw completion entries.
-    taken: Vec<(u64, i32, u32)>,
     /// Only used without [`Features::no_iowait`], as is `poll_set`.
     load: Load,
     poll_set: PollSet,
@@ -140,7 +138,6 @@ impl Ring {
             provided: ManuallyDrop::new(provided),
             blocks: SpareBlocks::default(),
             want_blocks: 0,
-            taken: Vec::new(),
             load: Load::default(),
             poll_set: PollSet::default(),
             closing: false,
@@ -346,10 +343,7 @@ impl Ring {
 
     /// Returns the next completion, without a system call.
     pub(crate) fn next(&mut self) -> Option<Completion> {
-        if self.completed.is_empty() {
-            self.take_completions();
-        }
-        self.completed.pop_front()
+        self.completed.pop_front().or_else(|| self.next_from_kernel())
     }
 
     /// Cancels an operation, waits for it, and returns its resources and result. Other completions stay
@@ -436,19 +430,26 @@ impl Ring {
 
     /// Moves the entries of the kernel's completion queue to `completed`.
     fn take_completions(&mut self) {
-        let mut taken = std::mem::take(&mut self.taken);
-        taken.extend(
-            self.io_uring.completion().map(|entry| (entry.user_data(), entry.result(), entry.flags())),
-        );
-        for (user_data, result, flags) in taken.drain(..) {
-            let completion = match user_data {
+        while let Some(completion) = self.next_from_kernel() {
+            self.completed.push_back(completion);
+        }
+    }
+
+    /// Removes entries from the kernel's completion queue, up to the first that concerns the caller.
+    fn next_from_kernel(&mut self) -> Option<Completion> {
+        loop {
+            let entry = self.io_uring.completion().next()?;
+            let completion = match entry.user_data() {
                 WOKEN => Some(Completion::Woken),
                 CANCELLED => None,
-                user_data => self.complete(OperationId::from_user_data(user_data), result, flags),
+                user_data => {
+                    self.complete(OperationId::from_user_data(user_data), entry.result(), entry.flags())
+                }
             };
-            self.completed.extend(completion);
+            if completion.is_some() {
+                return completion;
+            }
         }
-        self.taken = taken;
     }
 
     fn complete(&mut self, id: OperationId, result: i32, flags: u32) -> Option<Completion> {
@@ -488,7 +489,7 @@ impl Ring {
 
     /// Like [`Ring::finish`]. If the kernel picked a block, returns a `Work::Receive` that owns the block.
     fn finish_provided(&mut self, id: OperationId, result: &io::Result<u32>, flags: u32) -> Work {
-        let mut work = self.finish(id);
+        let work = self.finish(id);
         let Some(provided) = &mut *self.provided else { return work };
         let picked = cqueue::buffer_select(flags).and_then(|number| provided.picked(number));
         let ran_out = result.as_ref().is_err_and(|error| error.raw_os_error() == Some(libc::ENOBUFS));
@@ -498,11 +499,12 @@ impl Ring {
         if picked.is_some() {
             self.blocks.lend(1);
         }
-        if let (Work::ReceiveProvided { socket, at_most, poll_first }, Some(memory)) = (&work, picked) {
-            let (socket, at_most, poll_first) = (socket.clone(), *at_most, *poll_first);
-            work = Work::Receive { socket, memory, at_most, poll_first };
+        match (work, picked) {
+            (Work::ReceiveProvided { socket, at_most, poll_first }, Some(memory)) => {
+                Work::Receive { socket, memory, at_most, poll_first }
+            }
+            (work, _) => work,
         }
-        work
     }
 
     /// Requests that all operations be cancelled. This misses any that the kernel is retrying at that moment.

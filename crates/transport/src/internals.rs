@@ -21,6 +21,10 @@ pub use crate::codec::inbound::copied_bytes;
 #[cfg(feature = "sockets")]
 pub use crate::link::enable_keepalive;
 
+// For `replink-compio`.
+#[cfg(feature = "node")]
+pub use crate::driver::system_calls::send as send_without_blocking;
+
 // For `replink-tokio`.
 #[cfg(feature = "node")]
 pub use crate::driver::busy_poll::BusyPoll;

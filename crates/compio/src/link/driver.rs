@@ -3,7 +3,8 @@
 //! Two parties poll a driver: the *caller* of `receive`, and the link's own *task*. An operation wakes only the party that
 //! polled it last, so exactly one party is responsible for each operation.
 //!
-//! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime.
+//! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime. A frame that is likely to
+//!   stay alone skips the task, and goes to the socket at once (see [`Pace`]).
 //! - **Reads** wake the caller, so that a frame reaches it directly. But the caller may stop receiving, or drop its
 //!   future. So the task takes the reads back at its next *tick*, within [`TAKEOVER_DELAY`]. It keeps them until a frame
 //!   arrives, or until the caller polls again.
@@ -11,6 +12,7 @@
 //! On a stream that is no socket, reads always wake the task. A caller's waker can carry one of compio's cancel tokens,
 //! which would cancel the operations that such a stream starts for itself.
 
+use std::cell::Cell;
 use std::io;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
@@ -21,6 +23,7 @@ use replink_transport::live::{Input, LinkEnd, LiveLink};
 use replink_transport::mesh::ARRIVING_INTERVAL;
 use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
 
+use super::pace::Pace;
 use super::reader::Reader;
 use super::writer::Writer;
 use crate::Duplex;
@@ -35,8 +38,8 @@ const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 /// The number of reads after which a link yields. On compio's polling driver, a read of a busy socket never waits.
 const READS_BEFORE_YIELD: u8 = 16;
 
-/// The number of frames between two checks for an overdue tick.
-const TICK_CHECK_FRAMES: u8 = 4;
+/// Ready when a frame has arrived, or the link has ended. The box lets each frame's result travel in registers.
+pub(super) type Polled = Poll<Result<(), Box<LinkEnd>>>;
 
 /// All of a link that can move to another thread, apart from its socket and its `Inbound`.
 pub(super) struct Parts {
@@ -63,8 +66,7 @@ pub(super) struct Driver {
     senders: Vec<Waker>,
     /// The reads since the link last waited or yielded.
     reads: u8,
-    /// A wrapping count of received frames.
-    frames: u8,
+    pace: Pace,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,7 +99,7 @@ impl Driver {
             caller: None,
             senders: Vec::new(),
             reads: 0,
-            frames: 0,
+            pace: Pace::default(),
         }
     }
 
@@ -106,7 +108,7 @@ impl Driver {
         &mut self,
         inbound: &mut Inbound,
         context: &mut Context<'_>,
-    ) -> Result<Instant, LinkEnd> {
+    ) -> Result<Instant, Box<LinkEnd>> {
         self.task.clone_from(context.waker());
         self.is_task_woken = false;
         let now = Instant::now();
@@ -158,23 +160,10 @@ impl Driver {
     }
 
     /// Waits until `inbound` holds an application frame for the caller.
-    pub(super) fn poll_frame(
-        &mut self,
-        inbound: &mut Inbound,
-        context: &mut Context<'_>,
-    ) -> Poll<Result<(), LinkEnd>> {
+    pub(super) fn poll_frame(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Polled {
         if self.mode != Mode::CallerReads {
             self.mode = Mode::CallerReads;
             self.tick_by(Instant::now() + TAKEOVER_DELAY);
-        }
-        // A caller that works through a backlog never waits, so nothing else would get to send the pings.
-        self.frames = self.frames.wrapping_add(1);
-        if self.frames.is_multiple_of(TICK_CHECK_FRAMES) && self.tick_at <= Instant::now() {
-            self.rules.handle_timer(Instant::now());
-            self.write();
-            self.task.wake_by_ref();
-            context.waker().wake_by_ref();
-            return Poll::Pending;
         }
         let result = if self.stream.socket().is_some() {
             self.poll_input(inbound, context)
@@ -195,16 +184,27 @@ impl Driver {
     }
 
     /// Reads until `inbound` holds an application frame, or the link ends.
-    fn poll_input(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
+    fn poll_input(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Polled {
         loop {
             if self.reader.poll(inbound, &mut self.rules, context).is_pending() {
                 ready!(self.poll_idle(inbound));
             }
-            let input = match self.rules.input(inbound, Instant::now) {
-                Input::Frame => return Poll::Ready(Ok(())),
-                Input::End(end) => return Poll::Ready(Err(end)),
-                input => input,
+            // The rules read the clock for every few frames, and the driver uses the same readings.
+            let time = Cell::new(None);
+            let clock = || {
+                let now = Instant::now();
+                time.set(Some(now));
+                now
             };
+            let input = self.rules.input(inbound, clock);
+            match input {
+                Input::Frame if time.get().is_some_and(|now| self.tick_at <= now) => {
+                    return self.yield_for_tick(context);
+                }
+                Input::Frame => return Poll::Ready(Ok(())),
+                Input::End(end) => return Poll::Ready(Err(Box::new(end))),
+                Input::Read | Input::Discard | Input::Wait => {}
+            }
             // Answers leave before the link waits for more input.
             self.write();
             self.reads += 1;
@@ -220,9 +220,20 @@ impl Driver {
         }
     }
 
+    /// Lets the task tick before the caller gets its frame. A caller that works through a backlog never waits, so nothing
+    /// else would get to send the pings.
+    #[cold]
+    fn yield_for_tick(&mut self, context: &mut Context<'_>) -> Polled {
+        self.write();
+        self.task.wake_by_ref();
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+
     /// Checks the timers of a link that is about to wait. Ready if that has ended the link.
     fn poll_idle(&mut self, inbound: &mut Inbound) -> Poll<()> {
         self.reads = 0;
+        self.pace.handle_wait();
         let due = self.rules.handle_idle(inbound, Instant::now());
         if self.rules.has_ended() {
             return Poll::Ready(());
@@ -263,12 +274,26 @@ impl Driver {
         }
         self.writer.outbound.push(header, body)?;
         self.frames_end = self.writer.end_of_queue();
-        // The task runs once the caller waits for something, and then writes all that it has queued together.
-        if !self.is_task_woken && self.writer.is_idle() {
-            self.is_task_woken = true;
-            self.task.wake_by_ref();
+        let is_alone = self.pace.handle_frame();
+        if self.is_task_woken || !self.writer.is_idle() || (is_alone && self.write_at_once()) {
+            return Ok(());
         }
+        // The task runs once the caller waits for something, and then writes all that it has queued together.
+        self.is_task_woken = true;
+        self.task.wake_by_ref();
         Ok(())
+    }
+
+    /// Returns whether the socket has accepted the whole queue without the task's help.
+    fn write_at_once(&mut self) -> bool {
+        let Some(socket) = self.stream.socket().filter(|_| self.mode != Mode::Detaching) else {
+            return false;
+        };
+        let is_done = self.writer.write_at_once(socket, &mut self.rules);
+        if !self.can_write() {
+            self.tick_by(Instant::now()); // The receiving side has a new deadline.
+        }
+        is_done
     }
 
     /// Returns the position that [`Driver::written`] reaches when the frames queued so far have been written.

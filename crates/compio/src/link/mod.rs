@@ -2,6 +2,7 @@
 
 mod driver;
 mod in_flight;
+mod pace;
 mod reader;
 mod sender;
 mod shared;
@@ -116,6 +117,7 @@ impl AsyncLink {
     /// The same as [`receive`](Self::receive).
     pub async fn receive_with<T>(&mut self, take: impl FnOnce(Admitted<'_>) -> T) -> Result<T, LinkEnd> {
         if let Err(end) = poll_fn(|context| self.shared.poll_frame(context)).await {
+            let end = *end;
             // Version 1 has no goodbye (H-13).
             let is_plain_close = matches!(end, LinkEnd::Closed) && self.peer.version == Version::V1;
             self.has_ended_well |= end.is_graceful() || is_plain_close;

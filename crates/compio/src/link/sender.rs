@@ -14,6 +14,7 @@ use super::shared::{Shared, State};
 ///
 /// Frames wait in a queue that `cluster.link.send_queue_frames` and `send_queue_bytes` bound. The link writes them by
 /// itself, as soon as the sending task waits for something. All frames that were queued until then share one write.
+/// While a link carries one frame between two waits, each is written at once.
 ///
 /// To send a header and its body from one buffer of yours, split it with
 /// [`OwnedFrame::from_buffer`](replink_transport::OwnedFrame::from_buffer).

@@ -13,7 +13,7 @@ use replink_transport::SendCause;
 use replink_transport::codec::Inbound;
 use replink_transport::live::LinkEnd;
 
-use super::driver::{Driver, Parts};
+use super::driver::{Driver, Parts, Polled};
 
 pub(super) struct Shared {
     /// It has a cell of its own, so that the caller can send while it borrows a received frame. `None` once the link is
@@ -55,9 +55,9 @@ impl Shared {
     }
 
     /// Waits until `inbound` holds an application frame.
-    pub(super) fn poll_frame(&self, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
+    pub(super) fn poll_frame(&self, context: &mut Context<'_>) -> Polled {
         let Some(polled) = self.with(|driver, inbound| driver.poll_frame(inbound, context)) else {
-            return Poll::Ready(Err(self.end.take().unwrap_or(LinkEnd::Over)));
+            return Poll::Ready(Err(Box::new(self.end.take().unwrap_or(LinkEnd::Over))));
         };
         Poll::Ready(ready!(polled).inspect_err(|_| self.release()))
     }
@@ -98,7 +98,7 @@ impl Task {
             let tick_at = match self.0.with(|driver, inbound| driver.run_task(inbound, context)) {
                 Some(Ok(tick_at)) => tick_at,
                 Some(Err(end)) => {
-                    self.0.end_with(end);
+                    self.0.end_with(*end);
                     return Poll::Ready(());
                 }
                 None => return Poll::Ready(()),

@@ -5,8 +5,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use compio::BufResult;
+use compio::net::TcpStream;
 use replink_transport::codec::Outbound;
+use replink_transport::internals::send_without_blocking;
 use replink_transport::live::{LiveLink, Output};
+use replink_transport::memory::SendBatch;
 
 use super::in_flight::InFlight;
 use crate::duplex::{Duplex, Operation};
@@ -69,15 +72,36 @@ impl Writer {
         }
     }
 
+    /// Gives `socket` what it accepts at once, with a plain system call. Returns whether that was the whole queue.
+    ///
+    /// This starts no operation, so no task has to wake up for its completion.
+    pub(super) fn write_at_once(&mut self, socket: &TcpStream, rules: &mut LiveLink) -> bool {
+        let Some(batch) = self.outbound.lend() else { return false };
+        let result = send_without_blocking(socket, &batch);
+        self.take_back(batch, *result.as_ref().unwrap_or(&0));
+        // The socket reports an error only once, so the next write may not get it.
+        if let Err(error) = result
+            && error.kind() != io::ErrorKind::WouldBlock
+        {
+            rules.handle_write_error(error.kind(), Instant::now());
+        }
+        self.outbound.is_empty()
+    }
+
+    /// Returns `batch` to the queue, without the first `count` bytes.
+    fn take_back(&mut self, batch: SendBatch, count: usize) {
+        let queued = self.outbound.queued_bytes();
+        self.outbound.take_back(batch, count);
+        self.written += queued - self.outbound.queued_bytes();
+    }
+
     /// Waits for the operation in flight, if there is one, and starts no other.
     pub(super) fn poll_in_flight(&mut self, rules: &mut LiveLink, context: &mut Context<'_>) -> Poll<()> {
         let result = match &mut self.state {
             State::Idle => return Poll::Ready(()),
             State::Writing(write) => {
                 let BufResult(result, Batch(batch)) = ready!(write.poll(context));
-                let queued = self.outbound.queued_bytes();
-                self.outbound.take_back(batch, *result.as_ref().unwrap_or(&0));
-                self.written += queued - self.outbound.queued_bytes();
+                self.take_back(batch, *result.as_ref().unwrap_or(&0));
                 result
                     .and_then(|count| if count == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) })
             }

@@ -14,7 +14,7 @@ mod completions;
 pub mod io_uring;
 pub mod poll;
 mod system;
-mod system_calls;
+pub(crate) mod system_calls;
 #[cfg(test)]
 mod tests;
 

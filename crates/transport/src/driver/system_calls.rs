@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvAncillaryBuffer, RecvFlags, recv, recvmsg};
@@ -99,8 +100,12 @@ pub(super) fn collect_readable<'a>(
     arrived.extend(found.map(|(&(token, _), _)| token));
 }
 
-/// Sends from the front of `batch` with one system call.
-pub(super) fn send(socket: &TcpStream, batch: &SendBatch) -> io::Result<usize> {
+/// Sends from the front of `batch` with one system call, which never blocks.
+///
+/// # Errors
+///
+/// Returns the socket's error, or `WouldBlock` if it has no room.
+pub fn send(socket: &impl AsFd, batch: &SendBatch) -> io::Result<usize> {
     let socket = SockRef::from(socket);
     if let Some(only) = batch.only() {
         let only = &only[..only.len().min(SEND_MAX)];

@@ -10,11 +10,8 @@ use replink_transport::frame::{ClusterId, GenericHeader, HEADER_SIZE};
 use replink_transport::handshake::cluster_id;
 
 use super::traffic::{Receiver, Sender};
-use super::{Frame, header};
+use super::{Frame, LARGE_BODY_MIN, header};
 use crate::contenders::connections::TUNED_BUFFER_SIZE;
-
-/// The size from which a body is not worth a copy into a shared buffer.
-const LARGE_BODY_MIN: usize = 16 << 10;
 
 /// A byte stream. Each direction uses a clone.
 pub(super) trait ByteStream: Clone + 'static {

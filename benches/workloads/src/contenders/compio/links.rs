@@ -74,6 +74,6 @@ pub(super) struct LinkReceiver {
 impl Receiver for LinkReceiver {
     #[inline]
     async fn receive(&mut self) -> Result<Frame> {
-        Ok(Frame(self.link.receive_with(|frame| frame.into_own(&self.memory)).await?))
+        Ok(self.link.receive_with(|frame| Frame::take(frame, &self.memory)).await?)
     }
 }

@@ -12,13 +12,18 @@ mod traffic;
 use anyhow::{Result, anyhow};
 use compio::driver::ProactorBuilder;
 use compio::runtime::Runtime;
+use replink_transport::Admitted;
 use replink_transport::frame::{ClusterId, Command, GenericHeader, HEADER_SIZE};
+use replink_transport::memory::OwnMemory;
 
 use self::links::Links;
 use self::streams::{Tcp, Tls};
 use super::headers;
 use crate::job::{Contender, Job};
 use crate::testbed::{End, Testbed};
+
+/// The size from which a body is not worth a copy from or into a shared buffer.
+const LARGE_BODY_MIN: usize = 16 << 10;
 
 pub(super) fn start(testbed: &Testbed, job: Job) -> Result<()> {
     match job.contender {
@@ -33,6 +38,16 @@ pub(super) fn start(testbed: &Testbed, job: Job) -> Result<()> {
 struct Frame(Vec<u8>);
 
 impl Frame {
+    /// Takes a frame from replink. A small one is copied anyway, so its buffer need not be zeroed first.
+    #[inline]
+    fn take(frame: Admitted<'_>, memory: &OwnMemory<Vec<u8>>) -> Self {
+        if frame.body().len() < LARGE_BODY_MIN {
+            Self([frame.header().bytes(), frame.body()].concat())
+        } else {
+            Self(frame.into_own(memory))
+        }
+    }
+
     #[inline]
     fn sequence(&self) -> u64 {
         headers::sequence(GenericHeader::view(self.0.first_chunk().expect("a frame begins with a header")))

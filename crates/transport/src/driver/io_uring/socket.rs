@@ -271,7 +271,7 @@ impl Connection {
         ring: &mut Ring,
         batch: SendBatch,
     ) -> Option<(SendBatch, io::Result<usize>)> {
-        match system_calls::send(&self.socket, &batch) {
+        match system_calls::send(&*self.socket, &batch) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.send(ring, batch);
                 None

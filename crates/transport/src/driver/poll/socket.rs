@@ -194,7 +194,7 @@ impl Connection {
 
     /// Attempts a send. Returns `None` if it would block, and keeps the batch until the socket is writable.
     pub(super) fn send(&mut self, batch: SendBatch) -> Option<(SendBatch, io::Result<usize>)> {
-        match system_calls::send(&self.socket, &batch) {
+        match system_calls::send(&*self.socket, &batch) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.sending = Some(batch);
                 None

@@ -1,6 +1,7 @@
 //! Shared test helpers: fixtures, known-answer vectors, loopback nodes, and peers that build frames by hand.
 #![allow(clippy::missing_panics_doc, clippy::unwrap_used, reason = "tests fail by panicking")]
 
+pub mod allocations;
 pub mod alone;
 pub mod c_programs;
 pub mod children;

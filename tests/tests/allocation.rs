@@ -1,10 +1,7 @@
 //! Counts allocations with a global allocator. The steady state must not allocate per frame, nothing may be
 //! allocated for a body before its size is checked, and idle links must release their memory.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
-#![allow(unsafe_code, reason = "implementing `GlobalAlloc` requires unsafe code")]
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::io::IoSlice;
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
+use replink_tests::allocations::{AllocationStats, CountingAllocator, HELD, PEAK, counted};
 use replink_tests::descriptors::with_descriptors;
 use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, plain, wire};
 use replink_tests::links::AUTH;
@@ -27,67 +25,8 @@ use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
 use replink_transport::{Inbound, Outbound, Received};
 
-struct CountingAllocator;
-
-/// Allocation statistics. They are kept per thread, so parallel tests do not affect each other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct AllocationStats {
-    allocations: usize,
-    largest: usize,
-}
-
-thread_local! {
-    static STATS: Cell<AllocationStats> = const { Cell::new(AllocationStats { allocations: 0, largest: 0 }) };
-    /// Bytes that this thread has allocated and not freed.
-    static HELD: Cell<isize> = const { Cell::new(0) };
-    /// The highest value of `HELD` since a test last set this.
-    static PEAK: Cell<isize> = const { Cell::new(0) };
-}
-
-fn hold(size: isize) {
-    HELD.with(|held| held.set(held.get() + size));
-    PEAK.set(PEAK.get().max(HELD.get()));
-}
-
-fn count(size: usize) {
-    // The thread-local has no destructor, so it stays accessible while the thread exits.
-    STATS.with(|counted| {
-        let AllocationStats { allocations, largest } = counted.get();
-        counted.set(AllocationStats { allocations: allocations + 1, largest: largest.max(size) });
-    });
-}
-
-// SAFETY: every call is forwarded unchanged to the system allocator, and counting does not allocate.
-unsafe impl GlobalAlloc for CountingAllocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size());
-        hold(layout.size().cast_signed());
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        hold(-layout.size().cast_signed());
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::dealloc`.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count(size);
-        hold(size.cast_signed() - layout.size().cast_signed());
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
-        unsafe { System.realloc(pointer, layout, size) }
-    }
-}
-
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
-
-fn counted(run: impl FnOnce()) -> AllocationStats {
-    STATS.set(AllocationStats::default());
-    run();
-    STATS.get()
-}
 
 /// Returns a codec that has already allocated its receive block.
 fn inbound(kind: LinkKind, limit: u32) -> Inbound {

@@ -3,6 +3,7 @@
 
 mod faults;
 mod interop;
+mod lone_frames;
 mod memory;
 mod moves;
 mod safeguards;

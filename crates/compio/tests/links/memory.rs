@@ -1,9 +1,10 @@
-//! Frames in the server's own buffers.
+//! Frames in the server's own buffers, and the memory of an idle link.
 
 use std::sync::Arc;
 
 use compio::runtime::spawn;
 use replink_compio::LinkEnd;
+use replink_tests::allocations::{CountingAllocator, HELD};
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, heartbeats};
 use replink_tests::own_buffers::Ledger;
@@ -11,8 +12,27 @@ use replink_transport::OwnedFrame;
 use replink_transport::internals::copied_bytes;
 
 use crate::support::{
-    PATIENT, endpoint, link, link_by_hand, numbered, on_each_driver, send, sized, wait_until,
+    PATIENT, endpoint, link, link_by_hand, numbered, on_each_driver, pair, send, sized, wait_until,
 };
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+#[test]
+fn an_idle_link_frees_the_buffers_of_its_traffic() {
+    on_each_driver(async |_| {
+        let before = HELD.get();
+        let (dialed, mut accepted) = pair(PATIENT).await;
+        for number in 0..8 {
+            send(&dialed.sender(), numbered(number)).await;
+            assert!(accepted.receive().await.unwrap() == numbered(number));
+        }
+        assert!(HELD.get() - before > 128 << 10, "the traffic has needed a receive buffer");
+        let _waiting = spawn(async move { accepted.receive().await });
+        // This covers all the memory of both ends, whose reads are in flight.
+        wait_until(|| HELD.get() - before <= 2 * (16 << 10)).await;
+    });
+}
 
 #[test]
 fn large_bodies_arrive_in_place() {

@@ -1,10 +1,12 @@
 //! `AsyncShard` with whole nodes on loopback.
 
 use std::cell::Cell;
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use bytes::Bytes;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, heartbeats, prepare};
 use replink_tests::timeouts::{timed_out, with_growing_times};
+use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::with_watchdog;
 use replink_tokio::{AsyncShard, into_shards};
 use replink_transport::frame::ReplicaId;
@@ -81,6 +84,43 @@ async fn connected() -> [(Handle, UnboundedReceiver<Seen>); 2] {
 
 fn queue(handle: &Handle, to: u8, view: u32) {
     handle.queue(ReplicaId(to), &prepare(view, 5), "hello").unwrap();
+}
+
+/// Runs a shard with `busy_poll` until `runtime` has polled it `wanted` times. Returns the warnings.
+fn poll_with_busy_poll(runtime: &Runtime, wanted: u32) -> Vec<String> {
+    Warnings::of(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut shard = shards(&fixture, 1, 1, &format!("{SILENT}busy_poll = \"1h\"")).remove(0);
+        let mut run = pin!(shard.run(|_| {}));
+        let mut polls = 0;
+        runtime.block_on(poll_fn(|context| {
+            assert!(run.as_mut().poll(context).is_pending());
+            polls += 1;
+            if polls == wanted { Poll::Ready(()) } else { Poll::Pending }
+        }));
+    })
+}
+
+/// The shard has no link, so only its spinning can get it polled so often.
+#[test]
+fn busy_poll_keeps_a_current_thread_runtime_awake() {
+    with_watchdog(|| {
+        let warnings = poll_with_busy_poll(&runtime(), 1000);
+        assert!(!warnings.iter().any(|warning| warning.contains("busy_poll")), "{warnings:?}");
+    });
+}
+
+#[test]
+fn busy_poll_causes_one_warning_in_a_multi_thread_runtime() {
+    with_watchdog(|| {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let warnings = poll_with_busy_poll(&runtime, 1);
+        assert_eq!(
+            warnings.iter().filter(|warning| warning.contains("busy_poll")).count(),
+            1,
+            "{warnings:?}"
+        );
+    });
 }
 
 /// The shard's task is asleep, so queueing must wake it.

@@ -1,0 +1,68 @@
+//! Frames that come one at a time, which a link writes without its task.
+
+use futures_lite::future::poll_once;
+use replink_compio::AsyncLink;
+use replink_transport::SendCause;
+
+use crate::support::{numbered, on_each_driver, pair, pair_by_hand, send, sized};
+
+/// Without pings, the link's task has no reason of its own to run.
+const SILENT: &str = "heartbeat_interval = \"0s\"";
+
+/// Sends one frame and waits for input, after which the link expects the next frame to be alone too.
+async fn send_alone(link: &mut AsyncLink, number: u32) {
+    send(&link.sender(), sized(number, 1)).await;
+    link.sender().flush().await.unwrap();
+    assert!(poll_once(link.receive()).await.is_none());
+}
+
+#[test]
+fn a_lone_frame_is_written_before_its_sender_waits_and_a_burst_is_not() {
+    on_each_driver(async |_| {
+        let (mut dialed, mut accepted) = pair(SILENT).await;
+        send_alone(&mut dialed, 0).await;
+        let sender = dialed.sender();
+        send(&sender, sized(1, 1)).await;
+        assert_eq!(poll_once(sender.flush()).await, Some(Ok(())));
+        send(&sender, sized(2, 1)).await;
+        assert_eq!(poll_once(sender.flush()).await, None);
+        for number in 0..3 {
+            assert!(accepted.receive().await.unwrap() == sized(number, 1));
+        }
+    });
+}
+
+#[test]
+fn the_task_finishes_a_lone_frame_that_the_socket_cannot_hold() {
+    on_each_driver(async |_| {
+        for sealed in ["required", "off"] {
+            let (mut dialed, mut accepted) = pair(&format!("{SILENT}\nsealed = \"{sealed}\"")).await;
+            send_alone(&mut dialed, 0).await;
+            for frame in [sized(1, 16 << 20), numbered(2)] {
+                send(&dialed.sender(), frame).await;
+            }
+            for frame in [sized(0, 1), sized(1, 16 << 20), numbered(2)] {
+                assert!(accepted.receive().await.unwrap() == frame);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_lone_frame_to_a_peer_that_has_gone_fails_the_link() {
+    on_each_driver(async |_| {
+        let (mut link, peer_sender, peer_receiver) = pair_by_hand(SILENT).await;
+        send_alone(&mut link, 0).await;
+        // The peer has not read that frame, so closing its socket resets the connection.
+        drop((peer_sender, peer_receiver));
+        let frame = sized(1, 1);
+        let cause = loop {
+            match link.sender().send(&frame.header, frame.body.clone()).await {
+                Ok(()) => {}
+                Err(error) => break error.cause(),
+            }
+        };
+        assert!(matches!(cause, SendCause::Failed(_) | SendCause::Closed), "{cause}");
+        assert!(!link.receive().await.unwrap_err().is_graceful());
+    });
+}

@@ -2,9 +2,13 @@
 
 mod cluster;
 mod codecs;
+mod compio;
 mod handshake;
 
-pub(crate) use cluster::COUNTED;
+use std::hint::black_box;
+
+/// The pattern by which callgrind finds [`counted`].
+pub(crate) const COUNTED: &str = "*operations::counted*";
 
 /// The iterations in the shorter of an operation's two runs. Must be a multiple of [`BATCH`].
 pub(crate) const TIMES: usize = 1024;
@@ -57,7 +61,18 @@ pub(crate) const END_TO_END: &[EndToEnd] = &[
     EndToEnd { name: "cluster_commit_x64", run: cluster::commit_pipelined, times: 4096 },
     EndToEnd { name: "cluster_request", run: cluster::request, times: 512 },
     EndToEnd { name: "cluster_stream_64B", run: cluster::stream, times: 16_384 },
+    EndToEnd { name: "compio_round_trip", run: compio::round_trip, times: 512 },
+    EndToEnd { name: "compio_stream_headers", run: compio::stream_headers, times: 8192 },
+    EndToEnd { name: "compio_stream_4KiB", run: compio::stream_4_kib, times: 1024 },
 ];
+
+/// Of an end-to-end operation, callgrind counts only what runs inside this function.
+#[inline(never)]
+fn counted(work: impl FnOnce()) {
+    work();
+    // Prevents a tail call, which would end this function early.
+    black_box(());
+}
 
 /// Returns the function that runs the operation `name`.
 pub(crate) fn find(name: &str) -> Option<fn(usize)> {

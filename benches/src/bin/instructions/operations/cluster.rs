@@ -3,7 +3,6 @@
 //! A count covers all replicas, and tokio. The replicas share one thread, so their tasks always run in the same order
 //! and form the same batches.
 
-use std::hint::black_box;
 use std::net::{Ipv4Addr, TcpListener};
 
 use bytes::Bytes;
@@ -11,10 +10,9 @@ use replink_tokio::{Cluster, ClusterOptions, Incoming, Received};
 use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
 use replink_transport::handshake::Secret;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
-/// The pattern by which callgrind finds [`counted`].
-pub(crate) const COUNTED: &str = "*operations::cluster::counted*";
+use super::counted;
 
 const LEADER: ReplicaId = ReplicaId(0);
 const FOLLOWER: ReplicaId = ReplicaId(1);
@@ -129,15 +127,7 @@ fn run<F: Future<Output = ()> + Send + 'static>(
         runtime.spawn(follow(follower));
     }
     runtime.block_on(lead(&mut leader, times / 4));
-    counted(&runtime, lead(&mut leader, times));
-}
-
-/// Callgrind counts only what runs inside this function.
-#[inline(never)]
-fn counted(runtime: &Runtime, work: impl Future<Output = ()>) {
-    runtime.block_on(work);
-    // Prevents a tail call, which would end this function early.
-    black_box(runtime);
+    counted(|| runtime.block_on(lead(&mut leader, times)));
 }
 
 /// Starts `count` replicas, and waits until each has a link to every other.

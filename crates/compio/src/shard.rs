@@ -34,12 +34,15 @@ pub struct AsyncShard {
 }
 
 impl AsyncShard {
-    /// Wraps `shard` for the current runtime.
+    /// Wraps `shard` for the current runtime. The runtime does the waiting, so `cluster.link.busy_poll` only causes a warning.
     ///
     /// # Errors
     ///
     /// Fails if the process is out of file descriptors.
     pub fn new(shard: Shard) -> io::Result<Self> {
+        if !shard.handle().config().link.busy_poll.is_zero() {
+            tracing::warn!("cluster.link.busy_poll has no effect: compio waits for this shard");
+        }
         let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
         Ok(Self { shard, descriptor })
     }

@@ -6,6 +6,7 @@ use compio::runtime::spawn;
 use replink_compio::AsyncShard;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::ClusterFixture;
+use replink_tests::warnings::Warnings;
 use replink_transport::{Event, Node, NodeOptions, ReplicaId};
 
 use crate::support::{PATIENT, check_echo, endpoint, on_each_driver};
@@ -38,5 +39,17 @@ fn a_shard_shares_its_thread_with_other_tasks() {
             handle.shutdown();
             echo.await.unwrap();
         }
+    });
+}
+
+#[test]
+fn busy_poll_causes_a_warning() {
+    on_each_driver(async |_| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, "busy_poll = \"200us\"");
+        let node = Node::with_listener(config, NodeOptions::new(ReplicaId(1)), fixture.listener(1));
+        let shard = node.unwrap().into_shards(1).unwrap().remove(0);
+        let warnings = Warnings::of(|| drop(AsyncShard::new(shard).unwrap()));
+        assert!(warnings.iter().any(|warning| warning.contains("busy_poll has no effect")), "{warnings:?}");
     });
 }

@@ -157,7 +157,7 @@ reviewed:
 release-check: reviewed features msrv minimal-versions packages docs-rs compat semver
     ! grep -n '^repository = "https://example' Cargo.toml
 
-# Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 15 minutes. See --help, or try: just workloads quorum --rounds 5
+# Compare replink with raw TCP, rustls, tonic and quinn, in 25 minutes. See --help, or try: just workloads quorum --rounds 5
 workloads *options:
     cargo run --release -p replink-workloads --features aws-lc -- {{options}}
 

@@ -149,7 +149,7 @@ fn parse_size(text: &str) -> Result<usize, String> {
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    if duration.is_zero() || duration > Duration::from_secs(3600) {
+    if duration.is_zero() || duration > Duration::from_hours(1) {
         return Err("must be above zero, and at most 1h".to_owned());
     }
     Ok(duration)

@@ -14,7 +14,7 @@ use crate::network::ShapedLink;
 use crate::testbed::Testbed;
 
 /// How long a contender may take to connect and deliver its first message.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long requests may stay unanswered after the window has ended.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);

@@ -15,7 +15,7 @@ use crate::meter::{METER, is_timed};
 use crate::testbed::spawn_task;
 
 /// Every request has a time limit, because replink's requests always have one.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Starts `count` tasks. Each passes a request to `call`, checks that the reply is an echo, and repeats.
 pub(super) fn spawn<F: Future<Output = Result<Bytes>> + Send>(

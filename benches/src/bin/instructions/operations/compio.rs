@@ -112,8 +112,8 @@ async fn connect() -> (AsyncLink, AsyncLink) {
     let unused = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let builder = Config::builder("instructions").node(ReplicaId(0), unused).node(ReplicaId(1), address);
     let config = builder.shared_secret(secret).build().unwrap();
-    let [dialer, acceptor] = [0, 1].map(|id| LinkEndpoint::new(&config, ReplicaId(id), 1).unwrap());
-    let accepted = spawn(async move { acceptor.accept(listener.accept().await.unwrap().0).await });
-    let dialed = dialer.dial(ReplicaId(1), [address]).await.unwrap();
+    let [zero, one] = [0, 1].map(|id| LinkEndpoint::new(&config, ReplicaId(id), 1).unwrap());
+    let accepted = spawn(async move { one.accept(listener.accept().await.unwrap().0).await });
+    let dialed = zero.dial(ReplicaId(1), [address]).await.unwrap();
     (dialed, accepted.await.unwrap().unwrap().unwrap())
 }

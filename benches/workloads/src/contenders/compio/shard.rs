@@ -88,7 +88,7 @@ impl Task {
         while let Some(event) = events.next() {
             match event {
                 Event::Frame { peer, frame, .. } => {
-                    take(&self.outbox, peer, Frame::take(frame, &self.memory))?
+                    take(&self.outbox, peer, Frame::take(frame, &self.memory))?;
                 }
                 Event::Up(_) => self.links += 1,
                 Event::Down(down) => bail!("a link went down: {}", down.reason),

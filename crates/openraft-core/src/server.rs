@@ -77,11 +77,7 @@ impl<S: Service> Rpc<S> {
 
     fn decode_append(encoding: Encoding, bytes: &mut &[u8]) -> Result<Append<S::Types>, CodecError> {
         let (vote, prev_log_id, leader_commit) = encoding.read(bytes)?;
-        let mut entries = Vec::new();
-        while !bytes.is_empty() {
-            entries.push(encoding.read(bytes)?);
-        }
-        Ok(Append { vote, prev_log_id, entries, leader_commit })
+        Ok(Append { vote, prev_log_id, entries: encoding.read_entries(bytes)?, leader_commit })
     }
 }
 

@@ -7,7 +7,8 @@
 //!
 //! The header's integers are little-endian. The values after it, and the response, have the request's encoding. An
 //! append is its vote, `prev_log_id` and `leader_commit`, and then entries up to the end of the request. Replicas of
-//! different releases must agree on all of this, so codes may be added but never changed.
+//! different releases must agree on all of this, so codes may be added but never changed. In CBOR, an entry may hold
+//! a list of `u8` as a typed array, which [`cbor`] describes.
 //!
 //! `stream` also carries the sender's history, because a replica that knows nothing of histories only compares that field
 //! between appends. Any request but an append has the history itself there, or 0. An append has the number of its
@@ -17,7 +18,7 @@
 //! bit 63: 1 | bits 62 to 16: a hash of the history | bits 15 to 0: the number of the stream
 //! ```
 
-use replink_tokio::internals::{check_round_trip, check_round_trip_cached};
+use replink_tokio::internals::{cbor, check_round_trip, check_round_trip_cached};
 use replink_tokio::{Bytes, CodecError, HistoryId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -44,6 +45,9 @@ pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// The size of the buffer that `ciborium::from_reader` keeps on the stack.
 const CBOR_SCRATCH_SIZE: usize = 4096;
 
+/// The name of [`Encoding::Postcard`] in errors.
+const POSTCARD: &str = "postcard";
+
 /// How a `Network` serializes the RPCs that it sends. Every replica reads both encodings.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -52,8 +56,9 @@ pub enum Encoding {
     /// which `Group::check_entry` finds.
     #[default]
     Cbor = 0,
-    /// postcard is smaller and faster. It identifies fields by position, so all replicas need identical types. It
-    /// cannot handle `flatten`, `untagged` or `skip_serializing_if`, and does not limit the depth of recursive types.
+    /// postcard is smaller, and faster unless entries hold a long `Vec<u8>`. It identifies fields by position, so all
+    /// replicas need identical types. It cannot handle `flatten`, `untagged` or `skip_serializing_if`, and does not limit
+    /// the depth of recursive types.
     Postcard = 1,
 }
 
@@ -76,17 +81,37 @@ impl Encoding {
         buffer: &mut Vec<u8>,
         entry: &T,
     ) -> Result<(), CodecError> {
+        if self == Self::Cbor {
+            return cbor::write(buffer, entry);
+        }
         let start = buffer.len();
         self.write(buffer, entry)?;
-        check_round_trip_cached(entry, self.name(), || self.read_all(&buffer[start..]))
-            .map_err(CodecError::new)
+        check_round_trip_cached(entry, POSTCARD, || self.read_all(&buffer[start..])).map_err(CodecError::new)
+    }
+
+    /// Reads the entries that fill `bytes`.
+    pub(crate) fn read_entries<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<Vec<T>, CodecError> {
+        let read_each = |mut bytes: &[u8]| {
+            let mut entries = Vec::new();
+            while !bytes.is_empty() {
+                entries.push(self.read(&mut bytes)?);
+            }
+            Ok(entries)
+        };
+        read_each(bytes).or_else(|error| match self {
+            Self::Cbor => read_each(&cbor::expand_typed_arrays(bytes).ok_or(error)?),
+            Self::Postcard => Err(error),
+        })
     }
 
     /// Returns the copy of `value` that a peer would decode. Fails if the copy differs.
     pub(crate) fn round_trip<T: Serialize + DeserializeOwned>(self, value: &T) -> Result<T, CodecError> {
+        if self == Self::Cbor {
+            return cbor::round_trip(value);
+        }
         let mut buffer = Vec::new();
         self.write(&mut buffer, value)?;
-        check_round_trip(value, self.name(), || self.read_all(&buffer)).map_err(CodecError::new)
+        check_round_trip(value, POSTCARD, || self.read_all(&buffer)).map_err(CodecError::new)
     }
 
     /// Reads a value that must fill `bytes`. A follower would take any leftover for the start of the next entry.
@@ -96,13 +121,6 @@ impl Encoding {
             return Err(CodecError::new(format!("{} bytes are left over", bytes.len())));
         }
         Ok(value)
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Cbor => "CBOR",
-            Self::Postcard => "postcard",
-        }
     }
 
     /// Takes a value from the front of `bytes`.
@@ -376,6 +394,29 @@ mod tests {
             assert_eq!(lengths.map(|_| encoding.read::<Length>(bytes).unwrap().0), lengths);
             assert!(bytes.is_empty());
         }
+    }
+
+    #[test]
+    fn entries_with_lists_of_bytes_are_compact_and_fit_a_later_type() {
+        #[derive(Serialize, serde::Deserialize, PartialEq, Debug)]
+        #[serde(untagged)]
+        enum Later {
+            Text(String),
+            List(Vec<u8>),
+        }
+
+        let entries = [vec![b'a'; 16 * 1024], vec![], vec![b'b'; 100]];
+        let mut buffer = Vec::new();
+        for entry in &entries {
+            Encoding::Cbor.write_entry(&mut buffer, entry).unwrap();
+            assert_eq!(Encoding::Cbor.round_trip(entry).unwrap(), *entry);
+        }
+        assert!(buffer.len() < 17 * 1024, "{} bytes", buffer.len());
+        // A follower that runs 0.1.3 calls only `read`.
+        let bytes = &mut &*buffer;
+        assert_eq!([(); 3].map(|()| Encoding::Cbor.read::<Vec<u8>>(bytes).unwrap()), entries);
+        assert_eq!(Encoding::Cbor.read_entries::<Later>(&buffer).unwrap(), entries.map(Later::List));
+        Encoding::Cbor.read_entries::<Later>(&buffer[..buffer.len() - 1]).unwrap_err();
     }
 
     #[test]

@@ -129,8 +129,15 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
         deserialize_bool deserialize_char deserialize_f32 deserialize_f64
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
-        deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf
-        deserialize_unit
+        deserialize_str deserialize_string deserialize_unit
+    }
+
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.inner.deserialize_bytes(WatchBytes { inner: visitor, seen: self.seen })
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.inner.deserialize_byte_buf(WatchBytes { inner: visitor, seen: self.seen })
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(
@@ -153,7 +160,43 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
     }
 
     fn is_human_readable(&self) -> bool {
-        self.inner.is_human_readable()
+        // Only the elements of a CBOR byte string claim this. They were written in the other form.
+        let is_human_readable = self.inner.is_human_readable();
+        if is_human_readable {
+            self.seen.depends_on_content.set(true);
+        }
+        is_human_readable
+    }
+}
+
+/// The visitor of a type that has asked for bytes. ciborium also passes it a list, which it may read in another way.
+struct WatchBytes<'a, V> {
+    inner: V,
+    seen: &'a Seen,
+}
+
+impl<'de, V: Visitor<'de>> Visitor<'de> for WatchBytes<'_, V> {
+    type Value = V::Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.expecting(f)
+    }
+
+    fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<V::Value, E> {
+        self.inner.visit_bytes(bytes)
+    }
+
+    fn visit_borrowed_bytes<E: Error>(self, bytes: &'de [u8]) -> Result<V::Value, E> {
+        self.inner.visit_borrowed_bytes(bytes)
+    }
+
+    fn visit_byte_buf<E: Error>(self, bytes: Vec<u8>) -> Result<V::Value, E> {
+        self.inner.visit_byte_buf(bytes)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
+        self.seen.depends_on_content.set(true);
+        self.inner.visit_seq(access)
     }
 }
 

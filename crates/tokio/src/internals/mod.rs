@@ -1,5 +1,7 @@
 //! What the serde codecs share with `replink-openraft`. It may change in any release.
 
+#[cfg(feature = "cbor")]
+pub mod cbor;
 mod decoded;
 mod digest;
 mod round_trip;

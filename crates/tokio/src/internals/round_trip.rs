@@ -91,34 +91,30 @@ pub fn check_round_trip_cached<T: Serialize + 'static, E: Display>(
     format: &'static str,
     decode: impl FnOnce() -> Result<Decoded<T>, E>,
 ) -> Result<(), Changed> {
-    let type_hash = FxBuildHasher.hash_one((TypeId::of::<T>(), format));
-    let is_known = Cell::new(true);
-    digest::for_each_shape(value, |shape| is_known.set(is_known.get() && has_passed(type_hash ^ shape)))?;
-    if is_known.get() { Ok(()) } else { check_unknown(value, format, type_hash, decode) }
+    if !ShapeCache::of::<T>(format).has_passed(value)? {
+        check_unknown(value, format, decode)?;
+    }
+    Ok(())
 }
 
-/// Decodes and compares `value`, and remembers its shapes if they alone decide the result.
+/// Decodes and compares `value`. Returns whether its shapes alone decide the result, and then remembers them.
 #[inline(never)]
-fn check_unknown<T: Serialize, E: Display>(
+pub(super) fn check_unknown<T: Serialize + 'static, E: Display>(
     value: &T,
     format: &'static str,
-    type_hash: u64,
     decode: impl FnOnce() -> Result<Decoded<T>, E>,
-) -> Result<(), Changed> {
+) -> Result<bool, Changed> {
     let copy = decode().map_err(|error| Changed::undecodable::<T>(format, &error))?;
     if copy.depends_on_content || !has_same_fields(value, &copy.fields)? {
-        return if is_equal(value, &copy.value)? { Ok(()) } else { Err(Changed::different::<T>(format)) };
+        return if is_equal(value, &copy.value)? { Ok(false) } else { Err(Changed::different::<T>(format)) };
     }
     // A format keeps every number and string that is read with its own type and into its own field. So any difference in
     // content comes from the type's own code, which may read a clock or an atomic counter.
-    let shapes = shapes_of(value)?;
-    if shapes != shapes_of(&copy.value)? {
+    if shapes_of(value)? != shapes_of(&copy.value)? {
         return Err(Changed::different::<T>(format));
     }
-    for shape in shapes {
-        remember(type_hash ^ shape);
-    }
-    Ok(())
+    ShapeCache::of::<T>(format).remember(value)?;
+    Ok(true)
 }
 
 /// Returns whether the fields that `value` writes are those that the decoder has `read`.
@@ -136,7 +132,7 @@ fn has_same_fields(value: &impl Serialize, read: &[Field]) -> Result<bool, Chang
 ///
 /// A type may write a `HashMap` as text, and the decoded map then has another order. No format reorders the bytes of a
 /// string, so such a difference is not a change.
-fn is_equal<T: Serialize>(value: &T, copy: &T) -> Result<bool, Changed> {
+pub(super) fn is_equal<T: Serialize>(value: &T, copy: &T) -> Result<bool, Changed> {
     Ok(digest::of_content(value)? == digest::of_content(copy)?
         || digest::of_unordered_content(value)? == digest::of_unordered_content(copy)?)
 }
@@ -147,13 +143,42 @@ fn shapes_of(value: &impl Serialize) -> Result<FxHashSet<u64>, Changed> {
     Ok(shapes.into_inner())
 }
 
+/// The shapes of one type that have passed in one format, on this thread.
+pub(super) struct ShapeCache {
+    type_hash: u64,
+}
+
+impl ShapeCache {
+    #[inline]
+    pub(super) fn of<T: 'static>(format: &'static str) -> Self {
+        Self { type_hash: FxBuildHasher.hash_one((TypeId::of::<T>(), format)) }
+    }
+
+    /// Returns whether every shape of `value` has passed.
+    #[inline]
+    pub(super) fn has_passed(&self, value: &impl Serialize) -> Result<bool, Changed> {
+        let is_known = Cell::new(true);
+        digest::for_each_shape(value, |shape| {
+            is_known.set(is_known.get() && contains(self.type_hash ^ shape));
+        })?;
+        Ok(is_known.get())
+    }
+
+    pub(super) fn remember(&self, value: &impl Serialize) -> Result<(), Changed> {
+        for shape in shapes_of(value)? {
+            insert(self.type_hash ^ shape);
+        }
+        Ok(())
+    }
+}
+
 #[inline]
-fn has_passed(key: u64) -> bool {
+fn contains(key: u64) -> bool {
     // The cache is gone if a destructor sends while its thread exits.
     PASSED.try_with(|passed| passed.borrow().contains(&key)).unwrap_or(false)
 }
 
-fn remember(key: u64) {
+fn insert(key: u64) {
     let _ = PASSED.try_with(|passed| {
         let mut passed = passed.borrow_mut();
         if passed.len() >= SHAPES_MAX {

@@ -7,10 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{CodecError, scratch};
-use crate::internals::check_round_trip_cached;
-
-/// The size of the buffer that `ciborium::from_reader` keeps on the stack.
-const DEFAULT_SCRATCH_LEN: usize = 4096;
+use crate::internals::cbor;
 
 /// The codec for serde types that may change between releases, in the self-describing
 /// [CBOR](https://www.rfc-editor.org/rfc/rfc8949) format.
@@ -18,8 +15,15 @@ const DEFAULT_SCRATCH_LEN: usize = 4096;
 /// Fields and variants are identified by name. A replica ignores fields that it does not know, so a new field needs
 /// only `#[serde(default)]`. A variant that it does not know is an error for that payload.
 ///
-/// **For fields of bytes, use `Bytes`**, with the `serde` feature of its crate. serde treats a `Vec<u8>` as a list of
-/// numbers, so one of 4 KiB streams many times slower.
+/// # Lists of bytes
+///
+/// serde treats a `Vec<u8>` as a list of numbers. This codec sends a list of 16 or more `u8` as a byte string with tag 64 of
+/// [RFC 8746](https://www.rfc-editor.org/rfc/rfc8746), which is many times faster. `Bytes`, with the `serde` feature of its
+/// crate, is faster still.
+///
+/// The lists of a value that the sender decodes every time (see below) are sent as numbers. The codec logs one warning for each
+/// such type, at its first list of 1 KiB or more. Use `Bytes` there, but change it on all replicas at once: inside a tagged,
+/// untagged or flattened part, a `Vec<u8>` cannot read what `Bytes` has written.
 ///
 /// # Values that fail at the sender
 ///
@@ -48,20 +52,9 @@ pub struct Cbor<Message, Request = (), Reply = ()>(PhantomData<(Message, Request
 serde_codec!(Cbor);
 
 fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Bytes, CodecError> {
-    let payload = scratch::encode(|buffer| ciborium::into_writer(value, buffer)).map_err(CodecError::new)?;
-    check_round_trip_cached(value, "CBOR", || decode(&payload)).map_err(CodecError::new)?;
-    Ok(payload)
+    scratch::encode(|buffer| cbor::write(buffer, value))
 }
 
-fn decode<T: DeserializeOwned>(mut payload: &[u8]) -> Result<T, CodecError> {
-    // A type that only borrows its text or bytes, such as a URL, fails to decode unless they fit in the scratch buffer.
-    let value = match payload.len() {
-        ..=DEFAULT_SCRATCH_LEN => ciborium::from_reader(&mut payload),
-        len => ciborium::de::from_reader_with_buffer(&mut payload, &mut vec![0; len]),
-    };
-    let value = value.map_err(CodecError::new)?;
-    if !payload.is_empty() {
-        return Err(CodecError::new(format!("{} bytes follow the CBOR value", payload.len())));
-    }
-    Ok(value)
+fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
+    cbor::read_all(payload).or_else(|error| cbor::read_all(&cbor::expand_typed_arrays(payload).ok_or(error)?))
 }

@@ -2,6 +2,7 @@
 
 mod round_trips;
 mod shape_cache;
+mod typed_arrays;
 
 use std::fmt;
 

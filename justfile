@@ -125,6 +125,10 @@ store:
 store-bench rounds="5" seconds="1":
     cargo run --profile dist -p replicated-kv --features tonic -- bench --rounds {{rounds}} --seconds {{seconds}}
 
+# Compare the writes of openraft 0.9 over replink and over plain TCP, with entries that hold a `Vec<u8>`.
+raft-writes rounds="9" milliseconds="200":
+    cargo run --release -p replink-openraft-tests --bin raft-writes -- {{rounds}} {{milliseconds}}
+
 # Run the store under load with random faults, then check its history for linearizability.
 store-faults seconds="180" seed="1":
     REPLICATED_KV_SECONDS={{seconds}} REPLICATED_KV_SEED={{seed}} cargo test -p replicated-kv --test suite -- --ignored --nocapture

@@ -8,6 +8,7 @@ pub use file::File;
 use openraft_09::{Config, RaftMetrics};
 use replink_openraft_09::{Directory, Group, Replica};
 pub use runtime::Runtime;
+pub use storage::StoredTypes;
 // This version has no setting for leader restore, or for a log that goes back.
 pub use {raft_config as reverting_config, raft_config as safe_config};
 

@@ -6,17 +6,31 @@ use std::ops::RangeBounds;
 
 use openraft_09::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
 use openraft_09::{
-    Entry, EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder, Snapshot, StorageError,
-    StoredMembership,
+    Entry, EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder, RaftTypeConfig, Snapshot,
+    StorageError, StoredMembership,
 };
 use replink_openraft_09::Replica;
 
-use super::{Disk, File, LogId, SnapshotMeta, Types, Vote};
-use crate::disk::{Builder, Image, Machine, Stored, wait_while};
+use super::{File, LogId, SnapshotMeta, Types, Vote};
+use crate::disk::{Builder, Disk, Image, Machine, Stored, wait_while};
 
 type Result<T = ()> = std::result::Result<T, StorageError<u128>>;
 
-impl Stored for Types {
+/// The types that this storage can hold. They differ in the data of their entries, and in their runtime.
+pub trait StoredTypes:
+    RaftTypeConfig<D: Clone, R = usize, NodeId = u128, Node = Replica, Entry = Entry<Self>, SnapshotData = File>
+{
+    /// Returns the line that `data` adds to the state machine.
+    fn line(data: Self::D) -> Option<String>;
+}
+
+impl StoredTypes for Types {
+    fn line(data: String) -> Option<String> {
+        Some(data)
+    }
+}
+
+impl<C: StoredTypes> Stored for C {
     type Vote = Vote;
     type LogId = LogId;
     type Entry = Entry<Self>;
@@ -27,16 +41,16 @@ impl Stored for Types {
     }
 }
 
-impl RaftLogReader<Types> for Disk {
-    async fn try_get_log_entries<R: RangeBounds<u64>>(&mut self, range: R) -> Result<Vec<Entry<Types>>> {
+impl<C: StoredTypes> RaftLogReader<C> for Disk<C> {
+    async fn try_get_log_entries<R: RangeBounds<u64>>(&mut self, range: R) -> Result<Vec<Entry<C>>> {
         Ok(self.read(range))
     }
 }
 
-impl RaftLogStorage<Types> for Disk {
+impl<C: StoredTypes> RaftLogStorage<C> for Disk<C> {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> Result<LogState<C>> {
         let log = self.log();
         let last_entry = log.entries.values().next_back().map(|entry| entry.log_id);
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: last_entry.or(log.purged) })
@@ -56,10 +70,10 @@ impl RaftLogStorage<Types> for Disk {
     }
 
     /// A stalled disk can read the entries, but has not flushed them.
-    async fn append<I: IntoIterator<Item = Entry<Types>> + Send>(
+    async fn append<I: IntoIterator<Item = Entry<C>> + Send>(
         &mut self,
         entries: I,
-        flushed: LogFlushed<Types>,
+        flushed: LogFlushed<C>,
     ) -> Result {
         self.log().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
         let disk = self.clone();
@@ -83,22 +97,22 @@ impl RaftLogStorage<Types> for Disk {
     }
 }
 
-impl RaftStateMachine<Types> for Machine<Types> {
-    type SnapshotBuilder = Builder<Types>;
+impl<C: StoredTypes> RaftStateMachine<C> for Machine<C> {
+    type SnapshotBuilder = Builder<C>;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership<u128, Replica>)> {
         let applied = self.applied().clone();
         Ok((applied.last_log_id, applied.last_membership))
     }
 
-    async fn apply<I: IntoIterator<Item = Entry<Types>>>(&mut self, entries: I) -> Result<Vec<usize>> {
+    async fn apply<I: IntoIterator<Item = Entry<C>>>(&mut self, entries: I) -> Result<Vec<usize>> {
         let mut positions = Vec::new();
         for Entry { log_id, payload } in entries {
             positions.push(self.lines.borrow().len());
             self.applied().last_log_id = Some(log_id);
             match payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(line) => self.lines.send_modify(|lines| lines.push(line)),
+                EntryPayload::Normal(data) => self.lines.send_modify(|lines| lines.extend(C::line(data))),
                 EntryPayload::Membership(new) => {
                     self.applied().last_membership = StoredMembership::new(Some(log_id), new);
                 }
@@ -107,7 +121,7 @@ impl RaftStateMachine<Types> for Machine<Types> {
         Ok(positions)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder<Types> {
+    async fn get_snapshot_builder(&mut self) -> Builder<C> {
         self.builder()
     }
 
@@ -122,18 +136,18 @@ impl RaftStateMachine<Types> for Machine<Types> {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<C>>> {
         Ok(self.snapshot().map(open))
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Builder<Types> {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>> {
+impl<C: StoredTypes> RaftSnapshotBuilder<C> for Builder<C> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<C>> {
         Ok(open(self.build()))
     }
 }
 
-fn open(Image { mut meta, bytes }: Image<Types>) -> Snapshot<Types> {
+fn open<C: StoredTypes>(Image { mut meta, bytes }: Image<C>) -> Snapshot<C> {
     meta.snapshot_id = meta.last_log_id.unwrap_or_default().to_string();
     Snapshot { meta, snapshot: Box::new(File::with(bytes)) }
 }

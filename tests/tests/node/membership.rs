@@ -88,9 +88,9 @@ fn with_joined_at_and_set_roster_a_joiner_serves_once_its_log_has_reached_the_jo
     with_watchdog(|| {
         let folder = tempfile::tempdir().unwrap();
         let founder = founder();
-        let joiner = Member::new(ReplicaId(1), free_addresses(1)[0], Role::Voter, 1);
-        let joined = CommittedRoster::new(1, [founder.clone(), joiner.clone()]);
-        let options = NodeOptions::new(joiner.id).joined_at(joined.version());
+        let member = Member::new(ReplicaId(1), free_addresses(1)[0], Role::Voter, 1);
+        let joined = CommittedRoster::new(1, [founder.clone(), member.clone()]);
+        let options = NodeOptions::new(member.id).joined_at(joined.version());
         let shard = start(load(folder.path(), "ab"), joined.nodes(), options);
         let replayed = CommittedRoster::new(0, [founder]);
         assert_eq!(shard.handle().set_roster(replayed.nodes(), replayed), Ok(Standing::Absent));

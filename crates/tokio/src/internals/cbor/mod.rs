@@ -6,7 +6,7 @@
 //! typed arrays.
 //!
 //! That fails for a type that lets the data decide what it reads, as an untagged enum does. The sender finds such types by
-//! decoding, once for each [shape](super::digest), and writes their lists as numbers.
+//! decoding, once for each shape (see `digest.rs`), and writes their lists as numbers.
 //!
 //! The sender cannot see the receiver's type, which may have gained an untagged enum. The tag makes serde fail there, where it
 //! might take a bare byte string for text. The receiver then [expands](expand_typed_arrays) the typed arrays, and tries again.
@@ -93,7 +93,7 @@ fn choose_form<T: Serialize + DeserializeOwned + 'static>(
     Ok(())
 }
 
-/// Returns the copy of `value` that a receiver would decode. Unlike [`write`], this always decodes, and compares all contents.
+/// Returns the copy of `value` that a receiver would decode. Unlike [`write()`], this always decodes, and compares all contents.
 ///
 /// # Errors
 ///

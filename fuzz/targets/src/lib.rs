@@ -32,6 +32,7 @@ pub mod sealed;
 pub mod session;
 pub mod sweep;
 pub mod ticket;
+pub mod typed_arrays;
 mod waiting;
 pub mod wire;
 pub mod writer;

@@ -18,6 +18,7 @@ mod pair_file;
 mod sealed;
 mod session;
 mod ticket;
+mod typed_arrays;
 
 /// Flag 16, alone and with the flags for sealing and forward secrecy.
 const INTRODUCING: [u16; 2] = [16, 28];
@@ -30,7 +31,7 @@ fn main() {
 }
 
 /// Returns the name and seeds of every target.
-pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 13] {
+pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 14] {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let vectors: Vec<Value> = ["handshake_v1.json", "handshake_v2.json"]
         .iter()
@@ -54,6 +55,7 @@ pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 13] {
         ("session", session::seeds()),
         ("introduction", introduction::seeds()),
         ("live", live::seeds()),
+        ("typed_arrays", typed_arrays::seeds()),
     ]
 }
 

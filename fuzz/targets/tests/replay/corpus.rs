@@ -49,4 +49,5 @@ reaches! {
         pieces_sent renewals released exported shutdowns;
     introduction: requests replies malformed answered bad_frames bad_records late_rejects cut unsealed;
     live: frames graceful retired violations silent unanswered lost write_errors survived;
+    typed_arrays: unchanged malformed compared;
 }

@@ -38,6 +38,9 @@ const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 /// The number of reads after which a link yields. On compio's polling driver, a read of a busy socket never waits.
 const READS_BEFORE_YIELD: u8 = 16;
 
+/// The number of reads of a backlog after which the answers leave, and the next read goes through the runtime.
+const BACKLOG_READS_MAX: u8 = 12;
+
 /// Ready when a frame has arrived, or the link has ended. The box lets each frame's result travel in registers.
 pub(super) type Polled = Poll<Result<(), Box<LinkEnd>>>;
 
@@ -205,9 +208,13 @@ impl Driver {
                 Input::End(end) => return Poll::Ready(Err(Box::new(end))),
                 Input::Read | Input::Discard | Input::Wait => {}
             }
+            self.reads += 1;
+            let may_read_on = matches!(input, Input::Read) && self.reads <= BACKLOG_READS_MAX;
+            if may_read_on && self.reader.read_backlog(&self.stream, inbound, &mut self.rules) {
+                continue;
+            }
             // Answers leave before the link waits for more input.
             self.write();
-            self.reads += 1;
             match input {
                 _ if self.reads > READS_BEFORE_YIELD => {
                     context.waker().wake_by_ref();

@@ -7,6 +7,8 @@ use compio::BufResult;
 use replink_transport::codec::Inbound;
 use replink_transport::live::LiveLink;
 use replink_transport::memory::ReceiveMemory;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
 
 use super::in_flight::InFlight;
 use crate::duplex::Duplex;
@@ -20,6 +22,8 @@ const SMALL_READ_LEN: usize = 1024;
 pub(super) struct Reader {
     read: Option<InFlight<Room>>,
     is_discarding: bool,
+    /// Whether the last read filled its buffer, so that the stream probably holds more.
+    has_backlog: bool,
 }
 
 impl Reader {
@@ -28,6 +32,29 @@ impl Reader {
         let memory =
             if inbound.holds_nothing() { ReceiveMemory::with_len(SMALL_READ_LEN) } else { inbound.lend() };
         self.read = Some(InFlight::new(stream, stream.read(Room::new(memory))));
+    }
+
+    /// Reads a socket's backlog with a plain system call. Returns whether that gave a result.
+    ///
+    /// The codec reads one large record at a time. With an operation for each, the link would wait after every such frame,
+    /// and write each answer alone.
+    pub(super) fn read_backlog(
+        &mut self,
+        stream: &Duplex,
+        inbound: &mut Inbound,
+        rules: &mut LiveLink,
+    ) -> bool {
+        let Some(socket) = stream.socket().filter(|_| self.has_backlog) else { return false };
+        let [body, ahead] = inbound.room();
+        let space = if body.is_empty() { ahead } else { body };
+        let result = recv(socket, &mut *space, RecvFlags::DONTWAIT).map(|(count, _)| count);
+        self.has_backlog = result == Ok(space.len());
+        if result == Err(Errno::WOULDBLOCK) {
+            return false;
+        }
+        inbound.received(result.unwrap_or(0));
+        rules.handle_read(result.map_err(Into::into), inbound, Instant::now);
+        true
     }
 
     pub(super) fn start_discarding(&mut self, stream: &Duplex) {
@@ -44,8 +71,9 @@ impl Reader {
         context: &mut Context<'_>,
     ) -> Poll<()> {
         let Some(read) = &mut self.read else { return Poll::Ready(()) };
-        let BufResult(result, room) = ready!(read.poll(context));
+        let BufResult(result, mut room) = ready!(read.poll(context));
         self.read = None;
+        self.has_backlog = result.as_ref().is_ok_and(|&count| count == room.space().len());
         if !self.is_discarding {
             inbound.take_back(room.memory, *result.as_ref().unwrap_or(&0));
         }

@@ -6,11 +6,13 @@
 //! # One poll
 //!
 //! The *embedder* is the code that calls `poll`. The *driver* performs the I/O, and *control* is the part of shard 0
-//! that brings links up and down.
+//! that brings links up and down, as the sans-I/O [`mesh`](crate::mesh) decides. Other threads reach a shard through its
+//! *mailbox*. A *flush* is the message there that asks the shard to write a link's queued frames. Ids such as C-1 are rules
+//! of the [protocol](crate::protocol).
 //!
 //! ```text
 //! Shard::poll
-//!   1. start_writes        the mailbox, mostly flushes; their sends go to the driver    embedder_runs_next = false
+//!   1. start_writes        handles the mailbox, and gives queued frames to the driver   embedder_runs_next = false
 //!   2. wait                submits those sends, and sleeps unless there is work
 //!   3. handle_completions  finished sends, and control's sockets                        embedder_runs_next = true
 //!   4. handle_messages     whatever has arrived during the wait
@@ -25,10 +27,13 @@
 //!
 //! - `embedder_runs_next` is clear only in steps 1 and 2. A send that the driver is given in any other step might not
 //!   reach the kernel until the next wait, and the embedder may run for long before that. No other thread can write to the
-//!   link meanwhile, not even a ping. So while the flag is set, [`Shard::flush`] lends nothing, and queues a flush for step 1.
+//!   link meanwhile, not even a ping. So while the flag is set, [`Shard::flush`] gives the driver no frames, and queues a
+//!   flush for step 1.
 //! - `needs_poll` is set when a command other than a flush has been handled before the wait. Such a command can leave work
-//!   for steps 3 to 5, so step 2 must not sleep. [`Shard::write_queued`] runs step 1 outside a poll, and the flag then
-//!   makes [`Shard::timeout`] ask for one. Only `poll` clears it.
+//!   for steps 3 to 5, so step 2 must not sleep. [`Shard::poll_writes`] sets it too, and only `poll` clears it.
+//!
+//! [`Shard::write_queued`] runs step 1 outside a poll, just before an outer loop waits. [`Shard::timeout`] then asks for a poll
+//! at once if `needs_poll` is set, or if the driver has a send to submit.
 //!
 //! # Adding a reason to wake up
 //!
@@ -36,7 +41,7 @@
 //! |---|---|
 //! | Another thread | A [`ShardCommand`] or a [`ControlCommand`]. The mailbox wakes the shard. |
 //! | This shard, for later in the poll or for the next | A queue or a condition in [`Shard::has_work`], which both `poll` and `timeout` consult. |
-//! | A timer | An entry in control's `compute_timeout`. Only shard 0 has timers. |
+//! | A timer | An entry in `compute_timeout`, in `control/mod.rs`. Only shard 0 has timers. |
 
 mod owned_links;
 #[cfg(all(test, not(loom)))]
@@ -168,7 +173,7 @@ enum Decoded {
     Frame,
     /// A frame was handled internally, and more may follow.
     Continue,
-    /// A frame is ready, but the link is held.
+    /// A frame is ready, but the link is held until an older link of its peer and lane has delivered its last frames.
     Stalled,
     /// There is nothing more to decode.
     Exhausted,
@@ -227,7 +232,7 @@ impl<D: Driver> Shard<D> {
         if self.has_messages() {
             self.handle_messages();
         }
-        // The tick comes last, so that it does not mistake a completion or a report that is waiting for silence.
+        // The tick comes last. Otherwise it could judge a peer silent while that peer's input still waits to be handled.
         if self.control.as_ref().is_some_and(|control| control.needs_tick(now)) {
             self.with_control(Control::tick);
             self.handle_messages(); // Control's commands for this shard.
@@ -480,9 +485,9 @@ impl<D: Driver> Shard<D> {
             result = result.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut self.token_buffer));
         }
         if timeout == Some(Duration::ZERO) {
-            // This wait did not sleep, so its start can stand for its end, which saves reading the clock. The difference
-            // then counts as time in which the shard did not watch its sockets. A peer's silence during such time is
-            // not held against it, so the error cannot end a link.
+            // This wait did not sleep, so its start can stand for its end, which saves reading the clock. The wait's
+            // duration then counts as time in which the shard did not watch its sockets. A peer's silence during such time
+            // is not held against it, so this inaccuracy cannot end a link.
             self.polled_at = now;
             self.now = began;
         } else {
@@ -505,7 +510,8 @@ impl<D: Driver> Shard<D> {
         self.token_buffer.clear();
     }
 
-    /// Restarts the silence timer of links that the driver reported as readable but that had no data.
+    /// Lets the silence of a link count again, if the driver reported it as readable but it had no data. Silence does not
+    /// count while input waits.
     fn clear_spurious_readiness(&mut self) {
         while let Some(token) = self.driver.next_spurious() {
             let index = self.links.index_of(LinkId(token.0));
@@ -994,7 +1000,7 @@ impl<D: Driver> Shard<D> {
     fn export(&mut self, shared: Arc<SharedLink<D::Socket>>, pending: PendingLink<D::Socket>) {
         let id = shared.id();
         // A link cannot be exported if it has ended, has discarded input, or has lost a buffer. The message layer
-        // also withholds a link whose peer could not learn of a loss in any other way.
+        // also withholds a link if the hand-off drops items for its peer, and closing the link is the only way to tell that peer.
         let mut link = self
             .remove(id)
             .filter(|link| !link.state.is_faulted() && self.shared.layer.may_export(self.index, id));

@@ -13,9 +13,9 @@
 //! which would cancel the operations that such a stream starts for itself.
 
 use std::cell::Cell;
-use std::io;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
+use std::{io, mem};
 
 use replink_transport::codec::{Inbound, Outbound};
 use replink_transport::frame::GoodbyeReason;
@@ -40,6 +40,9 @@ const READS_BEFORE_YIELD: u8 = 16;
 
 /// The number of reads of a backlog after which the answers leave, and the next read goes through the runtime.
 const BACKLOG_READS_MAX: u8 = 12;
+
+/// The number of sends between two checks for an overdue tick. Each check reads the clock.
+const TICK_CHECK_SENDS: u8 = 8;
 
 /// Ready when a frame has arrived, or the link has ended. The box lets each frame's result travel in registers.
 pub(super) type Polled = Poll<Result<(), Box<LinkEnd>>>;
@@ -70,6 +73,8 @@ pub(super) struct Driver {
     /// The reads since the link last waited or yielded.
     reads: u8,
     pace: Pace,
+    /// A wrapping count of the polls of `send`.
+    sends: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,6 +108,7 @@ impl Driver {
             senders: Vec::new(),
             reads: 0,
             pace: Pace::default(),
+            sends: 0,
         }
     }
 
@@ -114,6 +120,7 @@ impl Driver {
     ) -> Result<Instant, Box<LinkEnd>> {
         self.task.clone_from(context.waker());
         self.is_task_woken = false;
+        self.pace.handle_wait();
         let now = Instant::now();
         if self.mode == Mode::Detaching {
             return Ok(now + TICK_MAX);
@@ -239,8 +246,10 @@ impl Driver {
 
     /// Checks the timers of a link that is about to wait. Ready if that has ended the link.
     fn poll_idle(&mut self, inbound: &mut Inbound) -> Poll<()> {
-        self.reads = 0;
-        self.pace.handle_wait();
+        // Polling the same read again is no new wait, and does not show that the runtime has had a turn.
+        if mem::take(&mut self.reads) > 0 {
+            self.pace.handle_wait();
+        }
         let due = self.rules.handle_idle(inbound, Instant::now());
         if self.rules.has_ended() {
             return Poll::Ready(());
@@ -273,6 +282,19 @@ impl Driver {
 
     fn can_write(&self) -> bool {
         self.rules.refusal().is_none() || self.rules.has_output()
+    }
+
+    /// Makes a sender yield once if the task's tick is overdue. A sender that always finds room never waits, so the runtime
+    /// would neither run its timers nor complete this link's read, and the peer would seem silent.
+    #[inline]
+    pub(super) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.sends = self.sends.wrapping_add(1);
+        if !self.sends.is_multiple_of(TICK_CHECK_SENDS) || Instant::now() < self.tick_at {
+            return Poll::Ready(());
+        }
+        self.task.wake_by_ref();
+        context.waker().wake_by_ref();
+        Poll::Pending
     }
 
     pub(super) fn queue(&mut self, header: &GenericHeader, body: Bytes) -> Result<(), SendError> {

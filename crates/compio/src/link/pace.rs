@@ -1,6 +1,7 @@
 //! [`Pace`]: decides whether a frame should wait for others, to share their write.
 
-/// Counts the frames that the server queues between two waits of a link for input.
+/// Counts the frames that the server queues between two waits. A wait begins when the link starts a read that
+/// has no data yet, and one has passed whenever the link's task runs.
 ///
 /// A frame that waits for others wakes the link's task, which costs compio a turn and a system call. That is wasted while
 /// requests and replies come one at a time. So if the last such interval had one frame, the first of the next is written at

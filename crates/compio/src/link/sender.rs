@@ -1,9 +1,9 @@
 //! [`AsyncSender`], the sending side of a link.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::Poll;
+use std::task::{Poll, ready};
+use std::{fmt, mem};
 
 use replink_transport::frame::GoodbyeReason;
 use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
@@ -38,6 +38,8 @@ impl AsyncSender {
 
     /// Queues a frame, and waits for room if the queue is full. If the future is dropped, the frame was not queued.
     ///
+    /// It also yields to the thread's other tasks now and then, so a loop of sends does not stop the link's pings.
+    ///
     /// The wait has no time limit, because a peer may be alive and still not read. Two ends that both wait here, and do
     /// not receive meanwhile, wait forever.
     ///
@@ -46,15 +48,23 @@ impl AsyncSender {
     /// The same as [`queue`](Self::queue), apart from backpressure.
     pub async fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
         let mut body = body.into();
-        poll_fn(|context| match self.queue(header, std::mem::take(&mut body)) {
-            Err(full) if full.is_backpressure() => {
-                body = full.into_frame().1;
-                if let State::Live(driver) = &mut *self.0.state.borrow_mut() {
-                    driver.register_sender(context.waker());
+        poll_fn(|context| {
+            let mut state = self.0.state.borrow_mut();
+            let driver = match &mut *state {
+                State::Live(driver) => driver,
+                State::Gone { cause, .. } => {
+                    return Poll::Ready(Err(SendError::new(*header, mem::take(&mut body), *cause)));
                 }
-                Poll::Pending
+            };
+            ready!(driver.poll_turn(context));
+            match driver.queue(header, mem::take(&mut body)) {
+                Err(full) if full.is_backpressure() => {
+                    body = full.into_frame().1;
+                    driver.register_sender(context.waker());
+                    Poll::Pending
+                }
+                result => Poll::Ready(result),
             }
-            result => Poll::Ready(result),
         })
         .await
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use compio::runtime::spawn;
 use compio::time::sleep;
-use futures_lite::future::{poll_once, yield_now, zip};
+use futures_lite::future::{or, poll_once, yield_now, zip};
 use replink_compio::{AsyncLink, LinkEnd};
 use replink_tests::links::{AUTH, Got, receive};
 use replink_tests::nodes::{ClusterFixture, heartbeats};
@@ -339,5 +339,27 @@ fn a_panic_in_the_task_of_a_link_ends_that_link() {
         send(&dialed.sender(), sized(0, 1 << 20)).await;
         assert!(!dialed.receive().await.unwrap_err().is_graceful());
         assert!(matches!(accepted.receive().await, Err(LinkEnd::Io(_))));
+    });
+}
+
+/// Each `receive` is pending and each `send` finds room, so only the link can make this loop yield.
+#[test]
+fn a_loop_that_races_a_receive_against_a_send_lets_other_tasks_run() {
+    on_each_driver(async |_| {
+        // The queue has room for every frame of the loop.
+        let (mut dialed, _accepted) = pair(&format!("{PATIENT}send_queue_frames = 4096")).await;
+        let racing = spawn(async move {
+            let timer = spawn(sleep(Duration::from_millis(1)));
+            let sender = dialed.sender();
+            for number in 0..2000 {
+                or(async { drop(dialed.receive().await) }, send(&sender, sized(number, 0))).await;
+                thread::sleep(Duration::from_millis(1));
+                if timer.is_finished() {
+                    return true;
+                }
+            }
+            false
+        });
+        assert!(racing.await.unwrap(), "the runtime has not run its timers");
     });
 }

@@ -33,6 +33,20 @@ fn a_lone_frame_is_written_before_its_sender_waits_and_a_burst_is_not() {
 }
 
 #[test]
+fn polling_one_pending_receive_does_not_make_each_frame_a_lone_one() {
+    on_each_driver(async |_| {
+        let (mut dialed, _accepted) = pair(SILENT).await;
+        send_alone(&mut dialed, 0).await;
+        let sender = dialed.sender();
+        for frame in [sized(1, 1), sized(2, 1)] {
+            sender.queue(&frame.header, frame.body).unwrap();
+            assert!(poll_once(dialed.receive()).await.is_none());
+        }
+        assert_eq!(poll_once(sender.flush()).await, None);
+    });
+}
+
+#[test]
 fn the_task_finishes_a_lone_frame_that_the_socket_cannot_hold() {
     on_each_driver(async |_| {
         for sealed in ["required", "off"] {

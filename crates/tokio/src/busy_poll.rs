@@ -22,21 +22,29 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spinner {
     budget: BusyPoll,
-    /// When the shard ran out of work.
-    idle_since: Option<Instant>,
+    state: State,
     paused_until: Option<Instant>,
+}
+
+/// Each time is when the shard ran out of work.
+#[derive(Clone, Copy, Debug)]
+enum State {
+    Working,
+    Spinning(Instant),
+    Sleeping(Instant),
 }
 
 impl Spinner {
     /// A `limit` of zero disables spinning.
     pub(crate) fn new(limit: Duration) -> Self {
-        Self { budget: BusyPoll::new(limit), idle_since: None, paused_until: None }
+        Self { budget: BusyPoll::new(limit), state: State::Working, paused_until: None }
     }
 
     /// Records that the shard has work.
     #[inline]
     pub(crate) fn handle_work(&mut self) {
-        if let Some(since) = self.idle_since.take() {
+        if let State::Spinning(since) | State::Sleeping(since) = self.state {
+            self.state = State::Working;
             self.budget.adapt(Some(since.elapsed()));
         }
     }
@@ -66,8 +74,19 @@ impl Spinner {
     }
 
     fn may_spin(&mut self, now: Instant) -> bool {
-        let idle_since = *self.idle_since.get_or_insert(now);
-        now - idle_since < self.budget.current() && self.paused_until.is_none_or(|until| until <= now)
+        let since = match self.state {
+            State::Working => now,
+            State::Spinning(since) => since,
+            // The task has woken without input. It has most likely just written a request, whose reply is worth a spin.
+            State::Sleeping(_) => {
+                self.budget.adapt(None);
+                now
+            }
+        };
+        let may_spin =
+            now - since < self.budget.current() && self.paused_until.is_none_or(|until| until <= now);
+        self.state = if may_spin { State::Spinning(since) } else { State::Sleeping(since) };
+        may_spin
     }
 
     /// Pauses the spinning if the thread was away from its core for longer than a whole spin. A sleeping thread would have
@@ -95,6 +114,16 @@ mod tests {
         assert!(!spinner.may_spin(start + LIMIT));
         spinner.handle_work();
         assert!(spinner.may_spin(start + LIMIT));
+    }
+
+    #[test]
+    fn a_send_after_a_sleep_starts_a_shorter_spin() {
+        let mut spinner = Spinner::new(LIMIT);
+        let start = Instant::now();
+        assert!(spinner.may_spin(start) && !spinner.may_spin(start + LIMIT));
+        let sent = start + LIMIT * 10;
+        assert!(spinner.may_spin(sent) && spinner.may_spin(sent + LIMIT / 4));
+        assert!(!spinner.may_spin(sent + LIMIT / 2));
     }
 
     #[test]

@@ -225,7 +225,7 @@ fn second_cluster_of_a_wiped_founder_is_not_ready_and_stays_apart() {
     cluster.launch(0);
     history(&cluster, 0);
     let readiness = || request(metrics, "GET", "/readyz", b"", TIMEOUT).unwrap().status;
-    assert_eq!(readiness(), 200);
+    wait_for("the founder to be ready", TIMEOUT, || (readiness() == 200).then_some(()));
 
     cluster.launch_joining(1, 0);
     wait_for("the founder not to be ready", TIMEOUT, || (readiness() == 503).then_some(()));

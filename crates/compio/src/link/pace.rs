@@ -1,14 +1,14 @@
 //! [`Pace`]: decides whether a frame should wait for others, to share their write.
 
-/// Counts the frames that the server queues between two waits. A wait begins when the link starts a read that
-/// has no data yet, and one has passed whenever the link's task runs.
+/// Counts the frames that the server queues in each *interval*. An interval ends when the link starts a read that must wait
+/// for data, or when the link's task runs.
 ///
 /// A frame that waits for others wakes the link's task, which costs compio a turn and a system call. That is wasted while
-/// requests and replies come one at a time. So if the last such interval had one frame, the first of the next is written at
+/// requests and replies come one at a time. So if the last interval had one frame, the first of the next is written at
 /// once. If more follow after all, they share one further write.
 #[derive(Default)]
 pub(super) struct Pace {
-    /// The frames since the last wait.
+    /// The frames of the current interval.
     frames: u8,
     /// Whether the last interval with any frame had just one.
     was_single: bool,

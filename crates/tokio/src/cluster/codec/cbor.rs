@@ -46,6 +46,9 @@ use crate::internals::cbor;
 /// contents, and a flattened `Some` that writes no field. It can miss what hand-written serde code does to a number or a string,
 /// and a field that `rename` or `alias` directs into another of the same type. It calls `Serialize` more than once, so if a value
 /// is decoded every time and its output varies, as with a clock reading, it may fail.
+///
+/// In a tuple struct or variant, use `skip_serializing_if` only on the last field. If several fields have it, one can arrive in the
+/// place of an earlier one that was omitted, and the check misses that.
 #[derive(Debug)]
 pub struct Cbor<Message, Request = (), Reply = ()>(PhantomData<(Message, Request, Reply)>);
 

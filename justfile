@@ -1,4 +1,4 @@
-# Run every check that guards a change, or the named steps: just ci lint loom
+# Run the gate for a change, every check with `just ci full`, or the named steps: just ci lint loom
 ci *steps:
     .ci/run {{steps}}
 
@@ -10,7 +10,7 @@ test:
 lint:
     .ci/run lint
 
-# Check that everything the released commits offered still works. `.ci/run` builds only the oldest and the newest.
+# Check that everything the released commits offered still works. `.ci/run full` builds only the oldest and the newest.
 compat:
     .ci/compat --all-releases
 
@@ -157,7 +157,7 @@ docs-rs:
 reviewed:
     .ci/reviewed
 
-# Run the checks for a release that `.ci/run` does not include. RELEASING.md has the other steps.
+# Run the checks for a release that `.ci/run full` does not include. RELEASING.md has the other steps.
 release-check: reviewed features msrv minimal-versions packages docs-rs compat semver
     ! grep -n '^repository = "https://example' Cargo.toml
 

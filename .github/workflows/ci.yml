@@ -19,19 +19,31 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  # Every check that guards a change. The other jobs need another compiler, another system or more time.
-  gate:
+  # All of `.ci/run full`, in groups that share a build. tests/ci/tiers checks that no step is missing.
+  # The other jobs need another compiler, another system or more time.
+  full:
     runs-on: ubuntu-24.04
-    timeout-minutes: 75
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        steps:
+          - gate
+          - tools confined_tests slow_tests system_tests drivers
+          - tools raft_seeds slow_guarantees store_mistakes workloads
+          - tools packaging documentation compatible_source oldest_programs
+          - tools platforms loom models
+          - simulation
+          - sanitizer
     steps:
       - uses: actions/checkout@v5.0.0
         with:
           persist-credentials: false
-          fetch-depth: 0 # The compatibility step builds the released commits.
+          fetch-depth: 0 # The compatibility steps build the released commits.
       - run: rustup toolchain install # Installs the version in rust-toolchain.toml.
       # Ubuntu restricts user namespaces by default, and the tests of network faults need them.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.steps }}
 
   # No trait or struct of a release has changed in a way that breaks its users.
   semver:
@@ -101,7 +113,7 @@ jobs:
       - run: rustup toolchain install
       - run: .ci/run ${{ matrix.step }}
 
-  # Runs weekly and on request. The job `gate` builds only the oldest and the newest release.
+  # Runs weekly and on request. The job `full` builds only the oldest and the newest release.
   releases:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04

@@ -3,12 +3,13 @@
 import json
 import re
 import signal
+import unittest
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, RELEASES, ROOT, fields, free_addresses, releases_with, request, run
+from support import COMMITS, CURRENT, RELEASES, ROOT, fields, free_addresses, releases_with, request, run
 
 # The manual's lists of names: the page, the start of the table's header or heading, and the column.
 NAME_LISTS = [
@@ -166,6 +167,7 @@ class Links(support.TestCase):
             for builds in [(release, CURRENT), (CURRENT, release)]:
                 self.assertEqual(self.link(builds, "required"), [True, True])
 
+    @unittest.skipIf(RELEASES[0].name != COMMITS[0], "this run has not built the first release")
     def test_the_first_release_forms_an_unsealed_link_in_both_roles(self) -> None:
         for builds in [(RELEASES[0], CURRENT), (CURRENT, RELEASES[0])]:
             self.assertEqual(self.link(builds, "optional"), [False, False])

@@ -1,4 +1,4 @@
-//! Tests that run cargo or the compiler. Only `.ci/run` runs them.
+//! Tests that run cargo or the compiler. The gate runs those of the API, and `.ci/run full` runs all.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod compile_fail;

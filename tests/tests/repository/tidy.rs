@@ -190,7 +190,7 @@ fn cycle_detection_works() {
 
 /// Catches profiles, databases and executables that were committed by accident.
 #[test]
-#[ignore = "needs git: .ci/run runs it"]
+#[ignore = "needs git: .ci/run full runs it"]
 fn committed_files_are_text_except_corpora_fixtures_and_images() {
     let listed = Command::new("git").arg("-C").arg(root()).args(["ls-files", "-z"]).output_guarded();
     let listed = listed.map(|output| String::from_utf8(output.stdout).unwrap()).unwrap_or_default();

@@ -1,11 +1,15 @@
-//! Tells prose, markup and repetition from a random key by their shape, without a list of known texts.
+//! Finds the secrets that others could guess: references to a secret by their [`syntax`], and prose, markup and repetition by
+//! their shape, without a list of known texts.
 //!
 //! A failed fetch leaves the same error message in the key file of every replica, so the cluster links and looks healthy.
 //! Each test below needs far more regularity than a random key has by chance, however the key is spelled.
 
+use replink_handshake::SECRET_LEN_MIN;
 use zeroize::Zeroizing;
 
-use super::remarks::Placeholder;
+use super::placeholder::Placeholder;
+use super::syntax;
+use super::text::is_invisible;
 
 /// The first 16 bytes of the digests that a script computes from an unset variable.
 const EMPTY_DIGESTS: [u128; 8] = [
@@ -31,9 +35,37 @@ const PROSE_SCORE_MIN: i32 = 58;
 /// A secret is repetition if it consists of no more pieces than this. See [`is_repetition`].
 const PIECES_MAX: usize = 10;
 
-/// Returns what `secret` looks like, if others could guess it. Also looks inside hexadecimal and Base64, which a
-/// pipeline applies to an error message as readily as to a key.
+/// Returns what `secret` looks like, if others could guess it. Leaves no copy of it.
 pub(super) fn detect(secret: &[u8]) -> Option<Placeholder> {
+    let Ok(text) = std::str::from_utf8(secret) else { return detect_shape(secret) };
+    let text = text.trim_matches(is_invisible);
+    let text = syntax::unquote(text).unwrap_or(text);
+    // The words around a key that was copied carelessly do not make it guessable. They get a `TextFlaw`.
+    let is_key = |value: &&str| value.len() >= SECRET_LEN_MIN && !value.contains(char::is_whitespace);
+    let value = syntax::assigned_value(text).filter(is_key).unwrap_or(text).trim_matches('`');
+    // A few bytes have no shape to speak of.
+    detect_syntax(text).or_else(|| detect_shape(value.as_bytes()).filter(|_| secret.len() >= SECRET_LEN_MIN))
+}
+
+/// Recognizes the syntax with which tools refer to a secret.
+fn detect_syntax(text: &str) -> Option<Placeholder> {
+    let may_be_template = text.len() < SECRET_LEN_MIN || is_wordy(text);
+    if syntax::is_store_reference(text) {
+        Some(Placeholder::StoreReference)
+    } else if may_be_template && syntax::has_template_tag(text) {
+        Some(Placeholder::TemplateTag)
+    } else if may_be_template && syntax::has_variable(text) || syntax::is_variable_name(text) {
+        Some(Placeholder::Variable)
+    } else if syntax::is_path(text) {
+        Some(Placeholder::FilePath)
+    } else {
+        syntax::is_sample_text(text).then_some(Placeholder::SampleText)
+    }
+}
+
+/// Recognizes text that is too regular for a key. Also looks inside hexadecimal and Base64, which a pipeline applies to an
+/// error message as readily as to a key.
+fn detect_shape(secret: &[u8]) -> Option<Placeholder> {
     let secret = secret.trim_ascii();
     let examined = &secret[..secret.len().min(EXAMINED_MAX)];
     if has_empty_digest(examined) {
@@ -48,13 +80,13 @@ pub(super) fn detect(secret: &[u8]) -> Option<Placeholder> {
         let decoded = decode_utf16(examined)
             .or_else(|| decode(examined, 4, hexadecimal_digit))
             .or_else(|| decode(examined, 6, base64_digit))?;
-        detect(Some(&decoded).filter(|decoded| decoded.len() >= DECODED_MIN)?)
+        detect_shape(Some(&decoded).filter(|decoded| decoded.len() >= DECODED_MIN)?)
     }
 }
 
 /// Returns whether `text` is mostly words. A random password contains `${` or `{{` now and then, and a template is
 /// mostly words.
-pub(super) fn is_wordy(text: &str) -> bool {
+fn is_wordy(text: &str) -> bool {
     let score: i32 = step_scores(text.as_bytes()).sum();
     !text.contains(char::is_lowercase) || usize::try_from(score).is_ok_and(|score| score >= text.len() / 2)
 }

@@ -25,12 +25,14 @@ mod nodes;
 mod origin;
 mod overrides;
 mod pairwise;
+mod placeholder;
 mod reader;
 mod remarks;
 mod secrets;
 #[cfg(feature = "serde")]
 mod settings;
 mod sources;
+mod syntax;
 mod text;
 mod top_level;
 mod units;
@@ -61,7 +63,8 @@ pub use self::loader::ConfigLoader;
 pub use self::nodes::NodeConfig;
 pub use self::origin::{LoadWarning, Origin};
 pub use self::pairwise::{PAIR_SECRETS_MAX, Pairwise, pair_file};
-pub use self::remarks::{Deprecation, OddPlace, Placeholder, SecretRemark, TextFlaw};
+pub use self::placeholder::Placeholder;
+pub use self::remarks::{Deprecation, OddPlace, SecretRemark, TextFlaw};
 pub use self::secrets::{ACCEPTED_SECRETS_MAX, SecretSource};
 #[cfg(feature = "serde")]
 pub use self::settings::ClusterSettings;

@@ -15,9 +15,11 @@ use replink_handshake::{App, Key, KeyRing, Secret};
 use zeroize::Zeroizing;
 
 use super::error::ERRORS_MAX;
+use super::guessable;
 use super::nodes::{Members, NodeConfig};
+use super::placeholder::Placeholder;
 use super::reader::Reporter;
-use super::remarks::{Placeholder, SecretRemark};
+use super::remarks::SecretRemark;
 use super::text::{self, path_text, quoted};
 
 /// Details of the pair file that a configuration's keys came from.
@@ -298,7 +300,7 @@ fn read_line(line: u32, text: &str, app: &App, replica: ReplicaId) -> Result<Pai
     let secret = read_secret(digits).and_then(|secret| Secret::of_pair(secret, replica, peer).ok());
     match secret {
         Some(secret) => {
-            let placeholder = Placeholder::detect(digits.as_bytes());
+            let placeholder = guessable::detect(digits.as_bytes());
             Ok(PairKey { line, peer, key: Key::derive(app, &secret), placeholder })
         }
         None if digits.len() == 2 * SECRET_LEN => {

@@ -4,9 +4,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use replink_handshake::SECRET_LEN_MIN;
-
 use super::guessable;
+use super::placeholder::Placeholder;
+use super::syntax::{assigned_value, has_template_tag, has_variable, unquote};
 use super::text::{is_code_fence, is_invisible, is_no_break_space, path_text};
 
 /// A warning about a secret or about its file. The secret is still used unchanged.
@@ -69,88 +69,6 @@ pub enum SecretRemark {
         /// The probable difference.
         flaw: TextFlaw,
     },
-}
-
-/// A kind of text that stands in for a secret.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Placeholder {
-    /// A variable or a command substitution, such as `${SECRET}` or `$(cat key)`.
-    Variable,
-    /// A template tag, such as `{{ secret }}`.
-    TemplateTag,
-    /// A reference into a secret store, such as `op://vault/item/field`.
-    StoreReference,
-    /// The path of a file.
-    FilePath,
-    /// Sample text, such as `CHANGE_ME`.
-    SampleText,
-    /// Words, such as the error message of a failed command.
-    Prose,
-    /// JSON, XML or HTML, such as a secret store's refusal.
-    Markup,
-    /// Repeated or consecutive characters, such as 64 zeros.
-    Repetition,
-    /// The digest of nothing or of an empty line, which a script computes from an unset variable.
-    EmptyDigest,
-}
-
-impl Placeholder {
-    /// Classifies `secret`, and leaves no copy of it. The patterns are narrow enough that random secrets do not match
-    /// by chance.
-    pub(super) fn detect(secret: &[u8]) -> Option<Self> {
-        let Ok(text) = std::str::from_utf8(secret) else { return guessable::detect(secret) };
-        let text = text.trim_matches(is_invisible);
-        let text = unquote(text).unwrap_or(text);
-        // The words around a key that was copied carelessly do not make it guessable. They get a `TextFlaw`.
-        let is_key = |value: &&str| value.len() >= SECRET_LEN_MIN && !value.contains(char::is_whitespace);
-        let value = assigned_value(text).filter(is_key).unwrap_or(text).trim_matches('`');
-        // A few bytes have no shape to speak of.
-        Self::detect_syntax(text)
-            .or_else(|| guessable::detect(value.as_bytes()).filter(|_| secret.len() >= SECRET_LEN_MIN))
-    }
-
-    /// Recognizes the syntax with which tools refer to a secret.
-    fn detect_syntax(text: &str) -> Option<Self> {
-        const SAMPLE_WORDS: [&str; 8] = [
-            "changeme",
-            "change_me",
-            "change-me",
-            "replaceme",
-            "replace_me",
-            "replace-me",
-            "replace-with",
-            "placeholder",
-        ];
-        let may_be_template = text.len() < SECRET_LEN_MIN || guessable::is_wordy(text);
-        if is_store_reference(text) {
-            Some(Self::StoreReference)
-        } else if may_be_template && has_template_tag(text) {
-            Some(Self::TemplateTag)
-        } else if may_be_template && has_variable(text) || is_variable_name(text) {
-            Some(Self::Variable)
-        } else if is_path(text) {
-            Some(Self::FilePath)
-        } else {
-            SAMPLE_WORDS.iter().any(|word| contains_ignoring_case(text, word)).then_some(Self::SampleText)
-        }
-    }
-}
-
-impl fmt::Display for Placeholder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Variable => "an unexpanded variable or command",
-            Self::TemplateTag => "an unrendered template tag",
-            Self::StoreReference => "a reference to a secret store",
-            Self::FilePath => "a file path",
-            Self::SampleText => "a placeholder",
-            Self::Prose => "an error message or other prose",
-            Self::Markup => "an error page or other markup",
-            Self::Repetition => "a repeated or counting pattern",
-            Self::EmptyDigest => "the hash of an empty input",
-        })
-    }
 }
 
 /// A way in which a name or a secret may differ from what the operator intended, without being obvious.
@@ -219,132 +137,6 @@ impl fmt::Display for TextFlaw {
     }
 }
 
-/// Returns the text between a pair of surrounding quotes, if there is such a pair.
-fn unquote(text: &str) -> Option<&str> {
-    const QUOTES: [(&str, &str); 8] = [
-        ("\"", "\""),
-        ("'", "'"),
-        ("`", "`"),
-        ("\\\"", "\\\""),
-        ("\u{201C}", "\u{201D}"),
-        ("\u{2018}", "\u{2019}"),
-        ("\u{201E}", "\u{201C}"),
-        ("\u{AB}", "\u{BB}"),
-    ];
-    QUOTES.into_iter().find_map(|(open, close)| between(text, open, close))
-}
-
-/// Returns the rest of `text` if it starts with `open` and ends with `close`.
-fn between<'a>(text: &'a str, open: &str, close: &str) -> Option<&'a str> {
-    text.strip_prefix(open)?.strip_suffix(close)
-}
-
-fn contains_ignoring_case(text: &str, word: &str) -> bool {
-    text.as_bytes().windows(word.len()).any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
-}
-
-/// Returns whether `text` is not empty and has only ASCII letters, digits and the bytes in `punctuation`.
-fn consists_of_words(text: &str, punctuation: &[u8]) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
-}
-
-/// Returns whether `text` has `open`, directly followed by a word, and later `close`.
-fn has_tag(text: &str, open: &str, close: &str) -> bool {
-    text.split_once(open).is_some_and(|(_, rest)| {
-        let word = rest.trim_start_matches([' ', '-', '=', '.', '$', '@', '<', '/', '"']);
-        word.get(..2).is_some_and(|start| consists_of_words(start, b"_")) && rest.contains(close)
-    })
-}
-
-/// Matches the variable syntax of shells, `cmd.exe`, PowerShell, Ruby and common build tools.
-fn has_variable(text: &str) -> bool {
-    let surrounding = [("$", ""), ("$env:", ""), ("%", "%"), ("@", "@"), ("__", "__")];
-    [("${", "}"), ("$(", ")"), ("%{", "}"), ("#{", "}")]
-        .iter()
-        .any(|(open, close)| has_tag(text, open, close))
-        || surrounding
-            .iter()
-            .filter_map(|(open, close)| between(text, open, close))
-            .any(|name| consists_of_words(name, b"_."))
-}
-
-/// Matches a bare name such as `REPLINK_CLUSTER_SECRET`.
-fn is_variable_name(text: &str) -> bool {
-    text.contains('_') && consists_of_words(text, b"_") && !text.contains(char::is_lowercase)
-}
-
-/// Matches the tags of Go templates, Jinja, ERB and BOSH, and a whole value such as `<your secret>`.
-fn has_template_tag(text: &str) -> bool {
-    let whole = between(text, "<", ">").or_else(|| between(text, "{", "}"));
-    [("{{", "}}"), ("{%", "%}"), ("<%", "%>"), ("((", "))")]
-        .iter()
-        .any(|(open, close)| has_tag(text, open, close))
-        || whole.is_some_and(|inner| consists_of_words(inner, b" _-.,:/#"))
-}
-
-/// Matches a URL, and the reference or ciphertext syntax of common secret stores.
-fn is_store_reference(text: &str) -> bool {
-    const PREFIXES: [&str; 16] = [
-        "vault:",
-        "arn:",
-        "ssm:",
-        "kms:",
-        "sops:",
-        "env:",
-        "file:",
-        "secret:/",
-        "secretref:",
-        "secretsmanager:",
-        "ENC[",
-        "ENC(",
-        "$ANSIBLE_VAULT",
-        "!vault",
-        "!secret",
-        "@Microsoft.KeyVault(",
-    ];
-    let has_prefix =
-        |prefix: &&str| text.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
-    let is_scheme = |scheme: &str| {
-        scheme.len() >= 2 && consists_of_words(scheme, b"+-.") && !scheme.contains(char::is_uppercase)
-    };
-    PREFIXES.iter().any(has_prefix)
-        || text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
-        || ["secret/", "kv/data/", "projects/"].iter().any(|prefix| text.starts_with(prefix))
-}
-
-/// Matches a file path. Base64 has slashes too and may start with one, so a slash alone proves nothing.
-fn is_path(text: &str) -> bool {
-    const PREFIXES: [&str; 12] = [
-        "./", "../", "~/", "/etc/", "/run/", "/var/", "/opt/", "/srv/", "/mnt/", "/tmp/", "/home/", "/Users/",
-    ];
-    const EXTENSIONS: [&str; 6] = [".key", ".keys", ".pem", ".secret", ".txt", ".env"];
-    // Some tools mark a path with `@`.
-    let text = text.strip_prefix('@').unwrap_or(text);
-    let is_windows = text.get(1..3) == Some(":\\") || text.starts_with("\\\\");
-    // Base64 of 24 bytes or more all but certainly has a capital letter.
-    let is_lowercase = text.contains('/') && !text.contains(char::is_uppercase);
-    consists_of_words(text, b"/\\:._-~@ ")
-        && (is_windows
-            || is_lowercase
-            || PREFIXES.iter().any(|prefix| text.starts_with(prefix))
-            || EXTENSIONS.iter().any(|extension| text.ends_with(extension)))
-}
-
-/// Returns the value if `text` is a line copied from an environment, TOML or YAML file, such as `KEY=value`.
-fn assigned_value(text: &str) -> Option<&str> {
-    let text = text.strip_prefix("export ").unwrap_or(text);
-    let (name, value) =
-        text.split_once('=').into_iter().chain(text.split_once(": ")).min_by_key(|(name, _)| name.len())?;
-    let name = name.trim_end();
-    let is_named = (name.len() >= 3 && !name.contains(char::is_lowercase))
-        || ["key", "secret", "pass", "token", "name", "psk"]
-            .iter()
-            .any(|word| contains_ignoring_case(name, word));
-    // Base64 and Base32 end in `=` padding, which has no value after it.
-    let has_value = value.contains(|character| character != '=');
-    (consists_of_words(name, b"_.-") && is_named && has_value).then(|| value.trim_start())
-}
-
 /// A setting from an earlier release that still loads, with a warning.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -394,7 +186,7 @@ pub enum OddPlace {
 pub(super) fn inspect_secret(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
     let remark = |byte, place| SecretRemark::OddByte { source: source.to_owned(), byte, place };
     let placeholder =
-        Placeholder::detect(secret).map(|kind| SecretRemark::Placeholder { source: source.to_owned(), kind });
+        guessable::detect(secret).map(|kind| SecretRemark::Placeholder { source: source.to_owned(), kind });
     // A UTF-16 byte order mark.
     if let [first @ (0xFE | 0xFF), 0xFE | 0xFF, ..] = secret {
         return placeholder.into_iter().chain([remark(*first, OddPlace::Beginning)]).collect();

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use replink_handshake::{App, Key, KeyRing, SECRET_LEN_MIN, Secret, SecretTooShort};
 use zeroize::Zeroizing;
 
+use super::guessable;
 use super::nodes::Members;
 use super::pairwise::{self, Pairwise};
 use super::reader::{Entry, Reporter, Table};
-use super::remarks::{self, Placeholder, SecretRemark};
+use super::remarks::{self, SecretRemark};
 use super::sources::{Access, SECRET_FILE_BYTES_MAX, SECRET_VARIABLE, SecretFileError, Sources};
 use super::text::{is_invisible, path_text};
 
@@ -193,7 +194,7 @@ fn read_secret(entry: &Entry<'_>, remarks: &RefCell<Vec<SecretRemark>>) -> Optio
     remarks.borrow_mut().extend(remarks::inspect_secret(entry.key(), text.as_bytes()));
     let secret = Secret::new(text.as_bytes().to_vec());
     let report = |short: SecretTooShort| {
-        let likeness = Placeholder::detect(text.as_bytes()).map(|kind| format!(" that looks like {kind}"));
+        let likeness = guessable::detect(text.as_bytes()).map(|kind| format!(" that looks like {kind}"));
         entry.report(
             format!("has a secret of {} bytes{}", short.len, likeness.unwrap_or_default()),
             length_hint(),
@@ -241,7 +242,7 @@ impl SecretsDraft {
         let accepted = self.accept_secrets.iter().enumerate();
         let accepted = accepted.map(|(index, secret)| (format!("accept_secrets[{index}]"), secret));
         for (key, secret) in [("shared_secret".to_owned(), &self.shared_secret)].into_iter().chain(accepted) {
-            if let Some(kind) = secret.as_ref().and_then(|secret| secret.inspect(Placeholder::detect)) {
+            if let Some(kind) = secret.as_ref().and_then(|secret| secret.inspect(guessable::detect)) {
                 let source = format!("cluster.auth.{key}");
                 self.remarks.borrow_mut().push(SecretRemark::Placeholder { source, kind });
             }

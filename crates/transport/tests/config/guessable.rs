@@ -110,6 +110,22 @@ fn the_digest_of_an_empty_input_is_insecure() {
 }
 
 #[test]
+fn names_with_abbreviations_and_digits_are_insecure() {
+    let variables = [
+        "K8S_PROD_DB01_REPLINK_CLUSTER_KEY_V2",
+        "AWS_EU_WEST_1_KMS_HMAC_SHA256_KEY_ID",
+        "MY_APP_JWT_SIGNING_KEY_BASE64_2026",
+    ];
+    assert_all_look_like(Placeholder::Variable, &variables);
+    let paths = [
+        "config/keys/prod/eu/west/1/cluster",
+        "/nix/store/keys/db01/node3/psk/v2",
+        "/data/pvc-7f3c2a10-9b1e-4c55-8a0d-2e6f4b7c9d11/key",
+    ];
+    assert_all_look_like(Placeholder::FilePath, &paths);
+}
+
+#[test]
 fn a_guessable_pair_secret_is_insecure() {
     let file = format!("pair secrets of replica 0, app replink\n1 {}\n", "0".repeat(64));
     let config =
@@ -145,7 +161,7 @@ fn ten_thousand_random_keys_in_each_usual_spelling_are_not_insecure() {
     const BASE64_URL: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     const BASE32: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
     type Spelling = fn(&mut Random) -> Vec<u8>;
-    let spellings: [(&str, Spelling); 17] = [
+    let spellings: [(&str, Spelling); 22] = [
         ("hexadecimal", |random| random.spell(HEX, 64)),
         ("short hexadecimal", |random| random.spell(HEX, 32)),
         ("capital hexadecimal", |random| random.spell(HEX, 64).to_ascii_uppercase()),
@@ -162,6 +178,15 @@ fn ten_thousand_random_keys_in_each_usual_spelling_are_not_insecure() {
         ("small letters", |random| random.spell(&BASE64[26..52], 32)),
         ("decimal digits", |random| random.spell(&HEX[..10], 40)),
         ("a password with symbols", |random| random.spell(&(b'!'..=b'~').collect::<Vec<_>>(), 32)),
+        ("capitals, digits and underscores", |random| {
+            random.spell(&[&BASE64[..26], &HEX[..10], b"_"].concat(), 32)
+        }),
+        ("capitals and underscores", |random| random.spell(&[&BASE64[..26], b"_"].concat(), 64)),
+        ("Base64 for URLs in capitals", |random| random.spell(BASE64_URL, 43).to_ascii_uppercase()),
+        ("Base64 in small letters", |random| random.spell(BASE64, 44).to_ascii_lowercase()),
+        ("capitals after a name", |random| {
+            [b"orders_cluster_secret_".to_vec(), random.spell(HEX, 32)].concat().to_ascii_uppercase()
+        }),
         ("raw bytes", |random| random.bytes(32)),
     ];
     let address = std::net::SocketAddr::from(([10, 0, 0, 1], 7400));

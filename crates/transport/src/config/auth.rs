@@ -249,7 +249,11 @@ pub(super) fn check_keys(config: &AuthConfig, members: &Members<'_>, reporter: &
         && *app != config.app
     {
         let problem = "was changed after the keys were derived";
-        auth.error("app", problem, "set it in the file or with ConfigBuilder::app");
+        auth.error(
+            "app",
+            problem,
+            "set it in the file, or with ConfigLoader::default_app or ConfigBuilder::app",
+        );
     }
     match (&config.keys, &config.pairwise) {
         (None, _) if config.enabled => secrets::report_no_secret(&auth),

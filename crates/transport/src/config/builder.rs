@@ -12,7 +12,7 @@ use replink_handshake::{App, Secret, cluster_id};
 
 use super::auth::{self, AuthDraft};
 use super::link::{self, LinkDraft};
-use super::nodes::{self, Members, NodeDraft};
+use super::nodes::{self, Members, NodeDraft, RosterSource};
 use super::reader::{Collector, Reporter};
 use super::units::{self, releases_text};
 use super::{Address, Config, ConfigErrors, DriverChoice, Policy, Sources, SystemSources};
@@ -214,6 +214,7 @@ pub(super) struct ConfigDraft {
     pub(super) auth: AuthDraft,
     pub(super) link: LinkDraft,
     pub(super) nodes: Vec<NodeDraft>,
+    pub(super) roster_source: RosterSource,
     pub(super) are_nodes_optional: bool,
 }
 
@@ -238,6 +239,7 @@ impl ConfigDraft {
             auth,
             link,
             nodes: drafts,
+            roster_source,
             are_nodes_optional,
         } = self;
         let releases = releases.unwrap_or(units::ANY_RELEASE);
@@ -251,7 +253,8 @@ impl ConfigDraft {
         check_source(source, reporter);
         check_releases(&releases, reporter);
         if !(drafts.is_empty() && are_nodes_optional) {
-            nodes::check(&drafts, replica_id, reporter);
+            nodes::check(&drafts, reporter);
+            nodes::check_replica(&drafts, roster_source, replica_id, reporter);
         }
         auth::check(&auth, &link, reporter);
         link::check(&link, reporter);

@@ -51,16 +51,52 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
+/// A remedy for many errors at once, whose common cause may be that the file is shared with a server. The variants are in
+/// the order in which they are shown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Advice {
+    /// `cluster.nodes` may be in the server's own format.
+    DeclareRoster,
+    /// Some unknown keys may be the server's.
+    DeclareKeys,
+}
+
+impl Advice {
+    fn line(self, file: Option<&Path>) -> ConfigError {
+        let line = |key: &str, problem: &str, cure: &str| ConfigError {
+            file: file.map(Path::to_owned),
+            line: None,
+            key: key.to_owned(),
+            problem: problem.to_owned(),
+            cure: cure.to_owned(),
+        };
+        match self {
+            Self::DeclareRoster => line(
+                "cluster.nodes",
+                "has no entry in replink's format",
+                "if the format is the server's own, pass --own-key cluster.nodes and give the roster with --node ID=ADDR, \
+                 or use ConfigLoader::own_keys and default_nodes in its code",
+            ),
+            Self::DeclareKeys => line(
+                "cluster",
+                "has keys that replink does not know",
+                "declare those that are the server's with --own-key, or with ConfigLoader::own_keys in its code, by full \
+                 names such as cluster.nodes.http_port",
+            ),
+        }
+    }
+}
+
 /// The errors of a configuration in line order, followed by those of its pair file. Never empty.
 ///
 /// At most 1,000 errors are kept.
 ///
 /// `Display` prints one per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`. If unknown
-/// keys may be the embedder's, a line before the errors says how to [declare](super::ConfigLoader::own_keys) them.
+/// keys or the roster may be the embedder's, a line before the errors says how to [declare](super::ConfigLoader::own_keys) them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConfigErrors {
-    /// The line that is displayed before the errors.
-    advice: Option<Box<ConfigError>>,
+    /// The lines that are displayed before the errors.
+    advice: Box<[ConfigError]>,
     errors: Vec<ConfigError>,
     /// Whether errors beyond [`ERRORS_MAX`] were dropped.
     truncated: bool,
@@ -78,21 +114,12 @@ impl ConfigErrors {
         errors.truncate(ERRORS_MAX);
         // The sort is stable, so the errors of one line stay in the order in which they were found.
         errors.sort_by_key(|error| (error.file.as_deref() != file, error.line.unwrap_or(u32::MAX)));
-        (!errors.is_empty()).then_some(Self { advice: None, errors, truncated })
+        (!errors.is_empty()).then_some(Self { advice: Box::default(), errors, truncated })
     }
 
-    /// Adds the advice for unknown keys in `file` that may be the embedder's.
-    pub(super) fn with_own_keys_advice(self, file: Option<&Path>) -> Self {
-        let advice = ConfigError {
-            file: file.map(Path::to_owned),
-            line: None,
-            key: "cluster".to_owned(),
-            problem: "has keys that replink does not know".to_owned(),
-            cure: "declare those that are the server's with --own-key, or with ConfigLoader::own_keys in its code, \
-                   by full names such as cluster.nodes.http_port"
-                .to_owned(),
-        };
-        Self { advice: Some(Box::new(advice)), ..self }
+    /// Adds the `advice` about `file`.
+    pub(super) fn with_advice(self, advice: impl IntoIterator<Item = Advice>, file: Option<&Path>) -> Self {
+        Self { advice: advice.into_iter().map(|advice| advice.line(file)).collect(), ..self }
     }
 
     /// Iterates over the errors. There is at least one.
@@ -103,7 +130,7 @@ impl ConfigErrors {
 
 impl From<ConfigError> for ConfigErrors {
     fn from(error: ConfigError) -> Self {
-        Self { advice: None, errors: vec![error], truncated: false }
+        Self { advice: Box::default(), errors: vec![error], truncated: false }
     }
 }
 
@@ -121,7 +148,7 @@ const SHOWN_MAX: usize = 50;
 
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(advice) = &self.advice {
+        for advice in &self.advice {
             writeln!(f, "{advice}")?;
         }
         for (index, error) in self.iter().take(SHOWN_MAX).enumerate() {

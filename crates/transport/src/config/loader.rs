@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
+use replink_handshake::App;
 use toml::de::DeTable;
 
 #[cfg(feature = "serde")]
 use super::ClusterSettings;
 use super::builder::{self, ConfigDraft};
 use super::document::{Document, mask};
-use super::nodes::{self, NodeDraft};
+use super::error::Advice;
+use super::nodes::{self, NodeDraft, RosterSource};
 use super::overrides::Overrides;
 use super::reader::{Collector, Entry, Table, integer_hint};
 use super::secrets::ConfigFile;
@@ -38,6 +40,7 @@ use super::{
 pub struct ConfigLoader<'a> {
     sources: &'a dyn Sources,
     default_nodes: &'a [NodeConfig],
+    default_app: Option<App>,
     are_nodes_optional: bool,
     own_keys: Vec<String>,
     has_overrides: bool,
@@ -48,6 +51,7 @@ impl<'a> ConfigLoader<'a> {
         Self {
             sources: &SystemSources,
             default_nodes: &[],
+            default_app: None,
             are_nodes_optional: false,
             own_keys: Vec::new(),
             has_overrides: false,
@@ -64,6 +68,14 @@ impl<'a> ConfigLoader<'a> {
     /// their own format.
     pub fn default_nodes(self, nodes: &'a [NodeConfig]) -> Self {
         Self { default_nodes: nodes, ..self }
+    }
+
+    /// Uses `app` in place of `"replink"` if `cluster.auth.app` is not set. This is for a server whose own parser would refuse
+    /// that key. Changing [`AuthConfig::app`](super::AuthConfig::app) after loading is too late, because the keys are derived from it.
+    ///
+    /// The `replink` commands do not see this value. Give it to them in the variable `REPLINK_CLUSTER_AUTH_APP`.
+    pub fn default_app(self, app: App) -> Self {
+        Self { default_app: Some(app), ..self }
     }
 
     /// Accepts a file without `cluster.nodes`, for a replica that [joins](crate::membership::Join). [`Config::nodes`]
@@ -232,11 +244,13 @@ impl<'a> ConfigLoader<'a> {
     ) -> Option<Config> {
         let cluster = read_cluster(root)?;
         let name = read_name(&cluster);
-        let is_roster_foreign =
-            cluster.entry("nodes").is_some_and(|list| self.is_foreign_roster(&cluster, &list));
+        let roster_source = match cluster.entry("nodes") {
+            Some(list) if !self.is_foreign_roster(&cluster, &list) => RosterSource::Settings,
+            _ => RosterSource::DefaultNodes,
+        };
         let (replica_id, host_name) =
             cluster.entry("replica_id").and_then(|entry| host_name::read_id(&entry, self.sources)).unzip();
-        let draft = ConfigDraft {
+        let mut draft = ConfigDraft {
             name,
             replica_id,
             listen: cluster.entry("listen").and_then(|entry| address::read(&entry)),
@@ -250,11 +264,13 @@ impl<'a> ConfigLoader<'a> {
             auth: auth::read(&cluster.table("auth", &keys::AUTH), file, self.sources),
             link: link::read(&cluster.table("link", &keys::LINK)),
             nodes: self.read_nodes(&cluster),
+            roster_source,
             are_nodes_optional: self.are_nodes_optional,
         };
+        draft.auth.app = draft.auth.app.or_else(|| self.default_app.clone());
         let config = draft.resolve(directory, self.sources, &root.reporter())?;
         let mut origins = origins(root, &config);
-        if is_roster_foreign {
+        if roster_source == RosterSource::DefaultNodes {
             origins.remove("cluster.nodes");
         }
         Some(Config {
@@ -269,10 +285,11 @@ impl<'a> ConfigLoader<'a> {
     fn read_outline(&self, root: &Table<'_>) -> Option<Outline> {
         let cluster = read_cluster(root)?;
         let (name, drafts) = (read_name(&cluster), self.read_nodes(&cluster));
-        let app = auth::read_app(&cluster.table("auth", &keys::AUTH)).unwrap_or_default();
+        let app = auth::read_app(&cluster.table("auth", &keys::AUTH));
+        let app = app.or_else(|| self.default_app.clone()).unwrap_or_default();
         let reporter = root.reporter();
         builder::check_name(name.as_deref(), &reporter);
-        nodes::check(&drafts, None, &reporter);
+        nodes::check(&drafts, &reporter);
         let nodes = drafts.iter().filter_map(NodeDraft::resolve).collect();
         Some(Outline { name: name?, app, nodes })
     }
@@ -283,7 +300,12 @@ impl<'a> ConfigLoader<'a> {
 
     fn read_nodes(&self, cluster: &Table<'_>) -> Vec<NodeDraft> {
         match cluster.entry("nodes") {
-            Some(list) if !self.is_foreign_roster(cluster, &list) => return nodes::read(cluster),
+            Some(list) if !self.is_foreign_roster(cluster, &list) => {
+                if nodes::may_be_foreign(&list) {
+                    cluster.collector().advise(Advice::DeclareRoster);
+                }
+                return nodes::read(cluster);
+            }
             None if self.needs_nodes() => return nodes::read(cluster),
             Some(list) if self.needs_nodes() => list.report(
                 "is the server's own, and has no entry with replink's id and address",
@@ -304,7 +326,7 @@ impl<'a> ConfigLoader<'a> {
         }
         // The server's `address` may be that of another port, so the roster in code wins. The exception is a list that
         // is valid without the declaration, because a declaration never changes what a valid file means.
-        !nodes::is_valid_as_written(list, &self.own_keys)
+        !nodes::is_valid_if_undeclared(list, &self.own_keys)
     }
 }
 
@@ -312,6 +334,7 @@ impl fmt::Debug for ConfigLoader<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConfigLoader")
             .field("default_nodes", &self.default_nodes)
+            .field("default_app", &self.default_app)
             .field("are_nodes_optional", &self.are_nodes_optional)
             .field("own_keys", &self.own_keys)
             .field("has_overrides", &self.has_overrides)

@@ -48,7 +48,7 @@ use replink_handshake::{App, Local, Roster, cluster_id};
 
 pub(crate) use self::host_name::host_disagrees;
 pub(crate) use self::nodes::check_roster;
-use self::nodes::{Members, NodeDraft};
+use self::nodes::{Members, NodeDraft, RosterSource};
 use self::reader::{Collector, Reporter};
 use crate::mesh::{CommandPolicy, MeshSettings};
 use crate::{Endpoint, EndpointSettings};
@@ -265,7 +265,8 @@ impl Config {
         builder::check_source(self.source, &reporter);
         builder::check_releases(&self.releases, &reporter);
         let drafts: Vec<_> = self.nodes.iter().map(NodeDraft::from).collect();
-        nodes::check(&drafts, self.replica_id, &reporter);
+        nodes::check(&drafts, &reporter);
+        nodes::check_replica(&drafts, RosterSource::Settings, self.replica_id, &reporter);
         let members =
             Members { nodes: &self.nodes, complete: !self.nodes.is_empty(), replica: self.replica_id };
         auth::check(&self.auth, &self.link, &reporter);

@@ -50,6 +50,16 @@ impl From<&NodeConfig> for NodeDraft {
     }
 }
 
+/// Where a roster comes from, which tells the reader of an error where to correct it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) enum RosterSource {
+    /// `cluster.nodes`, in a file or in a builder.
+    #[default]
+    Settings,
+    /// `ConfigLoader::default_nodes`.
+    DefaultNodes,
+}
+
 /// The roster and this node's id, against which the pair file is validated.
 pub(super) struct Members<'a> {
     pub(super) nodes: &'a [NodeConfig],
@@ -80,10 +90,11 @@ pub(super) fn read(cluster: &Table<'_>) -> Vec<NodeDraft> {
     read_list(&list)
 }
 
-/// Returns whether `list` is a valid roster by the keys that `own_keys` names one by one.
-pub(super) fn is_valid_as_written(list: &Entry<'_>, own_keys: &[String]) -> bool {
+/// Returns whether `list` would be a valid roster if the server had not declared all of `cluster.nodes` as its own. The
+/// declarations of single keys in `own_keys`, such as `cluster.nodes.http_port`, still apply.
+pub(super) fn is_valid_if_undeclared(list: &Entry<'_>, own_keys: &[String]) -> bool {
     let single_keys: Vec<_> = own_keys.iter().filter(|own| !keys::NODE.is_covered_by(own)).cloned().collect();
-    list.passes(&single_keys, |list| check(&read_list(list), None, &list.reporter()))
+    list.passes(&single_keys, |list| check(&read_list(list), &list.reporter()))
 }
 
 /// Returns whether `list` is meant to be in replink's format. One valid entry shows that, so that a mistake in another
@@ -91,6 +102,12 @@ pub(super) fn is_valid_as_written(list: &Entry<'_>, own_keys: &[String]) -> bool
 pub(super) fn has_valid_entry(list: &Entry<'_>, own_keys: &[String]) -> bool {
     let is_valid = |entry: &Entry<'_>| entry.passes(own_keys, |entry| drop(read_entry(entry)));
     list.is_list() && list.list(NODES_HINT).is_some_and(|entries| entries.iter().any(is_valid))
+}
+
+/// Returns whether `list` has entries, but none in replink's format. The server has then probably not declared a roster of its own.
+pub(super) fn may_be_foreign(list: &Entry<'_>) -> bool {
+    let with_any_keys = [keys::NODE.path().to_owned()];
+    !list.is_empty_list() && !has_valid_entry(list, &with_any_keys)
 }
 
 fn read_list(list: &Entry<'_>) -> Vec<NodeDraft> {
@@ -124,9 +141,8 @@ fn role(keyword: &str) -> Option<Role> {
     [Role::Voter, Role::Standby].into_iter().find(|role| role.as_str().eq_ignore_ascii_case(keyword))
 }
 
-/// Validates the roster: it is not empty, ids and addresses are unique, addresses are dialable, and it
-/// contains `replica`.
-pub(super) fn check(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &Reporter<'_>) {
+/// Validates the roster: it is not empty, ids and addresses are unique, and addresses are dialable.
+pub(super) fn check(nodes: &[NodeDraft], reporter: &Reporter<'_>) {
     if nodes.is_empty() {
         reporter.conflict(["nodes"], "is an empty list", NODES_HINT);
     }
@@ -151,11 +167,11 @@ pub(super) fn check(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &
             }
         }
     }
-    check_replica(nodes, replica, reporter);
 }
 
-/// Validates a roster from the embedder's log or from a peer, which may be empty or lack this replica. It has `version`,
-/// and its members have `joined` at these versions.
+/// Validates a roster from the embedder's log or from a peer. Unlike a file's roster, it may be empty or lack this replica.
+///
+/// `version` is the roster's own version. `joined` gives, for each member, the version of the roster that first had it.
 pub(crate) fn check_roster(
     nodes: &[NodeConfig],
     version: u64,
@@ -164,7 +180,7 @@ pub(crate) fn check_roster(
     let collector = super::reader::Collector::without_file();
     let reporter = Reporter::new(&collector, None);
     if !nodes.is_empty() {
-        check(&nodes.iter().map(NodeDraft::from).collect::<Vec<_>>(), None, &reporter);
+        check(&nodes.iter().map(NodeDraft::from).collect::<Vec<_>>(), &reporter);
     }
     for (id, joined) in joined.into_iter().filter(|&(_, joined)| joined > version) {
         let problem = format!("has version {version}, but replica {id} joined at {joined}");
@@ -175,12 +191,21 @@ pub(crate) fn check_roster(
 
 /// Reports a `replica_id` that is not in the roster. Skipped if an entry is invalid, because that may be the
 /// one meant.
-fn check_replica(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &Reporter<'_>) {
+pub(super) fn check_replica(
+    nodes: &[NodeDraft],
+    source: RosterSource,
+    replica: Option<ReplicaId>,
+    reporter: &Reporter<'_>,
+) {
     let ids: Option<Vec<_>> = nodes.iter().map(|node| node.resolve().map(|node| node.id)).collect();
     let (Some(id), Some(ids)) = (replica, ids.filter(|ids| !ids.is_empty())) else { return };
     if !ids.contains(&id) {
         let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
-        let problem = format!("is {id}, which is not in cluster.nodes");
+        let roster = match source {
+            RosterSource::Settings => "cluster.nodes",
+            RosterSource::DefaultNodes => "the roster from --node or from the server",
+        };
+        let problem = format!("is {id}, which is not in {roster}");
         reporter.error("replica_id", problem, format!("must be one of {}", ids.join(", ")));
     }
 }

@@ -4,7 +4,8 @@
 //! files and builders alike. All three add their errors to one [`Collector`] and carry on, so that a single
 //! run reports every error.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::LoadWarning;
-use super::error::{ConfigError, ConfigErrors, ERRORS_MAX};
+use super::error::{Advice, ConfigError, ConfigErrors, ERRORS_MAX};
 use super::keys::{self, Section};
 use super::overrides::{Overrides, Variable};
 use super::text::{first_non_ascii, quoted};
@@ -31,8 +32,7 @@ pub(super) struct Collector<'a> {
     own_keys: &'a [String],
     overrides: &'a Overrides,
     errors: RefCell<Vec<ConfigError>>,
-    /// Whether an unknown key was reported that may be the embedder's.
-    has_foreign_keys: Cell<bool>,
+    advice: RefCell<BTreeSet<Advice>>,
     warnings: RefCell<Vec<LoadWarning>>,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Collector<'a> {
             own_keys: &[],
             overrides: Overrides::NONE,
             errors: RefCell::default(),
-            has_foreign_keys: Cell::new(false),
+            advice: RefCell::default(),
             warnings: RefCell::default(),
         }
     }
@@ -77,6 +77,11 @@ impl<'a> Collector<'a> {
 
     pub(super) fn warn(&self, warning: LoadWarning) {
         self.warnings.borrow_mut().push(warning);
+    }
+
+    /// Puts `advice` before the errors, if there are any.
+    pub(super) fn advise(&self, advice: Advice) {
+        self.advice.borrow_mut().insert(advice);
     }
 
     pub(super) fn take_warnings(&self) -> Vec<LoadWarning> {
@@ -130,8 +135,7 @@ impl<'a> Collector<'a> {
     pub(super) fn finish<T>(self, read: Option<T>) -> Result<T, ConfigErrors> {
         match (ConfigErrors::new(self.errors.into_inner(), self.file), read) {
             (None, Some(read)) => Ok(read),
-            (Some(errors), _) if self.has_foreign_keys.get() => Err(errors.with_own_keys_advice(self.file)),
-            (Some(errors), _) => Err(errors),
+            (Some(errors), _) => Err(errors.with_advice(self.advice.into_inner(), self.file)),
             // Code that returns `None` must report an error first. If it forgets, loading still fails.
             (None, None) => Err(ConfigErrors::from(ConfigError {
                 file: self.file.map(Path::to_owned),
@@ -283,7 +287,8 @@ impl<'a> Table<'a> {
     fn report_unknown(&self) {
         let entries = self.entries.into_iter().flatten();
         let is_own_table = self.collector.is_own_table(self.section);
-        // A server's roster naturally has keys such as `name` and `roles`, so only there no key is a near miss.
+        // Declaring a table does not cover a key that resembles one of replink's settings, since it may be a typo. The
+        // roster is exempt from that rule, because a server's entries often have such keys, as `name` and `roles` are.
         let is_roster = self.section.header == keys::NODE.header;
         let is_known = |name: &str| {
             self.section.accepts(name)
@@ -300,7 +305,7 @@ impl<'a> Table<'a> {
             if is_own_table {
                 hint.text.push_str(" (if the key is the server's, declare it by its full name)");
             } else if hint.may_be_own {
-                self.collector.has_foreign_keys.set(true);
+                self.collector.advise(Advice::DeclareKeys);
             }
             self.collector.report(line, key, "is not a known key".to_owned(), hint.text);
         }

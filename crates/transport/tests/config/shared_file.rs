@@ -4,6 +4,7 @@ use std::path::Path;
 
 use replink_transport::config::{Address, Config, ConfigErrors, NodeConfig, Origin, Policy};
 use replink_transport::frame::ReplicaId;
+use replink_transport::handshake::App;
 use replink_transport::mesh::Role;
 
 use crate::support::{FILE, Fake, SECRET, text, warnings};
@@ -218,4 +219,30 @@ fn a_roster_in_the_servers_format_needs_one_in_code() {
     let mistyped = with_nodes("[{ id = 0, address = '10.0.0.1:1' }, { id = 1, adress = '10.0.0.2:1' }]");
     let shown = optional.parse(&mistyped, Path::new(FILE)).unwrap_err().to_string();
     assert!(shown.contains("cluster.nodes[1].address: is missing"), "{shown}");
+}
+
+#[test]
+fn the_first_line_says_how_to_declare_a_roster_in_the_servers_format() {
+    for nodes in FOREIGN_ROSTERS {
+        let file = format!("{}enabled = true\n", with_nodes(nodes));
+        for errors in [parse(&file, &[]).unwrap_err(), parse_with_roster(&file, &[]).unwrap_err()] {
+            let shown = errors.to_string();
+            assert!(shown.lines().next().unwrap().contains("--own-key cluster.nodes "), "{shown}");
+        }
+    }
+    let mistyped = with_nodes("[{ id = 0, address = '10.0.0.1:1' }, { id = 1, adress = '10.0.0.2:1' }]");
+    let shown = parse(&mistyped, &[]).unwrap_err().to_string();
+    assert!(!shown.contains("--own-key"), "{shown}");
+}
+
+#[test]
+fn the_app_in_code_gives_the_key_of_that_app_unless_the_file_names_one() {
+    let sources = Fake::default().variable(SECRET.as_bytes());
+    let loader = Config::loader().sources(&sources).default_app(App::new("ledger").unwrap());
+    for (line, app) in [("", "ledger"), ("app = 'shop'", "shop")] {
+        let config = loader.parse(&text("", line, "", ""), Path::new(FILE)).unwrap();
+        let written = parse(&text("", &format!("app = '{app}'"), "", ""), &[]).unwrap();
+        assert_eq!(config.changed(&written), [""; 0]);
+        config.endpoint(ReplicaId(0), None, 1).unwrap();
+    }
 }

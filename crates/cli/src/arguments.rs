@@ -90,6 +90,17 @@ impl Command {
         }
         files
     }
+
+    /// Returns the values of `--node`.
+    pub(crate) fn nodes(&self) -> &[NodeConfig] {
+        match self {
+            Self::Check(CheckOptions { own, .. })
+            | Self::Keygen(KeygenOptions { own, .. })
+            | Self::Probe(ProbeOptions { own, .. })
+            | Self::Rotate(RotateOptions { own, .. }) => &own.nodes,
+            _ => &[],
+        }
+    }
 }
 
 #[derive(Args)]
@@ -329,6 +340,9 @@ pub(crate) struct RotateOptions {
     /// Seconds to wait for replicas that run on other machines or need a manual reload
     #[arg(long, value_name = "S", default_value = "300", value_parser = seconds)]
     pub(crate) wait: Duration,
+    /// Rotate to a key that others could guess, such as to return to the previous one
+    #[arg(long)]
+    pub(crate) allow_insecure_key: bool,
     #[command(flatten)]
     pub(crate) own: OwnFile,
 }

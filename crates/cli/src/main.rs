@@ -22,6 +22,7 @@ mod log;
 #[cfg(test)]
 mod manual_tests;
 mod misplaced_secret;
+mod node_option;
 mod output;
 mod probe;
 mod process_memory;
@@ -121,6 +122,9 @@ fn run(command: Command) -> ExitCode {
     }
     let mut files = command.input_files().into_iter();
     if let Err(problem) = files.try_for_each(|(option, path)| misplaced_secret::check_path(option, path)) {
+        return fail(problem);
+    }
+    if let Err(problem) = node_option::check(command.nodes()) {
         return fail(problem);
     }
     descriptors::raise_limit();

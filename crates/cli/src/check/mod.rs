@@ -20,6 +20,7 @@ use self::names::Names;
 use crate::arguments::CheckOptions;
 use crate::configuration;
 use crate::exit::{self, fail, fail_with};
+use crate::node_option;
 use crate::output::{Text, is_colored};
 
 pub(crate) fn run(options: &CheckOptions) -> ExitCode {
@@ -34,7 +35,11 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     let holder = config.auth.pairwise.as_ref().map(|pairwise| pairwise.replica);
     let replica = options.replica_id.map(ReplicaId).or(config.replica_id).or(holder);
     let roster = Roster::of(&config, replica, &options.own.keys);
-    if let Err(problem) = check_start(&config, replica, roster) {
+    let is_listed = match (roster, replica) {
+        (Roster::Listed, Some(replica)) => node_option::check_lists(&options.own, &config, replica),
+        _ => Ok(()),
+    };
+    if let Err(problem) = is_listed.and_then(|()| check_start(&config, replica, roster)) {
         if !options.json {
             return fail(problem);
         }
@@ -45,7 +50,7 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     }
     let names = options.resolve.then(|| Names::resolve(&config));
     let cipher = CipherSpeed::measure(Instant::now);
-    let mut report = report::report(&config, replica, roster, names.as_ref(), cipher);
+    let mut report = report::report(&config, &options.own, replica, roster, names.as_ref(), cipher);
     if options.replica_id.is_some() {
         report["origins"]["cluster.replica_id"] = "--replica-id".into();
     }

@@ -9,12 +9,15 @@ use serde_json::{Value, json};
 
 use super::Roster;
 use super::names::Names;
+use crate::arguments::OwnFile;
+use crate::node_option;
 
 /// Builds the full report: effective settings, security summary and warnings. Secrets appear only as key IDs.
 ///
 /// `names` is present with `--resolve`. `cipher` is the measured speed of the cipher for sealed links.
 pub(super) fn report(
     config: &Config,
+    own: &OwnFile,
     replica: Option<ReplicaId>,
     roster: Roster,
     names: Option<&Names>,
@@ -30,7 +33,7 @@ pub(super) fn report(
         "origins": origins(config),
         "security": security(config, replica),
         "cipher": {"name": CipherSpeed::CIPHER, "measured": cipher.to_string()},
-        "warnings": warnings(config, replica, roster, names, cipher),
+        "warnings": warnings(config, own, replica, roster, names, cipher),
     })
 }
 
@@ -171,6 +174,7 @@ fn security(config: &Config, replica: Option<ReplicaId>) -> Value {
 /// Collects the warnings, most serious first.
 fn warnings(
     config: &Config,
+    own: &OwnFile,
     replica: Option<ReplicaId>,
     roster: Roster,
     names: Option<&Names>,
@@ -181,6 +185,7 @@ fn warnings(
         status.add_names(config, replica, &|name| names.found(name));
     }
     let mut warnings: Vec<_> = status.warnings().iter().map(ToString::to_string).collect();
+    warnings.extend(node_option::warning(own, config));
     if roster == Roster::ServersOwn {
         let warning =
             "cluster.nodes is the server's own, so the roster was not checked; pass it with --node ID=ADDR";
@@ -188,8 +193,9 @@ fn warnings(
     } else if roster == Roster::Logged {
         let lacking =
             replica.map_or_else(|| "any replica".to_owned(), |replica| format!("replica {replica}"));
+        let list = node_option::roster_name(own, config);
         warnings.push(format!(
-            "cluster.nodes does not list {lacking}, so this file suits only a server that joins its cluster or has its \
+            "{list} does not list {lacking}, so this file suits only a server that joins its cluster or has its \
              roster in a log; replink serve does neither"
         ));
     }

@@ -16,6 +16,7 @@ use zeroize::Zeroizing;
 use crate::arguments::OwnFile;
 use crate::configuration;
 use crate::exit::{fail, fail_with};
+use crate::node_option;
 use crate::output::{self, Text};
 
 #[derive(Error, Debug)]
@@ -35,6 +36,9 @@ pub(super) fn run(config: &Path, own: &OwnFile, out: &Path) -> ExitCode {
         Ok(outline) => outline,
         Err(errors) => return fail_with(configuration::describe(&errors)),
     };
+    if !own.nodes.is_empty() && outline.nodes != own.nodes {
+        tracing::warn!("{}", node_option::ignored(config));
+    }
     let report = match write_files(&outline, out) {
         Ok(report) => report,
         Err(error) => return fail(error),

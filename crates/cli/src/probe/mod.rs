@@ -22,6 +22,7 @@ use crate::configuration;
 use crate::dns;
 use crate::exit::{self, fail, fail_with};
 use crate::labels::{incarnation_text, status_name};
+use crate::node_option;
 use crate::output::Text;
 
 /// Exit codes other than 0 (up) and 1 (invalid configuration).
@@ -59,6 +60,9 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
         Ok(config) => config,
         Err(errors) => return fail_with(configuration::describe(&errors)),
     };
+    if let Some(warning) = node_option::warning(&options.own, &config) {
+        tracing::warn!("{warning}");
+    }
     let peer = options.peer.map(ReplicaId);
     match (&options.address, peer.and_then(|peer| config.node(peer))) {
         (Some(address), _) => match member::probe(&config, peer, address) {
@@ -68,7 +72,8 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
         (None, Some(node)) => probe_node(&config, node, options),
         (None, None) => {
             let peer = options.peer.unwrap_or_default();
-            fail(format_args!("replica {peer} is not in cluster.nodes; pass its --address"))
+            let roster = node_option::roster_name(&options.own, &config);
+            fail(format_args!("replica {peer} is not in {roster}; pass its --address"))
         }
     }
 }
@@ -78,6 +83,9 @@ fn probe_node(config: &Config, node: &NodeConfig, options: &ProbeOptions) -> Exi
     let Some(replica) = options.replica_id.map(ReplicaId).or(config.replica_id) else {
         return fail("no replica ID to probe as; pass --replica-id or set cluster.replica_id");
     };
+    if let Err(problem) = node_option::check_lists(&options.own, config, replica) {
+        return fail(problem);
+    }
     if replica == peer {
         return fail(format_args!(
             "replica {replica} can't probe itself; pass another replica's ID as --peer"

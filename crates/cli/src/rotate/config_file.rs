@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replink_transport::config::{Config, ConfigErrors, Origin, Placeholder, SecretRemark, SecretSource};
+use replink_transport::config::{Config, ConfigErrors, Origin, SecretRemark, SecretSource};
 use replink_transport::frame::KeyId;
 use zeroize::Zeroizing;
 
@@ -13,6 +13,7 @@ use super::settings::Key;
 use super::{disk, edit};
 use crate::arguments::OwnFile;
 use crate::configuration::{self, describe};
+use crate::node_option;
 use crate::output::Text;
 
 /// How far a file or a running replica is in the rotation.
@@ -91,20 +92,6 @@ impl ConfigFile {
         parse(&both)?;
         let rotated = parse(&edit::accept_no_other(&both, &[]).map_err(|error| problem(path, error))?)?;
         // `rotated` has no other key, so all its warnings are about the new one.
-        for warning in &rotated.auth.secret_remarks {
-            // An operator may have chosen a passphrase or a pattern on purpose, and must be able to return to it.
-            if let SecretRemark::Placeholder { kind, .. } = warning
-                && !matches!(kind, Placeholder::Prose | Placeholder::Repetition)
-            {
-                return Err(problem(
-                    new_key,
-                    format_args!(
-                        "its content looks like {kind}, which others could see or guess; create the new key \
-                         with replink keygen"
-                    ),
-                ));
-            }
-        }
         Ok(Self {
             path: path.to_owned(),
             key_file,
@@ -130,6 +117,11 @@ impl ConfigFile {
         {
             absolute.clone_into(&mut self.key_name);
         }
+    }
+
+    /// Returns the warnings that the operator should read before step 1.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.key_warnings.iter().map(ToString::to_string).chain(node_option::warning(&self.own, &self.config))
     }
 
     pub(super) fn stage(&self) -> Stage {

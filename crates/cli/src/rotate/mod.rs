@@ -12,6 +12,7 @@ mod config_file;
 mod credentials;
 mod disk;
 mod edit;
+mod insecure_key;
 mod process;
 mod replica;
 mod roster;
@@ -125,6 +126,9 @@ impl Rotation {
                 "derive different keys from the new secret; compare cluster.auth.app",
             ));
         }
+        if !options.allow_insecure_key {
+            insecure_key::check(&options.new_key, &files, &options.metrics)?;
+        }
         Ok(Self {
             new: first.new,
             roster: Roster::default(),
@@ -141,8 +145,7 @@ impl Rotation {
     }
 
     fn run(&mut self, urls: &[MetricsUrl]) -> Result<(), Blocker> {
-        let warnings: BTreeSet<_> =
-            self.files.iter().flat_map(|file| &file.key_warnings).map(ToString::to_string).collect();
+        let warnings: BTreeSet<_> = self.files.iter().flat_map(ConfigFile::warnings).collect();
         for warning in warnings {
             self.print(format!("warning: {warning}"));
         }

@@ -76,6 +76,13 @@ impl Replica {
         !self.metrics.keys.is_empty() && !keys.any(|key| self.has_key(key))
     }
 
+    /// Returns whether the replica has a key that none of the `files` has.
+    pub(super) fn has_key_outside(&self, files: &[ConfigFile]) -> bool {
+        let rings = files.iter().flat_map(|file| &file.config.auth.keys);
+        let known: Vec<_> = rings.flat_map(|ring| ring.ids()).map(|key| key.to_string()).collect();
+        self.metrics.keys.iter().any(|key| !known.contains(&key.id))
+    }
+
     /// Returns the stage of the replica's active configuration.
     pub(super) fn stage(&self, new: KeyId) -> Stage {
         let (keys, new) = (&self.metrics.keys, new.to_string());

@@ -77,3 +77,52 @@ fn rotate_changes_nothing_for_a_server_without_metrics() {
     assert!(rotated.stderr.contains("Rotate the key by hand"), "{}", rotated.stderr);
     assert_eq!(fs::read(&file).unwrap(), before);
 }
+
+#[test]
+fn a_mistake_in_the_node_option_names_that_option() {
+    let cluster = Cluster::new("", "");
+    let file = servers_file(&cluster, "");
+    for nodes in [
+        "0=127.0.0.1:7400,0=127.0.0.1:7401",
+        "0=127.0.0.1:7400,1=[::ffff:127.0.0.1]:7400",
+        "0=0.0.0.0:7400,1=127.0.0.1:7401",
+        "0=127.0.0.1:0,1=127.0.0.1:7401",
+        "1=127.0.0.1:7401,2=127.0.0.1:7402",
+    ] {
+        for command in [&["check"][..], &["probe", "--peer", "1"]] {
+            let failed = run(&file, &[command, &["--replica-id", "0", "--node", nodes]].concat());
+            assert_eq!(failed.status.code(), Some(1), "{nodes}: {}", failed.stderr);
+            assert!(
+                failed.stderr.contains("--node") && !failed.stderr.contains("cluster.nodes"),
+                "{}",
+                failed.stderr
+            );
+        }
+    }
+    let overridden = finish(
+        replink()
+            .env("REPLINK_CLUSTER_REPLICA_ID", "5")
+            .args(["check", "--own-key", "cluster.nodes", &node_option(&cluster), "--config"])
+            .arg(&file),
+    );
+    assert!(overridden.stderr.contains("--node"), "{}", overridden.stderr);
+}
+
+#[test]
+fn the_commands_warn_if_the_roster_of_the_file_wins_over_the_node_option() {
+    let cluster = Cluster::new("", "");
+    cluster.write_secret("new.key", OTHER_SECRET);
+    let out = cluster.path("pairs");
+    let new_key = cluster.path("new.key");
+    let metrics = free_addresses(1)[0].to_string();
+    for command in [
+        &["check"][..],
+        &["probe", "--replica-id", "0", "--peer", "1"],
+        &["keygen", "--pairwise", "--out", out.to_str().unwrap()],
+        &["rotate", "--new-key", new_key.to_str().unwrap(), "--metrics", &metrics],
+    ] {
+        let finished = run(&cluster.config(), &[command, &[&node_option(&cluster)]].concat());
+        let output = finished.stdout + &finished.stderr;
+        assert!(output.contains("--node is ignored"), "{output}");
+    }
+}

@@ -349,6 +349,53 @@ fn a_rotation_to_a_passphrase_succeeds_with_a_warning() {
     assert_code(&finish(command.args(["--metrics", &metrics])), 0, "INSECURE:");
 }
 
+const FETCH_ERROR: &[u8] = b"curl: (7) Failed to connect to 10.0.0.5 port 8200: Connection refused\n";
+const OFFERS_NEW: &str = "shared_secret_file = \"new.key\"\naccept_secret_files = [\"cluster.key\"]";
+
+#[test]
+fn a_rotation_to_an_insecure_key_needs_a_flag() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+    let metrics = free_addresses(1)[0].to_string();
+    let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
+    let rotate = |key| rotation(&cluster.config(), &cluster.path(key), &metrics);
+    let before = fs::read(cluster.config()).unwrap();
+    let two_lines = b"Permission denied\nThe token has expired\n";
+    for key in [FETCH_ERROR, two_lines, PLACEHOLDER, &[b'0'; 64]] {
+        cluster.write_secret("new.key", key);
+        assert_code(&finish(&mut rotate("new.key")), 1, "--allow-insecure-key");
+        assert_eq!(fs::read(cluster.config()).unwrap(), before);
+    }
+    assert_code(&finish(rotate("new.key").arg("--allow-insecure-key")), 0, "INSECURE:");
+}
+
+#[test]
+fn a_rotation_to_an_insecure_key_resumes_once_it_has_begun() {
+    // The first run was interrupted before the reload, or after it.
+    for loaded in ["shared_secret_file = \"cluster.key\"", OFFERS_NEW] {
+        let cluster = Cluster::of(free_addresses(1));
+        cluster.write_secret("new.key", FETCH_ERROR);
+        cluster.write_config(loaded, LINK);
+        let metrics = free_addresses(1)[0].to_string();
+        let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
+        cluster.write_config(OFFERS_NEW, LINK);
+        let rotated = finish(&mut rotation(&cluster.config(), &cluster.path("new.key"), &metrics));
+        assert_code(&rotated, 0, "done: the new key is the only one");
+    }
+}
+
+#[test]
+fn a_rotation_does_not_resume_with_a_new_key_that_a_failed_fetch_has_overwritten() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    cluster.write_config(OFFERS_NEW, LINK);
+    let metrics = free_addresses(1)[0].to_string();
+    let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
+    cluster.write_secret("new.key", FETCH_ERROR);
+    let rotated = finish(&mut rotation(&cluster.config(), &cluster.path("new.key"), &metrics));
+    assert_code(&rotated, 1, "do not reload or restart any replica");
+}
+
 /// The configuration may name the same file by an absolute path, as here, and by the relative path that
 /// `rotate` writes.
 #[test]

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use replink_frame::{Flags, GoodbyeReason, ReplicaId, Version};
+use replink_frame::{Flags, ReplicaId, Status, Version};
 use replink_handshake::{
     Acceptor, AcceptorConfig, Authentication, Dialer, DialerConfig, FlagPolicy, KeyRing, Local, Peer, Roster,
     Side, settings_of,
@@ -15,6 +15,8 @@ use thiserror::Error;
 use crate::debug::debug_as_display;
 #[cfg(feature = "config")]
 use crate::gate::EndpointGate;
+use crate::standing::Standing;
+use crate::unapplied::Unapplied;
 use crate::{Heartbeat, OutboundLimits, SocketOptions};
 
 /// The identity and link policy of one replica, from which an [`Endpoint`] is built.
@@ -116,6 +118,8 @@ pub struct Endpoint {
     /// Set if the endpoint comes from `Config::endpoint`.
     #[cfg(feature = "config")]
     gate: Option<Arc<EndpointGate>>,
+    /// Set if the endpoint comes from `Config::endpoint`.
+    unapplied: Option<Arc<Unapplied>>,
 }
 
 /// The two handshake roles of an endpoint that has keys.
@@ -213,12 +217,17 @@ impl Endpoint {
             heartbeat,
             #[cfg(feature = "config")]
             gate: None,
+            unapplied: None,
         })
     }
 
     #[cfg(feature = "config")]
-    pub(crate) fn with_gate(self, gate: EndpointGate) -> Self {
-        Self { gate: Some(Arc::new(gate)), ..self }
+    pub(crate) fn with_safeguards(self, gate: EndpointGate, unapplied: Unapplied) -> Self {
+        Self { gate: Some(Arc::new(gate)), unapplied: Some(Arc::new(unapplied)), ..self }
+    }
+
+    pub(crate) fn unapplied(&self) -> Option<&Arc<Unapplied>> {
+        self.unapplied.as_ref()
     }
 
     #[cfg(feature = "config")]
@@ -319,7 +328,8 @@ impl Endpoint {
     }
 
     /// Returns the warnings to log when a link with `peer` comes up: that [protection is
-    /// missing](Endpoint::missing_protection), and that the peer is not authenticated.
+    /// missing](Endpoint::missing_protection), and that the peer is not authenticated. An endpoint from a configuration
+    /// also warns, once, of a lane beyond `cluster.link.lanes`.
     ///
     /// Every driver should log them, so that a link is never silently weaker than the configuration suggests.
     /// Nodes and the blocking driver do.
@@ -331,27 +341,34 @@ impl Endpoint {
         let unauthenticated = self.warns_unauthenticated(peer);
         let unauthenticated = unauthenticated
             .then(|| format!("accepted the peer as replica {replica} without authentication: {SET_A_KEY}"));
-        missing.into_iter().chain(unauthenticated)
+        let lane = self.unapplied.as_ref().and_then(|unapplied| unapplied.lane_warning(peer));
+        missing.into_iter().chain(unauthenticated).chain(lane)
     }
 
-    /// Returns the reason to close an established link with `peer`, or `None` if this endpoint accepts it (C-4).
-    pub(crate) fn close_reason(&self, peer: &Peer) -> Option<GoodbyeReason> {
-        if !self.roster.contains(peer.replica) {
-            return Some(GoodbyeReason::OPERATOR);
-        }
-        let is_accepted = match (peer.authentication, &self.keyed) {
-            (Authentication::PreSharedKey(id), Some(keyed)) => {
-                let config = keyed.acceptor.config();
-                // The version that this end dials with is acceptable too.
-                let min_version = config.min_version.min(self.version());
+    /// Returns why this endpoint would not accept a link with `peer`, or `None` if it would.
+    ///
+    /// A handshake keeps the endpoint with which it began. If the configuration may have been reloaded meanwhile, ask the
+    /// present endpoint, and drop a link that it refuses before you receive from it ([C-4](crate::protocol#c-4)).
+    pub fn refusal(&self, peer: &Peer) -> Option<Status> {
+        self.standing(peer).refusal(peer)
+    }
+
+    pub(crate) fn standing(&self, peer: &Peer) -> Standing {
+        let config = self.keyed.as_ref().map(|keyed| keyed.acceptor.config());
+        let is_key_accepted = match (peer.authentication, config) {
+            (Authentication::PreSharedKey(id), Some(config)) => {
                 config.ring.ids_between(self.local.replica, peer.replica).any(|accepted| accepted == id)
-                    && peer.version >= min_version
-                    && peer.flags.contains(config.flags.required)
             }
-            (Authentication::Disabled, keyed) => keyed.is_none() || self.migrating,
+            (Authentication::Disabled, config) => config.is_none() || self.migrating,
             _ => false,
         };
-        (!is_accepted).then_some(GoodbyeReason::KEY_RETIRED)
+        Standing {
+            is_member: self.roster.contains(peer.replica),
+            is_key_accepted,
+            // The version that this end dials with is acceptable too.
+            min_version: config.map_or(Version::V1, |config| config.min_version.min(self.version())),
+            required: config.map_or(Flags::NONE, |config| config.flags.required),
+        }
     }
 
     pub(crate) fn roster(&self) -> Roster {

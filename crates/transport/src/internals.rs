@@ -18,8 +18,11 @@ use crate::mesh::{LinkId, Role};
 pub use crate::codec::inbound::copied_bytes;
 
 // For `replink-compio`.
+pub use crate::codec::waiting_sends::{Place, WaitingSends};
+
+// For `replink-compio` and `replink-tokio`.
 #[cfg(feature = "sockets")]
-pub use crate::link::enable_keepalive;
+pub use crate::link::{enable_keepalive, unacknowledged_for};
 
 // For `replink-compio`.
 #[cfg(feature = "node")]

@@ -59,8 +59,6 @@ pub mod node;
 #[cfg(feature = "config")]
 pub mod security;
 
-#[cfg(any(feature = "node", feature = "blocking"))]
-mod ack_timeout;
 mod backoff;
 mod cipher_speed;
 mod debug;
@@ -71,9 +69,11 @@ mod heartbeat;
 #[cfg(feature = "sockets")]
 mod link;
 mod socket_options;
+mod standing;
 mod sync;
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
+mod unapplied;
 
 // The types that most applications need.
 #[doc(no_inline)]

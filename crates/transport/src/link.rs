@@ -72,7 +72,7 @@ impl Link {
     /// not at all still acknowledges, with a zero window, so it does not count as silent. `TCP_USER_TIMEOUT`
     /// differs here: it would abort such a connection.
     pub fn unacknowledged_for(&self) -> Option<Duration> {
-        crate::sys::unacknowledged_for(&self.stream)
+        unacknowledged_for(self)
     }
 
     /// Sets `TCP_USER_TIMEOUT`, the time after which the kernel aborts a connection whose data is not
@@ -153,6 +153,11 @@ pub fn enable_keepalive(socket: &impl AsFd) -> io::Result<()> {
         .with_interval(Duration::from_secs(3))
         .with_retries(3);
     SockRef::from(socket).set_tcp_keepalive(&keepalive)
+}
+
+/// Does what [`Link::unacknowledged_for`] does, on any TCP socket.
+pub fn unacknowledged_for(socket: &impl AsFd) -> Option<Duration> {
+    crate::sys::unacknowledged_for(socket)
 }
 
 /// Operations for the blocking driver.

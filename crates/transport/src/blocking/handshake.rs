@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use replink_handshake::{Authenticated, Availability, ChannelBinding, DialTarget, Peer};
 
+use super::patience;
 use crate::exchange::{
     AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Step, StreamError, VersionOneKeys,
     Want,
@@ -276,7 +277,7 @@ impl Timeouts {
             link.stream().set_read_timeout(Some(remaining))?;
             self.read = Some(remaining);
         }
-        link.read(buffer)
+        patience::read(link, || link.read(buffer))
     }
 
     fn write(&mut self, link: &Link, bytes: &[u8], remaining: Duration) -> io::Result<usize> {
@@ -285,7 +286,7 @@ impl Timeouts {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 link.stream().set_write_timeout(Some(remaining))?;
                 self.write = true;
-                link.write(bytes)
+                patience::write(link, || link.write(bytes))
             }
             result => result,
         }

@@ -5,17 +5,18 @@
 //! ever takes `Shared::rules`. That lock is never held during I/O, so the receiver never waits for a write.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{GenericHeader, GoodbyeReason};
 use replink_handshake::{Authenticated, Peer};
 
+use super::fair_mutex::{FairMutex, lock};
 use super::{Receiver, SendFailure, Sender, open};
+use crate::live::limits::ARRIVING_INTERVAL;
 use crate::live::{Input, LinkEnd, LiveLink, Output};
-use crate::mesh::ARRIVING_INTERVAL;
+use crate::sys::start_thread;
 use crate::{Admitted, Endpoint, Link, Received, SendCause, SendError};
 
 /// The longest that a read or a write waits before its thread checks the link's timers.
@@ -24,7 +25,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Splits an authenticated link like [`open`], and starts a thread that keeps it alive.
 ///
 /// The link pings at the heartbeat of `endpoint`, answers pings, and exchanges goodbyes. It reads only during
-/// [`LiveReceiver::receive`], so keep a thread in that call. The thread ends with the link.
+/// [`LiveReceiver::receive`], so keep a thread in that call. The thread takes no signals, and ends with the link.
+///
+/// **Write only through the [`LiveSender`]**, even if the link is not sealed. The thread may write a ping at any moment,
+/// which would land inside a frame that a duplicate of the socket is writing. For such writes, use [`open`].
 ///
 /// # Errors
 ///
@@ -36,12 +40,12 @@ pub fn keep_alive(link: Authenticated<Link>, endpoint: &Endpoint) -> io::Result<
     writer.link().stream().set_write_timeout(Some(CHECK_INTERVAL))?;
     let shared = Arc::new(Shared {
         peer,
-        rules: Mutex::new(LiveLink::new(&peer, endpoint.heartbeat(), Instant::now())),
+        rules: Mutex::new(LiveLink::new(&peer, endpoint.heartbeat(), Instant::now()).with_endpoint(endpoint)),
         rules_changed: Condvar::new(),
-        writer: Mutex::new(writer),
+        writer: FairMutex::new(writer),
     });
     let keeper = Arc::clone(&shared);
-    thread::Builder::new().name("replink-link".into()).spawn(move || keeper.keep())?;
+    start_thread("replink-link", move || keeper.keep())?;
     Ok((LiveSender(Arc::clone(&shared)), LiveReceiver { shared, reader }))
 }
 
@@ -64,11 +68,11 @@ struct Shared {
     /// Taken after `writer` by a thread that needs both.
     rules: Mutex<LiveLink>,
     rules_changed: Condvar,
-    writer: Mutex<Sender>,
+    writer: FairMutex<Sender>,
 }
 
 impl LiveSender {
-    /// Sends a frame, and returns once the socket has accepted all of it.
+    /// Sends a frame, and returns once the socket has accepted all of it. Threads get their turns in order of arrival.
     ///
     /// This waits for as long as the peer does not read and its host still acknowledges. Only a
     /// [`receive`](LiveReceiver::receive) notices a silent peer, and ends the wait. So if the peer may be hung, or may be
@@ -79,7 +83,7 @@ impl LiveSender {
     /// [`SendFailure::Refused`] returns a frame that is invalid, or that a closing link no longer accepts. After
     /// [`SendFailure::Io`], the frame may be lost, and the receiver learns how the link has ended.
     pub fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
-        let mut writer = lock(&self.0.writer);
+        let mut writer = self.0.writer.lock();
         // Only a holder of `writer` queues the goodbye, so this frame precedes it even if a close begins right now.
         let refusal = lock(&self.0.rules).refusal();
         if let Some(cause) = refusal {
@@ -178,7 +182,7 @@ impl Shared {
             if rules.has_output() {
                 drop(rules);
                 // The rules know of a failure, and the receiver reports it.
-                let _ = self.write(&mut lock(&self.writer));
+                let _ = self.write(&mut self.writer.lock());
                 rules = lock(&self.rules);
             } else if rules.refusal().is_some() {
                 return;
@@ -222,8 +226,4 @@ impl Shared {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -52,8 +52,10 @@
 //! # }
 //! ```
 
+mod fair_mutex;
 pub(crate) mod handshake;
 mod live;
+mod patience;
 mod receiver;
 mod sender;
 
@@ -61,7 +63,7 @@ use std::io;
 
 use replink_handshake::Authenticated;
 
-use crate::ack_timeout::ACK_CHECK_INTERVAL;
+use crate::live::ack_timeout::ACK_CHECK_INTERVAL;
 use crate::{Inbound, Link, Outbound, OutboundLimits};
 
 #[allow(deprecated, reason = "released names stay available")]
@@ -79,9 +81,11 @@ pub use crate::live::LinkEnd;
 /// link. Prefer [`keep_alive`], unless you need to see control frames or to hand the link off.
 ///
 /// Each half has its own descriptor of the socket. On a sealed link, every write must go through the sender, which
-/// numbers the records. With `sealed = "off"`, any duplicate may write whole frames, if the writers take turns.
+/// numbers the records. With `sealed = "off"`, any duplicate may write whole frames, if all writers take turns. That includes
+/// the sender with its pings and pongs, so hold one lock around each write.
 ///
-/// The socket becomes blocking, with read and write timeouts of five seconds. All duplicates share those settings.
+/// The socket becomes blocking, with read and write timeouts of five seconds. All duplicates share those settings. If one
+/// of them makes the socket non-blocking again, both halves still wait for as long.
 ///
 /// # Errors
 ///

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use replink_frame::GoodbyeReason;
 use replink_handshake::{ControlMessage, Peer};
 
-use super::is_transient;
-use crate::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
+use super::{is_transient, patience};
 use crate::live::LinkEnd;
+use crate::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
 use crate::{Inbound, Link, Received};
 
 /// The size of one read whose bytes are discarded.
@@ -116,7 +116,8 @@ impl Receiver {
 
     /// Reads once into the codec. An error of the kind `Interrupted` means that nothing has arrived yet.
     pub(super) fn read(&mut self) -> io::Result<usize> {
-        let received = self.link.receive(self.inbound.room()).map_err(|error| self.classify(error))?;
+        let received = patience::read(&self.link, || self.link.receive(self.inbound.room()));
+        let received = received.map_err(|error| self.classify(error))?;
         self.inbound.received(received);
         self.received_bytes += received as u64;
         Ok(received)
@@ -124,7 +125,8 @@ impl Receiver {
 
     /// Like [`Receiver::read`], but drops the bytes.
     pub(super) fn discard(&mut self) -> io::Result<usize> {
-        self.link.read(&mut [0; DISCARD_LEN]).map_err(|error| self.classify(error))
+        patience::read(&self.link, || self.link.read(&mut [0; DISCARD_LEN]))
+            .map_err(|error| self.classify(error))
     }
 
     pub(super) fn inbound_mut(&mut self) -> &mut Inbound {

@@ -8,8 +8,8 @@ use replink_frame::{GenericHeader, GoodbyeReason};
 use replink_handshake::Peer;
 use thiserror::Error;
 
-use super::is_transient;
-use crate::ack_timeout::AckTimeout;
+use super::{is_transient, patience};
+use crate::live::ack_timeout::AckTimeout;
 use crate::memory::SLICES_MAX;
 use crate::{GatherWrite, Link, Outbound, SendCause, SendError};
 
@@ -118,7 +118,7 @@ impl Sender {
     pub(super) fn write_once(&mut self) -> io::Result<()> {
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let count = self.outbound.slices(&mut slices);
-        match self.link.write_gathered(&slices[..count]) {
+        match patience::write(&self.link, || self.link.write_gathered(&slices[..count])) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => self.outbound.advance(written),
             // Keep waiting for a slow reader as long as its host sends acknowledgements.

@@ -6,6 +6,7 @@
 
 pub(crate) mod inbound;
 pub(crate) mod outbound;
+pub(crate) mod waiting_sends;
 
 pub use inbound::{Admitted, Found, Inbound, InboundError, OwnedFrame, Received};
 pub use outbound::{

@@ -158,6 +158,24 @@ impl<L> Accepting<L> {
         self.take_state().abort(Cause::TimedOut)
     }
 
+    /// Like [`Accepting::finish`], but refuses a peer that the `present` endpoint no longer accepts. Use it if the
+    /// configuration may have been reloaded since the exchange began ([C-4](crate::protocol#c-4)).
+    pub fn finish_under(self, present: &Endpoint, now: Instant) -> Accepted<L> {
+        let deadline = self.deadline;
+        match self.finish() {
+            Accepted::Proved(verified) => match present.refusal(verified.peer()) {
+                Some(status) => Accepted::Rejected(Leaving::new(verified.refuse(status, 0), deadline, now)),
+                None => Accepted::Proved(verified),
+            },
+            // Without a handshake there is no late reject (H-12).
+            Accepted::Unproved(link) => match present.refusal(link.peer()) {
+                Some(status) => Accepted::Failed(AcceptFailure::Outdated(status)),
+                None => Accepted::Unproved(link),
+            },
+            failed @ (Accepted::Rejected(_) | Accepted::Failed(_)) => failed,
+        }
+    }
+
     /// Moves the state out for a transition, leaving a placeholder.
     fn take_state(&mut self) -> State<L> {
         let placeholder = StreamError::TimedOut { step: Step::Hello, received: 0 };

@@ -294,7 +294,7 @@ fn detail_rank(failure: &DialFailure) -> u8 {
         DialFailure::Connect { .. } => 1,
         DialFailure::Stream(_) => 2,
         DialFailure::Handshake(DialError::Rejected(_)) => 4,
-        DialFailure::Handshake(_) | DialFailure::Entropy(_) => 3,
+        DialFailure::Handshake(_) | DialFailure::Entropy(_) | DialFailure::Outdated(_) => 3,
     }
 }
 

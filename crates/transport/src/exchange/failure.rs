@@ -103,6 +103,11 @@ pub enum DialFailure {
     /// The operating system provided no random bytes.
     #[error(transparent)]
     Entropy(#[from] EntropyError),
+    /// The handshake succeeded, but this replica's present configuration [refuses](crate::Endpoint::refusal) the link.
+    #[error(
+        "this replica's configuration does not accept the link ({0}); if it was just reloaded, dial again"
+    )]
+    Outdated(Status),
 }
 
 debug_as_display!(DialFailure);
@@ -133,6 +138,10 @@ pub enum AcceptFailure {
     /// The limits of `[cluster.auth]` do not admit the connection. Nothing was read or sent.
     #[error(transparent)]
     Refused(Refused),
+    /// A peer without a key was accepted, but the configuration was reloaded meanwhile, and now
+    /// [refuses](crate::Endpoint::refusal) it. A peer with a key is [rejected](Self::Rejected) instead.
+    #[error("the configuration was reloaded during the handshake, and no longer accepts the link ({0})")]
+    Outdated(Status),
 }
 
 debug_as_display!(AcceptFailure);
@@ -296,7 +305,7 @@ impl DialFailure {
                 UnreachableReason::Silent
             }
             Self::Stream(StreamError::Closed { .. }) => UnreachableReason::Ended,
-            Self::Handshake(_) => UnreachableReason::Rejected,
+            Self::Handshake(_) | Self::Outdated(_) => UnreachableReason::Rejected,
         }
     }
 
@@ -304,6 +313,7 @@ impl DialFailure {
     pub fn status(&self) -> Option<Status> {
         match self {
             Self::Handshake(error) => error.status(),
+            Self::Outdated(status) => Some(*status),
             _ => None,
         }
     }

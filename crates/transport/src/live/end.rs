@@ -3,11 +3,10 @@
 use std::io;
 use std::time::Duration;
 
-use replink_frame::GoodbyeReason;
+use replink_frame::{FrameError, GoodbyeReason, HEADER_SIZE};
 use thiserror::Error;
 
 use crate::InboundError;
-use crate::mesh::{Loss, owed_for};
 
 /// The reason why no more frames will arrive.
 #[derive(Error, Debug)]
@@ -31,7 +30,12 @@ pub enum LinkEnd {
     #[error("connection failed: {0}")]
     Io(#[from] io::Error),
     /// The peer was pinged, but stayed silent for `heartbeat_timeout`.
-    #[error("{}", Loss::Silent(*.0))]
+    #[error(
+        "nothing was heard for {:.1} s (cluster.link.heartbeat_timeout): the peer's process hangs, its machine is down, \
+         or the network drops its packets; if links repeatedly come up and then fall silent, the network may be \
+         dropping only large packets: see net.ipv4.tcp_mtu_probing",
+        .0.as_secs_f64()
+    )]
     Silent(Duration),
     /// This end began to close, and the peer's goodbye did not arrive within `heartbeat_timeout`.
     #[error("peer did not answer our goodbye within {0:?}")]
@@ -66,5 +70,20 @@ impl LinkEnd {
             | Self::Unanswered(_)
             | Self::Over => None,
         }
+    }
+}
+
+/// Returns the goodbye reason for a peer that caused `error` (C-3). Returns `None` after a late reject,
+/// because the peer processes nothing after sending one.
+pub(crate) fn owed_for(error: &InboundError) -> Option<GoodbyeReason> {
+    match *error {
+        // H-9: the peer has stopped reading frames.
+        InboundError::LateReject(_) => None,
+        InboundError::Frame(FrameError::Size { found, limit })
+            if found > limit && limit as usize > HEADER_SIZE =>
+        {
+            Some(GoodbyeReason::FRAME_TOO_LARGE)
+        }
+        _ => Some(GoodbyeReason::PROTOCOL_VIOLATION),
     }
 }

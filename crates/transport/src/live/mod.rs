@@ -1,13 +1,16 @@
-//! The rules of an established link, without I/O: pings, pongs, silence, goodbyes and retired keys.
+//! The rules of an established link, without I/O: pings, pongs, silence, vanished hosts, goodbyes and retired keys.
 //!
-//! A node applies these rules to its own links. `blocking::keep_alive`, `replink-tokio` and `replink-compio` apply them
-//! through a [`LiveLink`], and so can a driver for another runtime.
+//! `blocking::keep_alive`, `replink-tokio` and `replink-compio` apply them through a [`LiveLink`], and so can a driver for
+//! another runtime. A node has timers of its own, because it also decides between rival links. It calls the same functions
+//! for the time between pings, the limit of a close, and a vanished host.
 
+pub(crate) mod ack_timeout;
 mod end;
-mod pulse;
+pub(crate) mod limits;
+pub(crate) mod pulse;
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use replink_frame::GoodbyeReason;
@@ -15,11 +18,14 @@ use replink_handshake::{ControlMessage, Peer};
 
 use crate::codec::{Found, Inbound, Outbound, Received};
 use crate::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX};
-use crate::mesh::{PINGS_IN_FLIGHT_MAX, owed_for};
+use crate::unapplied::AgeWarning;
 use crate::{Endpoint, Heartbeat, SendCause};
+use ack_timeout::AckTimeout;
+use limits::PINGS_IN_FLIGHT_MAX;
 use pulse::Pulse;
 
 pub use end::LinkEnd;
+pub(crate) use end::owed_for;
 
 /// The number of frames between two checks for a due ping. Reading the clock costs about a tenth as much as a
 /// small frame.
@@ -52,6 +58,8 @@ const OWED_PONGS_MAX: usize = 4 * PINGS_IN_FLIGHT_MAX;
 pub struct LiveLink {
     peer: Peer,
     pulse: Pulse,
+    acks: AckTimeout,
+    age_warning: AgeWarning,
     receiving: ReceiveState,
     sending: SendState,
     owes_ping: bool,
@@ -147,6 +155,8 @@ impl LiveLink {
         Self {
             peer: *peer,
             pulse: Pulse::new(heartbeat, peer.version, now),
+            acks: AckTimeout::default(),
+            age_warning: AgeWarning::new(now),
             receiving: ReceiveState::Open,
             sending: SendState::Open,
             owes_ping: false,
@@ -156,6 +166,12 @@ impl LiveLink {
             has_received: false,
             queued_at_control: 0,
         }
+    }
+
+    /// Makes the link log a warning when it reaches the `link_max_age` of `endpoint`, if that comes from a configuration.
+    pub fn with_endpoint(mut self, endpoint: &Endpoint) -> Self {
+        self.age_warning.follow(endpoint.unapplied());
+        self
     }
 
     /// Handles the control frames in `inbound`, up to the next application frame.
@@ -257,14 +273,15 @@ impl LiveLink {
                 self.time_out(now);
             }
             (ReceiveState::Open, None) => {
-                if inbound.take_liveness() {
-                    self.pulse.handle_heard(now);
-                }
+                self.pulse.handle_wait(inbound.take_liveness(), now);
                 self.pulse.set_stuck(!inbound.is_at_frame_boundary());
                 let ping_at = self.handle_timer(now);
                 match self.pulse.silence(now) {
                     Some(silence) => self.end(LinkEnd::Silent(silence), now),
-                    None => return [ping_at, self.pulse.silent_at()].into_iter().flatten().min(),
+                    None => {
+                        let timers = [ping_at, self.pulse.silent_at(), self.age_warning.due()];
+                        return timers.into_iter().flatten().min();
+                    }
                 }
             }
         }
@@ -277,8 +294,21 @@ impl LiveLink {
     /// time, so call this again within [`ARRIVING_INTERVAL`](crate::mesh::ARRIVING_INTERVAL), whatever it returns.
     pub fn handle_timer(&mut self, now: Instant) -> Option<Instant> {
         let SendState::Open = self.sending else { return None };
+        self.age_warning.handle_timer(&self.peer, now);
         self.owes_ping |= self.pulse.take_ping(now);
         self.pulse.ping_at()
+    }
+
+    /// Fails the writes of a link without heartbeats if the peer's host has vanished, which then ends the link. On a TCP
+    /// socket, enable keepalive and call this at least every five seconds.
+    ///
+    /// `unacknowledged_for` returns what `Link::unacknowledged_for` does. It is not called while the link has heartbeats,
+    /// because `heartbeat_timeout` then decides.
+    pub fn check_host(&mut self, unacknowledged_for: impl FnOnce() -> Option<Duration>, now: Instant) {
+        let unacknowledged = if self.pulse.has_heartbeats() { None } else { unacknowledged_for() };
+        if self.acks.is_over(unacknowledged, now) {
+            self.handle_write_error(io::ErrorKind::TimedOut, now);
+        }
     }
 
     /// Returns whether [`LiveLink::output`] has a control frame to queue, or a close to finish.
@@ -352,7 +382,8 @@ impl LiveLink {
         if heartbeat != self.pulse.heartbeat() {
             self.pulse = Pulse::new(heartbeat, self.peer.version, now);
         }
-        if let Some(reason) = endpoint.close_reason(&self.peer) {
+        self.age_warning.follow(endpoint.unapplied());
+        if let Some(reason) = endpoint.standing(&self.peer).close_reason(&self.peer) {
             self.leave(reason, now);
         }
     }

@@ -4,10 +4,11 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use replink_frame::{Command, FrameError, GoodbyeReason, HEADER_SIZE, Status};
+use replink_frame::{Command, GoodbyeReason, Status};
 use replink_handshake::PeerReject;
 
 use crate::InboundError;
+use crate::live::{LinkEnd, owed_for};
 
 /// Why a link went down. Section 4 of the protocol distinguishes a peer that *left* with a goodbye from one
 /// that was *lost*.
@@ -126,21 +127,6 @@ impl DownReason {
     }
 }
 
-/// Returns the goodbye reason for a peer that caused `error` (C-3). Returns `None` after a late reject,
-/// because the peer processes nothing after sending one.
-pub(crate) fn owed_for(error: &InboundError) -> Option<GoodbyeReason> {
-    match *error {
-        // H-9: the peer has stopped reading frames.
-        InboundError::LateReject(_) => None,
-        InboundError::Frame(FrameError::Size { found, limit })
-            if found > limit && limit as usize > HEADER_SIZE =>
-        {
-            Some(GoodbyeReason::FRAME_TOO_LARGE)
-        }
-        _ => Some(GoodbyeReason::PROTOCOL_VIOLATION),
-    }
-}
-
 impl fmt::Display for DownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -192,13 +178,7 @@ impl fmt::Display for Loss {
                 write!(f, "{error}, which is cluster.link.max_frame_size here; compare it on both ends")
             }
             Self::Violation(error) => error.fmt(f),
-            Self::Silent(silence) => write!(
-                f,
-                "nothing was heard for {:.1} s (cluster.link.heartbeat_timeout): the peer's process hangs, its machine \
-                 is down, or the network drops its packets; if links repeatedly come up and then fall silent, the \
-                 network may be dropping only large packets: see net.ipv4.tcp_mtu_probing",
-                silence.as_secs_f64()
-            ),
+            Self::Silent(silence) => LinkEnd::Silent(*silence).fmt(f),
         }
     }
 }
@@ -207,7 +187,7 @@ impl fmt::Display for Loss {
 mod tests {
     use std::collections::BTreeSet;
 
-    use replink_frame::ReplicaId;
+    use replink_frame::{FrameError, ReplicaId};
     use replink_handshake::RecordError;
 
     use super::*;

@@ -52,14 +52,13 @@ use std::time::{Duration, Instant};
 use replink_frame::{Command, Flags, GoodbyeReason, KeyId, ReplicaId, Status, Version};
 use replink_handshake::{Authentication, DialError, Peer, Side};
 
+pub use crate::live::limits::{ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX};
+pub use crate::standing::PROBE_LANE;
 pub use action::{Action, LinkId, MeshWarning, Verdict};
 #[cfg(feature = "node")]
 pub(crate) use close::has_goodbye;
-pub(crate) use down::owed_for;
 pub use down::{DownReason, Loss};
-pub use limits::{
-    ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX, RETIRE_SPREAD, RETRY_AFTER_MAX, WARN_AGAIN,
-};
+pub use limits::{RETIRE_SPREAD, RETRY_AFTER_MAX, WARN_AGAIN};
 pub use pings::RoundTrip;
 pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 #[cfg(feature = "node")]
@@ -78,10 +77,6 @@ const CLOSING_LINKS_MAX: usize = 8;
 
 /// The `retry_after_ms` sent to a peer that connects during shutdown.
 pub const DRAINING_RETRY_MS: u32 = 1000;
-
-/// The lane that probes dial. No replica uses it, so a probe under a running replica's id does not replace
-/// that replica's link. Version 1 has no lanes.
-pub const PROBE_LANE: u16 = u16::MAX;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `PINGS_IN_FLIGHT_MAX`")]
@@ -295,16 +290,13 @@ impl Mesh {
         if self.stopping {
             return Verdict::Refuse { status: Status::DRAINING, retry_after_ms: DRAINING_RETRY_MS };
         }
-        // The handshake has checked the roster (H-1) and the key (K-2), but a reload may have changed both since it began.
-        if !self.settings.members.contains_key(&peer.replica) {
-            return refuse(Status::NOT_ALLOWED);
+        // The handshake has checked the roster (H-1), the key (K-2) and the terms, but a reload may have changed them since.
+        if let Some(status) = self.settings.standing(peer).refusal(peer) {
+            return refuse(status);
         }
         let probes = peer.version == Version::V2 && peer.lane == PROBE_LANE;
         if peer.lane >= self.settings.lanes && !probes {
             return refuse(Status::POLICY_MISMATCH);
-        }
-        if !self.settings.accepts_key(peer) {
-            return refuse(Status::UNKNOWN_KEY);
         }
         // A probe replaces no link, so the rules about duplicates do not concern it.
         if probes {
@@ -374,6 +366,16 @@ impl Mesh {
             (same_replica && (link.peer().lane == peer.lane || outranked)) || is_other_process(link, peer)
         };
         self.up_links().filter(|(_, link)| is_replaced(link)).map(|(id, _)| id).collect()
+    }
+
+    /// Returns whether a reload during its handshake has ruled out a link that this end has dialed (C-4).
+    ///
+    /// A renewal is never ruled out. The acceptor has already begun to close the old link, so dropping the new one would
+    /// lose frames. [`Mesh::handle_established`] renews it again instead.
+    #[cfg(feature = "node")]
+    pub(crate) fn rules_out_dialed(&self, peer: &Peer) -> bool {
+        let is_renewal = self.links.values().any(|link| link.lane_key() == (peer.replica, peer.lane));
+        !is_renewal && self.settings.standing(peer).refusal(peer).is_some()
     }
 
     /// Reports that an [`Action::Dial`] produced no link. `error` is the handshake error, if the attempt got
@@ -542,8 +544,8 @@ impl Mesh {
         self.extend_close_deadline(link, now);
     }
 
-    /// Reports whether a frame is partly received on a link. While it is, the peer is pinged even with
-    /// heartbeats off ([C-2](crate::protocol#c-2)). Call it when such a frame starts, and before
+    /// Reports whether a frame is partly received on a link. While it is, the peer is pinged at least
+    /// once a second ([C-2](crate::protocol#c-2)). Call it when such a frame starts, and before
     /// [`Mesh::handle_timeout`].
     pub fn handle_partial_frame(&mut self, link: LinkId, arriving: bool, now: Instant) {
         if let Some(link) = self.links.get_mut(&link) {

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::mem;
 use std::time::{Duration, Instant};
 
-use replink_frame::Version;
 use replink_handshake::Peer;
 
-use super::{ARRIVING_INTERVAL, MeshSettings, PINGS_IN_FLIGHT_MAX};
+use super::{MeshSettings, PINGS_IN_FLIGHT_MAX};
+use crate::live::pulse::ping_interval;
 
 /// Round-trip times measured by a link's pings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,7 +30,7 @@ impl RoundTrip {
 #[derive(Default)]
 pub(super) struct Pings {
     next: Option<Instant>,
-    /// Whether a frame is partly received. The link is then pinged even with heartbeats off (C-2).
+    /// Whether a frame is partly received. The link is then pinged at least once a second (C-2).
     arriving: bool,
     /// The counters and send times of unanswered pings, oldest first.
     in_flight: VecDeque<(u64, Instant)>,
@@ -120,10 +120,6 @@ impl Pings {
 
     /// Returns the time between pings, or `None` if the link is not pinged at present.
     fn interval(&self, peer: &Peer, settings: &MeshSettings) -> Option<Duration> {
-        if settings.pings(peer) {
-            Some(settings.heartbeat_interval)
-        } else {
-            (self.arriving && peer.version == Version::V2).then_some(ARRIVING_INTERVAL)
-        }
+        ping_interval(peer.version, settings.heartbeat_interval, self.arriving)
     }
 }

@@ -8,6 +8,8 @@ use replink_handshake::{Authentication, Peer};
 
 use super::LEAVE_MAX;
 use crate::MissingProtection;
+use crate::live::pulse::leave_max;
+use crate::standing::Standing;
 
 /// The age, in heartbeat intervals, up to which an answered ping proves that the peer is alive
 /// ([C-1](crate::protocol#c-1)).
@@ -91,7 +93,7 @@ impl MeshSettings {
     /// Returns the time limit of a graceful close ([C-3](crate::protocol#c-3)): `heartbeat_timeout`, or
     /// [`LEAVE_MAX`] if that is zero.
     pub fn leave_max(&self) -> Duration {
-        if self.heartbeat_timeout.is_zero() { LEAVE_MAX } else { self.heartbeat_timeout }
+        leave_max(self.heartbeat_timeout)
     }
 
     /// Returns how long a hand-off may leave links unserved before peers time them out, or `None` with
@@ -133,7 +135,7 @@ impl MeshSettings {
     }
 
     /// Whether the key that `peer` used, or its lack of one, is accepted.
-    pub(super) fn accepts_key(&self, peer: &Peer) -> bool {
+    fn accepts_key(&self, peer: &Peer) -> bool {
         match (peer.authentication, &self.keys) {
             (Authentication::PreSharedKey(id), Some(keys)) => {
                 keys.contains(&id) && self.pairs.get(&id).is_none_or(|&only| only == peer.replica)
@@ -146,10 +148,14 @@ impl MeshSettings {
         }
     }
 
-    /// Whether the link's version and flags meet the requirements. Unauthenticated links are exempt (H-12).
-    fn accepts_terms(&self, peer: &Peer) -> bool {
-        let is_enough = peer.version >= self.min_version && peer.flags.contains(self.required);
-        is_enough || matches!(peer.authentication, Authentication::Disabled)
+    /// Returns what these settings say about `peer`, whichever lane it has.
+    pub(crate) fn standing(&self, peer: &Peer) -> Standing {
+        Standing {
+            is_member: self.members.contains_key(&peer.replica),
+            is_key_accepted: self.accepts_key(peer),
+            min_version: self.min_version,
+            required: self.required,
+        }
     }
 
     /// Returns whether the role of `replica` permits `command`. A replica that is not on the roster may send
@@ -177,13 +183,10 @@ impl MeshSettings {
 
     /// Returns the reason to close a link with `peer`, or `None` if these settings accept it.
     pub(super) fn close_reason(&self, peer: &Peer) -> Option<GoodbyeReason> {
-        if !self.has_place(peer.replica, peer.lane) {
-            Some(GoodbyeReason::OPERATOR)
-        } else if !self.accepts_key(peer) || !self.accepts_terms(peer) {
-            Some(GoodbyeReason::KEY_RETIRED)
-        } else {
-            None
+        if peer.lane >= self.lanes {
+            return Some(GoodbyeReason::OPERATOR);
         }
+        self.standing(peer).close_reason(peer)
     }
 }
 

@@ -7,7 +7,7 @@
 //! - [`ShardClock`] records when each shard last polled its driver.
 //! - [`Activity`] records what the owning shard has seen on one link.
 //! - [`AckMonitor`] detects vanished hosts on links that have no heartbeats.
-//! - [`spawn_keepalive`] starts the thread that pings while shard 0 is busy.
+//! - [`spawn_keepalive`] starts the thread that pings while a shard is busy.
 //!
 //! Times of type `u64` are nanoseconds since the node's epoch, so that they fit in atomics.
 
@@ -17,9 +17,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
 use crate::driver::Socket;
-use crate::mesh::{LinkId, MeshSettings};
+use crate::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
+use crate::live::pulse::pings_faster_when_stuck;
+use crate::mesh::{ARRIVING_INTERVAL, LinkId, MeshSettings};
 use crate::sys::start_thread;
 
 /// An embedder that runs this long between two polls may have made its shard miss signs of liveness.
@@ -309,40 +310,69 @@ impl AckMonitor {
 pub(super) trait Heartbeats: Send + Sync + 'static {
     /// Returns the heartbeat interval (zero if heartbeats are off), or `None` once the node has stopped.
     fn interval(&self) -> Option<Duration>;
-    /// Returns how long shard 0 has gone without polling, or `None` while it waits in its driver.
-    fn control_busy_for(&self, now: Instant) -> Option<Duration>;
-    /// Sends a ping on every link that is up.
-    fn ping_all(&self, now: Instant);
+    /// Returns how long `shard` has gone without polling, or `None` while it waits in its driver.
+    fn busy_for(&self, shard: usize, now: Instant) -> Option<Duration>;
+    /// Returns whether `shard` has been left to an outer event loop, which polls it as soon as input arrives.
+    fn waits_in_outer_loop(&self, shard: usize) -> bool;
+    /// Sends a ping on every link that is up, and whose owning shard `is_due`.
+    fn ping_links(&self, is_due: impl Fn(usize) -> bool, now: Instant);
 }
 
-/// Starts the thread that pings peers while shard 0 is busy, for up to `busy_max` at a time.
+/// Starts the thread that pings peers while a shard is busy, for up to `busy_max` at a time. It ends when the node does.
 ///
-/// Shard 0 normally pings on every link, whichever shard owns it. It cannot while the embedder handles one
-/// of its events, and peers would then declare this replica dead. The thread ends when the node does.
+/// While the embedder handles an event, its shard does nothing, and peers would declare this replica dead. The thread
+/// stands in for two things:
+///
+/// - the regular pings, which shard 0 sends on every link, whichever shard owns it;
+/// - the owner's pongs, if the regular pings are too rare for a peer with a faster heartbeat (C-2).
 pub(super) fn spawn_keepalive(node: Weak<impl Heartbeats>, busy_max: Duration) -> io::Result<()> {
     start_thread("replink-ping", move || {
-        let mut last_round = Instant::now();
+        let mut regular = Rounds { last: Instant::now() };
+        let mut stand_ins = Rounds { last: Instant::now() };
         while let Some(node) = node.upgrade() {
             let Some(interval) = node.interval() else { break };
             let now = Instant::now();
-            if keepalive_sleep(last_round, interval, now).is_zero() {
-                if node.control_busy_for(now).is_some_and(|busy| (interval..=busy_max).contains(&busy)) {
-                    node.ping_all(now);
-                }
-                last_round = now;
+            let is_busy = |shard, at_least| {
+                node.busy_for(shard, now).is_some_and(|busy| (at_least..=busy_max).contains(&busy))
+            };
+            if regular.take_due(interval, now) && is_busy(0, interval) {
+                node.ping_links(|_| true, now);
+            }
+            let stand_in_interval =
+                if pings_faster_when_stuck(interval) { ARRIVING_INTERVAL } else { Duration::ZERO };
+            if stand_ins.take_due(stand_in_interval, now) {
+                let is_stuck =
+                    |owner| is_busy(owner, ARRIVING_INTERVAL / 2) && !node.waits_in_outer_loop(owner);
+                node.ping_links(is_stuck, now);
             }
             drop(node); // Do not keep the node alive while sleeping.
-            thread::sleep(keepalive_sleep(last_round, interval, now));
+            thread::sleep(regular.sleep(interval, now).min(stand_ins.sleep(stand_in_interval, now)));
         }
     })
 }
 
-/// Returns how long to sleep until the next round of pings, or until the settings should be read again.
-fn keepalive_sleep(last_round: Instant, interval: Duration, now: Instant) -> Duration {
-    if interval.is_zero() {
-        return KEEPALIVE_SLEEP_MAX;
+/// The schedule of one kind of the keepalive thread's pings. An interval of zero means that there are none.
+struct Rounds {
+    last: Instant,
+}
+
+impl Rounds {
+    /// Returns whether a round is due, and if so counts it as done.
+    fn take_due(&mut self, interval: Duration, now: Instant) -> bool {
+        let is_due = self.sleep(interval, now).is_zero();
+        if is_due {
+            self.last = now;
+        }
+        is_due
     }
-    (last_round + interval).saturating_duration_since(now).min(KEEPALIVE_SLEEP_MAX)
+
+    /// Returns how long to sleep until the next round, or until the settings should be read again.
+    fn sleep(&self, interval: Duration, now: Instant) -> Duration {
+        if interval.is_zero() {
+            return KEEPALIVE_SLEEP_MAX;
+        }
+        (self.last + interval).saturating_duration_since(now).min(KEEPALIVE_SLEEP_MAX)
+    }
 }
 
 #[cfg(test)]
@@ -437,8 +467,8 @@ mod tests {
     fn the_keepalive_thread_notices_a_reload_within_a_second() {
         let start = Instant::now();
         let sleep = |interval, after| {
-            keepalive_sleep(start, Duration::from_millis(interval), start + Duration::from_millis(after))
-                .as_millis()
+            let now = start + Duration::from_millis(after);
+            Rounds { last: start }.sleep(Duration::from_millis(interval), now).as_millis()
         };
         assert_eq!([sleep(600_000, 0), sleep(0, 5000)], [1000, 1000]);
         assert_eq!([sleep(500, 0), sleep(500, 499), sleep(500, 500), sleep(500, 9000)], [500, 1, 0, 0]);

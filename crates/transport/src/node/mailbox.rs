@@ -249,6 +249,11 @@ impl<S> Mailboxes<S> {
         self.0[shard].lock().may_block = true;
     }
 
+    /// Returns whether [`Mailboxes::will_wait`] has been called since `shard` was last polled.
+    pub(super) fn may_block(&self, shard: usize) -> bool {
+        self.0[shard].lock().may_block
+    }
+
     /// Interrupts the wait of `shard` without sending a message.
     pub(super) fn wake(&self, shard: usize) {
         (self.0[shard].waker)();
@@ -257,8 +262,7 @@ impl<S> Mailboxes<S> {
     /// Like [`Mailboxes::wake`], unless this thread polls `shard` and will check for work before it waits.
     pub(super) fn wake_if_waiting(&self, shard: usize) {
         let mailbox = &self.0[shard];
-        let may_block = mailbox.lock().may_block;
-        if may_block || mailbox.polling_thread.load(Ordering::Relaxed) != current_thread() {
+        if self.may_block(shard) || mailbox.polling_thread.load(Ordering::Relaxed) != current_thread() {
             (mailbox.waker)();
         }
     }

@@ -34,7 +34,7 @@
 //!
 //! The embedder's threads do all the work. The node starts threads for only two purposes. DNS lookups run in
 //! the background, because a name server may be slow. A keepalive thread pings the peers while the embedder
-//! spends longer than `heartbeat_interval` on an event of shard 0 (see [`NodeOptions::busy_max`]).
+//! spends long on an event (see [`NodeOptions::busy_max`]).
 
 mod bind;
 mod control;

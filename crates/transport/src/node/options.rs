@@ -41,7 +41,8 @@ pub struct NodeOptions {
     /// alive.
     ///
     /// After that the pings stop, and peers declare this replica dead once `heartbeat_timeout` has passed.
-    /// Zero disables the thread. Time spent on other shards never ends a link, because shard 0 pings for all.
+    /// Zero disables the thread. Time spent on other shards ends no link, because shard 0 pings for all. The exception is
+    /// a peer whose `heartbeat_timeout` is shorter than this replica's interval: it too depends on the thread.
     pub busy_max: Duration,
     /// The allocator for received frames. See [`FrameMemory`].
     pub memory: Option<Arc<dyn FrameMemory>>,

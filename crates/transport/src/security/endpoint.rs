@@ -8,6 +8,7 @@ use super::SecurityStatus;
 use crate::Endpoint;
 use crate::config::{Address, Config, UnusableConfig};
 use crate::gate::{EndpointGate, Terms};
+use crate::unapplied::Unapplied;
 
 impl Config {
     /// Creates the endpoint with which `replica` dials and accepts handshakes, and logs the configuration's
@@ -38,6 +39,7 @@ impl Config {
             Address::Ip(address) => Some(address.ip()),
             Address::Name { .. } => None,
         });
-        Ok(endpoint.with_gate(EndpointGate::new(Terms::from(&self.auth), addresses)))
+        let gate = EndpointGate::new(Terms::from(&self.auth), addresses);
+        Ok(endpoint.with_safeguards(gate, Unapplied::new(replica, self.link.lanes, self.link.link_max_age)))
     }
 }

@@ -7,7 +7,7 @@ mod environment;
 pub(crate) mod ring;
 #[cfg(feature = "sockets")]
 mod socket;
-#[cfg(feature = "node")]
+#[cfg(any(feature = "node", feature = "blocking"))]
 mod thread;
 
 #[cfg(feature = "node")]
@@ -21,7 +21,7 @@ pub(crate) use socket::peer_name;
 pub(crate) use socket::unacknowledged_bytes;
 #[cfg(feature = "sockets")]
 pub(crate) use socket::{set_receive_buffer_size, unacknowledged_for};
-#[cfg(feature = "node")]
+#[cfg(any(feature = "node", feature = "blocking"))]
 pub(crate) use thread::start_thread;
 
 /// Borrows the descriptor of a `Poll`, which mio exposes only as a raw number.

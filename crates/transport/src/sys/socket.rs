@@ -3,7 +3,9 @@
 use std::io;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 use std::net::SocketAddr;
+#[cfg(all(feature = "node", target_os = "linux"))]
 use std::net::TcpStream;
+use std::os::fd::AsFd;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 use std::os::fd::AsRawFd;
 use std::time::Duration;
@@ -16,7 +18,7 @@ use socket2::{SockAddr, SockAddrStorage};
 ///
 /// A zero window alone is not silence, because a live host answers every probe.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-pub(crate) fn unacknowledged_for(stream: &TcpStream) -> Option<Duration> {
+pub(crate) fn unacknowledged_for(stream: &impl AsFd) -> Option<Duration> {
     let info = tcp_info(stream)?;
     // Data in flight is retransmitted, so only an ACK after the last transmission answers it. With a zero
     // window, retransmissions can be two minutes apart, and a valid ACK can be that old.
@@ -30,12 +32,12 @@ pub(crate) fn unacknowledged_for(stream: &TcpStream) -> Option<Duration> {
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
-pub(crate) fn unacknowledged_for(_: &TcpStream) -> Option<Duration> {
+pub(crate) fn unacknowledged_for(_: &impl AsFd) -> Option<Duration> {
     None
 }
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
-fn tcp_info(stream: &TcpStream) -> Option<libc::tcp_info> {
+fn tcp_info(stream: &impl AsFd) -> Option<libc::tcp_info> {
     // SAFETY: `tcp_info` contains only integers, for which all zeros is a valid value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut len = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
@@ -43,7 +45,7 @@ fn tcp_info(stream: &TcpStream) -> Option<libc::tcp_info> {
     // SAFETY: `pointer` is valid for `len` bytes, and the kernel writes no more than that. `info` and `len`
     // outlive the call.
     let got = unsafe {
-        libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, pointer, &raw mut len)
+        libc::getsockopt(stream.as_fd().as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, pointer, &raw mut len)
     };
     (got == 0).then_some(info)
 }
@@ -128,7 +130,7 @@ fn name_of<T>(stream: &TcpStream) -> io::Result<SockAddr> {
 #[cfg(all(test, any(target_os = "linux", target_os = "android")))]
 mod tests {
     use std::io::{Read, Write};
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
     use std::thread::sleep;
     use std::time::Instant;
 

@@ -232,19 +232,27 @@ impl Outbound {
     }
 
     #[inline]
-    fn check(&self, header: &GenericHeader, body_len: usize) -> Result<(), SendCause> {
+    pub(crate) fn check(&self, header: &GenericHeader, body_len: usize) -> Result<(), SendCause> {
         let version = self.peer().version;
         ReplicatedHeader::check(header, self.sending.cluster(), self.limits.frame_size, version)?;
         let size = header.size.get() as usize;
         if size - HEADER_SIZE != body_len {
             return Err(SendCause::BodyLength { announced: size - HEADER_SIZE, given: body_len });
         }
-        let (frames, bytes) = (self.queued_frames(), self.queued_bytes());
+        let frames = self.queued_frames();
+        let bytes = self.queued_bytes();
+        let fits = self.has_room(frames, bytes, u64::from(header.size.get()));
+        if fits { Ok(()) } else { Err(SendCause::Backpressure { frames, bytes }) }
+    }
+
+    /// Returns whether a frame of `size` bytes would fit if the queue held so many `frames` and `bytes`.
+    #[inline]
+    pub(crate) fn has_room(&self, frames: usize, bytes: u64, size: u64) -> bool {
         // A withdrawn frame keeps its entry until the frames before it are written.
         let full = frames >= self.limits.queue_frames as usize
             || self.withdrawn >= WITHDRAWN_MAX
-            || bytes.saturating_add(u64::from(header.size.get())) > self.limits.queue_bytes;
-        if frames > 0 && full { Err(SendCause::Backpressure { frames, bytes }) } else { Ok(()) }
+            || bytes.saturating_add(size) > self.limits.queue_bytes;
+        frames == 0 || !full
     }
 
     /// Queues a `LinkPing` and returns the counter that the pong will echo. Returns `None` if the link has no

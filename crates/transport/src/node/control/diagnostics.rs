@@ -381,6 +381,10 @@ impl Diagnostics {
             }
             AcceptFailure::Refused(refused) => self.closed_unread(origin, address, refused, now),
             AcceptFailure::Entropy(error) => tracing::error!(%address, "connection closed: {error}"),
+            // The mesh checks a node's links against the present settings, so its handshakes do not end this way.
+            outdated @ AcceptFailure::Outdated(_) => {
+                tracing::debug!(%address, "connection closed: {outdated}")
+            }
         }
     }
 

@@ -34,8 +34,8 @@ use std::time::Instant;
 use replink_frame::ReplicaId;
 use replink_handshake::{Authentication, Peer};
 
-use crate::ack_timeout::AckTimeout;
 use crate::driver::Socket;
+use crate::live::ack_timeout::AckTimeout;
 use crate::mesh::LinkId;
 use crate::node::lane::PeerLane;
 use crate::node::link::{Ending, SharedLink};

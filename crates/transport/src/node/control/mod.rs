@@ -65,6 +65,7 @@ use super::shared::Shared;
 use crate::driver::{Completion, Driver, Socket, Token};
 use crate::exchange::{AcceptFailure, DialFailure};
 use crate::gate::Terms;
+use crate::live::pulse::pings_faster_when_stuck;
 use crate::membership::internals::{CallError, Contact, Reply};
 use crate::mesh::{
     Action, DRAINING_RETRY_MS, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye,
@@ -433,6 +434,18 @@ impl<D: Driver> Control<D> {
     fn handle_outcome(&mut self, outcome: Outcome<D::Socket>, driver: &mut D) {
         let now = driver.now();
         match outcome {
+            Outcome::Dialed(link, connection) if self.mesh.rules_out_dialed(link.peer()) => {
+                if let Some(registration) = connection.registration {
+                    driver.release(registration);
+                }
+                self.mesh.handle_dial_failure(
+                    link.peer().replica,
+                    link.peer().lane,
+                    None,
+                    now,
+                    driver.random(),
+                );
+            }
             Outcome::Dialed(link, connection) => self.establish(link, connection, driver),
             Outcome::DialFailed { target, address, failure } => {
                 self.dial_failed(target, address, &failure, driver);
@@ -1210,7 +1223,7 @@ fn sync_activity<S: Socket>(
     if mesh.is_leaving(id) && link.is_sending(settings.leave_max()) {
         mesh.handle_send_progress(id, now);
     }
-    if settings.heartbeat_interval.is_zero() {
+    if pings_faster_when_stuck(settings.heartbeat_interval) {
         mesh.handle_partial_frame(id, link.activity.poll_partial_frame(), now);
     }
 }

@@ -245,13 +245,19 @@ impl<S: Socket> Heartbeats for Shared<S> {
         (!self.lifecycle.is_stopped()).then(|| self.settings.current().mesh.heartbeat_interval)
     }
 
-    fn control_busy_for(&self, now: Instant) -> Option<Duration> {
-        Some(now.saturating_duration_since(self.instant(self.clocks[0].busy_since()?)))
+    fn busy_for(&self, shard: usize, now: Instant) -> Option<Duration> {
+        Some(now.saturating_duration_since(self.instant(self.clocks[shard].busy_since()?)))
     }
 
-    fn ping_all(&self, now: Instant) {
+    fn waits_in_outer_loop(&self, shard: usize) -> bool {
+        self.mailboxes.may_block(shard)
+    }
+
+    fn ping_links(&self, is_due: impl Fn(usize) -> bool, now: Instant) {
         for link in self.routes.all() {
-            self.ping(&link, now);
+            if is_due(link.shard()) {
+                self.ping(&link, now);
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ pub(crate) const ACK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 ///
 /// Including the check interval, a vanished host is detected within 30 seconds. This also holds if it
 /// vanished while the link was idle. The silence then started with the TCP keepalive probes
-/// ([`Link::keep_alive`](crate::Link::keep_alive)), which the kernel stops as soon as data is sent.
+/// (`Link::keep_alive`), which the kernel stops as soon as data is sent.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// Tracks how long one connection has been waiting for an acknowledgement.
@@ -20,7 +20,7 @@ pub(crate) struct AckTimeout {
 }
 
 impl AckTimeout {
-    /// Records the result of [`Link::unacknowledged_for`](crate::Link::unacknowledged_for), and returns
+    /// Records the result of `Link::unacknowledged_for`, and returns
     /// whether the peer's host should be considered gone.
     pub(crate) fn is_over(&mut self, unacknowledged: Option<Duration>, now: Instant) -> bool {
         let Some(silent) = unacknowledged else {

@@ -97,8 +97,9 @@ impl Acceptor {
         Ok(Admission { acceptor, endpoint, address, deadline, slot: Some(slot) })
     }
 
-    /// Replaces the endpoint, limits and roster for future connections. Handshakes in progress keep the old
-    /// settings, and established links stay up.
+    /// Replaces the endpoint, limits and roster for future connections. A handshake in progress keeps the old
+    /// settings, but fails at its end if the new endpoint refuses its peer. Established links stay up, so call
+    /// [`FramedLink::reload`] on each.
     pub fn replace(&self, endpoint: StreamEndpoint, terms: Terms, roster: impl IntoIterator<Item = IpAddr>) {
         let mut state = self.0.lock();
         state.endpoint = Arc::new(endpoint);
@@ -187,7 +188,8 @@ impl Admission {
             Some(slot) => acceptor.lock().gate.availability(slot, Instant::now().into_std()),
             None => Availability::Open,
         };
-        let link = handshake.answer(endpoint, stream, binding, availability).await?;
+        let present = || Arc::clone(&acceptor.lock().endpoint);
+        let link = handshake.answer(endpoint, stream, binding, availability, present).await?;
         if let Some(slot) = self.slot.take() {
             self.acceptor.lock().gate.authenticated(slot, &link, Instant::now().into_std());
         }

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use replink_transport::exchange::{
@@ -223,7 +224,7 @@ where
 {
     let inside_tls = is_tls(&binding);
     let handshake = InboundHandshake { slot: None, keys: None };
-    let link = handshake.answer(endpoint, stream, binding, || Availability::Open).await?;
+    let link = handshake.answer(endpoint, stream, binding, || Availability::Open, || endpoint).await?;
     Ok(FramedLink::opened(link, endpoint, inside_tls))
 }
 
@@ -237,12 +238,14 @@ pub(crate) struct InboundHandshake<'a> {
 }
 
 impl InboundHandshake<'_> {
-    pub(crate) async fn answer<S>(
+    /// Runs the handshake with `endpoint`. `present` returns the endpoint that is in force when it ends.
+    pub(crate) async fn answer<S, E: Deref<Target = StreamEndpoint>>(
         self,
         endpoint: &StreamEndpoint,
         stream: S,
         binding: ChannelBinding,
         availability: impl FnOnce() -> Availability,
+        present: impl FnOnce() -> E,
     ) -> Result<Authenticated<S>, AcceptFailure>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -259,7 +262,8 @@ impl InboundHandshake<'_> {
             accepting.answer(availability(), fresh()?, now());
             drive(&mut accepting).await;
         }
-        match accepting.finish() {
+        let accepted = accepting.finish_under(&present().endpoint, now());
+        match accepted {
             Accepted::Proved(verified) => Ok(verified.admit()),
             Accepted::Unproved(authenticated) => Ok(authenticated),
             Accepted::Rejected(mut leaving) => {

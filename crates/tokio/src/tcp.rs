@@ -9,7 +9,7 @@ use tokio::net::{TcpSocket, TcpStream};
 #[cfg(feature = "tcp")]
 use crate::StreamEndpoint;
 
-/// Opens a TCP connection to `address` for [`dial`](crate::dial), as a node would. It sets `TCP_NODELAY` and
+/// Opens a TCP connection to `address` for [`dial`](crate::dial), as a node would. It sets `TCP_NODELAY`, keepalive and
 /// the [socket options](replink_transport::SocketOptions), and binds the configured
 /// [source address](replink_transport::Endpoint::source), which may be the only one that the peer allows.
 ///
@@ -19,7 +19,10 @@ use crate::StreamEndpoint;
 /// [connected to itself](connecting::confirm) is reported as refused.
 #[cfg(feature = "tcp")]
 pub async fn connect_tcp(endpoint: &StreamEndpoint, address: SocketAddr) -> io::Result<TcpStream> {
-    connect(endpoint.endpoint(), address).await
+    let stream = connect(endpoint.endpoint(), address).await?;
+    // Without heartbeats, nothing else would notice that the peer's host has vanished.
+    replink_transport::internals::enable_keepalive(&stream)?;
+    Ok(stream)
 }
 
 pub(crate) async fn connect(endpoint: &Endpoint, address: SocketAddr) -> io::Result<TcpStream> {

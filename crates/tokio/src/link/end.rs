@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use replink_transport::frame::GoodbyeReason;
 use replink_transport::live;
-use replink_transport::mesh::Loss;
 use replink_transport::{InboundError, SendError};
 use thiserror::Error;
 
@@ -13,11 +12,10 @@ use thiserror::Error;
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum LinkEnd {
-    /// The peer closed the link gracefully with this reason (section 4).
+    /// The peer said goodbye with this reason (section 4). Some reasons blame this end; see [`LinkEnd::is_graceful`].
     ///
-    /// All of its frames were delivered, and local queued frames were written as far as the peer read them.
-    /// The peer's stream has ended too, or `heartbeat_timeout` has passed, so dropping the link now discards
-    /// no data in flight.
+    /// All of its frames were delivered. The peer's stream has ended too, or `heartbeat_timeout` has passed, so
+    /// dropping the link now discards no data in flight.
     #[error("peer left: {0}")]
     Left(GoodbyeReason),
     /// The connection ended without a goodbye, so the peer counts as lost (section 4). Version 1 peers always
@@ -28,7 +26,7 @@ pub enum LinkEnd {
     #[error("peer closed the connection in the middle of a frame")]
     Truncated,
     /// The peer was pinged but stayed silent for `heartbeat_timeout`.
-    #[error("{}", Loss::Silent(*.0))]
+    #[error("{}", live::LinkEnd::Silent(*.0))]
     Silent(Duration),
     /// This end began to close, and the peer's goodbye did not arrive within `heartbeat_timeout`.
     #[error("peer did not answer our goodbye within {0:?}")]
@@ -46,6 +44,13 @@ pub enum LinkEnd {
 }
 
 impl LinkEnd {
+    /// Returns whether the peer has left with a goodbye that reports no fault ([C-3](crate::transport::protocol#c-3)).
+    ///
+    /// After a goodbye such as `frame_too_large`, the peer has discarded a frame of this end and all that followed it.
+    pub fn is_graceful(&self) -> bool {
+        matches!(self, Self::Left(reason) if live::LinkEnd::Left(*reason).is_graceful())
+    }
+
     pub(super) fn of(end: live::LinkEnd) -> Self {
         match end {
             live::LinkEnd::Left(reason) => Self::Left(reason),

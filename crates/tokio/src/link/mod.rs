@@ -4,6 +4,7 @@
 //! receive side and also writes, so that pongs and queued frames go out. `poll_outgoing` drives the send side.
 
 mod end;
+mod time_budget;
 mod wakers;
 
 use std::fmt;
@@ -18,7 +19,7 @@ use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use replink_transport::frame::{ClusterId, Flags, GenericHeader, GoodbyeReason, Version};
 use replink_transport::handshake::{Authenticated, Peer};
-use replink_transport::live::{self, Input, LiveLink, Output};
+use replink_transport::live::{Input, LiveLink, Output};
 use replink_transport::memory::FrameMemory;
 use replink_transport::{
     Admitted, Inbound, MissingProtection, Outbound, OutboundLimits, OwnedFrame, Received, SendCause,
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 use crate::StreamEndpoint;
 use crate::exchange::now;
 use crate::timer::Timer;
+use time_budget::TimeBudget;
 use wakers::TaskWakers;
 
 pub use end::{LinkEnd, SendFailure};
@@ -101,7 +103,12 @@ enum Caller {
 /// Both ends ping, as nodes do. While a frame is arriving, this end pings at least once a second, even if
 /// `heartbeat_interval` is zero ([C-2](crate::transport::protocol#c-2)). A link whose peer is silent for `heartbeat_timeout` ends
 /// with [`LinkEnd::Silent`]. Without heartbeats, and on version 1 links, only the stream can detect a dead
-/// peer; on a socket, enable `SO_KEEPALIVE`.
+/// peer. On a socket, enable `SO_KEEPALIVE`, as `connect_tcp` does. That covers only an idle link.
+///
+/// # Sharing a thread
+///
+/// A task that computes between two calls yields after a few milliseconds, even if the link never has to wait. So do calls
+/// that keep failing on an ended link. [`queue`](Self::queue) cannot yield.
 ///
 /// # Cancel safety
 ///
@@ -127,6 +134,8 @@ pub struct FramedLink<S> {
     idle_timer: Timer,
     /// Wakes the sending task at the deadline of a graceful close.
     close_timer: Timer,
+    receive_budget: TimeBudget,
+    send_budget: TimeBudget,
     lack: Option<MissingProtection>,
     cluster: ClusterId,
 }
@@ -152,7 +161,7 @@ impl<S> FramedLink<S> {
             inbound: Inbound::new(receiving, limits.frame_size),
             outbound: Outbound::new(sending, limits),
             limits,
-            rules: LiveLink::new(&peer, endpoint.heartbeat, now()),
+            rules: LiveLink::new(&peer, endpoint.heartbeat, now()).with_endpoint(handshakes),
             is_terminated: false,
             overflow: None,
             unflushed: None,
@@ -160,6 +169,8 @@ impl<S> FramedLink<S> {
             wakers,
             idle_timer: Timer::default(),
             close_timer: Timer::default(),
+            receive_budget: TimeBudget::new(),
+            send_budget: TimeBudget::new(),
             lack,
             cluster,
         }
@@ -322,31 +333,39 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
         poll_fn(|context| self.poll_flushed(context)).await
     }
 
-    fn poll_capacity(&mut self, context: &Context<'_>) -> Poll<Result<(), SendFailure>> {
+    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SendFailure>> {
         if !self.has_capacity() {
             self.wakers.set_sender(context.waker());
             if self.poll_outgoing(Caller::Sender).is_pending() && !self.has_capacity() {
-                return self.poll_close_deadline().map(Err);
+                return self.poll_close_deadline(context).map(Err);
             }
             self.wakers.forget_sender();
         }
+        ready!(self.send_budget.poll_proceed(context));
         Poll::Ready(self.failed().map_or(Ok(()), Err))
     }
 
-    fn poll_flushed(&mut self, context: &Context<'_>) -> Poll<Result<(), SendFailure>> {
+    fn poll_flushed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SendFailure>> {
         self.wakers.set_sender(context.waker());
         if self.poll_outgoing(Caller::Sender).is_pending() {
-            return self.poll_close_deadline().map(Err);
+            return self.poll_close_deadline(context).map(Err);
         }
         self.wakers.forget_sender();
-        Poll::Ready(self.failed().map_or(Ok(()), Err))
+        let Some(failure) = self.failed() else { return Poll::Ready(Ok(())) };
+        ready!(self.send_budget.poll_proceed(context));
+        Poll::Ready(Err(failure))
     }
 
     /// Fails the sender's wait once a graceful close has run out of time (C-3). Stays pending on an open link.
-    fn poll_close_deadline(&mut self) -> Poll<SendFailure> {
-        let Some(until) = self.rules.close_deadline().map(Instant::from_std) else { return Poll::Pending };
-        ready!(self.close_timer.poll_deadline(until, &mut Context::from_waker(&self.write_waker)));
+    fn poll_close_deadline(&mut self, context: &mut Context<'_>) -> Poll<SendFailure> {
+        let deadline = self.rules.close_deadline().map(Instant::from_std);
+        let mut writers = Context::from_waker(&self.write_waker);
+        if deadline.is_none_or(|until| self.close_timer.poll_deadline(until, &mut writers).is_pending()) {
+            self.send_budget.handle_wait();
+            return Poll::Pending;
+        }
         self.wakers.forget_sender();
+        ready!(self.send_budget.poll_proceed(context));
         Poll::Ready(SendFailure::Failed(io::ErrorKind::TimedOut))
     }
 
@@ -474,7 +493,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
             }
         };
         match end {
-            LinkEnd::Left(reason) if live::LinkEnd::Left(reason).is_graceful() => {}
+            end if end.is_graceful() => {}
             LinkEnd::Over => {}
             // H-13: version 1 has no goodbye.
             LinkEnd::Closed if version == Version::V1 => {}
@@ -497,7 +516,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                     if self.rules.has_output() {
                         self.write_as_receiver(context);
                     }
-                    return Poll::Ready(Ok(()));
+                    return self.receive_budget.poll_proceed(context).map(Ok);
+                }
+                Input::End(_) if self.is_terminated => {
+                    return self.receive_budget.poll_proceed(context).map(|()| Err(LinkEnd::Over));
                 }
                 Input::End(end) => {
                     self.is_terminated = true;
@@ -533,7 +555,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                     reads += 1;
                     self.rules.handle_read(result, &mut self.inbound, now);
                 }
-                Poll::Pending => ready!(self.poll_idle(context)),
+                Poll::Pending => {
+                    self.receive_budget.handle_wait();
+                    ready!(self.poll_idle(context));
+                }
             }
         }
     }

@@ -1,0 +1,71 @@
+//! [`TimeBudget`]: makes a task that keeps the thread between two calls of a link yield to the runtime.
+//!
+//! tokio gives a task 128 units of *cooperative budget* each time it runs, and charges it for I/O. A buffered frame, a queue
+//! with room and an ended link need no I/O. A task that computes between such calls could therefore keep the thread for
+//! seconds, and the peers of the thread's other links would hear nothing. So the link also charges for time.
+
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::task::coop;
+use tokio::time::Instant;
+
+/// The calls between two readings of the clock, while they follow each other quickly.
+const FREE_CALLS: u8 = 3;
+
+/// The time after which a task is charged.
+const PERIOD: Duration = Duration::from_millis(1);
+
+/// Just over half a budget. The task may have yielded during the period, and then has a new one. So one charge makes no task
+/// yield, and two in a row do.
+const UNITS_PER_PERIOD: u8 = 65;
+
+/// Counts the calls of one direction of a link that have a result without waiting.
+#[derive(Debug)]
+pub(super) struct TimeBudget {
+    free_calls: u8,
+    /// The start of the current period, or `None` if the task has waited since.
+    period_start: Option<Instant>,
+}
+
+impl TimeBudget {
+    pub(super) fn new() -> Self {
+        Self { free_calls: FREE_CALLS, period_start: None }
+    }
+
+    /// Records that a call has no result yet.
+    pub(super) fn handle_wait(&mut self) {
+        *self = Self::new();
+    }
+
+    /// Returns whether a call may return its result. If not, tokio runs the task again after the others.
+    #[inline]
+    pub(super) fn poll_proceed(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.free_calls > 0 {
+            self.free_calls -= 1;
+            return Poll::Ready(());
+        }
+        self.charge(context)
+    }
+
+    fn charge(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let now = Instant::now();
+        let is_quick = self.period_start.is_some_and(|start| now < start + PERIOD);
+        let is_slow = self.period_start.is_some() && !is_quick;
+        // Even a quick call pays a little, because a test may have paused the clock.
+        let units = if is_slow { UNITS_PER_PERIOD } else { 1 };
+        for _ in 0..units {
+            let Poll::Ready(unit) = coop::poll_proceed(context) else {
+                self.period_start = None;
+                return Poll::Pending;
+            };
+            unit.made_progress();
+        }
+        if is_quick {
+            self.free_calls = FREE_CALLS;
+        } else {
+            self.period_start = Some(now);
+        }
+        Poll::Ready(())
+    }
+}

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -15,10 +16,11 @@ use compio::net::TcpStream;
 use replink_transport::handshake::ChannelBinding;
 use replink_transport::memory::{SEND_MAX, SLICES_MAX};
 
+use crate::operation::Operation;
 use crate::sys::{Batch, Room};
 
-/// An operation that owns all that it uses.
-pub(crate) type Operation<T> = Pin<Box<dyn Future<Output = T>>>;
+/// A future that owns all that it uses.
+type Boxed<T> = Pin<Box<dyn Future<Output = T>>>;
 
 /// The stream beneath a link.
 ///
@@ -29,34 +31,58 @@ pub(crate) type Operation<T> = Pin<Box<dyn Future<Output = T>>>;
 ///
 /// A link always has a read in flight. So do not use `compio::io::util::Split`, whose reader locks out its writer.
 ///
-/// Only a `TcpStream` counts as a socket. It alone has an address for the limits of `[cluster.auth]`, gets the socket
-/// options, and can [move to another thread](crate::AsyncLink::detach).
+/// Only a `TcpStream` counts as a socket. It alone can [move to another thread](crate::AsyncLink::detach). For a layer
+/// over a socket, use the calls that end in `_over`. They apply the limits of `[cluster.auth]` and the socket options, and notice a
+/// vanished host. For that, such a link keeps a second descriptor of the socket.
 pub struct Duplex {
     io: Rc<dyn Io>,
     socket: Option<TcpStream>,
+    /// The socket beneath a layer such as TLS, if it is known.
+    carrier: Option<OwnedFd>,
     binding: ChannelBinding,
 }
 
 /// Starts operations on a stream. At most one read, and one write or shutdown, is in flight.
 trait Io {
-    fn read(self: Rc<Self>, room: Room) -> Operation<BufResult<usize, Room>>;
+    fn read(self: Rc<Self>, room: Room) -> Boxed<BufResult<usize, Room>>;
 
     /// Writes a prefix of `batch`, and flushes the stream.
-    fn write(self: Rc<Self>, batch: Batch) -> Operation<BufResult<usize, Batch>>;
+    fn write(self: Rc<Self>, batch: Batch) -> Boxed<BufResult<usize, Batch>>;
 
-    fn shutdown(self: Rc<Self>) -> Operation<io::Result<()>>;
+    fn shutdown(self: Rc<Self>) -> Boxed<io::Result<()>>;
 }
 
 impl Duplex {
     /// Wraps a stream that has the traits of `futures-io`. TLS sessions cannot be split, but have those traits.
     pub fn polled(stream: impl futures_io::AsyncRead + futures_io::AsyncWrite + Unpin + 'static) -> Self {
-        Self { io: Rc::new(Polled(RefCell::new(stream))), socket: None, binding: ChannelBinding::None }
+        Self {
+            io: Rc::new(Polled(RefCell::new(stream))),
+            socket: None,
+            carrier: None,
+            binding: ChannelBinding::None,
+        }
     }
 
     /// Binds the handshake to the stream's TLS session, so that a proxy which terminates TLS is detected. Both ends must
     /// do the same. Such a link is sealed only if `cluster.link.sealed` is `"required"`.
     pub fn with_binding(self, binding: ChannelBinding) -> Self {
         Self { binding, ..self }
+    }
+
+    /// Lets `wrap` set up a layer on `socket`. If this future is dropped, the connection closes.
+    pub(crate) async fn over(
+        socket: TcpStream,
+        wrap: impl AsyncFnOnce(TcpStream) -> io::Result<Self>,
+    ) -> io::Result<Self> {
+        // A clone of `socket` would keep `wrap` from closing it, or from taking its descriptor.
+        let carrier = socket.as_fd().try_clone_to_owned()?;
+        let stream = Operation::new(Box::pin(wrap(socket))).await?;
+        Ok(Self { carrier: stream.socket.is_none().then_some(carrier), ..stream })
+    }
+
+    /// Returns the TCP socket that carries the stream, if it is known.
+    pub(crate) fn connection(&self) -> Option<BorrowedFd<'_>> {
+        self.socket.as_ref().map(AsFd::as_fd).or(self.carrier.as_ref().map(AsFd::as_fd))
     }
 
     pub(crate) fn binding(&self) -> ChannelBinding {
@@ -67,17 +93,17 @@ impl Duplex {
         self.socket.as_ref()
     }
 
-    pub(crate) fn read(&self, room: Room) -> Operation<BufResult<usize, Room>> {
-        Rc::clone(&self.io).read(room)
+    pub(crate) fn read(&self, room: Room) -> Operation<'static, BufResult<usize, Room>> {
+        Operation::new(Rc::clone(&self.io).read(room))
     }
 
     /// Writes a prefix of `batch`, and flushes the stream.
-    pub(crate) fn write(&self, batch: Batch) -> Operation<BufResult<usize, Batch>> {
-        Rc::clone(&self.io).write(batch)
+    pub(crate) fn write(&self, batch: Batch) -> Operation<'static, BufResult<usize, Batch>> {
+        Operation::new(Rc::clone(&self.io).write(batch))
     }
 
-    pub(crate) fn shutdown(&self) -> Operation<io::Result<()>> {
-        Rc::clone(&self.io).shutdown()
+    pub(crate) fn shutdown(&self) -> Operation<'static, io::Result<()>> {
+        Operation::new(Rc::clone(&self.io).shutdown())
     }
 }
 
@@ -89,7 +115,7 @@ where
         let socket = (&stream as &dyn Any).downcast_ref::<TcpStream>().cloned();
         let (reader, writer) = stream.split();
         let halves = Halves { reader: Cell::new(Some(reader)), writer: Cell::new(Some(writer)) };
-        Self { io: Rc::new(halves), socket, binding: ChannelBinding::None }
+        Self { io: Rc::new(halves), socket, carrier: None, binding: ChannelBinding::None }
     }
 }
 
@@ -107,7 +133,7 @@ struct Halves<R, W> {
 }
 
 impl<R: AsyncRead + 'static, W: AsyncWrite + 'static> Io for Halves<R, W> {
-    fn read(self: Rc<Self>, room: Room) -> Operation<BufResult<usize, Room>> {
+    fn read(self: Rc<Self>, room: Room) -> Boxed<BufResult<usize, Room>> {
         Box::pin(async move {
             let Some(mut reader) = self.reader.take() else { return BufResult(Err(not_connected()), room) };
             let result = reader.read(room).await;
@@ -116,7 +142,7 @@ impl<R: AsyncRead + 'static, W: AsyncWrite + 'static> Io for Halves<R, W> {
         })
     }
 
-    fn write(self: Rc<Self>, batch: Batch) -> Operation<BufResult<usize, Batch>> {
+    fn write(self: Rc<Self>, batch: Batch) -> Boxed<BufResult<usize, Batch>> {
         Box::pin(async move {
             let Some(mut writer) = self.writer.take() else { return BufResult(Err(not_connected()), batch) };
             let BufResult(mut result, batch) = match batch.0.only() {
@@ -136,7 +162,7 @@ impl<R: AsyncRead + 'static, W: AsyncWrite + 'static> Io for Halves<R, W> {
         })
     }
 
-    fn shutdown(self: Rc<Self>) -> Operation<io::Result<()>> {
+    fn shutdown(self: Rc<Self>) -> Boxed<io::Result<()>> {
         Box::pin(async move {
             let mut writer = self.writer.take().ok_or_else(not_connected)?;
             let result = writer.shutdown().await;
@@ -150,7 +176,7 @@ impl<R: AsyncRead + 'static, W: AsyncWrite + 'static> Io for Halves<R, W> {
 struct Polled<S>(RefCell<S>);
 
 impl<S: futures_io::AsyncRead + futures_io::AsyncWrite + Unpin + 'static> Io for Polled<S> {
-    fn read(self: Rc<Self>, mut room: Room) -> Operation<BufResult<usize, Room>> {
+    fn read(self: Rc<Self>, mut room: Room) -> Boxed<BufResult<usize, Room>> {
         Box::pin(async move {
             let reading =
                 poll_fn(|context| Pin::new(&mut *self.0.borrow_mut()).poll_read(context, room.space()));
@@ -162,7 +188,7 @@ impl<S: futures_io::AsyncRead + futures_io::AsyncWrite + Unpin + 'static> Io for
         })
     }
 
-    fn write(self: Rc<Self>, batch: Batch) -> Operation<BufResult<usize, Batch>> {
+    fn write(self: Rc<Self>, batch: Batch) -> Boxed<BufResult<usize, Batch>> {
         Box::pin(async move {
             let writing = poll_fn(|context| {
                 let mut slices = [IoSlice::new(&[]); SLICES_MAX];
@@ -182,7 +208,7 @@ impl<S: futures_io::AsyncRead + futures_io::AsyncWrite + Unpin + 'static> Io for
         })
     }
 
-    fn shutdown(self: Rc<Self>) -> Operation<io::Result<()>> {
+    fn shutdown(self: Rc<Self>) -> Boxed<io::Result<()>> {
         Box::pin(poll_fn(move |context| Pin::new(&mut *self.0.borrow_mut()).poll_close(context)))
     }
 }

@@ -22,6 +22,7 @@ use replink_transport::{Config, ReplicaId, connecting, fresh};
 
 use crate::exchange::drive;
 use crate::settings::{Current, Settings};
+use crate::turns::next_turn;
 use crate::{AsyncLink, Duplex};
 
 /// Authenticates the connections of one replica, and turns them into links.
@@ -72,7 +73,8 @@ impl LinkEndpoint {
     ///
     /// Within a second, each link that the new configuration would not accept closes gracefully
     /// ([C-4](crate::transport::protocol#c-4)): with `key_retired` if its key is gone, and with `operator` if its peer
-    /// is. The other links take over the new heartbeat. Limits and socket options apply only to new links.
+    /// is. The other links take over the new heartbeat. Limits and socket options apply only to new links. A handshake in
+    /// progress fails if the new configuration would not accept its link.
     ///
     /// # Errors
     ///
@@ -118,9 +120,8 @@ impl LinkEndpoint {
         wrap: impl AsyncFnOnce(TcpStream) -> io::Result<Duplex>,
     ) -> Result<Option<AsyncLink>, AcceptFailure> {
         let admission = self.admit(&socket)?;
-        let wrapped = timeout_at(admission.slot().deadline(), wrap(socket)).await;
-        let wrapped = wrapped.map_err(|_| StreamError::TimedOut { step: Step::Hello, received: 0 })?;
-        self.answer(wrapped.map_err(before_hello)?, Some(admission)).await
+        let stream = wrap_until(admission.slot().deadline(), socket, wrap).await?;
+        self.answer(stream, Some(admission)).await
     }
 
     /// Connects to each of `addresses` in turn, until one authenticates as `peer`.
@@ -136,7 +137,7 @@ impl LinkEndpoint {
         peer: impl Into<DialTarget>,
         addresses: impl IntoIterator<Item = SocketAddr>,
     ) -> Result<AsyncLink, DialFailure> {
-        self.dial_over(peer, addresses, async |socket| Ok(socket.into())).await
+        self.dial_with(peer.into(), addresses, async |socket| Ok(socket.into())).await
     }
 
     /// Like [`dial`](Self::dial), over a layer such as TLS that `wrap` sets up on each new socket.
@@ -150,11 +151,20 @@ impl LinkEndpoint {
         addresses: impl IntoIterator<Item = SocketAddr>,
         mut wrap: impl AsyncFnMut(TcpStream) -> io::Result<Duplex>,
     ) -> Result<AsyncLink, DialFailure> {
+        self.dial_with(peer.into(), addresses, async |socket| Duplex::over(socket, &mut wrap).await).await
+    }
+
+    async fn dial_with(
+        &self,
+        peer: DialTarget,
+        addresses: impl IntoIterator<Item = SocketAddr>,
+        mut wrap: impl AsyncFnMut(TcpStream) -> io::Result<Duplex>,
+    ) -> Result<AsyncLink, DialFailure> {
         let settings = self.settings.get();
         let now = Instant::now();
         let deadline = now + settings.terms.handshake_timeout;
         let mut dialing =
-            Dialing::new(&settings.endpoint, peer.into(), addresses.into_iter().collect(), deadline, now);
+            Dialing::new(&settings.endpoint, peer, addresses.into_iter().collect(), deadline, now);
         loop {
             drive(&mut dialing).await;
             let Want::Connect { address } = dialing.want() else { break };
@@ -168,7 +178,7 @@ impl LinkEndpoint {
                 Err(_) => dialing.timed_out(Instant::now()),
             }
         }
-        Ok(self.open(dialing.finish()?, &settings))
+        self.finish_dial(dialing).await
     }
 
     /// Runs the dialer's side of the handshake on a stream that is already connected to `peer`.
@@ -189,11 +199,56 @@ impl LinkEndpoint {
         if let Some(socket) = stream.socket() {
             settings.configure(socket).map_err(before_hello)?;
         }
-        let binding = stream.binding();
         let deadline = Instant::now() + settings.terms.handshake_timeout;
-        let mut dialing = Dialing::on(stream, &settings.endpoint, peer.into(), binding, deadline, fresh()?);
+        self.initiate_until(stream, peer.into(), &settings, deadline).await
+    }
+
+    /// Like [`initiate`](Self::initiate), over a layer such as TLS that `wrap` sets up on the socket.
+    ///
+    /// The socket gets its options before `wrap` runs, and the deadline covers it.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`DialFailure`], also if `wrap` fails or takes too long.
+    pub async fn initiate_over(
+        &self,
+        socket: TcpStream,
+        peer: impl Into<DialTarget>,
+        wrap: impl AsyncFnOnce(TcpStream) -> io::Result<Duplex>,
+    ) -> Result<AsyncLink, DialFailure> {
+        let settings = self.settings.get();
+        settings.configure(&socket).map_err(before_hello)?;
+        let deadline = Instant::now() + settings.terms.handshake_timeout;
+        let stream = wrap_until(deadline, socket, wrap).await?;
+        self.initiate_until(stream, peer.into(), &settings, deadline).await
+    }
+
+    async fn initiate_until(
+        &self,
+        stream: Duplex,
+        peer: DialTarget,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> Result<AsyncLink, DialFailure> {
+        let binding = stream.binding();
+        let mut dialing = Dialing::on(stream, &settings.endpoint, peer, binding, deadline, fresh()?);
         drive(&mut dialing).await;
-        Ok(self.open(dialing.finish()?, &settings))
+        self.finish_dial(dialing).await
+    }
+
+    async fn finish_dial(&self, dialing: Dialing<Duplex>) -> Result<AsyncLink, DialFailure> {
+        // A reload during the handshake applies to its link too (C-4).
+        let present = self.settings.get();
+        let failure = match dialing.finish() {
+            Ok(link) => match present.endpoint.refusal(link.peer()) {
+                None => return Ok(self.open(link, &present)),
+                Some(status) => DialFailure::Outdated(status),
+            },
+            Err(failure) => failure,
+        };
+        // A dial can fail without waiting for anything, and a loop of those must not keep the thread.
+        next_turn().await;
+        Err(failure)
     }
 
     fn admit(&self, socket: &TcpStream) -> Result<Admission<'_>, AcceptFailure> {
@@ -229,7 +284,8 @@ impl LinkEndpoint {
             accepting.answer(availability, fresh()?, Instant::now());
             drive(&mut accepting).await;
         }
-        let authenticated = match accepting.finish() {
+        let present = self.settings.get();
+        let authenticated = match accepting.finish_under(&present.endpoint, Instant::now()) {
             Accepted::Proved(verified) => verified.admit(),
             Accepted::Unproved(unauthenticated) => unauthenticated,
             Accepted::Rejected(mut leaving) => {
@@ -241,7 +297,7 @@ impl LinkEndpoint {
         if let Some(admission) = admission {
             admission.finish(&authenticated);
         }
-        let mut link = self.open(authenticated, &settings);
+        let mut link = self.open(authenticated, &present);
         if link.peer().version == Version::V2 && link.peer().lane == PROBE_LANE {
             // A probe uses a real replica's id, and only wants a pong. Receiving answers it.
             let _ =
@@ -252,7 +308,7 @@ impl LinkEndpoint {
         Ok(Some(link))
     }
 
-    /// Starts a link whose handshake has used `settings`.
+    /// Starts a link that `settings` accept.
     fn open(&self, link: Authenticated<Duplex>, settings: &Settings) -> AsyncLink {
         AsyncLink::open(link, &settings.endpoint, self.settings.clone(), self.memory.clone())
     }
@@ -311,6 +367,17 @@ async fn connect(settings: &Settings, address: SocketAddr) -> io::Result<TcpStre
     connecting::confirm(&socket)?;
     settings.configure(&socket)?;
     Ok(socket)
+}
+
+async fn wrap_until(
+    deadline: Instant,
+    socket: TcpStream,
+    wrap: impl AsyncFnOnce(TcpStream) -> io::Result<Duplex>,
+) -> Result<Duplex, StreamError> {
+    match timeout_at(deadline, Duplex::over(socket, wrap)).await {
+        Ok(wrapped) => wrapped.map_err(before_hello),
+        Err(_) => Err(StreamError::TimedOut { step: Step::Hello, received: 0 }),
+    }
 }
 
 fn before_hello(source: io::Error) -> StreamError {

@@ -8,9 +8,11 @@ mod duplex;
 mod endpoint;
 mod exchange;
 mod link;
+mod operation;
 mod settings;
 mod shard;
 mod sys;
+mod turns;
 
 pub use duplex::Duplex;
 pub use endpoint::LinkEndpoint;

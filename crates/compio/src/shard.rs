@@ -10,6 +10,8 @@ use compio::runtime::fd::PollFd;
 use compio::time::timeout;
 use replink_transport::{Events, Shard};
 
+use crate::turns::Turns;
+
 /// A [`Shard`] that a task polls, while the thread's other tasks keep running.
 ///
 /// ```no_run
@@ -31,6 +33,7 @@ use replink_transport::{Events, Shard};
 pub struct AsyncShard {
     shard: Shard,
     descriptor: PollFd<OwnedFd>,
+    turns: Turns,
 }
 
 impl AsyncShard {
@@ -44,7 +47,7 @@ impl AsyncShard {
             tracing::warn!("cluster.link.busy_poll has no effect: compio waits for this shard");
         }
         let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
-        Ok(Self { shard, descriptor })
+        Ok(Self { shard, descriptor, turns: Turns::default() })
     }
 
     /// Waits until the shard has work or `wait_max` has passed, performs the work, and returns the events.
@@ -62,7 +65,9 @@ impl AsyncShard {
     pub async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Events<'_>> {
         self.shard.write_queued();
         let wait_max = wait_max.into_iter().chain(self.shard.timeout()).min().unwrap_or_default();
-        if wait_max.is_zero() {
+        if wait_max.is_zero() && self.turns.is_slice_over() {
+            self.turns.wait().await;
+        } else if wait_max.is_zero() {
             yield_now().await; // A busy shard must still let the thread's other tasks run.
         } else if let Ok(result) = timeout(wait_max, self.descriptor.read_ready()).await {
             result?;

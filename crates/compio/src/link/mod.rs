@@ -1,11 +1,13 @@
 //! [`AsyncLink`], an established link on a compio runtime, and [`DetachedLink`], the form in which it changes threads.
 
-mod driver;
+mod engine;
 mod in_flight;
+mod mode;
 mod pace;
 mod reader;
 mod sender;
 mod shared;
+mod waiters;
 mod writer;
 
 use std::future::poll_fn;
@@ -27,7 +29,7 @@ use thiserror::Error;
 
 use crate::Duplex;
 use crate::settings::Current;
-use driver::{Driver, Parts};
+use engine::{Engine, Parts};
 use shared::Shared;
 
 pub use sender::AsyncSender;
@@ -37,6 +39,9 @@ pub use sender::AsyncSender;
 /// The link has a task of its own, which writes, pings the peer and answers its pings. It reads ahead only up to the next
 /// frame. While that frame waits for you, this end pings at least once a second in place of its pongs, but it cannot tell whether the
 /// peer is alive.
+///
+/// A task may compute between two calls. After about 2 ms, the next receive, send or flush waits until the runtime has run
+/// its I/O and timers, even if the link has ended.
 ///
 /// Every future of a link and of its senders may be dropped without losing a frame, apart from those that consume the
 /// link. Dropping the link itself closes it gracefully, as long as the runtime keeps running.
@@ -69,10 +74,10 @@ impl AsyncLink {
         if let Some(memory) = memory {
             inbound = inbound.with_memory(memory);
         }
-        let rules = LiveLink::new(&peer, endpoint.heartbeat(), Instant::now());
+        let rules = LiveLink::new(&peer, endpoint.heartbeat(), Instant::now()).with_endpoint(endpoint);
         let parts = Parts { rules, outbound: Outbound::new(sending, limits), settings };
         Self {
-            shared: Shared::start(Driver::new(stream, parts), inbound),
+            shared: Shared::start(Engine::new(stream, parts), inbound),
             peer,
             cluster,
             has_ended_well: false,
@@ -116,6 +121,9 @@ impl AsyncLink {
     ///
     /// The same as [`receive`](Self::receive).
     pub async fn receive_with<T>(&mut self, take: impl FnOnce(Admitted<'_>) -> T) -> Result<T, LinkEnd> {
+        if self.shared.turns.is_due() {
+            self.shared.turns.wait().await;
+        }
         if let Err(end) = poll_fn(|context| self.shared.poll_frame(context)).await {
             let end = *end;
             // Version 1 has no goodbye (H-13).
@@ -164,7 +172,7 @@ impl AsyncLink {
     /// descriptors.
     pub async fn detach(self) -> Result<DetachedLink, DetachError> {
         // compio's socket cannot leave its thread, but a duplicate of its descriptor can.
-        let duplicate = self.shared.with(|driver, _| match driver.stream.socket() {
+        let duplicate = self.shared.with(|engine, _| match engine.stream.socket() {
             Some(socket) => socket.as_fd().try_clone_to_owned(),
             None => Err(io::Error::new(io::ErrorKind::Unsupported, "only a link on a TcpStream can move")),
         });
@@ -174,7 +182,7 @@ impl AsyncLink {
         };
         poll_fn(|context| {
             self.shared
-                .with(|driver, inbound| driver.poll_stopped(inbound, context))
+                .with(|engine, inbound| engine.poll_stopped(inbound, context))
                 .unwrap_or(Poll::Ready(()))
         })
         .await;
@@ -189,7 +197,7 @@ impl AsyncLink {
 
 impl Drop for AsyncLink {
     fn drop(&mut self) {
-        self.shared.with(|driver, _| driver.abandon());
+        self.shared.with(|engine, _| engine.abandon());
     }
 }
 
@@ -230,10 +238,10 @@ impl DetachedLink {
     /// Panics outside a compio runtime.
     pub fn attach(self) -> io::Result<AsyncLink> {
         let Detached { socket, inbound, parts, cluster } = *self.0;
-        let driver = Driver::new(TcpStream::from_std(socket)?.into(), parts);
+        let engine = Engine::new(TcpStream::from_std(socket)?.into(), parts);
         Ok(AsyncLink {
             peer: *inbound.peer(),
-            shared: Shared::start(driver, inbound),
+            shared: Shared::start(engine, inbound),
             cluster,
             has_ended_well: false,
         })

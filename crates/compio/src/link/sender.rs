@@ -2,10 +2,11 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::{Poll, ready};
+use std::task::Poll;
 use std::{fmt, mem};
 
 use replink_transport::frame::GoodbyeReason;
+use replink_transport::internals::Place;
 use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
 
 use super::shared::{Shared, State};
@@ -22,7 +23,7 @@ use super::shared::{Shared, State};
 pub struct AsyncSender(pub(super) Rc<Shared>);
 
 impl AsyncSender {
-    /// Queues a frame, or fails if the queue is full.
+    /// Queues a frame, or fails if the queue is full. Room that is reserved for a waiting [`send`](Self::send) counts as used.
     ///
     /// # Errors
     ///
@@ -31,14 +32,15 @@ impl AsyncSender {
     pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
         let body = body.into();
         match &mut *self.0.state.borrow_mut() {
-            State::Live(driver) => driver.queue(header, body),
+            State::Live(engine) => engine.queue(header, body, None),
             State::Gone { cause, .. } => Err(SendError::new(*header, body, *cause)),
         }
     }
 
     /// Queues a frame, and waits for room if the queue is full. If the future is dropped, the frame was not queued.
     ///
-    /// It also yields to the thread's other tasks now and then, so a loop of sends does not stop the link's pings.
+    /// Waiting sends get their room in order of arrival. One that is no longer polled holds only the room for its own frame,
+    /// until it is dropped.
     ///
     /// The wait has no time limit, because a peer may be alive and still not read. Two ends that both wait here, and do
     /// not receive meanwhile, wait forever.
@@ -47,23 +49,38 @@ impl AsyncSender {
     ///
     /// The same as [`queue`](Self::queue), apart from backpressure.
     pub async fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
-        let mut body = body.into();
+        let body = body.into();
+        if self.0.turns.is_due() {
+            self.0.turns.wait().await;
+        }
+        match self.queue(header, body) {
+            Err(full) if full.is_backpressure() => self.queue_when_room(header, full.into_frame().1).await,
+            result => result,
+        }
+    }
+
+    async fn queue_when_room(&self, header: &GenericHeader, mut body: Bytes) -> Result<(), SendError> {
+        let mut reservation = Reservation { link: &self.0, place: None };
         poll_fn(|context| {
             let mut state = self.0.state.borrow_mut();
-            let driver = match &mut *state {
-                State::Live(driver) => driver,
+            let engine = match &mut *state {
+                State::Live(engine) => engine,
                 State::Gone { cause, .. } => {
                     return Poll::Ready(Err(SendError::new(*header, mem::take(&mut body), *cause)));
                 }
             };
-            ready!(driver.poll_turn(context));
-            match driver.queue(header, mem::take(&mut body)) {
+            match engine.queue(header, mem::take(&mut body), reservation.place) {
+                Ok(()) => {
+                    reservation.place = None;
+                    Poll::Ready(Ok(()))
+                }
                 Err(full) if full.is_backpressure() => {
                     body = full.into_frame().1;
-                    driver.register_sender(context.waker());
+                    reservation.place =
+                        Some(engine.wait_for_room(reservation.place, header, context.waker()));
                     Poll::Pending
                 }
-                result => Poll::Ready(result),
+                Err(refused) => Poll::Ready(Err(refused)),
             }
         })
         .await
@@ -76,17 +93,22 @@ impl AsyncSender {
     /// Fails if the link ends first, and those frames may then be lost. After [`SendCause::HandedOff`] they have moved
     /// with the link.
     pub async fn flush(&self) -> Result<(), SendCause> {
-        let mut target = None;
+        // A frame that is queued during the wait for a turn is no part of this flush.
+        let target = match &*self.0.state.borrow() {
+            State::Live(engine) => engine.frames_end(),
+            State::Gone { frames_end, .. } => *frames_end,
+        };
+        if self.0.turns.is_due() {
+            self.0.turns.wait().await;
+        }
         poll_fn(|context| match &mut *self.0.state.borrow_mut() {
-            State::Live(driver) if driver.written() >= *target.get_or_insert(driver.frames_end()) => {
-                Poll::Ready(Ok(()))
+            State::Live(engine) if engine.written() >= target => Poll::Ready(Ok(())),
+            State::Live(engine) => {
+                engine.register_flush(context.waker());
+                engine.failure().map_or(Poll::Pending, |cause| Poll::Ready(Err(cause)))
             }
-            State::Live(driver) => {
-                driver.register_sender(context.waker());
-                driver.failure().map_or(Poll::Pending, |cause| Poll::Ready(Err(cause)))
-            }
-            &mut State::Gone { cause, written, frames_end } => {
-                Poll::Ready(if written >= target.unwrap_or(frames_end) { Ok(()) } else { Err(cause) })
+            &mut State::Gone { cause, written, .. } => {
+                Poll::Ready(if written >= target { Ok(()) } else { Err(cause) })
             }
         })
         .await
@@ -97,8 +119,24 @@ impl AsyncSender {
     ///
     /// The peer's frames keep arriving until its own goodbye, for at most `heartbeat_timeout`.
     pub fn leave(&self, reason: GoodbyeReason) {
-        if let State::Live(driver) = &mut *self.0.state.borrow_mut() {
-            driver.leave(reason);
+        if let State::Live(engine) = &mut *self.0.state.borrow_mut() {
+            engine.leave(reason);
+        }
+    }
+}
+
+/// The room that a waiting send holds. Dropping the send frees it.
+struct Reservation<'a> {
+    link: &'a Shared,
+    place: Option<Place>,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        if let Some(place) = self.place
+            && let State::Live(engine) = &mut *self.link.state.borrow_mut()
+        {
+            engine.free_room(place);
         }
     }
 }

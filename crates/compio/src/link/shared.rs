@@ -13,7 +13,8 @@ use replink_transport::SendCause;
 use replink_transport::codec::Inbound;
 use replink_transport::live::LinkEnd;
 
-use super::driver::{Driver, Parts, Polled};
+use super::engine::{Engine, Parts, Polled};
+use crate::turns::Turns;
 
 pub(super) struct Shared {
     /// It has a cell of its own, so that the caller can send while it borrows a received frame. `None` once the link is
@@ -22,11 +23,13 @@ pub(super) struct Shared {
     pub(super) state: RefCell<State>,
     /// How the link has ended, until the caller takes it.
     end: Cell<Option<LinkEnd>>,
+    /// It outlives the engine, because a retry on an ended link must not keep the thread either.
+    pub(super) turns: Turns,
 }
 
 pub(super) enum State {
-    Live(Box<Driver>),
-    /// The link has ended or moved. The two positions are the driver's last ones.
+    Live(Box<Engine>),
+    /// The link has ended or moved. The two positions are the engine's last ones.
     Gone {
         cause: SendCause,
         written: u64,
@@ -36,27 +39,28 @@ pub(super) enum State {
 
 impl Shared {
     /// Starts the task of a link.
-    pub(super) fn start(driver: Driver, inbound: Inbound) -> Rc<Self> {
+    pub(super) fn start(engine: Engine, inbound: Inbound) -> Rc<Self> {
         let shared = Rc::new(Self {
             inbound: RefCell::new(Some(inbound)),
-            state: RefCell::new(State::Live(Box::new(driver))),
+            state: RefCell::new(State::Live(Box::new(engine))),
             end: Cell::new(None),
+            turns: Turns::default(),
         });
         compio::runtime::spawn(Task(Rc::clone(&shared)).run()).detach();
         shared
     }
 
     /// Calls `work`, unless the link is gone.
-    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Driver, &mut Inbound) -> T) -> Option<T> {
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Engine, &mut Inbound) -> T) -> Option<T> {
         match (&mut *self.state.borrow_mut(), &mut *self.inbound.borrow_mut()) {
-            (State::Live(driver), Some(inbound)) => Some(work(driver, inbound)),
+            (State::Live(engine), Some(inbound)) => Some(work(engine, inbound)),
             _ => None,
         }
     }
 
     /// Waits until `inbound` holds an application frame.
     pub(super) fn poll_frame(&self, context: &mut Context<'_>) -> Polled {
-        let Some(polled) = self.with(|driver, inbound| driver.poll_frame(inbound, context)) else {
+        let Some(polled) = self.with(|engine, inbound| engine.poll_frame(inbound, context)) else {
             return Poll::Ready(Err(Box::new(self.end.take().unwrap_or(LinkEnd::Over))));
         };
         Poll::Ready(ready!(polled).inspect_err(|_| self.release()))
@@ -64,18 +68,18 @@ impl Shared {
 
     /// Takes the link apart. Its senders get `cause` from now on.
     pub(super) fn take(&self, cause: SendCause) -> Option<(Parts, Inbound)> {
-        let gone = self.with(|driver, _| State::Gone {
+        let gone = self.with(|engine, _| State::Gone {
             cause,
-            written: driver.written(),
-            frames_end: driver.frames_end(),
+            written: engine.written(),
+            frames_end: engine.frames_end(),
         })?;
-        let State::Live(driver) = self.state.replace(gone) else { return None };
-        Some((driver.into_parts(), self.inbound.take()?))
+        let State::Live(engine) = self.state.replace(gone) else { return None };
+        Some((engine.into_parts(), self.inbound.take()?))
     }
 
     /// Frees the stream and the buffers of a link that has ended, however long its senders live.
     fn release(&self) {
-        let failure = self.with(|driver, _| driver.failure()).flatten();
+        let failure = self.with(|engine, _| engine.failure()).flatten();
         drop(self.take(failure.unwrap_or(SendCause::Closed)));
     }
 
@@ -95,7 +99,7 @@ impl Task {
         // Most wake-ups are for writes, and leave the timer as it is.
         let mut timer_at = None;
         poll_fn(|context| {
-            let tick_at = match self.0.with(|driver, inbound| driver.run_task(inbound, context)) {
+            let tick_at = match self.0.with(|engine, inbound| engine.run_task(inbound, context)) {
                 Some(Ok(tick_at)) => tick_at,
                 Some(Err(end)) => {
                     self.0.end_with(*end);

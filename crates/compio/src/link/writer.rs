@@ -1,6 +1,7 @@
 //! [`Writer`]: the send queue of a link, and the write that drains it.
 
 use std::io;
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -12,7 +13,8 @@ use replink_transport::live::{LiveLink, Output};
 use replink_transport::memory::SendBatch;
 
 use super::in_flight::InFlight;
-use crate::duplex::{Duplex, Operation};
+use crate::Duplex;
+use crate::operation::Operation;
 use crate::sys::Batch;
 
 pub(super) struct Writer {
@@ -25,7 +27,7 @@ pub(super) struct Writer {
 enum State {
     Idle,
     Writing(InFlight<Batch>),
-    ShuttingDown(Operation<io::Result<()>>),
+    ShuttingDown(Operation<'static, io::Result<()>>),
 }
 
 impl Writer {
@@ -106,7 +108,7 @@ impl Writer {
                     .and_then(|count| if count == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) })
             }
             State::ShuttingDown(shutdown) => {
-                ready!(shutdown.as_mut().poll(context)).map(|()| rules.handle_finished())
+                ready!(Pin::new(shutdown).poll(context)).map(|()| rules.handle_finished())
             }
         };
         self.state = State::Idle;

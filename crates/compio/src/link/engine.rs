@@ -1,30 +1,32 @@
-//! [`Driver`]: runs a link's reads, writes and timers as its [`LiveLink`] directs.
+//! [`Engine`]: runs a link's reads, writes and timers as its [`LiveLink`] directs.
 //!
-//! Two parties poll a driver: the *caller* of `receive`, and the link's own *task*. An operation wakes only the party that
+//! Two parties poll an engine: the *caller* of `receive`, and the link's own *task*. An operation wakes only the party that
 //! polled it last, so exactly one party is responsible for each operation.
 //!
 //! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime. A frame that is likely to
 //!   stay alone skips the task, and goes to the socket at once (see [`Pace`]).
 //! - **Reads** wake the caller, so that a frame reaches it directly. But the caller may stop receiving, or drop its
 //!   future. So the task takes the reads back at its next *tick*, within [`TAKEOVER_DELAY`]. It keeps them until a frame
-//!   arrives, or until the caller polls again.
+//!   arrives, or until the caller polls again. [`Mode`] has the diagram.
 //!
 //! On a stream that is no socket, reads always wake the task. A caller's waker can carry one of compio's cancel tokens,
 //! which would cancel the operations that such a stream starts for itself.
 
-use std::cell::Cell;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use replink_transport::codec::{Inbound, Outbound};
 use replink_transport::frame::GoodbyeReason;
+use replink_transport::internals::{Place, unacknowledged_for};
 use replink_transport::live::{Input, LinkEnd, LiveLink};
 use replink_transport::mesh::ARRIVING_INTERVAL;
 use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
 
+use super::mode::Mode;
 use super::pace::Pace;
 use super::reader::Reader;
+use super::waiters::Waiters;
 use super::writer::Writer;
 use crate::Duplex;
 use crate::settings::Current;
@@ -35,14 +37,12 @@ const TICK_MAX: Duration = ARRIVING_INTERVAL;
 /// The longest that the reads stay with a caller who may have gone. The peer's pings get no answer meanwhile.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 
-/// The number of reads after which a link yields. On compio's polling driver, a read of a busy socket never waits.
-const READS_BEFORE_YIELD: u8 = 16;
-
 /// The number of reads of a backlog after which the answers leave, and the next read goes through the runtime.
 const BACKLOG_READS_MAX: u8 = 12;
 
-/// The number of sends between two checks for an overdue tick. Each check reads the clock.
-const TICK_CHECK_SENDS: u8 = 8;
+/// The number of reads after which a link yields. It matters only if the reads through the runtime do not wait either, as
+/// with a busy socket on compio's polling driver. So it must exceed [`BACKLOG_READS_MAX`].
+const READS_BEFORE_YIELD: u8 = BACKLOG_READS_MAX + 4;
 
 /// Ready when a frame has arrived, or the link has ended. The box lets each frame's result travel in registers.
 pub(super) type Polled = Poll<Result<(), Box<LinkEnd>>>;
@@ -54,7 +54,7 @@ pub(super) struct Parts {
     pub(super) settings: Current,
 }
 
-pub(super) struct Driver {
+pub(super) struct Engine {
     pub(super) stream: Duplex,
     rules: LiveLink,
     settings: Current,
@@ -68,28 +68,13 @@ pub(super) struct Driver {
     /// Whether the task has been woken for a queued frame, and has not run yet.
     is_task_woken: bool,
     caller: Option<Waker>,
-    /// The tasks that wait for room in the queue, or for a flush.
-    senders: Vec<Waker>,
+    waiters: Waiters,
     /// The reads since the link last waited or yielded.
     reads: u8,
     pace: Pace,
-    /// A wrapping count of the polls of `send`.
-    sends: u8,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
-    CallerReads,
-    TaskReads,
-    /// The task has found a frame, and nothing is read until the caller takes it.
-    FrameWaits,
-    /// The caller has dropped the link. The task reads, and discards the frames.
-    Abandoned,
-    /// The link is about to move, and starts no operation.
-    Detaching,
-}
-
-impl Driver {
+impl Engine {
     pub(super) fn new(stream: Duplex, Parts { rules, outbound, settings }: Parts) -> Self {
         let writer = Writer::new(outbound);
         Self {
@@ -105,10 +90,9 @@ impl Driver {
             task: Waker::noop().clone(),
             is_task_woken: true,
             caller: None,
-            senders: Vec::new(),
+            waiters: Waiters::default(),
             reads: 0,
             pace: Pace::default(),
-            sends: 0,
         }
     }
 
@@ -129,9 +113,7 @@ impl Driver {
             self.tick(now);
         }
         self.write();
-        while matches!(self.mode, Mode::TaskReads | Mode::Abandoned)
-            && self.poll_input(inbound, context)?.is_ready()
-        {
+        while self.mode.is_read_by_task() && self.poll_input(inbound, context)?.is_ready() {
             if self.mode == Mode::Abandoned {
                 inbound.take();
             } else {
@@ -145,19 +127,17 @@ impl Driver {
     fn tick(&mut self, now: Instant) {
         let settings = self.settings.get();
         self.rules.reload(&settings.endpoint, settings.endpoint.heartbeat(), now);
+        self.rules.check_host(|| unacknowledged_for(&self.stream.connection()?), now);
         let ping_at = self.rules.handle_timer(now);
         let close_at = self.rules.close_deadline();
         let due = [ping_at, close_at.filter(|&at| at > now)];
         self.tick_at = due.into_iter().flatten().fold(now + TICK_MAX, Instant::min);
-        match self.mode {
-            Mode::CallerReads => self.mode = Mode::TaskReads,
-            // The link ends only once the caller has taken its frames. Senders must not wait for that.
-            Mode::FrameWaits if close_at.is_some_and(|at| at <= now) && self.can_write() => {
-                self.rules.handle_write_error(io::ErrorKind::TimedOut, now);
-            }
-            _ => {}
+        self.mode.give_to_task();
+        // The link ends only once the caller has taken its frames. Senders must not wait for that.
+        if self.mode == Mode::FrameWaits && close_at.is_some_and(|at| at <= now) && self.can_write() {
+            self.rules.handle_write_error(io::ErrorKind::TimedOut, now);
         }
-        // Senders learn of a close, and the wakers of those that have given up are freed.
+        // Senders learn of a close, and the wakers of flushes that have given up are freed.
         self.wake_senders();
     }
 
@@ -171,8 +151,7 @@ impl Driver {
 
     /// Waits until `inbound` holds an application frame for the caller.
     pub(super) fn poll_frame(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Polled {
-        if self.mode != Mode::CallerReads {
-            self.mode = Mode::CallerReads;
+        if self.mode.give_to_caller() {
             self.tick_by(Instant::now() + TAKEOVER_DELAY);
         }
         let result = if self.stream.socket().is_some() {
@@ -181,7 +160,7 @@ impl Driver {
             let task = self.task.clone();
             let result = self.poll_input(inbound, &mut Context::from_waker(&task));
             if result.is_pending() {
-                self.mode = Mode::TaskReads;
+                self.mode.give_to_task();
             }
             result
         };
@@ -199,18 +178,8 @@ impl Driver {
             if self.reader.poll(inbound, &mut self.rules, context).is_pending() {
                 ready!(self.poll_idle(inbound));
             }
-            // The rules read the clock for every few frames, and the driver uses the same readings.
-            let time = Cell::new(None);
-            let clock = || {
-                let now = Instant::now();
-                time.set(Some(now));
-                now
-            };
-            let input = self.rules.input(inbound, clock);
+            let input = self.rules.input(inbound, Instant::now);
             match input {
-                Input::Frame if time.get().is_some_and(|now| self.tick_at <= now) => {
-                    return self.yield_for_tick(context);
-                }
                 Input::Frame => return Poll::Ready(Ok(())),
                 Input::End(end) => return Poll::Ready(Err(Box::new(end))),
                 Input::Read | Input::Discard | Input::Wait => {}
@@ -232,16 +201,6 @@ impl Driver {
                 _ => ready!(self.poll_idle(inbound)),
             }
         }
-    }
-
-    /// Lets the task tick before the caller gets its frame. A caller that works through a backlog never waits, so nothing
-    /// else would get to send the pings.
-    #[cold]
-    fn yield_for_tick(&mut self, context: &mut Context<'_>) -> Polled {
-        self.write();
-        self.task.wake_by_ref();
-        context.waker().wake_by_ref();
-        Poll::Pending
     }
 
     /// Checks the timers of a link that is about to wait. Ready if that has ended the link.
@@ -284,22 +243,23 @@ impl Driver {
         self.rules.refusal().is_none() || self.rules.has_output()
     }
 
-    /// Makes a sender yield once if the task's tick is overdue. A sender that always finds room never waits, so the runtime
-    /// would neither run its timers nor complete this link's read, and the peer would seem silent.
-    #[inline]
-    pub(super) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.sends = self.sends.wrapping_add(1);
-        if !self.sends.is_multiple_of(TICK_CHECK_SENDS) || Instant::now() < self.tick_at {
-            return Poll::Ready(());
-        }
-        self.task.wake_by_ref();
-        context.waker().wake_by_ref();
-        Poll::Pending
-    }
-
-    pub(super) fn queue(&mut self, header: &GenericHeader, body: Bytes) -> Result<(), SendError> {
+    /// Queues a frame from the waiting send at `place`, or from a new call if that is `None`.
+    pub(super) fn queue(
+        &mut self,
+        header: &GenericHeader,
+        body: Bytes,
+        place: Option<Place>,
+    ) -> Result<(), SendError> {
         if let Some(cause) = self.rules.refusal() {
             return Err(SendError::new(*header, body, cause));
+        }
+        if !self.waiters.sends.is_empty() {
+            if let Err(cause) = self.waiters.sends.check(&self.writer.outbound, header, body.len(), place) {
+                return Err(SendError::new(*header, body, cause));
+            }
+            if let Some(place) = place {
+                self.waiters.sends.remove(place);
+            }
         }
         self.writer.outbound.push(header, body)?;
         self.frames_end = self.writer.end_of_queue();
@@ -319,13 +279,16 @@ impl Driver {
             return false;
         };
         let is_done = self.writer.write_at_once(socket, &mut self.rules);
+        if !self.waiters.sends.is_empty() {
+            self.wake_senders();
+        }
         if !self.can_write() {
             self.tick_by(Instant::now()); // The receiving side has a new deadline.
         }
         is_done
     }
 
-    /// Returns the position that [`Driver::written`] reaches when the frames queued so far have been written.
+    /// Returns the position that [`Engine::written`] reaches when the frames queued so far have been written.
     pub(super) fn frames_end(&self) -> u64 {
         self.frames_end
     }
@@ -339,11 +302,24 @@ impl Driver {
         self.rules.refusal().filter(|cause| matches!(cause, SendCause::Failed(_)))
     }
 
-    /// Wakes `sender` after the next write, or at the next tick.
-    pub(super) fn register_sender(&mut self, sender: &Waker) {
-        if !self.senders.iter().any(|waiting| waiting.will_wake(sender)) {
-            self.senders.push(sender.clone());
-        }
+    /// Reserves room for a send that has met backpressure, and wakes it once its frame fits.
+    pub(super) fn wait_for_room(
+        &mut self,
+        place: Option<Place>,
+        header: &GenericHeader,
+        send: &Waker,
+    ) -> Place {
+        self.waiters.sends.wait(place, header, send)
+    }
+
+    /// Passes the room of a send that has given up to those behind it.
+    pub(super) fn free_room(&mut self, place: Place) {
+        self.waiters.sends.remove(place);
+        self.waiters.sends.wake_fitting(&self.writer.outbound);
+    }
+
+    pub(super) fn register_flush(&mut self, flush: &Waker) {
+        self.waiters.register_flush(flush);
     }
 
     pub(super) fn leave(&mut self, reason: GoodbyeReason) {
@@ -374,7 +350,7 @@ impl Driver {
     /// Closes the stream, unless its descriptor has a duplicate. Every party wakes up, and finds the driver gone.
     pub(super) fn into_parts(mut self) -> Parts {
         self.wake_caller();
-        self.wake_senders();
+        self.waiters.wake_all();
         self.task.wake();
         Parts { rules: self.rules, outbound: self.writer.outbound, settings: self.settings }
     }
@@ -386,6 +362,10 @@ impl Driver {
     }
 
     fn wake_senders(&mut self) {
-        self.senders.drain(..).for_each(Waker::wake);
+        if self.rules.refusal().is_some() {
+            self.waiters.wake_all();
+        } else {
+            self.waiters.wake_for_progress(&self.writer.outbound);
+        }
     }
 }

@@ -1,0 +1,116 @@
+//! [`Turns`]: makes the callers of a link share their thread.
+//!
+//! A send that finds room, a frame that is buffered and a link that has ended need no waiting. A task that computes between
+//! such calls would keep the thread, and compio would complete no I/O and fire no timer: not the server's, and not those of
+//! the links, whose peers would hear nothing.
+//!
+//! Yielding does not help, because compio runs up to 61 ready tasks before it polls its driver. Only a timer shows that it
+//! has done so: a timer fires in that poll, and never merely because its time has come. We call such a poll a *turn*.
+
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use compio::runtime::Runtime;
+use compio::time::{sleep, sleep_until};
+
+/// How long the callers of one link may keep the thread. A server's timer can be late by this much for each busy task.
+const SLICE: Duration = Duration::from_millis(2);
+
+/// The calls between two readings of the clock.
+const FREE_CALLS: u8 = 3;
+
+/// Tells when the runtime has gone without a turn for [`SLICE`].
+#[derive(Default)]
+pub(crate) struct Turns {
+    free_calls: Cell<u8>,
+    slice: RefCell<Option<Slice>>,
+}
+
+struct Slice {
+    end: Instant,
+    /// Fires in the first turn after `end`. It wakes no task.
+    timer: Pin<Box<dyn Future<Output = ()>>>,
+}
+
+impl Turns {
+    /// Counts a call, and returns whether it must first [wait](Turns::wait).
+    #[inline]
+    pub(crate) fn is_due(&self) -> bool {
+        if let Some(left) = self.free_calls.get().checked_sub(1) {
+            self.free_calls.set(left);
+            return false;
+        }
+        self.is_slice_over()
+    }
+
+    /// Like [`Turns::is_due`], but always checks.
+    pub(crate) fn is_slice_over(&self) -> bool {
+        let mut slice = self.slice.borrow_mut();
+        let Some(current) = &mut *slice else {
+            // The next call checks too, because the caller may be about to compute for long.
+            *slice = Slice::start();
+            return false;
+        };
+        if current.end <= Instant::now() {
+            if !current.has_fired() {
+                return true;
+            }
+            *slice = None;
+        }
+        self.free_calls.set(FREE_CALLS);
+        false
+    }
+
+    /// Waits for the next turn, and gives the caller a whole slice. It may be dropped.
+    #[cold]
+    pub(crate) async fn wait(&self) {
+        let mut turn = pin!(next_turn());
+        // Another caller's wait may end first. Going on at once then keeps the calls of one task in order.
+        poll_fn(|context| if self.is_slice_over() { turn.as_mut().poll(context) } else { Poll::Ready(()) })
+            .await;
+        self.free_calls.set(0);
+        self.slice.replace(Slice::start());
+    }
+}
+
+impl fmt::Debug for Turns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Turns").finish_non_exhaustive()
+    }
+}
+
+impl Slice {
+    /// Returns `None` outside a runtime, where the senders of an ended link may still be called.
+    fn start() -> Option<Self> {
+        Runtime::try_current()?;
+        let end = Instant::now() + SLICE;
+        let mut slice = Self { end, timer: Box::pin(sleep_until(end)) };
+        // The first poll registers the timer.
+        (!slice.has_fired()).then_some(slice)
+    }
+
+    /// This must not be called again once it has returned `true`.
+    fn has_fired(&mut self) -> bool {
+        self.timer.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+}
+
+/// Waits until the runtime has polled its driver, and no longer. Outside a runtime, it returns at once.
+pub(crate) async fn next_turn() {
+    if Runtime::try_current().is_none() {
+        return;
+    }
+    // compio does not register a timer whose time has passed already. Such a timer is ready at once, and shows nothing.
+    let mut delay = Duration::from_micros(1);
+    loop {
+        let mut timer = pin!(sleep(delay));
+        if poll_fn(|context| Poll::Ready(timer.as_mut().poll(context))).await.is_pending() {
+            return timer.await;
+        }
+        delay *= 2;
+    }
+}

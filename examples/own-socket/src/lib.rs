@@ -1,6 +1,8 @@
 //! A server that accepts its sockets itself, and authenticates each.
 #![expect(clippy::missing_errors_doc, reason = "the README quotes this file")]
 
+pub mod duplicates;
+
 use std::{error::Error, net::TcpStream, path::Path, time::Instant};
 
 use replink_transport::blocking::{self, LinkEnd};

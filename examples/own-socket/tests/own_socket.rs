@@ -4,15 +4,19 @@
 use std::io::Write;
 use std::net::Shutdown;
 use std::process::Command;
+use std::sync::Mutex;
 use std::thread;
 
+use own_socket::duplicates::{receive_all, write_frame};
 use own_socket::serve;
 use replink_tests::children::Guard;
 use replink_tests::links::{AUTH, endpoint_with, open_link, receive};
 use replink_tests::nodes::{ClusterFixture, Replica, poll_until, prepare};
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::LinkEnd;
+use replink_transport::codec::Received;
 use replink_transport::config::SECRET_VARIABLE;
+use replink_transport::frame::GoodbyeReason;
 use replink_transport::handshake::ControlMessage;
 use replink_transport::{NodeOptions, OwnedFrame, ReplicaId};
 
@@ -81,5 +85,42 @@ fn a_duplicate_may_write_only_to_a_plaintext_link() {
             OwnedFrame::new(prepare(1, 5), "entry".into())
         );
         assert!(matches!(write_to_a_duplicate(""), Err(LinkEnd::Violation(_))));
+    });
+}
+
+#[test]
+fn pongs_never_land_inside_the_frames_of_duplicates() {
+    const WRITERS: u32 = 2;
+    const FRAMES: u32 = 8;
+    // More than a socket takes in one write.
+    const LEN: usize = 6 << 20;
+    with_watchdog(|| {
+        let endpoint = |replica| endpoint_with(replica, AUTH, "sealed = 'off'");
+        let [(sender, mut receiver), (mut peer_sender, mut peer_receiver)] =
+            open_link(&endpoint(0), &endpoint(1));
+        let duplicates = (0..WRITERS).map(|_| sender.link().stream().try_clone().unwrap());
+        let duplicates: Vec<_> = duplicates.collect();
+        let sender = Mutex::new(sender);
+        let frame = [prepare(1, LEN).bytes(), &vec![7; LEN][..]].concat();
+        thread::scope(|scope| {
+            let answering = scope.spawn(|| receive_all(&mut receiver, &sender, |_| ()));
+            for duplicate in &duplicates {
+                scope.spawn(|| (0..FRAMES).for_each(|_| write_frame(&sender, duplicate, &frame).unwrap()));
+            }
+            let mut frames = 0;
+            let mut pongs = 0;
+            while frames < WRITERS * FRAMES || pongs == 0 {
+                match peer_receiver.receive().unwrap() {
+                    Some(Received::Frame(received)) => {
+                        assert!(received.body() == &frame[256..], "frame {frames} has changed");
+                        frames += 1;
+                    }
+                    Some(Received::Control(ControlMessage::Pong { .. })) => pongs += 1,
+                    Some(Received::Control(_)) | None => drop(peer_sender.ping().unwrap()),
+                }
+            }
+            peer_sender.goodbye(GoodbyeReason::SHUTDOWN).unwrap();
+            assert_eq!(answering.join().unwrap().unwrap(), GoodbyeReason::SHUTDOWN);
+        });
     });
 }

@@ -17,7 +17,7 @@
 //! | `upgrade` | Hot upgrade: hands the links to a new process |
 //! | `compat` | What a cluster with earlier releases of the store needs |
 //! | [`serve`], [`local`] | The `serve` and `local` commands |
-//! | [`backup`], [`restore`], [`replace`], `staging` | The `backup`, `restore` and `replace` commands |
+//! | [`backup`], [`restore`], [`replace`], [`confirm`], `sources`, `staging` | The commands for backups and recovery |
 //! | [`bench`](mod@bench) | The `bench` command, which compares replink with other transports |
 
 mod address;
@@ -25,6 +25,7 @@ pub mod backup;
 pub mod bench;
 mod cluster_file;
 mod compat;
+pub mod confirm;
 mod history;
 mod http;
 mod identity;
@@ -42,6 +43,7 @@ pub mod restore;
 mod roster;
 pub mod serve;
 mod settings;
+mod sources;
 mod staging;
 mod status;
 pub mod storage;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use replicated_kv::backup::{BackupArguments, backup};
 use replicated_kv::bench::bench;
+use replicated_kv::confirm::{ConfirmArguments, confirm};
 use replicated_kv::local::{LOG_VARIABLE, local};
 use replicated_kv::replace::{ReplaceArguments, replace};
 use replicated_kv::restore::{RestoreArguments, restore};
@@ -47,6 +48,8 @@ enum Command {
     Restore(RestoreArguments),
     /// Empties the data directory of a stopped replica, or moves its part of a restore there. Keeps the old files.
     Replace(ReplaceArguments),
+    /// Fails unless a replica runs on the data that replace has taken from a restore.
+    Confirm(ConfirmArguments),
 }
 
 fn main() -> ExitCode {
@@ -69,6 +72,7 @@ fn main() -> ExitCode {
         Command::Backup(arguments) => backup(&arguments),
         Command::Restore(arguments) => restore(&arguments),
         Command::Replace(arguments) => replace(&arguments),
+        Command::Confirm(arguments) => confirm(&arguments),
     };
     result.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
 }

@@ -3,7 +3,7 @@
 //! The new cluster has the backup's keys and values, the members in a configuration file, and a new history. No process
 //! that is left over from the old cluster can therefore join it or overwrite it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::mem;
 use std::path::{Path, PathBuf};
@@ -13,8 +13,9 @@ use replink_tokio::{Config, HistoryId};
 use tokio::runtime::Builder;
 
 use crate::serve::print_line;
+use crate::sources::{Choice, Source};
 use crate::staging::Staging;
-use crate::storage::{Restored, WorkingCopy, nested_copies};
+use crate::storage::{Position, Restored, WorkingCopy, nested_copies};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -34,7 +35,8 @@ pub struct RestoreArguments {
     /// The directory to create. It gets a data directory named replica-ID for each member.
     #[arg(long, value_name = "DIR")]
     pub to: PathBuf,
-    /// Fail unless the sources come from a majority of the old voters. Only those have every acknowledged write.
+    /// Keep every acknowledged write, as a move must. This takes the history that the disks of a majority of the old voters
+    /// have, or fails. replace then refuses to put the result over later data.
     #[arg(long)]
     pub require_majority: bool,
 }
@@ -43,8 +45,8 @@ pub struct RestoreArguments {
 ///
 /// # Errors
 ///
-/// Fails if the file lists no replicas, a source is in use or damaged, the sources have different histories, or the
-/// target exists or cannot be written. With `require_majority`, also fails if there are too few sources.
+/// Fails if the file lists no replicas, a source is in use or damaged, or the target exists or cannot be written. With
+/// `require_majority`, fails unless exactly one history has a majority. Without it, fails if there are several histories.
 pub fn restore(arguments: &RestoreArguments) -> Result<(), Failure> {
     Builder::new_current_thread().build()?.block_on(run(arguments))
 }
@@ -55,9 +57,15 @@ async fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     let file =
         Config::loader().environment_overrides().outline(config).map_err(|errors| errors.to_string())?;
     let staging = Staging::new(to)?;
-    let Sources { newest: copy, replicas, summaries } = Sources::read(from, alternatives, &staging).await?;
-    for source in alternatives.iter().chain([from]) {
-        refuse_newer_nested_copy(source, &copy, &staging).await?;
+    let (sources, greatest) = read_sources(from, alternatives, &staging).await?;
+    let summaries = sources.iter().map(Source::to_string).collect::<Vec<_>>().join("\n");
+    let sources = Vec::from_iter(&sources);
+    let choice =
+        if *require_majority { Choice::of_majority(&sources) } else { Choice::of_only_history(&sources) };
+    let choice = choice.map_err(|problem| format!("{problem}\n{summaries}"))?;
+    let copy = copy_of(choice.newest, greatest, &staging).await?;
+    for source in &sources {
+        refuse_newer_nested_copy(&source.path, &copy, &staging).await?;
     }
     let source = copy.source.clone();
     if copy.is_incomplete() {
@@ -66,20 +74,21 @@ async fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
             source.display()
         );
     }
-    if let Some(voters) = copy.summary.voter_sets.iter().find(|voters| !is_majority(&replicas, voters)) {
-        let problem = format!(
-            "the sources have the complete logs of the replicas {replicas:?}, which are no majority of the voters {voters:?}"
-        );
-        if *require_majority {
-            return Err(format!("{problem}; add the others to --from").into());
-        }
-        tracing::warn!("{problem}; the result lacks any write that only the others have");
+    for other in &choice.left_out {
+        tracing::warn!("leaving out {}, because a majority has another history", other.path.display());
+    }
+    if !require_majority {
+        // Even the sources of a majority prove nothing, because a backup may be older than its replica's last write.
+        let problem =
+            choice.missing_majority().unwrap_or_else(|| "a backup or a copy may be out of date".into());
+        tracing::warn!("{problem}; the result lacks any acknowledged write that is in none of the sources");
     }
 
     let members: BTreeMap<u64, BasicNode> =
         file.nodes.iter().map(|node| (node.id.0.into(), BasicNode::new(&node.address))).collect();
     let history = HistoryId::random()?;
-    let restored = Restored::new(copy, members, history)?;
+    let superseded = require_majority.then(|| superseded_by(choice.newest, &sources));
+    let restored = Restored::new(copy, members, history, superseded)?;
     let name = |id| format!("replica-{id}");
     for node in &file.nodes {
         restored.write(&staging.output().join(name(node.id)), &file.name, node.id).await?;
@@ -91,48 +100,48 @@ async fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         let directory = to.join(name(node.id));
         print_line(&format!("replica {} at {}: {}", node.id, node.address, directory.display()))?;
     }
-    Ok(print_line(&summaries.join("\n"))?)
+    Ok(print_line(&summaries)?)
 }
 
-fn is_majority(replicas: &BTreeSet<u64>, voters: &BTreeSet<u64>) -> bool {
-    2 * voters.intersection(replicas).count() > voters.len()
-}
-
-/// What the sources hold.
-struct Sources {
-    /// A copy of the source whose log would win an election.
-    newest: WorkingCopy,
-    /// The replicas that the sources come from, apart from any that was on probation.
-    replicas: BTreeSet<u64>,
-    /// A line about each source.
-    summaries: Vec<String>,
-}
-
-impl Sources {
-    async fn read(first: &Path, others: &[PathBuf], staging: &Staging) -> Result<Self, Failure> {
-        let describe = |copy: &WorkingCopy| format!("{}: {}", copy.source.display(), copy.summary);
-        let replica = |copy: &WorkingCopy| copy.complete_replica().map(|replica| u64::from(replica.0));
-        let mut newest = WorkingCopy::new(first, &staging.scratch()?).await?;
-        let mut replicas = BTreeSet::from_iter(replica(&newest));
-        let mut summaries = vec![describe(&newest)];
-        let mut history = newest.summary.history;
-        for source in others {
-            let mut other = WorkingCopy::new(source, &staging.scratch()?).await?;
-            replicas.extend(replica(&other));
-            summaries.push(describe(&other));
-            history = history.or(other.summary.history);
-            if other.summary.history.is_some() && other.summary.history != history {
-                let problem =
-                    "the sources have different histories, so none is the newest; name those of one history";
-                return Err(format!("{problem}\n{}", summaries.join("\n")).into());
-            }
-            if other.summary.last > newest.summary.last {
-                mem::swap(&mut newest, &mut other);
-            }
-            other.delete()?;
+/// Reads each source. Also returns a copy of the one with the greatest last entry, which is nearly always the one to restore.
+async fn read_sources(
+    first: &Path,
+    others: &[PathBuf],
+    staging: &Staging,
+) -> Result<(Vec<Source>, WorkingCopy), Failure> {
+    let mut greatest = WorkingCopy::new(first, &staging.scratch()?).await?;
+    let mut sources = vec![Source::of(&greatest)];
+    for path in others {
+        let mut other = WorkingCopy::new(path, &staging.scratch()?).await?;
+        sources.push(Source::of(&other));
+        if other.summary.position.last > greatest.summary.position.last {
+            mem::swap(&mut greatest, &mut other);
         }
-        Ok(Self { newest, replicas, summaries })
+        other.delete()?;
     }
+    Ok((sources, greatest))
+}
+
+/// Returns a copy of `source`. That is `existing`, or else takes its disk space.
+async fn copy_of(source: &Source, existing: WorkingCopy, staging: &Staging) -> Result<WorkingCopy, Failure> {
+    if existing.source == source.path {
+        return Ok(existing);
+    }
+    existing.delete()?;
+    let copy = WorkingCopy::new(&source.path, &staging.scratch()?).await?;
+    if copy.summary != source.summary {
+        let problem = "has changed while this command ran; stop its replica, and repeat the command";
+        return Err(format!("{} {problem}", source.path.display()).into());
+    }
+    Ok(copy)
+}
+
+/// Returns the positions in other histories that a move from `chosen` knowingly leaves behind.
+fn superseded_by(chosen: &Source, sources: &[&Source]) -> Vec<Position> {
+    let history = chosen.summary.effective_position().history;
+    let predecessor = chosen.summary.origin.as_ref().map(|origin| origin.source);
+    let positions = sources.iter().map(|source| source.summary.effective_position()).chain(predecessor);
+    positions.filter(|position| position.history != history).collect()
 }
 
 /// Fails if a directory inside `source` is newer than `chosen`. Running `cp -a DATA SOURCE` twice has that result.
@@ -143,7 +152,7 @@ async fn refuse_newer_nested_copy(
 ) -> Result<(), Failure> {
     for path in nested_copies(source) {
         match WorkingCopy::new(&path, &staging.scratch()?).await {
-            Ok(nested) if nested.summary.last > chosen.summary.last => {
+            Ok(nested) if nested.summary.position.last > chosen.summary.position.last => {
                 return Err(format!(
                     "{} has a newer copy inside it, with {}; pass --from {}, or move that directory away",
                     source.display(),

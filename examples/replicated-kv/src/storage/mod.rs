@@ -15,12 +15,15 @@ mod log;
 mod log_job;
 mod log_writer;
 mod new_data;
+mod origin;
 mod pending_io;
+mod position;
 mod replacement;
 mod restored;
 mod shared_log;
 mod snapshot;
 mod state;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod working_copy;
@@ -41,11 +44,16 @@ pub use self::disk::Medium;
 pub use self::ending::Ending;
 pub(crate) use self::log::LogProgress;
 pub use self::log::{LogStore, Votes};
-pub(crate) use self::new_data::NewData;
+pub(crate) use self::new_data::{NewData, has_restored, used_record};
+pub(crate) use self::origin::{Conflict, Origin};
 pub(crate) use self::pending_io::PendingIo;
-pub(crate) use self::replacement::{Replacement, create_behind_link};
+pub(crate) use self::position::Position;
+pub(crate) use self::replacement::{OldData, Replacement, create_behind_link};
 pub(crate) use self::restored::Restored;
 pub use self::state::{StateMachine, StateReader};
+pub(crate) use self::summary::Summary;
+#[cfg(test)]
+pub(crate) use self::summary::examples;
 pub(crate) use self::working_copy::WorkingCopy;
 
 /// The file that names the cluster and the replica that own the directory.
@@ -56,6 +64,8 @@ const OWNER_SLACK_BYTES: usize = 256;
 const UNFINISHED: &str = "in the middle of replicated-kv replace, which must be repeated\n";
 /// The file that names the result of `restore` that `replace` has moved into this directory, or out of it.
 const RESTORED: &str = "restored";
+/// The file that holds the [`Origin`] of data that comes from a move.
+const ORIGIN: &str = "origin";
 /// An empty file that exists while the replica is on [probation](crate::probation).
 const PROBATION: &str = "probation";
 /// The database that holds the log and the vote.
@@ -97,6 +107,11 @@ pub(crate) fn hold(directory: &Path) -> io::Result<File> {
     }
     refuse_unfinished(directory)?;
     Ok(lock)
+}
+
+/// Returns whether no replica has `directory` open. On a file system without locks, this is never known.
+pub(crate) fn is_unused(directory: &Path) -> io::Result<bool> {
+    Ok(open_file(directory.join(LOG))?.try_lock_shared().is_ok())
 }
 
 /// Fails if `replace` has begun to change `directory`, and has not finished.

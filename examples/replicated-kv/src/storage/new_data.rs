@@ -3,12 +3,14 @@
 //! It may be used only once. A replica that got it again would have forgotten its votes and entries since the restore.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use replink_transport::config::open_file;
 
-use super::{LOG, OWNER, RESTORED, STATE, WorkingCopy, backup, disk, is_unfinished, owner_id};
+use super::{
+    LOG, ORIGIN, OWNER, Origin, RESTORED, STATE, WorkingCopy, backup, disk, is_unfinished, owner_id,
+};
 
 /// More than the length of a [`RESTORED`] file.
 const RECORD_BYTES_MAX: u64 = 128;
@@ -18,34 +20,44 @@ pub(crate) struct NewData {
     pub(super) directory: PathBuf,
     /// Names the replica and the history that the restore has begun. This text is the contents of [`RESTORED`].
     pub(crate) record: String,
+    /// Only the result of a move has one.
+    pub(crate) origin: Option<Origin>,
     is_used: bool,
 }
 
 impl NewData {
     /// Verifies `directory`, with a temporary copy in `scratch`.
     pub(crate) async fn check(directory: &Path, scratch: &Path) -> io::Result<Self> {
-        let replica = owner_id(directory);
-        if let (None, Some(record)) = (replica, read_record(directory)) {
-            return Ok(Self { directory: directory.to_owned(), record, is_used: true });
+        if let Some(record) = used_record(directory) {
+            return Ok(Self { directory: directory.to_owned(), record, origin: None, is_used: true });
         }
-        let copy = WorkingCopy::new(directory, scratch).await?;
+        let copy = WorkingCopy::new(directory, scratch).await.map_err(|error| match error.kind() {
+            ErrorKind::NotFound => io::Error::other(format!(
+                "{error}; give --with this replica's part of the result of restore; if that has been deleted, stop all \
+                 replicas, and begin again at step 1 in RECOVERY.md"
+            )),
+            _ => error,
+        })?;
         let is_from_restore = copy.summary.ends_at_restore && !backup::is_backup(directory);
-        let history = copy.summary.history.filter(|_| is_from_restore);
+        let history = copy.summary.position.history.filter(|_| is_from_restore);
+        let origin = copy.summary.origin.clone();
         copy.delete()?;
-        let Some((replica, history)) = replica.zip(history) else {
+        let Some((replica, history)) = owner_id(directory).zip(history) else {
             return Err(io::Error::other(format!(
                 "{} is not a directory that restore has written, or a replica has run on it; run replicated-kv restore, \
                  and pass this replica's part of the result",
                 directory.display()
             )));
         };
+        // Ignoring the file would turn a move into a restore that may overwrite anything.
+        if origin.is_none() && directory.join(ORIGIN).symlink_metadata().is_ok() {
+            return Err(io::Error::other(format!(
+                "{} is unreadable or damaged; copy the result of restore again",
+                directory.join(ORIGIN).display()
+            )));
+        }
         let record = format!("replica {replica} of the history {history}");
-        Ok(Self { directory: directory.to_owned(), record, is_used: false })
-    }
-
-    /// Returns whether `replace` has already put this data into `directory`.
-    pub(crate) fn is_in(&self, directory: &Path) -> bool {
-        read_record(directory).as_ref() == Some(&self.record) && !is_unfinished(directory)
+        Ok(Self { directory: directory.to_owned(), record, origin, is_used: false })
     }
 
     /// Fails if the data has been moved already.
@@ -68,7 +80,7 @@ impl NewData {
             file.as_file().sync_all()?;
             file.persist(self.directory.join(RESTORED))?;
             // `check` takes the directory for used once the owner has gone.
-            for name in [OWNER, STATE, LOG] {
+            for name in [OWNER, STATE, LOG, ORIGIN] {
                 disk::remove(&self.directory.join(name))?;
             }
             File::open(&self.directory)?.sync_all()
@@ -81,6 +93,16 @@ impl NewData {
             ))
         })
     }
+}
+
+/// Returns the [record](NewData::record) of a directory that `restore` has written, once `replace` has used it.
+pub(crate) fn used_record(directory: &Path) -> Option<String> {
+    read_record(directory).filter(|_| owner_id(directory).is_none())
+}
+
+/// Returns whether `replace` has put the data with this [record](NewData::record) into `directory`.
+pub(crate) fn has_restored(directory: &Path, record: &str) -> bool {
+    read_record(directory).as_deref() == Some(record) && !is_unfinished(directory)
 }
 
 fn read_record(directory: &Path) -> Option<String> {

@@ -16,13 +16,22 @@ use rustix::process::geteuid;
 
 use super::backup::CHECKSUMS;
 use super::state::SNAPSHOT;
+use super::working_copy::check_and_replay;
 use super::{
-    LOG, NewData, OWNER, PROBATION, RESTORED, STATE, UNFINISHED, create_directory, disk, is_unfinished,
-    owner_id,
+    LOG, NewData, ORIGIN, OWNER, PROBATION, RESTORED, STATE, Summary, UNFINISHED, create_directory, disk,
+    is_unfinished, owner_id,
 };
 
 /// The files that hold a replica's data, apart from [`OWNER`]. Any other file stays where it is.
-const DATA_FILES: [&str; 6] = [LOG, STATE, SNAPSHOT, PROBATION, RESTORED, CHECKSUMS];
+const DATA_FILES: [&str; 7] = [LOG, STATE, SNAPSHOT, PROBATION, RESTORED, ORIGIN, CHECKSUMS];
+
+/// What a replacement would overwrite.
+pub(crate) enum OldData {
+    /// The directory is empty or unfinished, or its replica has not received an entry yet.
+    Nothing,
+    Intact(Summary),
+    Unreadable(io::Error),
+}
 
 /// A data directory, and the locks that keep replicas out of it.
 pub(crate) struct Replacement {
@@ -44,15 +53,33 @@ impl Replacement {
         Ok(Self { directory: directory.to_owned(), _locks: locks })
     }
 
+    /// Reads the old data, with a temporary copy in `scratch`. The locks keep the result true.
+    pub(crate) async fn read_old_data(&self, scratch: &Path) -> io::Result<OldData> {
+        if !self.copy_files(&[LOG, STATE], scratch)? {
+            return Ok(OldData::Nothing);
+        }
+        let old = match check_and_replay(&self.directory, scratch).await {
+            Ok(summary) => summary.map_or(OldData::Nothing, OldData::Intact),
+            Err(error) => OldData::Unreadable(error),
+        };
+        fs::remove_dir_all(scratch)?;
+        Ok(old)
+    }
+
     /// Copies the old files into the new directory `target`. Returns `false` if there are none.
     pub(crate) fn copy_old_files(&self, target: &Path) -> io::Result<bool> {
-        // The interrupted run has kept them already.
+        self.copy_files(&DATA_FILES, target)
+    }
+
+    /// Copies [`OWNER`] and the files `names`, as far as they exist. Returns `false` if none does.
+    fn copy_files(&self, names: &[&str], target: &Path) -> io::Result<bool> {
+        // The interrupted run has checked and kept the old files already.
         if is_unfinished(&self.directory) {
             return Ok(false);
         }
         create_directory(target)?;
         let mut has_files = false;
-        for name in DATA_FILES.into_iter().chain([OWNER]) {
+        for name in names.iter().chain([&OWNER]) {
             let path = self.directory.join(name);
             let copy = |mut old: File| {
                 let mut kept = File::create_new(target.join(name))?;
@@ -94,6 +121,9 @@ impl Replacement {
         if let Some(new) = new {
             for name in [STATE, LOG] {
                 self.write(name, open_file(new.directory.join(name))?)?;
+            }
+            if let Some(origin) = &new.origin {
+                self.write(ORIGIN, origin.to_json()?.as_bytes())?;
             }
             self.write(RESTORED, new.record.as_bytes())?;
         }

@@ -10,7 +10,7 @@ use openraft::vote::leader_id_adv::LeaderId;
 use replink_tokio::{HistoryId, ReplicaId};
 
 use super::working_copy::{WorkingCopy, copy_databases};
-use super::{Medium, STATE, claim, open};
+use super::{Medium, Origin, Position, STATE, claim, open};
 use crate::types::data::{LogId, StoredMembership, Vote};
 
 /// The state machine with which every replica of the new cluster starts.
@@ -18,20 +18,29 @@ pub(crate) struct Restored {
     directory: PathBuf,
     /// The ID of the entry that stands for the restore. It is later than any in the backup.
     last: LogId,
+    origin: Option<Origin>,
 }
 
 impl Restored {
     /// Replaces the membership and the history of `copy`.
+    ///
+    /// A move passes what it has `superseded`, and its directories then record their [`Origin`].
     pub(crate) fn new(
         copy: WorkingCopy,
         members: BTreeMap<u64, BasicNode>,
         history: HistoryId,
+        superseded: Option<Vec<Position>>,
     ) -> io::Result<Self> {
         let (_log, state) = open(&copy.directory, Medium::Disk)?;
-        let applied = copy.summary.last;
-        let last = LogId::new(LeaderId { term: applied.leader_id.term + 1, node_id: 0 }, applied.index + 1);
+        let entry = copy.summary.position.last.after_restore();
+        let last = LogId::new(LeaderId { term: entry.term, node_id: entry.leader }, entry.index);
         state.begin_history(history, &StoredMembership::new(Some(last), members.into()))?;
-        Ok(Self { directory: copy.directory, last })
+        let origin = superseded.map(|superseded| Origin {
+            result: Position { history: Some(history), last: entry },
+            source: copy.summary.effective_position(),
+            superseded,
+        });
+        Ok(Self { directory: copy.directory, last, origin })
     }
 
     /// Creates the data directory of `replica`. Its log is empty, and begins after the restored state.
@@ -41,6 +50,9 @@ impl Restored {
         log.purge(self.last).await?;
         // The first leader's entries must have a later term than the restored state.
         log.save_vote(&Vote::new(self.last.leader_id.term, 0)).await?;
+        if let Some(origin) = &self.origin {
+            origin.write(directory)?;
+        }
         claim(directory, cluster, replica)
     }
 }

@@ -2,46 +2,19 @@
 //!
 //! redb writes to every database that it opens, so neither command opens its source.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
 use openraft::storage::RaftLogStorage;
 use openraft::{LogIdOptionExt, RaftLogReader};
-use replink_tokio::{HistoryId, ReplicaId};
+use replink_tokio::ReplicaId;
 use replink_transport::config::open_file;
 
 use super::{
-    LOG, Medium, PROBATION, STATE, backup, create_directory, disk, open, owner_id, refuse_unfinished,
+    LOG, Medium, Origin, PROBATION, Position, STATE, Summary, backup, create_directory, disk, open, owner_id,
+    refuse_unfinished,
 };
-use crate::types::data::LogId;
-
-/// What a copy holds.
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Summary {
-    pub(crate) history: Option<HistoryId>,
-    /// The last entry. Within one history, the copy with the greater ID is newer.
-    pub(crate) last: LogId,
-    keys: u64,
-    /// The voters of the latest membership. During a change, Raft needs a majority of each set.
-    pub(crate) voter_sets: Vec<BTreeSet<u64>>,
-    /// Whether the log is empty and the state ends with a membership, as in a result of `restore`.
-    pub(super) ends_at_restore: bool,
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let history = self.history.map_or_else(|| "none".to_owned(), |history| history.to_string());
-        // One term can have several leaders in openraft, so the term and the index alone do not order two logs.
-        let leader = self.last.leader_id;
-        write!(
-            f,
-            "history {history}, term {}, leader {}, index {}, keys {}",
-            leader.term, leader.node_id, self.last.index, self.keys
-        )
-    }
-}
 
 /// Closed databases whose state machine has applied the whole log.
 pub(crate) struct WorkingCopy {
@@ -60,7 +33,7 @@ impl WorkingCopy {
         if backup::is_backup(source) {
             backup::verify(source, directory).map_err(unusable)?;
         }
-        let summary = check_and_replay(source, directory).await.map_err(unusable)?;
+        let summary = check_and_replay(source, directory).await.and_then(require_data).map_err(unusable)?;
         Ok(Self { source: source.to_owned(), directory: directory.to_owned(), summary })
     }
 
@@ -76,10 +49,13 @@ impl WorkingCopy {
 
     /// Reads the copy back, and makes a backup of it.
     pub(crate) async fn into_backup(self) -> io::Result<Summary> {
-        let read = check_and_replay(&self.source, &self.directory).await?;
+        let read = require_data(check_and_replay(&self.source, &self.directory).await?)?;
         if read != self.summary {
             let written = self.summary;
             return Err(io::Error::other(format!("wrote {written}, but read back {read}; use another disk")));
+        }
+        if let Some(origin) = &read.origin {
+            origin.write(&self.directory)?;
         }
         backup::seal(&self.directory, owner_id(&self.source).unwrap_or(ReplicaId(0)))?;
         Ok(read)
@@ -89,6 +65,10 @@ impl WorkingCopy {
     pub(crate) fn delete(self) -> io::Result<()> {
         fs::remove_dir_all(self.directory)
     }
+}
+
+fn require_data(summary: Option<Summary>) -> io::Result<Summary> {
+    summary.ok_or_else(|| io::Error::other("it holds no data"))
 }
 
 fn refuse_dangling_link(source: &Path) -> io::Result<()> {
@@ -105,10 +85,11 @@ fn refuse_dangling_link(source: &Path) -> io::Result<()> {
 }
 
 /// Verifies every page of the databases in `directory`, which are copies from `source`, and applies the rest of the log.
+/// Returns `None` if they hold no data.
 ///
 /// A replica learns late that an entry has committed, so this applies every entry. One that was never committed
 /// belongs to a write whose client was told that the outcome is unknown.
-async fn check_and_replay(source: &Path, directory: &Path) -> io::Result<Summary> {
+pub(super) async fn check_and_replay(source: &Path, directory: &Path) -> io::Result<Option<Summary>> {
     // This comes first, because a write would give a damaged page a correct checksum.
     for name in [STATE, LOG] {
         if disk::check_integrity(directory, name)? {
@@ -132,17 +113,19 @@ async fn check_and_replay(source: &Path, directory: &Path) -> io::Result<Summary
         applied = entries.last().map(|entry| entry.log_id);
     }
     state.sync()?;
-    let last =
-        applied.filter(|applied| applied.index > 0).ok_or_else(|| io::Error::other("it holds no data"))?;
+    let Some(last) = applied.filter(|applied| applied.index > 0) else { return Ok(None) };
     let reader = state.reader();
+    let history = reader.history();
     let (_, membership) = state.applied()?;
-    Ok(Summary {
-        history: reader.history(),
-        last,
+    // The `replace` of 0.1.4 leaves the origin of the old data behind. Without an origin, the data only looks later.
+    let origin = Origin::read(source).ok().flatten().filter(|origin| origin.result.history == history);
+    Ok(Some(Summary {
+        position: Position { history, last: last.into() },
         keys: reader.key_count()?,
         voter_sets: membership.membership().get_joint_config().clone(),
         ends_at_restore: log_state.last_purged_log_id == Some(last) && *membership.log_id() == Some(last),
-    })
+        origin,
+    }))
 }
 
 /// Creates the directory `to`, and copies the databases `names` into it. Fails if a replica has them open.

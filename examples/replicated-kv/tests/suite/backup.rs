@@ -115,7 +115,7 @@ fn repair_of_a_source_causes_a_warning() {
     store.cluster.launch(0);
     store.cluster.stop(0);
     assert_eq!(store.warnings("backup --from data-0 --to c"), "");
-    assert_eq!(store.warnings("restore --from c --to d"), "");
+    assert_eq!(store.warnings("restore --require-majority --from c --to d"), "");
 }
 
 #[test]
@@ -148,4 +148,19 @@ fn restore_counts_each_complete_replica_once_towards_a_majority() {
         fs::remove_dir_all(store.path("out")).unwrap();
     }
     assert_eq!(store.warnings("restore --require-majority --from backup-0 data-1 --to out"), "");
+    // A majority is no proof, because the backup may be old.
+    assert!(store.warnings("restore --from backup-0 data-1 --to plain").contains("may be out of date"));
+
+    // Replica 2 gets another history, whose last entry is the latest.
+    store.succeeds("replace --dir data-2 --with plain/replica-2 --keep-in .");
+    store.succeeds("restore --from data-2 --to twice");
+    store.succeeds("replace --dir data-2 --with twice/replica-2 --keep-in .");
+    store.fails("restore --require-majority --from data-1 data-2 --to moved", "different histories");
+    let warnings = store.warnings("restore --require-majority --from data-2 data-0 data-1 --to moved");
+    assert!(warnings.contains("leaving out data-2"), "{warnings}");
+    store.succeeds("replace --dir data-0 --with moved/replica-0 --keep-in .");
+    store.fails(
+        "replace --dir data-2 --with moved/replica-2 --keep-in .",
+        "replace this disk once they are ready",
+    );
 }

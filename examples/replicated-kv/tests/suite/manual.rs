@@ -12,6 +12,10 @@ use tempfile::TempDir;
 use super::exclusive;
 
 fn run(scenario: &str) {
+    run_with(scenario, &[]);
+}
+
+fn run_with(scenario: &str, variables: &[(&str, &str)]) {
     if !has_programs(&["bash", "curl"]) {
         return;
     }
@@ -24,6 +28,7 @@ fn run(scenario: &str) {
         .arg(scenario)
         .args(free_addresses(12).iter().map(ToString::to_string))
         .current_dir(&directory)
+        .envs(variables.iter().copied())
         // curl would send its requests to a proxy that the environment names.
         .env("no_proxy", "*")
         .env("PATH", env::join_paths(iter::once(binaries).chain(env::split_paths(&path))).unwrap())
@@ -50,4 +55,16 @@ fn move_keeps_a_write_that_one_disk_lacks() {
 #[test]
 fn second_try_of_a_move_uses_no_backup_of_the_first() {
     run("second_try_of_a_move_uses_no_backup_of_the_first");
+}
+
+/// `REPLICATED_KV_SEED` chooses other mistakes, and `REPLICATED_KV_ROUNDS` the number of stores.
+#[test]
+#[ignore = "moves several stores again and again, which takes minutes"]
+fn moves_with_random_mistakes_keep_every_write() {
+    let setting = |name, default| env::var(name).map_or(default, |text| text.parse::<u32>().unwrap());
+    let first = setting("REPLICATED_KV_SEED", 1);
+    for seed in (first..=u32::MAX).take(setting("REPLICATED_KV_ROUNDS", 4) as usize) {
+        println!("REPLICATED_KV_SEED={seed}");
+        run_with("moves_with_random_mistakes", &[("REPLICATED_KV_SEED", &seed.to_string())]);
+    }
 }

@@ -1,4 +1,4 @@
-//! Tests of what `replace` keeps and refuses, and of repeating it. `manual` tests it within the procedures.
+//! Tests of what `replace` keeps and refuses, of repeating it, and of `confirm`. `manual` tests them within the procedures.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, chown, symlink};
@@ -11,6 +11,7 @@ use super::{TIMEOUT, exclusive, wait_for};
 
 const EMPTY: &str = "replace --dir data-0 --keep-in kept";
 const FILL: &str = "replace --dir data-0 --keep-in kept --with restored/replica-0";
+const MOVE: &str = "restore --require-majority --from data-0 --to restored";
 const SERVE: &str = "serve --http 127.0.0.1:0 --dir data-0 --replica-id 0";
 
 /// Returns a store that has the keys `first` and `second`, and a result of `restore` that has only `first`.
@@ -141,6 +142,87 @@ fn only_an_intact_result_of_restore_is_accepted() {
     store.damage("restored/replica-0/state.redb");
     store.fails(FILL, "fails its integrity check");
     assert_eq!(keys(&mut store), ["first", "second"]);
+}
+
+#[test]
+fn move_is_refused_over_later_writes_of_the_old_store_or_of_another_try() {
+    let _exclusive = exclusive();
+    let mut store = Stopped::new();
+    fs::create_dir(store.path("kept")).unwrap();
+    store.succeeds(MOVE);
+    store.write_and_crash("/kv/second");
+    store.fails(FILL, "begin again at step 1");
+    assert!(kept(&store).is_empty());
+
+    fs::remove_dir_all(store.path("restored")).unwrap();
+    store.succeeds(MOVE);
+    store.succeeds(&MOVE.replace("restored", "other-try"));
+    store.succeeds(FILL);
+    store.write_and_crash("/kv/third");
+    store.fails(&FILL.replace("restored", "other-try"), "begin again at step 1");
+    assert!(store.succeeds(FILL).contains("already has the data"));
+    assert_eq!(keys(&mut store), ["first", "second", "third"]);
+}
+
+#[test]
+fn move_replaces_a_restored_directory_that_has_no_later_entries() {
+    let _exclusive = exclusive();
+    let store = Stopped::new();
+    store.succeeds("backup --from data-0 --to old");
+    let put_in_place = |restore: &str| {
+        store.succeeds(&format!("restore {restore} --to restored"));
+        store.succeeds("replace --dir data-0 --with restored/replica-0 --keep-in .");
+        fs::remove_dir_all(store.path("restored")).unwrap();
+    };
+    // This result records no origin, like any of 0.1.4.
+    put_in_place("--from old");
+    put_in_place("--require-majority --from old");
+    store.succeeds("backup --from data-0 --to new");
+    put_in_place("--require-majority --from new");
+    put_in_place("--require-majority --from old");
+}
+
+#[test]
+fn move_is_refused_over_unreadable_data_but_not_over_none() {
+    let _exclusive = exclusive();
+    let store = Stopped::new();
+    fs::create_dir(store.path("kept")).unwrap();
+    store.succeeds(MOVE);
+    for copy in ["spare", "damaged"] {
+        store.copy("restored", copy);
+    }
+    fs::write(store.path("damaged/replica-0/origin"), "{").unwrap();
+    store.fails(&FILL.replace("restored", "damaged"), "origin is unreadable or damaged");
+    fs::write(store.path("data-0/log.redb"), "damaged").unwrap();
+    store.fails(FILL, "replace this disk once they are ready");
+    fs::remove_file(store.path("data-0/log.redb")).unwrap();
+    store.fails(FILL, "cannot read the last entry");
+
+    // The command cannot delete this temporary file, and leaves the directory unfinished.
+    fs::create_dir(store.path("data-0/part-obstacle")).unwrap();
+    store.fails(EMPTY, "repeat this command");
+    fs::remove_dir(store.path("data-0/part-obstacle")).unwrap();
+    store.succeeds(FILL);
+    store.succeeds("replace --dir missing --with spare/replica-0 --keep-in kept");
+}
+
+#[test]
+fn confirm_needs_a_replica_that_runs_on_the_restored_data() {
+    const CONFIRM: &str = "confirm --dir data-0 --with restored/replica-0";
+    let _exclusive = exclusive();
+    let mut store = restorable();
+    store.copy("restored", "spare");
+    store.fails(CONFIRM, "has not put restored/replica-0 in place");
+    store.succeeds(&FILL.replace("data-0", "wrong"));
+    store.cluster.launch(0);
+    store.fails(&CONFIRM.replace("data-0", "wrong"), "no replica runs on it");
+    store.fails(CONFIRM, "does not have the data of replica 0");
+
+    store.cluster.kill(0);
+    store.succeeds(&FILL.replace("restored", "spare"));
+    store.fails(CONFIRM, "no replica runs on it");
+    store.cluster.launch(0);
+    store.succeeds(CONFIRM);
 }
 
 #[test]

@@ -34,6 +34,11 @@ ADDED_BY = {capability: row[0] for row in TABLE for capability in row[2:]}
 # The directories of the releases that this run has built, oldest first. Each is named after its commit.
 RELEASES = [Path(os.environ["RELEASE_BUILDS"], commit) for commit in os.environ["BUILT_RELEASES"].split()]
 
+# `workers.py` runs this many processes of tests at once, and gives each its number in the variable.
+WORKERS = 3
+WORKER_VARIABLE = "COMPAT_WORKER"
+WORKER = int(os.environ.get(WORKER_VARIABLE, "0"))
+
 # Only a broken build reaches this deadline.
 DEADLINE_SECONDS = 60
 
@@ -103,10 +108,14 @@ def wait_for(condition: Callable[[], Any], subject: str) -> Any:
 
 
 def free_addresses(count: int) -> list[str]:
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    addresses = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
-    for listener in listeners:
-        listener.close()
+    """Returns unused addresses. A port is free again until a program binds it, so each worker keeps to its own ports."""
+    addresses: list[str] = []
+    with contextlib.ExitStack() as listeners:
+        while len(addresses) < count:
+            port = listeners.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+            # Linux prefers odd ports for listeners, so the lowest bit would not divide them.
+            if port // 2 % WORKERS == WORKER:
+                addresses.append(f"127.0.0.1:{port}")
     return addresses
 
 

@@ -1,5 +1,5 @@
 //! A member or a joiner, driven by `test_cluster_joining.py`. It may use only the API of commit bf38dc8a, with
-//! the feature `histories` that of 12a4b97d, and with `identities` that of 00e0870f.
+//! the feature `histories` that of 12a4b97d, with `identities` that of 00e0870f, and with `byte-lists` that of b1f8b373.
 //!
 //! ```text
 //! compat-member CONFIG
@@ -15,6 +15,8 @@
 )]
 #![allow(deprecated, reason = "this program is also built against releases that lack the new names")]
 
+#[cfg(feature = "byte-lists")]
+mod byte_lists;
 mod script;
 
 use std::env;
@@ -178,6 +180,8 @@ async fn main() {
                 let identity: membership::Identity = copy_stored(arguments[0], arguments[1]);
                 report_loaded(identity.member(), identity.roster());
             }
+            #[cfg(feature = "byte-lists")]
+            "copy-byte-lists" => byte_lists::copy(arguments[0].as_ref(), arguments[1].as_ref()),
             name => panic!("unknown command {name}"),
         }
         command.finish("ok");

@@ -18,9 +18,9 @@ mod script;
 mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fmt};
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::TypeConfigExt;
@@ -28,13 +28,42 @@ use openraft::{RaftMetrics, SnapshotPolicy};
 use replink_openraft::{Encoding, Network, Replica, join_as};
 use replink_tokio::transport::config::Address;
 use replink_tokio::{Cluster, ClusterOptions, Config, Incoming, Join, Received, ReplicaId};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::script::FOREVER;
 use crate::storage::{Log, Machine};
 
-openraft::declare_raft_types!(pub(crate) Types: D = String, R = usize, NodeId = u64, Node = Replica);
+/// An entry of the log. From 0.1.4 on, the adapter's CBOR has a byte string for `hash`, where earlier releases have numbers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Line {
+    text: String,
+    hash: Vec<u8>,
+}
+
+impl Line {
+    fn new(text: String) -> Self {
+        Self { hash: blake3::hash(text.as_bytes()).as_bytes().to_vec(), text }
+    }
+
+    fn into_checked_text(self) -> String {
+        assert_eq!(
+            self.hash,
+            blake3::hash(self.text.as_bytes()).as_bytes(),
+            "the hash has changed in transit"
+        );
+        self.text
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "a line of {} bytes", self.text.len())
+    }
+}
+
+openraft::declare_raft_types!(pub(crate) Types: D = Line, R = usize, NodeId = u64, Node = Replica);
 
 type Raft = openraft::Raft<Types, Machine>;
 
@@ -66,7 +95,7 @@ async fn execute(raft: &Raft, config: &Config, command: &str, arguments: &[&str]
         }
         "write" => {
             for size in numbers {
-                let line: String = ('a'..='z').cycle().take(size.try_into().unwrap()).collect();
+                let line = Line::new(('a'..='z').cycle().take(size.try_into().unwrap()).collect());
                 while raft.client_write(line.clone()).await.is_err() {
                     sleep(RETRY_INTERVAL).await;
                 }

@@ -113,7 +113,9 @@ impl RaftStateMachine<Types> for Machine {
             applied.last_log_id = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(line) => self.lines.send_modify(|lines| lines.push(line)),
+                EntryPayload::Normal(line) => {
+                    self.lines.send_modify(|lines| lines.push(line.into_checked_text()))
+                }
                 EntryPayload::Membership(new) => {
                     applied.last_membership = StoredMembership::new(Some(entry.log_id), new);
                 }

@@ -51,8 +51,8 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// A remedy for many errors at once, whose common cause may be that the file is shared with a server. The variants are in
-/// the order in which they are shown.
+/// A remedy for many errors at once, whose common cause may be that the file is shared with a server. If several apply,
+/// only the first variant is shown, because it also removes errors that suggest the later one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Advice {
     /// `cluster.nodes` may be in the server's own format.
@@ -95,8 +95,8 @@ impl Advice {
 /// keys or the roster may be the embedder's, a line before the errors says how to [declare](super::ConfigLoader::own_keys) them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConfigErrors {
-    /// The lines that are displayed before the errors.
-    advice: Box<[ConfigError]>,
+    /// The line that is displayed before the errors.
+    advice: Option<Box<ConfigError>>,
     errors: Vec<ConfigError>,
     /// Whether errors beyond [`ERRORS_MAX`] were dropped.
     truncated: bool,
@@ -114,12 +114,12 @@ impl ConfigErrors {
         errors.truncate(ERRORS_MAX);
         // The sort is stable, so the errors of one line stay in the order in which they were found.
         errors.sort_by_key(|error| (error.file.as_deref() != file, error.line.unwrap_or(u32::MAX)));
-        (!errors.is_empty()).then_some(Self { advice: Box::default(), errors, truncated })
+        (!errors.is_empty()).then_some(Self { advice: None, errors, truncated })
     }
 
     /// Adds the `advice` about `file`.
-    pub(super) fn with_advice(self, advice: impl IntoIterator<Item = Advice>, file: Option<&Path>) -> Self {
-        Self { advice: advice.into_iter().map(|advice| advice.line(file)).collect(), ..self }
+    pub(super) fn with_advice(self, advice: Option<Advice>, file: Option<&Path>) -> Self {
+        Self { advice: advice.map(|advice| Box::new(advice.line(file))), ..self }
     }
 
     /// Iterates over the errors. There is at least one.
@@ -130,7 +130,7 @@ impl ConfigErrors {
 
 impl From<ConfigError> for ConfigErrors {
     fn from(error: ConfigError) -> Self {
-        Self { advice: Box::default(), errors: vec![error], truncated: false }
+        Self { advice: None, errors: vec![error], truncated: false }
     }
 }
 
@@ -148,7 +148,7 @@ const SHOWN_MAX: usize = 50;
 
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for advice in &self.advice {
+        if let Some(advice) = &self.advice {
             writeln!(f, "{advice}")?;
         }
         for (index, error) in self.iter().take(SHOWN_MAX).enumerate() {

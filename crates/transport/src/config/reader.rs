@@ -4,8 +4,7 @@
 //! files and builders alike. All three add their errors to one [`Collector`] and carry on, so that a single
 //! run reports every error.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
@@ -32,7 +31,7 @@ pub(super) struct Collector<'a> {
     own_keys: &'a [String],
     overrides: &'a Overrides,
     errors: RefCell<Vec<ConfigError>>,
-    advice: RefCell<BTreeSet<Advice>>,
+    advice: Cell<Option<Advice>>,
     warnings: RefCell<Vec<LoadWarning>>,
 }
 
@@ -51,7 +50,7 @@ impl<'a> Collector<'a> {
             own_keys: &[],
             overrides: Overrides::NONE,
             errors: RefCell::default(),
-            advice: RefCell::default(),
+            advice: Cell::default(),
             warnings: RefCell::default(),
         }
     }
@@ -81,7 +80,7 @@ impl<'a> Collector<'a> {
 
     /// Puts `advice` before the errors, if there are any.
     pub(super) fn advise(&self, advice: Advice) {
-        self.advice.borrow_mut().insert(advice);
+        self.advice.set(Some(self.advice.get().map_or(advice, |earlier| earlier.min(advice))));
     }
 
     pub(super) fn take_warnings(&self) -> Vec<LoadWarning> {
@@ -135,7 +134,7 @@ impl<'a> Collector<'a> {
     pub(super) fn finish<T>(self, read: Option<T>) -> Result<T, ConfigErrors> {
         match (ConfigErrors::new(self.errors.into_inner(), self.file), read) {
             (None, Some(read)) => Ok(read),
-            (Some(errors), _) => Err(errors.with_advice(self.advice.into_inner(), self.file)),
+            (Some(errors), _) => Err(errors.with_advice(self.advice.get(), self.file)),
             // Code that returns `None` must report an error first. If it forgets, loading still fails.
             (None, None) => Err(ConfigErrors::from(ConfigError {
                 file: self.file.map(Path::to_owned),

@@ -228,6 +228,7 @@ fn the_first_line_says_how_to_declare_a_roster_in_the_servers_format() {
         for errors in [parse(&file, &[]).unwrap_err(), parse_with_roster(&file, &[]).unwrap_err()] {
             let shown = errors.to_string();
             assert!(shown.lines().next().unwrap().contains("--own-key cluster.nodes "), "{shown}");
+            assert_eq!(shown.lines().count(), 1 + errors.iter().count(), "{shown}");
         }
     }
     let mistyped = with_nodes("[{ id = 0, address = '10.0.0.1:1' }, { id = 1, adress = '10.0.0.2:1' }]");

@@ -797,3 +797,58 @@ fn pause_on_a_saturated_link_accepts_only_what_it_can_pass_on() {
     assert!(pair.run(5 * SECOND, saturate));
     assert_eq!(pair.layer(0).usage(ReplicaId(1)).outbox, 0);
 }
+
+/// Hands off while `senders` tasks send without a break to a peer that takes one message in each `read_time`. Returns the
+/// size of the accepted messages that are still queued at the end of the pause.
+///
+/// The tasks run in reverse order if `is_reversed`. Their items are then accepted before those of earlier senders.
+fn queued_after_pause(class: Class, senders: usize, read_time: Duration, is_reversed: bool) -> u64 {
+    let mut pair = connected(1, Options::default());
+    inbox_text(pair.layer(1));
+    let payload = Bytes::from(vec![7; 16_000]);
+    let mut waiters: Vec<_> = (0..senders).map(|_| Waiter::default()).collect();
+    let mut tick = |pair: &mut Pair| {
+        pair.layer(1).take_delivery();
+        if is_reversed {
+            waiters.reverse();
+        }
+        pair.run(read_time, |pair| {
+            for waiter in &mut waiters {
+                let layer = pair.layer(0);
+                while let Poll::Ready(Ok(())) =
+                    layer.poll_send(ReplicaId(1), class, &mut payload.clone(), Some(waiter))
+                {}
+            }
+            pair.layer(0).phase() == Phase::Paused
+        })
+    };
+    for _ in 0..5 {
+        tick(&mut pair);
+    }
+    let now = pair.now();
+    pair.layer(0).pause_for_hand_off(now + 100 * SECOND, now);
+    while !tick(&mut pair) {
+        assert!(pair.now() < now + 100 * SECOND, "the pause has not ended");
+    }
+    // A paused layer still sends, but learns of no further credit.
+    pair.run(SECOND, |_| false);
+    pair.layer(0).usage(ReplicaId(1)).outbox
+}
+
+/// M-55: a waiting sender is admitted only against the credit that is left after the items before it have been sent.
+#[test]
+fn pause_admits_waiting_senders_only_within_the_credit_of_a_slow_reader() {
+    let mut lossy = Vec::new();
+    for class in [Class::Urgent, Class::Ordered] {
+        for senders in [1, 4, 40] {
+            for read_time in [MILLISECOND, 20 * MILLISECOND] {
+                for is_reversed in [false, true] {
+                    if queued_after_pause(class, senders, read_time, is_reversed) > 0 {
+                        lossy.push((class, senders, read_time, is_reversed));
+                    }
+                }
+            }
+        }
+    }
+    assert_eq!(lossy, []);
+}

@@ -127,7 +127,8 @@ impl Drain {
 
     /// Applies backpressure near the end of a pause. An application that sends without pause would otherwise refill the
     /// queues that the pause has emptied, and the hand-off would lose those items.
-    fn limit_queues(&self, lanes: &mut Lanes, cx: &Context, now: Instant) {
+    #[cold]
+    pub(super) fn limit_queues(&self, lanes: &mut Lanes, cx: &Context, now: Instant) {
         let is_ending = match cx.phase() {
             // Until then, the answer to a request may depend on what the application sends.
             Phase::Pausing(Stage::Quiet) => self.round >= Round::Queues,

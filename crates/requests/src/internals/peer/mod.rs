@@ -405,6 +405,10 @@ impl Peer {
                     self.handle_unsendable(position, loss, cx, now);
                 }
             }
+            if self.is_draining(cx) {
+                // The lanes may have spent credit, and a pause accepts only what the rest of it covers (M-55).
+                self.drain.limit_queues(&mut self.lanes, cx, now);
+            }
             if !self.exchanges.admit_waiters(&mut self.lanes, cx, now) {
                 break;
             }

@@ -360,12 +360,13 @@ impl Queue {
         cx: &mut Context,
         now: Instant,
     ) -> bool {
-        // A lowered capacity must not strand accepted items behind a waiting sender.
-        let wait_at = if self.accepted_places.0 > 0 { WAIT_THRESHOLD } else { self.capacity.wait_at };
+        let mut accepted_behind = self.accepted_places.0;
         let mut ahead = self.items_cost;
         let mut rejected = Vec::new();
         for (&token, place) in &mut self.places {
             let cost = place.cost();
+            // A lowered capacity must not strand accepted items behind a waiting sender. It does apply to later senders.
+            let wait_at = if accepted_behind > 0 { WAIT_THRESHOLD } else { self.capacity.wait_at };
             match place {
                 Place::Notified { since, .. } => {
                     let reserved_until = *since.get_or_insert(now) + RESERVATION_MAX;
@@ -375,7 +376,7 @@ impl Queue {
                     cx.wake_at(reserved_until);
                 }
                 _ if ahead >= wait_at => break,
-                Place::Accepted(_) => {}
+                Place::Accepted(_) => accepted_behind -= 1,
                 Place::NoSlot(_) => break,
                 Place::Waiting(_) if limits.holds(cost, None) => break,
                 Place::Waiting(_) => {

@@ -18,7 +18,7 @@
 //! bit 63: 1 | bits 62 to 16: a hash of the history | bits 15 to 0: the number of the stream
 //! ```
 
-use replink_tokio::internals::{cbor, check_round_trip, check_round_trip_cached};
+use replink_tokio::internals::{Exact, cbor, check_round_trip, check_round_trip_cached};
 use replink_tokio::{Bytes, CodecError, HistoryId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -94,7 +94,10 @@ impl Encoding {
         let read_each = |mut bytes: &[u8]| {
             let mut entries = Vec::new();
             while !bytes.is_empty() {
-                entries.push(self.read(&mut bytes)?);
+                entries.push(match self {
+                    Self::Cbor => read_cbor(&mut bytes).map(|Exact(entry)| entry)?,
+                    Self::Postcard => self.read(&mut bytes)?,
+                });
             }
             Ok(entries)
         };
@@ -417,6 +420,14 @@ mod tests {
         assert_eq!([(); 3].map(|()| Encoding::Cbor.read::<Vec<u8>>(bytes).unwrap()), entries);
         assert_eq!(Encoding::Cbor.read_entries::<Later>(&buffer).unwrap(), entries.map(Later::List));
         Encoding::Cbor.read_entries::<Later>(&buffer[..buffer.len() - 1]).unwrap_err();
+    }
+
+    #[test]
+    fn an_entry_with_an_array_refuses_a_longer_list_of_bytes() {
+        let mut buffer = Vec::new();
+        Encoding::Cbor.write_entry(&mut buffer, &vec![7_u8; 32]).unwrap();
+        assert_eq!(Encoding::Cbor.read_entries::<[u8; 32]>(&buffer).unwrap(), [[7; 32]]);
+        Encoding::Cbor.read_entries::<[u8; 20]>(&buffer).unwrap_err();
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! [`Decoded`]: decodes a value, and notes how its type has read the data.
+//! Watches how a type reads its data: [`Decoded`] takes notes for the sender, and [`Exact`] finds leftovers for the receiver.
 //!
 //! Most types tell the format what they expect next. Tagged and untagged enums and flattened structs look at the data to
 //! decide. To see that at any depth, [`Watch`] wraps each object through which serde reaches a nested value.
@@ -29,6 +29,18 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {
     }
 }
 
+/// A `T` that has read each list to its end. The format must tell how many elements of a list are left, as CBOR does.
+///
+/// ciborium drops the rest of a byte string in silence if an array or a tuple takes only its first bytes.
+#[derive(Debug)]
+pub struct Exact<T>(pub T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Exact<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::deserialize(Watch::new(deserializer, NoLeftovers)).map(Self)
+    }
+}
+
 /// A field of a struct or a tuple, or the name of a variant, as the decoder asks for it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Field {
@@ -53,17 +65,54 @@ struct Seen {
     fields: RefCell<Vec<Field>>,
 }
 
-/// Forwards every call to `inner`, and records some in `seen`.
-struct Watch<'a, T> {
+/// What a [`Watch`] does with its findings.
+trait Observer: Copy {
+    /// Whether it is an error if a type reads only the start of a list.
+    const REFUSES_LEFTOVERS: bool = false;
+
+    /// Notes that the type lets the data decide what it reads.
+    #[inline]
+    fn note_dependence_on_content(self) {}
+
+    /// Notes that the type reads `next_field`, if it has fields, and advances that to the following one.
+    #[inline]
+    fn note_field(self, _next_field: &mut Option<Field>) {}
+}
+
+impl Observer for &Seen {
+    fn note_dependence_on_content(self) {
+        self.depends_on_content.set(true);
+    }
+
+    fn note_field(self, next_field: &mut Option<Field>) {
+        if let Some(field) = next_field
+            && !self.depends_on_content.get()
+        {
+            self.fields.borrow_mut().push(*field);
+            field.position += 1;
+        }
+    }
+}
+
+/// Takes no notes, because every received payload passes through it.
+#[derive(Clone, Copy)]
+struct NoLeftovers;
+
+impl Observer for NoLeftovers {
+    const REFUSES_LEFTOVERS: bool = true;
+}
+
+/// Forwards every call to `inner`, and reports some to `observer`.
+struct Watch<O, T> {
     inner: T,
-    seen: &'a Seen,
+    observer: O,
     /// What `inner` reads next, if it belongs to a struct, a tuple or an enum. Lists and maps have no fields.
     next_field: Option<Field>,
 }
 
-impl<'a, T> Watch<'a, T> {
-    fn new(inner: T, seen: &'a Seen) -> Self {
-        Self { inner, seen, next_field: None }
+impl<O: Observer, T> Watch<O, T> {
+    fn new(inner: T, observer: O) -> Self {
+        Self { inner, observer, next_field: None }
     }
 
     fn with_fields(self, names: Option<&'static [&'static str]>) -> Self {
@@ -71,17 +120,12 @@ impl<'a, T> Watch<'a, T> {
     }
 
     /// Watches `inner`, which reads the parts of the same value.
-    fn pass_to<U>(&self, inner: U) -> Watch<'a, U> {
-        Watch { inner, seen: self.seen, next_field: self.next_field }
+    fn pass_to<U>(&self, inner: U) -> Watch<O, U> {
+        Watch { inner, observer: self.observer, next_field: self.next_field }
     }
 
     fn record_field(&mut self) {
-        if let Some(field) = &mut self.next_field
-            && !self.seen.depends_on_content.get()
-        {
-            self.seen.fields.borrow_mut().push(*field);
-            field.position += 1;
-        }
+        self.observer.note_field(&mut self.next_field);
     }
 }
 
@@ -99,29 +143,29 @@ macro_rules! forward_leaves {
 macro_rules! forward_containers {
     ($($method:ident($($argument:ident: $type:ty),*) => $names:expr,)*) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Self::Error> {
-            self.inner.$method($($argument,)* Watch::new(visitor, self.seen).with_fields($names))
+            self.inner.$method($($argument,)* Watch::new(visitor, self.observer).with_fields($names))
         }
     )*};
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
+impl<'de, O: Observer, D: Deserializer<'de>> Deserializer<'de> for Watch<O, D> {
     type Error = D::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.seen.depends_on_content.set(true);
+        self.observer.note_dependence_on_content();
         self.inner.deserialize_any(visitor)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         // An ignored field keeps its value only if that happens to be the default.
-        self.seen.depends_on_content.set(true);
+        self.observer.note_dependence_on_content();
         self.inner.deserialize_ignored_any(visitor)
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         // The names of ordinary fields and variants bypass this. A struct with a flattened part is a map, and its keys decide
         // where each value goes. They are text, which no shape includes.
-        self.seen.depends_on_content.set(true);
+        self.observer.note_dependence_on_content();
         self.inner.deserialize_identifier(visitor)
     }
 
@@ -133,11 +177,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.inner.deserialize_bytes(WatchBytes { inner: visitor, seen: self.seen })
+        self.inner.deserialize_bytes(WatchBytes { inner: visitor, observer: self.observer })
     }
 
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.inner.deserialize_byte_buf(WatchBytes { inner: visitor, seen: self.seen })
+        self.inner.deserialize_byte_buf(WatchBytes { inner: visitor, observer: self.observer })
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(
@@ -163,19 +207,19 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watch<'_, D> {
         // Only the elements of a CBOR byte string claim this. They were written in the other form.
         let is_human_readable = self.inner.is_human_readable();
         if is_human_readable {
-            self.seen.depends_on_content.set(true);
+            self.observer.note_dependence_on_content();
         }
         is_human_readable
     }
 }
 
 /// The visitor of a type that has asked for bytes. ciborium also passes it a list, which it may read in another way.
-struct WatchBytes<'a, V> {
+struct WatchBytes<O, V> {
     inner: V,
-    seen: &'a Seen,
+    observer: O,
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for WatchBytes<'_, V> {
+impl<'de, O: Observer, V: Visitor<'de>> Visitor<'de> for WatchBytes<O, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -195,13 +239,13 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for WatchBytes<'_, V> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        self.seen.depends_on_content.set(true);
+        self.observer.note_dependence_on_content();
         self.inner.visit_seq(access)
     }
 }
 
 /// Has only the methods that ciborium and postcard call for a container.
-impl<'de, V: Visitor<'de>> Visitor<'de> for Watch<'_, V> {
+impl<'de, O: Observer, V: Visitor<'de>> Visitor<'de> for Watch<O, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -213,16 +257,22 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Watch<'_, V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, content: D) -> Result<V::Value, D::Error> {
-        self.inner.visit_some(Watch::new(content, self.seen))
+        self.inner.visit_some(Watch::new(content, self.observer))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, content: D) -> Result<V::Value, D::Error> {
-        self.inner.visit_newtype_struct(Watch::new(content, self.seen))
+        self.inner.visit_newtype_struct(Watch::new(content, self.observer))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        let access = self.pass_to(access);
-        self.inner.visit_seq(access)
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<V::Value, A::Error> {
+        let watched = self.pass_to(&mut access);
+        let value = self.inner.visit_seq(watched)?;
+        match access.size_hint() {
+            Some(left @ 1..) if O::REFUSES_LEFTOVERS => {
+                Err(Error::custom(format_args!("a list has {left} more elements than its type takes")))
+            }
+            _ => Ok(value),
+        }
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
@@ -236,21 +286,21 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Watch<'_, V> {
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Watch<'_, S> {
+impl<'de, O: Observer, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Watch<O, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
-        self.inner.deserialize(Watch::new(deserializer, self.seen))
+        self.inner.deserialize(Watch::new(deserializer, self.observer))
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Watch<'_, A> {
+impl<'de, O: Observer, A: SeqAccess<'de>> SeqAccess<'de> for Watch<O, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         // A field also counts if it turns out to be missing, because a later one has then taken the place of the omitted one.
         self.record_field();
-        self.inner.next_element_seed(Watch::new(seed, self.seen))
+        self.inner.next_element_seed(Watch::new(seed, self.observer))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -258,19 +308,19 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Watch<'_, A> {
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Watch<'_, A> {
+impl<'de, O: Observer, A: MapAccess<'de>> MapAccess<'de> for Watch<O, A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         if self.next_field.is_some() {
             return self.inner.next_key_seed(seed);
         }
-        self.inner.next_key_seed(Watch::new(seed, self.seen))
+        self.inner.next_key_seed(Watch::new(seed, self.observer))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
         self.record_field();
-        self.inner.next_value_seed(Watch::new(seed, self.seen))
+        self.inner.next_value_seed(Watch::new(seed, self.observer))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -278,9 +328,9 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Watch<'_, A> {
     }
 }
 
-impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Watch<'a, A> {
+impl<'de, O: Observer, A: EnumAccess<'de>> EnumAccess<'de> for Watch<O, A> {
     type Error = A::Error;
-    type Variant = Watch<'a, A::Variant>;
+    type Variant = Watch<O, A::Variant>;
 
     fn variant_seed<S: DeserializeSeed<'de>>(
         mut self,
@@ -288,11 +338,11 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Watch<'a, A> {
     ) -> Result<(S::Value, Self::Variant), A::Error> {
         self.record_field();
         let (name, variant) = self.inner.variant_seed(seed)?;
-        Ok((name, Watch::new(variant, self.seen)))
+        Ok((name, Watch::new(variant, self.observer)))
     }
 }
 
-impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Watch<'_, A> {
+impl<'de, O: Observer, A: VariantAccess<'de>> VariantAccess<'de> for Watch<O, A> {
     type Error = A::Error;
 
     fn unit_variant(self) -> Result<(), A::Error> {
@@ -300,7 +350,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Watch<'_, A> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        self.inner.newtype_variant_seed(Watch::new(seed, self.seen))
+        self.inner.newtype_variant_seed(Watch::new(seed, self.observer))
     }
 
     forward_containers! {

@@ -6,5 +6,5 @@ mod decoded;
 mod digest;
 mod round_trip;
 
-pub use decoded::Decoded;
+pub use decoded::{Decoded, Exact};
 pub use round_trip::{Changed, check_round_trip, check_round_trip_cached};

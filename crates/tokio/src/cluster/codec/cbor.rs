@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{CodecError, scratch};
-use crate::internals::cbor;
+use crate::internals::{Exact, cbor};
 
 /// The codec for serde types that may change between releases, in the self-describing
 /// [CBOR](https://www.rfc-editor.org/rfc/rfc8949) format.
@@ -59,5 +59,6 @@ fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Bytes,
 }
 
 fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
-    cbor::read_all(payload).or_else(|error| cbor::read_all(&cbor::expand_typed_arrays(payload).ok_or(error)?))
+    let read = |payload: &[u8]| cbor::read_all(payload).map(|Exact(value)| value);
+    read(payload).or_else(|error| read(&cbor::expand_typed_arrays(payload).ok_or(error)?))
 }

@@ -377,3 +377,18 @@ fn expansion_changes_only_typed_arrays_and_survives_any_damage() {
     });
     assert_eq!(expand_typed_arrays(b"\xd8\x40\x5b\xff\xff\xff\xff\xff\xff\xff\xff"), None);
 }
+
+#[test]
+fn an_array_refuses_a_list_of_another_length() {
+    #[derive(Serialize, Deserialize, PartialEq, Debug)]
+    enum Command<T> {
+        Put { digests: Vec<Option<T>> },
+    }
+
+    for len in [19, 20, 21, 32] {
+        let payload = encode(&Command::Put { digests: vec![Some(vec![7_u8; len])] });
+        let decoded = Cbor::<Command<[u8; 20]>>::decode_message(payload.into()).ok();
+        assert_eq!(decoded, (len == 20).then(|| Command::Put { digests: vec![Some([7; 20])] }), "{len}");
+    }
+    Cbor::<(u8, u8)>::decode_message(encode(&vec![7_u8; 16]).into()).unwrap_err();
+}

@@ -1,7 +1,11 @@
 //! [`ReadLimit`]: keeps openraft 0.9 from reading many more entries than the next batch holds.
 //!
-//! For each call, openraft reads all of the up to `max_payload_entries` that a follower lacks. A call sends one batch, so the reads
-//! would grow with the square of the backlog. The error `PayloadTooLarge` limits the reads of the next few calls.
+//! openraft calls the adapter with all entries that a follower lacks, up to `max_payload_entries`. The adapter sends one batch of
+//! them, and openraft reads the rest from its log again for the next call. So the reads would grow with the square of the backlog.
+//!
+//! The adapter can fail a call with the error `PayloadTooLarge`, which names a number of entries. openraft then repeats the call,
+//! and reads at most that many entries for each of its next ten calls. This file decides when to set such a *limit*. Each one costs
+//! a repeated call and an error in openraft's log, so it sets as few as it can.
 
 /// The number of calls for which openraft keeps a limit, heartbeats included.
 const CALLS_PER_LIMIT: u32 = 10;
@@ -9,25 +13,46 @@ const CALLS_PER_LIMIT: u32 = 10;
 /// A limit is renewed when this many calls are left, because the last one may be a heartbeat.
 const RENEWAL_MARGIN: u32 = 1;
 
-/// The limit that openraft has for one follower.
+/// The adapter's copy of the limit that openraft has for one follower.
 #[derive(Default)]
 pub(crate) struct ReadLimit {
+    /// The most entries that openraft reads for one call.
     entries: usize,
+    /// The number of calls until the limit expires. With 0, there is no limit.
     calls_left: u32,
-    /// The index of the last entry that openraft has offered so far.
+    /// The highest index that any call has had. The follower has a backlog until a call reaches it.
     backlog_end: u64,
 }
 
-/// The entries of one call, and its batch.
+/// The entries that openraft has read for one call, compared with the batch that is in flight for that call.
 #[derive(Clone, Copy)]
 pub(crate) struct Offer {
+    /// The number of entries in the call.
     pub(crate) offered: usize,
+    /// The index of the last of them.
     pub(crate) last_index: u64,
+    /// The number of entries in the batch. They are the first of the call's.
     pub(crate) sent: usize,
     /// Whether the batch could have been twice as large.
     pub(crate) has_room: bool,
     /// Whether the batch holds all entries of the call that sent it. A later call may offer entries that have arrived since.
     pub(crate) was_whole: bool,
+}
+
+impl Offer {
+    fn exceeds_two_batches(self) -> bool {
+        self.offered > 2 * self.sent
+    }
+
+    /// Returns whether the batch is small only because the log had no more entries when it was sent.
+    fn has_emptied_log(self) -> bool {
+        self.was_whole && self.has_room
+    }
+
+    /// Returns whether the batch holds all offered entries, and could have held twice as many.
+    fn is_too_small(self) -> bool {
+        self.sent == self.offered && self.has_room
+    }
 }
 
 impl ReadLimit {
@@ -37,30 +62,35 @@ impl ReadLimit {
         Some(self.entries)
     }
 
-    /// Returns the new limit that openraft must get, if any. `limit` is the result of [`begin_call`](Self::begin_call).
+    /// Returns the new limit with which the call must fail, if any. `limit` is the result of [`begin_call`](Self::begin_call).
     pub(crate) fn revise(&mut self, limit: Option<usize>, offer: Offer) -> Option<usize> {
-        let Offer { offered, last_index, sent, has_room, was_whole } = offer;
-        self.backlog_end = self.backlog_end.max(last_index);
-        let is_at_limit = limit == Some(offered);
-        self.entries = if limit.is_some_and(|limit| offered > limit) {
-            // The caller ignores limits, and would never get a response if it got another.
-            return None;
-        } else if offered > 2 * sent {
-            if was_whole && has_room {
-                // The batch is small only because the log had no more. Its length says nothing about the next batch.
-                return None;
-            }
-            sent
-        } else if is_at_limit && sent == offered && has_room {
-            // The entries have become smaller. A larger step would read too many if large and small ones alternate.
-            2 * sent
-        } else if is_at_limit && self.calls_left <= RENEWAL_MARGIN && last_index < self.backlog_end {
-            offered
-        } else {
-            return None;
-        };
+        self.backlog_end = self.backlog_end.max(offer.last_index);
+        self.entries = self.choose(limit, offer)?;
         self.calls_left = CALLS_PER_LIMIT;
         Some(self.entries)
+    }
+
+    fn choose(&self, limit: Option<usize>, offer: Offer) -> Option<usize> {
+        if limit.is_some_and(|limit| offer.offered > limit) {
+            // openraft obeys a limit, so this call comes from the application's own code. That would repeat the same call after
+            // each new limit, and never get a response.
+            return None;
+        }
+        if offer.exceeds_two_batches() {
+            // Lower the limit to one batch, unless the length of this batch says nothing about that of the next.
+            return (!offer.has_emptied_log()).then_some(offer.sent);
+        }
+        if limit != Some(offer.offered) {
+            return None; // No limit has held this read back, so there is none to raise or to renew.
+        }
+        if offer.is_too_small() {
+            // The entries have become smaller. A larger step would read too many if large and small ones alternate.
+            return Some(2 * offer.sent);
+        }
+        // The limit suits the batches. If it expired during a backlog, openraft's next call would read all of that backlog again.
+        let expires_soon = self.calls_left <= RENEWAL_MARGIN;
+        let has_backlog = offer.last_index < self.backlog_end;
+        (expires_soon && has_backlog).then_some(offer.offered)
     }
 }
 

@@ -103,9 +103,10 @@ macro_rules! define_group {
             /// # Errors
             ///
             /// Fails if a node has another slot than before, or if the cluster refuses the nodes, for example because they
-            /// lack this replica. The table and the links then stay as they are.
+            /// lack this replica. The group that drives the roster must also keep this replica's node ID in its table. After a
+            /// failure, the table and the links stay as they are.
             pub fn set_table(&self, table: InConfig<Id>) -> Result<(), SlotError> {
-                self.directory.set_table(&self.router, table)
+                self.directory.set_table(&self.router, self.id, table)
             }
         }
 

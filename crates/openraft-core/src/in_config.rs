@@ -58,6 +58,11 @@ impl<Id: Ord + Display> InConfig<Id> {
         &self.nodes
     }
 
+    /// Returns whether a node ID has this `slot`.
+    pub(crate) fn has_id_in(&self, slot: ReplicaId) -> bool {
+        self.replicas.values().any(|replica| replica.slot == slot)
+    }
+
     /// Checks that `next` moves no node to another slot. openraft's clients for that node would keep the old one.
     pub(crate) fn check_successor(&self, next: &Self) -> Result<(), SlotError> {
         for (id, Replica { slot, .. }) in &self.replicas {
@@ -77,6 +82,12 @@ impl<Id: Ord + Display> InConfig<Id> {
 pub struct SlotError(String);
 
 impl SlotError {
+    pub(crate) fn lacks_own(slot: ReplicaId) -> Self {
+        Self(format!(
+            "the new table lacks this replica, which has the slot {slot}; keep its node in the table"
+        ))
+    }
+
     pub(crate) fn from_links(error: &ReconfigureError) -> Self {
         Self(format!("the cluster refuses the nodes of the new table: {error}"))
     }

@@ -21,11 +21,20 @@ impl<D> SharedDirectory<D> {
 }
 
 impl<Id: Ord + Display> SharedDirectory<InConfig<Id>> {
-    /// Replaces the table and the links of `router`'s cluster, or neither.
-    pub fn set_table(&self, router: &Router, table: InConfig<Id>) -> Result<(), SlotError> {
+    /// Replaces the table of `group` and the links of `router`'s cluster, or neither.
+    pub fn set_table(&self, router: &Router, group: u64, table: InConfig<Id>) -> Result<(), SlotError> {
         // The lock keeps two calls from leaving the links of one with the table of the other.
         let mut current = self.0.write().unwrap_or_else(PoisonError::into_inner);
         current.check_successor(&table)?;
+        // While a group drives the roster, the cluster does not see the table's nodes, and so cannot refuse them.
+        if let Some(driving) = router.driving_group() {
+            let replica = router.cluster.replica();
+            // The driver builds the roster from the node IDs that its group's table has.
+            let drops_own_id = driving == group && current.has_id_in(replica) && !table.has_id_in(replica);
+            if drops_own_id || !table.nodes().iter().any(|node| node.id == replica) {
+                return Err(SlotError::lacks_own(replica));
+            }
+        }
         router.set_members(table.nodes()).map_err(|error| SlotError::from_links(&error))?;
         *current = Arc::new(table);
         Ok(())

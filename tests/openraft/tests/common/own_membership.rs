@@ -226,6 +226,23 @@ fn a_table_outlasts_a_reload_and_a_refused_one_changes_nothing() {
 }
 
 #[test]
+fn a_table_without_this_replica_is_refused_while_a_group_drives_the_roster() {
+    with_hosts(Roster::DrivenByFirstGroup, async |hosts| {
+        let leader = hosts.start(0, ONE).await;
+        leader.found(ONE).await;
+        let without_node = || table(&[(2, 2)]);
+        let without_id = InConfig::new(&file(TWO), [(node_id(1), ReplicaId(1))]).unwrap();
+        for (group, refused) in [(0, without_node()), (1, without_node()), (0, without_id)] {
+            let error = leader.groups[group].group.set_table(refused).unwrap_err();
+            assert!(error.to_string().contains("lacks this replica"), "{error}");
+        }
+        sleep(SECOND).await;
+        leader.cluster.may_serve().unwrap();
+        leader.write("second").await;
+    });
+}
+
+#[test]
 fn the_check_of_another_groups_empty_log_leaves_the_replicas_serving() {
     with_hosts(Roster::DrivenByFirstGroup, async |hosts| {
         let servers = hosts.found_three().await;

@@ -96,7 +96,9 @@ impl<T: Types> Appender<T> {
                 None => Unreported::new(send(sender, Kind::Append, rpc, suggested).await, rpc),
             };
             let unreported = self.unreported.insert(unreported);
-            if is_repeated && unreported.state == State::InFlight {
+            // The follower's `Raft` hears nothing of a call that sends no batch, or whose batch it cannot decode.
+            let is_silent = (is_repeated && unreported.state == State::InFlight) || sender.is_refused();
+            if is_silent && !sender.withholds_heartbeat(rpc) {
                 self.heartbeats.send(&sender.target, &rpc.vote, suggested);
             }
             if let Some(offer) = unreported.offer(sender, rpc)

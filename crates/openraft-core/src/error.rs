@@ -22,6 +22,8 @@ pub enum CallError {
     Decode(CodecError),
     #[error("its response is about other log entries than the request")]
     Mismatch,
+    #[error("it gets no heartbeat, because it cannot decode an entry that has not committed")]
+    Withheld,
     #[error("the snapshot cannot be sent: {0}")]
     Snapshot(io::Error),
 }

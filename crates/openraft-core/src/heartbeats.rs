@@ -1,4 +1,5 @@
 //! The rule for heartbeats: they never wait for a follower's reply, batch or snapshot, and they stop when the leader stalls.
+//! [`crate::undecodable`] has the one other reason to stop them.
 //!
 //! openraft 0.9 sends a follower no heartbeat while a batch or a snapshot is on its way, so the adapter sends
 //! [`ExtraHeartbeats`]. Each one needs a fresh sign of life from the leader's `Raft`, whose task waits for its disk. It names no

@@ -32,6 +32,7 @@ mod snapshot;
 mod target;
 mod time_limit;
 mod types;
+mod undecodable;
 mod v010;
 mod warnings;
 mod wire;

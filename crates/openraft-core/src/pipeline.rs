@@ -37,12 +37,17 @@ pub struct Pipeline<'a, T: Types, I> {
     unsent: Option<(Append<T>, usize)>,
     in_flight: VecDeque<Batch<T>>,
     in_flight_bytes: usize,
+    /// The limit on the length of `in_flight`.
+    requests_max: usize,
 }
 
 impl<'a, T: Types, I: Stream<Item = Append<T>> + Unpin> Pipeline<'a, T, I> {
     /// Creates the pipeline for requests of `kind`, for which openraft has `suggested` a time limit.
     pub fn new(sender: &'a mut Sender<T::NodeId>, kind: Kind, suggested: Duration, input: I) -> Self {
+        // The batches behind an undecodable one would still reach the follower's `Raft`, and act as heartbeats there.
+        let requests_max = if sender.is_refused() { 1 } else { IN_FLIGHT_REQUESTS_MAX };
         Self {
+            requests_max,
             history: sender.target.history(),
             envelope: sender.open_stream(kind, suggested),
             sender,
@@ -58,7 +63,7 @@ impl<'a, T: Types, I: Stream<Item = Append<T>> + Unpin> Pipeline<'a, T, I> {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Appended<T>, FailedBatch<T>>>> {
-        while self.in_flight.len() < IN_FLIGHT_REQUESTS_MAX && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX {
+        while self.in_flight.len() < self.requests_max && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX {
             let Some((rpc, sent)) = self.next_unsent(context) else { break };
             self.send_batch(rpc, sent, context);
         }
@@ -77,6 +82,8 @@ impl<'a, T: Types, I: Stream<Item = Append<T>> + Unpin> Pipeline<'a, T, I> {
         if !matches!(response, Ok(Ok(_))) {
             self.stop_sending();
             self.in_flight.clear();
+        } else if self.requests_max == 1 && !self.sender.is_refused() {
+            self.requests_max = IN_FLIGHT_REQUESTS_MAX;
         }
         Poll::Ready(Some(response))
     }

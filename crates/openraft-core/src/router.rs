@@ -25,6 +25,7 @@ use crate::history::History;
 use crate::queue::Queue;
 use crate::service::ServedRaft;
 use crate::shutdown::shut_down_removed;
+use crate::undecodable::Undecodable;
 use crate::warnings::{Topic, Warnings};
 use crate::wire::{Encoding, Header, Refusal};
 
@@ -50,6 +51,7 @@ struct Shared {
     history: History,
     /// The groups whose leader has admitted this node with an empty log, and which do not drive the roster yet.
     refilling: Mutex<BTreeSet<u64>>,
+    undecodable: Undecodable,
     warnings: Warnings,
 }
 
@@ -155,6 +157,10 @@ impl Router {
 
     pub(crate) fn take_refilling(&self, group: u64) -> bool {
         lock(&self.shared.refilling).remove(&group)
+    }
+
+    pub(crate) fn undecodable(&self) -> &Undecodable {
+        &self.shared.undecodable
     }
 
     /// Logs a warning about `replica`, at a limited rate.

@@ -15,7 +15,7 @@ use crate::error::CallError;
 use crate::target::{SMALL_REQUEST_SIZE, Target};
 use crate::time_limit::TimeLimit;
 use crate::types::{Append, Appended, SnapshotResponse, Types, Value};
-use crate::wire::Kind;
+use crate::wire::{Kind, Refusal};
 
 /// The size of the largest request with several entries. Other groups' requests can pass between two of them.
 const BATCH_SIZE_MAX: usize = 256 * 1024;
@@ -125,8 +125,34 @@ impl<Id: Value + Display> Sender<Id> {
         if let Err(error) = &reply {
             self.time_limit.handle_error(error);
         }
-        let response = self.target.decode(Ok(reply?))?;
-        Poll::Ready(batch.check(response))
+        let response = reply.and_then(|reply| self.target.decode(Ok(reply)));
+        self.record_decoding(batch, &response);
+        Poll::Ready(batch.check(response?))
+    }
+
+    /// Records whether the node could not decode `batch`. Any other outcome ends that state, so that it cannot outlive its cause.
+    fn record_decoding<T: Types>(&self, batch: &Batch<T>, response: &Result<Appended<T>, CallError>) {
+        // Every node can decode a request without entries.
+        let Some(last) = batch.last.as_ref().filter(|_| batch.count > 0) else { return };
+        let Some(follower) = self.target.follower() else { return };
+        let undecodable = self.target.router.undecodable();
+        if matches!(response, Err(CallError::Refused(Refusal::Malformed))) {
+            undecodable.insert::<T>(follower, &batch.vote, T::index(last));
+            self.target.report_undecodable_entry(last);
+        } else {
+            undecodable.remove(follower);
+        }
+    }
+
+    /// Returns whether the node could not decode its last batch.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.target.follower().is_some_and(|follower| self.target.router.undecodable().contains(follower))
+    }
+
+    /// Returns whether the node must get no heartbeat from the sender of `rpc`. [`crate::undecodable`] has the rule.
+    pub(crate) fn withholds_heartbeat<T: Types>(&self, rpc: &Append<T>) -> bool {
+        let undecodable = self.target.router.undecodable();
+        self.target.follower().is_some_and(|follower| undecodable.withholds_heartbeat(follower, rpc))
     }
 
     fn try_send_batch<T: Types>(
@@ -136,6 +162,9 @@ impl<Id: Value + Display> Sender<Id> {
         sent: usize,
         context: &mut Context<'_>,
     ) -> Result<Batch<T>, CallError> {
+        if envelope.kind == Kind::Heartbeat && self.withholds_heartbeat(rpc) {
+            return Err(CallError::Withheld);
+        }
         loop {
             let (request, count) = self.encode(envelope, rpc, sent)?;
             let size = request.len();

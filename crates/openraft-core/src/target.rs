@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{CallError, Failure};
 use crate::router::Router;
+use crate::undecodable::Follower;
 use crate::warnings::Topic;
 use crate::wire::{Encoding, Header, Kind, Refusal};
 
@@ -49,6 +50,10 @@ impl<Id: Serialize + Display> Target<Id> {
 
     pub(crate) fn history(&self) -> Option<HistoryId> {
         self.router.history()
+    }
+
+    pub(crate) fn follower(&self) -> Option<Follower> {
+        Some(Follower { group: self.group, slot: self.slot.get()? })
     }
 
     /// Encodes a request that belongs to no stream.
@@ -144,6 +149,16 @@ impl<Id: Serialize + Display> Target<Id> {
              Group::check_entry before proposing an entry"
         );
         self.warn(Topic::UnsendableEntry, &message);
+    }
+
+    /// Logs that the node cannot decode the batch that ends with the entry `last`.
+    pub(crate) fn report_undecodable_entry(&self, last: &impl Display) {
+        let Self { group, id, .. } = self;
+        let message = format!(
+            "node {id} in group {group} cannot decode one of the entries up to {last}, and gets no heartbeats until those have \
+             committed, so that another node can lead; upgrade all replicas before proposing a new kind of entry"
+        );
+        self.warn(Topic::UndecodableEntry, &message);
     }
 
     /// Logs why a snapshot has failed, which openraft does not.

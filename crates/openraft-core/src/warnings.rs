@@ -25,6 +25,8 @@ pub enum Topic {
     LateResponses,
     LogReversion,
     UnsendableEntry,
+    /// A follower has refused a batch.
+    UndecodableEntry,
     LeaderRestore,
     EmptyLog,
     /// This group has a node that the cluster's roster lacks.

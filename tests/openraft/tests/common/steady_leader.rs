@@ -2,14 +2,15 @@
 //!
 //! Node 0 leads. It dials the others, each through a relay that can close its connections. The test is host 9.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use adapter::{Group, Network};
+use futures_util::future::join_all;
 use openraft::Config;
 use replink_tokio::turmoil::start_cluster;
-use replink_tokio::{Cluster, ReplicaId};
+use replink_tokio::{Cluster, Incoming, Received, ReplicaId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Instant, sleep};
@@ -17,6 +18,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::Runtime;
 use crate::node::{Disk, Raft, SECOND, config, founders, host, leads, metrics, node_id, run_test, until};
+use crate::version::may_read;
 
 const SEEDS: u64 = 3;
 
@@ -31,12 +33,17 @@ const STALL: Duration = Duration::from_secs(20);
 /// A follower campaigns after at most 675 ms of silence. The rest allows for a split vote.
 const REPLACEMENT_MAX: Duration = Duration::from_millis(1500);
 
+/// A line that a node with [`Node::is_outdated`] cannot decode.
+const NEW_COMMAND: &str = "a command of the next release";
+
 struct Node {
     raft: RefCell<Raft>,
     disk: Disk,
     cluster: Cluster,
     /// The relay's connections.
     connections: Rc<RefCell<JoinSet<()>>>,
+    /// While this is set, the node refuses an append with [`NEW_COMMAND`], as an earlier release of a server would.
+    is_outdated: Rc<Cell<bool>>,
     /// Asks the node's host for a new `Raft`.
     restarts: mpsc::UnboundedSender<oneshot::Sender<Raft>>,
 }
@@ -72,6 +79,22 @@ async fn relay(own_host: String, connections: Rc<RefCell<JoinSet<()>>>) {
     }
 }
 
+/// Serves `network`. While `is_outdated`, turns [`NEW_COMMAND`] into invalid UTF-8 first.
+async fn serve(network: Network, mut incoming: Incoming, is_outdated: Rc<Cell<bool>>) {
+    while let Some(mut received) = incoming.recv().await {
+        if is_outdated.get()
+            && let Received::Request(request, _) = &mut received
+            && let Some(at) =
+                request.windows(NEW_COMMAND.len()).position(|bytes| bytes == NEW_COMMAND.as_bytes())
+        {
+            let mut spoiled = request.to_vec();
+            spoiled[at] = 0xFF;
+            *request = spoiled.into();
+        }
+        network.handle(received);
+    }
+}
+
 async fn start_raft(n: u8, disk: &Disk, group: &Group) -> Raft {
     let settings = Config { max_in_snapshot_log_to_keep: 0, ..Config::default() };
     disk.start(node_id(n), settings, group).await
@@ -84,7 +107,8 @@ async fn run_node(n: u8, seed: u64, started: oneshot::Sender<Node>) {
     let (cluster, incoming) = start_cluster(config, ReplicaId(n), seed).await.unwrap();
     let network = Network::new(cluster.clone());
     let group = network.group(0);
-    tokio::spawn(network.serve(incoming, drop));
+    let is_outdated = Rc::default();
+    spawn_local(serve(network, incoming, Rc::clone(&is_outdated)));
     let disk = Disk::default();
     let raft = start_raft(n, &disk, &group).await;
     until(|| cluster.peers().iter().all(|peer| peer.is_up)).await;
@@ -92,7 +116,7 @@ async fn run_node(n: u8, seed: u64, started: oneshot::Sender<Node>) {
         raft.initialize(founders(3)).await.unwrap();
     }
     let (restarts, mut requested) = mpsc::unbounded_channel();
-    let node = Node { raft: raft.into(), disk: disk.clone(), cluster, connections, restarts };
+    let node = Node { raft: raft.into(), disk: disk.clone(), cluster, connections, is_outdated, restarts };
     assert!(started.send(node).is_ok());
     while let Some(reply) = requested.recv().await {
         assert!(reply.send(start_raft(n, &disk, &group).await).is_ok());
@@ -223,6 +247,63 @@ fn a_leader_that_stops_or_whose_disk_hangs_is_replaced() {
             }
         });
     }
+}
+
+/// Proposes [`NEW_COMMAND`], and then `later` lines, of which a dozen fill a batch.
+async fn propose_new_command(leader: &Node, later: usize) {
+    let lines = std::iter::once(NEW_COMMAND.to_owned()).chain(vec!["x".repeat(20_000); later]);
+    join_all(lines.map(async |line| drop(leader.raft().client_write(line).await))).await;
+}
+
+#[test]
+fn a_leader_is_replaced_if_no_follower_can_decode_its_entry() {
+    for (seed, later) in [(0, 0), (1, 40), (2, 40)] {
+        with_seed(seed, async move |nodes| {
+            let [leader, followers @ ..] = nodes;
+            followers.iter().for_each(|node| node.is_outdated.set(true));
+            // Each read sends heartbeats too.
+            let read = async {
+                loop {
+                    may_read(&leader.raft()).await;
+                    sleep(SECOND / 10).await;
+                }
+            };
+            tokio::select! {
+                _ = async { tokio::join!(propose_new_command(leader, later), read) } => unreachable!(),
+                () = assert_is_replaced(followers) => {}
+            }
+            until(|| followers.iter().any(|node| leads(&node.raft()))).await;
+            followers.iter().find(|node| leads(&node.raft())).unwrap().write("second").await;
+            until(|| nodes.iter().all(|node| node.disk.lines() == ["first", "second"])).await;
+        });
+    }
+}
+
+#[test]
+fn a_leader_keeps_its_term_if_a_majority_can_decode_its_entry() {
+    keeps_term(async |[leader, outdated, _]| {
+        outdated.is_outdated.set(true);
+        propose_new_command(leader, 40).await;
+        sleep(2 * SECOND).await;
+        outdated.is_outdated.set(false);
+    });
+}
+
+#[test]
+fn a_leader_commits_again_once_its_followers_can_decode_its_entry() {
+    with_seed(0, async |[leader, followers @ ..]| {
+        for node in followers {
+            node.is_outdated.set(true);
+            node.raft().runtime_config().elect(false);
+        }
+        tokio::join!(propose_new_command(leader, 0), async {
+            sleep(2 * SECOND).await;
+            assert_eq!(leader.count(), 1);
+            followers.iter().for_each(|node| node.is_outdated.set(false));
+        });
+        until(|| followers.iter().all(|node| node.count() == 2)).await;
+        assert!(may_read(&leader.raft()).await);
+    });
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests that TCP timeouts detect a vanished host on links without heartbeats.
+//! Tests that TCP timeouts detect a vanished host on a link from `blocking::open`. `tests/guarantees` covers the others.
 //!
 //! The test takes down the only interface of its own network namespace, and is skipped if it cannot create
 //! one.
@@ -9,12 +9,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use replink_frame::ReplicaId;
 use replink_tests::alone::in_own_network;
 use replink_tests::links::{ACCEPTOR, AUTH, endpoint, shake_hands};
-use replink_tests::nodes::{ClusterFixture, poll_until, prepare, start_all};
+use replink_tests::nodes::prepare;
 use replink_transport::blocking::{self, LinkEnd, Receiver};
-use replink_transport::mesh::{DownReason, Loss};
 
 /// A generous deadline. With its default settings, the kernel would take at least 15 minutes.
 const NOTICED_WITHIN: Duration = Duration::from_secs(90);
@@ -34,15 +32,6 @@ fn vanish() {
     };
     let ((_idle, receives_nothing), _theirs) = link();
     let ((mut sends, receives), _theirs) = link();
-    let mut nodes: Vec<_> = [format!("{AUTH}\nversion = 1\nmin_version = 1"), AUTH.to_owned()]
-        .iter()
-        .map(|auth| {
-            let fixture = ClusterFixture::new(2, "");
-            let mut nodes = start_all(&fixture, auth, "heartbeat_interval = \"0s\"\n", 1);
-            poll_until(&mut nodes, "both nodes are connected", |all| all.iter().all(|one| one.links() == 1));
-            nodes
-        })
-        .collect();
     ip(&["link", "set", "lo", "down"]);
     let began = Instant::now();
     sends.send(&prepare(1, 5), Bytes::from_static(b"hello")).unwrap();
@@ -57,19 +46,6 @@ fn vanish() {
                 assert!(began.elapsed() > Duration::from_secs(15), "after {:?}", began.elapsed());
             });
         }
-        // In each pair, one node has unacknowledged data and the other is idle.
-        for nodes in &nodes {
-            nodes[0].handle().send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap();
-        }
-        let mut nodes: Vec<_> = nodes.iter_mut().flatten().collect();
-        while nodes.iter().any(|node| node.downs().count() == 0) {
-            assert!(began.elapsed() < NOTICED_WITHIN, "{nodes:?}");
-            for node in &mut nodes {
-                node.poll(Duration::from_millis(1));
-            }
-        }
-        let mut reasons = nodes.iter().flat_map(|node| node.downs().map(|down| down.reason));
-        assert!(reasons.all(|reason| reason == DownReason::Lost(Loss::TimedOut)), "{nodes:?}");
     });
 }
 

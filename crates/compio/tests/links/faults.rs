@@ -1,33 +1,25 @@
-//! Peers that misbehave, callers that give up, and new configurations.
+//! `flush`, `close`, dropping a link and `reload`. `tests/guarantees` covers what these links share with others.
 
-use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use compio::runtime::spawn;
 use compio::time::sleep;
-use futures_lite::future::{or, poll_once, yield_now, zip};
+use futures_lite::future::poll_once;
 use replink_compio::{AsyncLink, LinkEnd};
 use replink_tests::links::{AUTH, Got, receive};
 use replink_tests::nodes::{ClusterFixture, heartbeats};
+use replink_transport::SendCause;
 use replink_transport::frame::GoodbyeReason;
 use replink_transport::handshake::ControlMessage;
 use replink_transport::memory::OwnMemory;
 use replink_transport::node::ReloadError;
-use replink_transport::{InboundError, SendCause, blocking};
 
 use crate::support::{
-    PATIENT, endpoint, join, link, link_by_hand, numbered, on_each_driver, pair, pair_by_hand, send, sized,
+    PATIENT, endpoint, join, link, numbered, on_each_driver, pair, pair_by_hand, send, sized,
 };
 
 const NEW_AUTH: &str = "shared_secret = \"the next secret, which is as long as it must be\"";
-
-/// Receives until a control frame matches `is_wanted`.
-fn await_control(receiver: &mut blocking::Receiver, is_wanted: impl Fn(ControlMessage) -> bool) {
-    while !matches!(receive(receiver).unwrap(), Got::Control(control) if is_wanted(control)) {}
-}
 
 /// Queues large frames until the socket and the queue are full. Returns their number.
 async fn fill(link: &AsyncLink) -> u32 {
@@ -42,57 +34,6 @@ async fn fill(link: &AsyncLink) -> u32 {
         }
         sleep(Duration::from_millis(50)).await;
     }
-}
-
-#[test]
-fn a_link_pings_and_answers_while_nobody_receives() {
-    on_each_driver(async |_| {
-        let (mut link, mut sender, mut receiver) = pair_by_hand(PATIENT).await;
-        // A receive that was given up must not keep the reads to itself.
-        assert!(poll_once(link.receive()).await.is_none());
-        join(thread::spawn(move || {
-            for _ in 0..3 {
-                let counter = sender.ping().unwrap().unwrap();
-                await_control(&mut receiver, |control| control == ControlMessage::Pong { echo: counter });
-                await_control(&mut receiver, |control| matches!(control, ControlMessage::Ping { .. }));
-            }
-        }))
-        .await;
-    });
-}
-
-#[test]
-fn a_caller_that_never_waits_does_not_stop_the_pings() {
-    on_each_driver(async |_| {
-        const BACKLOG: u32 = 400;
-        let (mut link, mut sender, mut receiver) = pair_by_hand(PATIENT).await;
-        for number in 0..BACKLOG {
-            sender.queue(&sized(number, 0).header, "").unwrap();
-        }
-        sender.flush().unwrap();
-        // As a task of its own, the caller competes with the link's task within one turn of the runtime.
-        let working = spawn(async move {
-            link.receive().await.unwrap();
-            let has_pings = Arc::new(AtomicBool::new(false));
-            let seen = Arc::clone(&has_pings);
-            thread::spawn(move || {
-                // Earlier pings may be waiting in the socket, but not this many.
-                for _ in 0..20 {
-                    await_control(&mut receiver, |control| matches!(control, ControlMessage::Ping { .. }));
-                }
-                seen.store(true, Ordering::SeqCst);
-            });
-            for _ in 1..BACKLOG {
-                if has_pings.load(Ordering::SeqCst) {
-                    return true;
-                }
-                link.receive().await.unwrap();
-                thread::sleep(Duration::from_millis(10));
-            }
-            false
-        });
-        assert!(working.await.unwrap(), "no pings left during the backlog");
-    });
 }
 
 #[test]
@@ -163,37 +104,6 @@ fn a_close_that_the_peer_ignores_ends() {
 }
 
 #[test]
-fn dropped_receives_and_sends_lose_nothing() {
-    on_each_driver(async |_| {
-        const FRAMES: u32 = 200;
-        for sealed in ["required", "off"] {
-            let (dialed, mut accepted) =
-                pair(&format!("{PATIENT}send_queue_frames = 2\nsealed = \"{sealed}\"")).await;
-            let sender = dialed.sender();
-            let sending = async {
-                for frame in (0..FRAMES).map(numbered) {
-                    while poll_once(sender.send(&frame.header, frame.body.clone())).await.is_none() {
-                        yield_now().await;
-                    }
-                }
-            };
-            let receiving = async {
-                for number in 0..FRAMES {
-                    let frame = loop {
-                        match poll_once(accepted.receive()).await {
-                            Some(frame) => break frame.unwrap(),
-                            None => yield_now().await,
-                        }
-                    };
-                    assert!(frame == numbered(number), "frame {number}");
-                }
-            };
-            zip(sending, receiving).await;
-        }
-    });
-}
-
-#[test]
 fn a_dropped_link_sends_its_queue_and_a_goodbye() {
     on_each_driver(async |_| {
         let (dialed, mut accepted) = pair(PATIENT).await;
@@ -209,26 +119,6 @@ fn a_dropped_link_sends_its_queue_and_a_goodbye() {
         }
         assert!(matches!(accepted.receive().await, Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN))));
         sender.flush().await.unwrap();
-    });
-}
-
-#[test]
-fn a_tampered_record_delivers_nothing_and_is_answered_with_a_goodbye() {
-    on_each_driver(async |_| {
-        let (mut link, sender, mut receiver) = pair_by_hand(PATIENT).await;
-        let (socket, mut outbound) = sender.into_parts();
-        for number in 0..2 {
-            outbound.push(&numbered(number).header, numbered(number).body).unwrap();
-            let batch = outbound.lend().unwrap();
-            let mut record = batch.iter().collect::<Vec<_>>().concat();
-            outbound.take_back(batch, record.len());
-            record[100] ^= number.to_le_bytes()[0];
-            socket.stream().write_all(&record).unwrap();
-        }
-        assert_eq!(link.receive().await.unwrap(), numbered(0));
-        assert!(matches!(link.receive().await, Err(LinkEnd::Violation(InboundError::Record(_)))));
-        let goodbye = ControlMessage::Goodbye(GoodbyeReason::PROTOCOL_VIOLATION);
-        join(thread::spawn(move || await_control(&mut receiver, |control| control == goodbye))).await;
     });
 }
 
@@ -277,28 +167,6 @@ fn a_reload_closes_the_link_of_a_removed_peer_and_cannot_turn_authentication_off
 }
 
 #[test]
-fn frames_that_arrived_in_time_outlast_the_deadline_of_a_close() {
-    on_each_driver(async |_| {
-        let fixture = ClusterFixture::new(2, "");
-        let config = fixture.config(AUTH, PATIENT);
-        let one = endpoint(&config, 1);
-        let (mut link, mut sender, _receiver) = link_by_hand(&fixture, &config, &one).await;
-        for number in 0..3 {
-            sender.queue(&sized(number, 10).header, sized(number, 10).body).unwrap();
-        }
-        sender.goodbye(GoodbyeReason::KEY_RETIRED).unwrap();
-        // The link must find the first frame before the close begins, and not go on to the goodbye.
-        sleep(Duration::from_millis(100)).await;
-        one.reload(&fixture.config(NEW_AUTH, &heartbeats(10, 50))).unwrap();
-        sleep(Duration::from_millis(800)).await;
-        for number in 0..3 {
-            assert_eq!(link.receive().await.unwrap(), sized(number, 10));
-        }
-        assert!(link.receive().await.unwrap_err().is_graceful());
-    });
-}
-
-#[test]
 fn a_close_fails_if_the_peer_has_discarded_a_frame() {
     on_each_driver(async |_| {
         for receives_first in [false, true] {
@@ -316,19 +184,6 @@ fn a_close_fails_if_the_peer_has_discarded_a_frame() {
 }
 
 #[test]
-fn a_waiting_frame_makes_a_slow_heartbeat_ping_every_second() {
-    on_each_driver(async |_| {
-        let (_link, mut sender, mut receiver) =
-            pair_by_hand("heartbeat_interval = \"1h\"\nheartbeat_timeout = \"5h\"").await;
-        sender.send(&numbered(0).header, "").unwrap();
-        join(thread::spawn(move || {
-            await_control(&mut receiver, |control| matches!(control, ControlMessage::Ping { .. }));
-        }))
-        .await;
-    });
-}
-
-#[test]
 fn a_panic_in_the_task_of_a_link_ends_that_link() {
     on_each_driver(async |_| {
         let fixture = ClusterFixture::new(2, "");
@@ -339,27 +194,5 @@ fn a_panic_in_the_task_of_a_link_ends_that_link() {
         send(&dialed.sender(), sized(0, 1 << 20)).await;
         assert!(!dialed.receive().await.unwrap_err().is_graceful());
         assert!(matches!(accepted.receive().await, Err(LinkEnd::Io(_))));
-    });
-}
-
-/// Each `receive` is pending and each `send` finds room, so only the link can make this loop yield.
-#[test]
-fn a_loop_that_races_a_receive_against_a_send_lets_other_tasks_run() {
-    on_each_driver(async |_| {
-        // The queue has room for every frame of the loop.
-        let (mut dialed, _accepted) = pair(&format!("{PATIENT}send_queue_frames = 4096")).await;
-        let racing = spawn(async move {
-            let timer = spawn(sleep(Duration::from_millis(1)));
-            let sender = dialed.sender();
-            for number in 0..2000 {
-                or(async { drop(dialed.receive().await) }, send(&sender, sized(number, 0))).await;
-                thread::sleep(Duration::from_millis(1));
-                if timer.is_finished() {
-                    return true;
-                }
-            }
-            false
-        });
-        assert!(racing.await.unwrap(), "the runtime has not run its timers");
     });
 }

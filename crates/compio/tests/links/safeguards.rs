@@ -1,23 +1,18 @@
-//! The limits of `[cluster.auth]`, the socket options, and probes.
+//! The limits of `[cluster.auth]` and the socket options, for clones of an endpoint and for streams that are no socket.
 
 use std::net::TcpStream;
 use std::os::fd::AsFd;
-use std::thread;
 
 use compio::net::UnixStream;
 use futures_lite::future::{poll_once, zip};
-use replink_tests::links::{AUTH, receive};
+use replink_tests::links::AUTH;
 use replink_tests::nodes::ClusterFixture;
 use replink_tests::warnings::Warnings;
-use replink_tests::watchdog::test_deadline;
+use replink_transport::ReplicaId;
 use replink_transport::exchange::{AcceptFailure, StreamError};
-use replink_transport::frame::{GoodbyeReason, Status};
 use replink_transport::gate::Refused;
-use replink_transport::handshake::{ControlMessage, DialTarget};
-use replink_transport::mesh::PROBE_LANE;
-use replink_transport::{ReplicaId, blocking};
 
-use crate::support::{PATIENT, endpoint, join, link, next_socket, on_each_driver};
+use crate::support::{PATIENT, endpoint, link, next_socket, on_each_driver};
 
 #[test]
 fn an_address_outside_allow_is_closed_unread_also_below_tls() {
@@ -79,24 +74,6 @@ fn a_silent_client_times_out_in_the_handshake_and_below_it() {
 }
 
 #[test]
-fn a_wrong_key_is_rejected_with_its_reason() {
-    on_each_driver(async |_| {
-        let fixture = ClusterFixture::new(2, "");
-        let zero = endpoint(
-            &fixture.config("shared_secret = \"another secret, which is as long as it must be\"", ""),
-            0,
-        );
-        let one = endpoint(&fixture.config(AUTH, ""), 1);
-        let accepting = async { one.accept(next_socket(&fixture).await).await };
-        let (dialed, accepted) = zip(zero.dial(ReplicaId(1), [fixture.address(1)]), accepting).await;
-        assert!(dialed.unwrap_err().to_string().contains("unknown_key"));
-        assert!(
-            matches!(accepted, Err(AcceptFailure::Rejected(rejection)) if rejection.status == Status::UNKNOWN_KEY)
-        );
-    });
-}
-
-#[test]
 fn a_stream_without_an_address_links_and_warns_of_the_limits_that_it_escapes() {
     let fixture = ClusterFixture::new(2, "");
     let config = fixture.config(&format!("{AUTH}\nallow = [\"127.0.0.0/8\"]"), PATIENT);
@@ -135,25 +112,5 @@ fn dialed_and_accepted_sockets_get_the_options() {
         let (dialed, accepted) =
             zip(zero.dial_over(ReplicaId(1), [fixture.address(1)], check), accepting).await;
         assert!(dialed.is_ok() && accepted.is_ok());
-    });
-}
-
-#[test]
-fn a_probe_is_answered_and_yields_no_link() {
-    on_each_driver(async |_| {
-        let fixture = ClusterFixture::new(2, "");
-        let config = fixture.config(AUTH, "heartbeat_interval = \"0s\"");
-        let prober = config.endpoint(ReplicaId(0), None, 9).unwrap();
-        let address = fixture.address(1);
-        let probe = thread::spawn(move || {
-            let target = DialTarget::new(ReplicaId(1)).lane(PROBE_LANE);
-            let link = blocking::connect(&prober, target, &[address], test_deadline()).unwrap();
-            let (mut sender, mut receiver) = blocking::open(link, prober.outbound_limits()).unwrap();
-            let counter = sender.ping().unwrap().unwrap();
-            assert_eq!(receive(&mut receiver).unwrap().control(), ControlMessage::Pong { echo: counter });
-            sender.goodbye(GoodbyeReason::SHUTDOWN).unwrap();
-        });
-        assert!(endpoint(&config, 1).accept(next_socket(&fixture).await).await.unwrap().is_none());
-        join(probe).await;
     });
 }

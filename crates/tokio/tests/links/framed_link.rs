@@ -13,9 +13,7 @@ use replink_tests::links::{ACCEPTOR, AUTH};
 use replink_tokio::{LinkEnd, SendFailure, accept, initiate};
 use replink_transport::SendCause;
 use replink_transport::frame::{GoodbyeReason, ReplicaId};
-use tokio::io::{
-    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufStream, DuplexStream, ReadBuf, duplex,
-};
+use tokio::io::{AsyncRead, AsyncWrite, BufStream, DuplexStream, ReadBuf, duplex};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Link settings that ping every second and time out after five.
@@ -199,40 +197,6 @@ fn full_queue_refuses_frames_and_the_sink_waits() {
     });
 }
 
-/// C-3: queued frames precede the goodbye, and the peer's queued frames still arrive.
-#[test]
-fn graceful_close_loses_no_frames() {
-    run(|| async {
-        let [mut near, mut far] = linked(300, SILENT, SILENT).await;
-        let ours = tokio::spawn(async move {
-            for view in 0..50 {
-                let (header, body) = frame(view, 300);
-                near.queue(&header, body).unwrap();
-            }
-            near.leave(GoodbyeReason::OPERATOR);
-            let (header, body) = frame(50, 0);
-            let Err(SendFailure::Refused(refused)) = near.queue(&header, body) else { panic!("it was sent") };
-            assert_eq!(refused.cause(), SendCause::Leaving);
-            for view in 0..20 {
-                assert_eq!(near.next().await.unwrap().unwrap(), arrived(view, 500));
-            }
-            let end = near.next().await;
-            assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::OPERATOR)))), "{end:?}");
-            assert!(near.next().await.is_none());
-        });
-        for view in 0..20 {
-            let (header, body) = frame(view, 500);
-            far.queue(&header, body).unwrap();
-        }
-        for view in 0..50 {
-            assert_eq!(far.next().await.unwrap().unwrap(), arrived(view, 300));
-        }
-        let end = far.next().await;
-        assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::OPERATOR)))), "{end:?}");
-        ours.await.unwrap();
-    });
-}
-
 #[test]
 fn both_may_close_at_once() {
     run(|| async {
@@ -258,30 +222,6 @@ fn dropped_peer_ends_the_link_as_closed_or_truncated() {
         assert!(timeout(Duration::from_millis(20), near.send(&header, body)).await.is_err());
         drop(near);
         assert!(matches!(far.receive().await, Err(LinkEnd::Truncated)));
-    });
-}
-
-/// Heartbeats keep an idle link up, and detect a peer that stops answering.
-#[test]
-fn idle_link_stays_up_and_silent_peer_times_out() {
-    run_paused(|| async {
-        for theirs in [HEARTBEATS, SILENT] {
-            let [mut near, mut far] = linked(1 << 16, HEARTBEATS, theirs).await;
-            let hour = Duration::from_secs(3600);
-            let (quiet, still) = tokio::join!(timeout(hour, near.receive()), timeout(hour, far.receive()));
-            assert!(quiet.is_err() && still.is_err(), "{quiet:?}, {still:?}");
-            // And it still carries frames.
-            let (header, body) = frame(3, 70_000);
-            let (sent, received) = tokio::join!(near.send(&header, body), far.next());
-            sent.unwrap();
-            assert_eq!(received.unwrap().unwrap(), arrived(3, 70_000));
-            // From here on the far end is not polled.
-            let before = Instant::now();
-            let end = near.receive().await;
-            assert!(matches!(end, Err(LinkEnd::Silent(_))), "{end:?}");
-            let after = before.elapsed();
-            assert!(after >= Duration::from_secs(4) && after < Duration::from_secs(6), "{after:?}");
-        }
     });
 }
 
@@ -378,66 +318,6 @@ fn task_that_sends_and_receives_does_not_spin() {
         tokio::select! {
             () = echoing => panic!("the link has ended"),
             () = answered => {}
-        }
-    });
-}
-
-/// C-1, C-2: on an unsealed link any bytes count as liveness. An end without heartbeats still pings while a
-/// frame is arriving, because the peer's pings are stuck behind that frame.
-#[test]
-fn slow_frame_does_not_time_out_the_link() {
-    run_paused(|| async {
-        let pings = "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"5s\"\n";
-        let plain = format!("{pings}sealed = \"off\"\n");
-        for ours in [&plain, SILENT] {
-            let (near, mid) = duplex(1 << 16);
-            let (far, other) = duplex(1 << 16);
-            // Throttles one direction to 100 bytes per second.
-            let relay = tokio::spawn(async move {
-                let ((mut from_near, mut to_near), (mut from_far, mut to_far)) =
-                    (tokio::io::split(mid), tokio::io::split(other));
-                let back = tokio::spawn(async move { tokio::io::copy(&mut from_far, &mut to_near).await });
-                for _ in 0..2 {
-                    let mut frame = [0; 256]; // Hello, Finish
-                    from_near.read_exact(&mut frame).await.unwrap();
-                    to_far.write_all(&frame).await.unwrap();
-                }
-                let mut byte = [0; 20];
-                while let Ok(count @ 1..) = from_near.read(&mut byte).await {
-                    sleep(Duration::from_millis(200)).await;
-                    to_far.write_all(&byte[..count]).await.unwrap();
-                }
-                back.abort();
-            });
-            let (dialer, acceptor) = (endpoint(0, AUTH, pings), endpoint(ACCEPTOR, AUTH, ours));
-            let (near, far) =
-                tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
-            let (mut near, mut far) = (near.unwrap(), far.unwrap());
-            let (header, body) = frame(1, 3000); // half a minute
-            near.queue(&header, body).unwrap();
-            tokio::select! {
-                end = near.receive() => panic!("{end:?}"),
-                frame = far.next() => assert_eq!(frame.unwrap().unwrap(), arrived(1, 3000)),
-            }
-            drop(near);
-            relay.await.unwrap();
-        }
-    });
-}
-
-/// C-3: the peer is sent the reason before the link ends.
-#[test]
-fn oversized_frame_ends_the_link_with_a_reason() {
-    run(|| async {
-        let small = format!("{SILENT}max_frame_size = \"8KiB\"\n");
-        for plain in ["", "sealed = \"off\"\n"] {
-            let (ours, theirs) = (format!("{SILENT}{plain}"), format!("{small}{plain}"));
-            let [mut near, mut far] = linked(1000, &ours, &theirs).await;
-            let (header, body) = frame(1, 100_000);
-            near.queue(&header, body).unwrap();
-            let (near, far) = tokio::join!(near.receive(), far.receive());
-            assert!(matches!(near, Err(LinkEnd::Left(GoodbyeReason::FRAME_TOO_LARGE))), "{near:?}");
-            assert!(matches!(far, Err(LinkEnd::Violation(_))), "{far:?}");
         }
     });
 }
@@ -570,27 +450,6 @@ fn slow_consumer_keeps_pinging_the_peer() {
                 () = working => {}
             }
         }
-    });
-}
-
-#[test]
-fn a_reload_closes_a_link_gracefully_only_if_its_key_is_retired() {
-    run_paused(|| async {
-        let [mut near, mut far] = linked(1 << 20, HEARTBEATS, HEARTBEATS).await;
-        let (header, body) = frame(1, 100);
-        far.reload(&endpoint(ACCEPTOR, AUTH, HEARTBEATS));
-        far.queue(&header, body.clone()).unwrap();
-        let other_key = "shared_secret = \"another secret, which is as long as it must be\"";
-        far.reload(&endpoint(ACCEPTOR, other_key, HEARTBEATS));
-        assert!(far.queue(&header, body).is_err());
-
-        let peer = async {
-            assert_eq!(near.next().await.unwrap().unwrap(), arrived(1, 100));
-            near.next().await.unwrap()
-        };
-        let (peers_end, end) = tokio::join!(peer, far.next());
-        assert!(matches!(peers_end, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED))));
-        assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED)))));
     });
 }
 

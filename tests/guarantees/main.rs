@@ -1,0 +1,16 @@
+//! Tests that a link keeps the promises of the manual, in whichever way a server holds it.
+//!
+//! - `contract.rs` lists the promises, and says which of them do not apply to a way, and why. Start there.
+//! - `scenarios/` has one function for each promise.
+//! - `ways/` has the traits that a scenario sees, and implements them for each way. A new runtime adds one file there.
+//! - `keys.rs` checks that no way ignores a setting silently.
+//!
+//! A test is named `contract::SCENARIO::WAY`, so either name works as a filter.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod contract;
+mod keys;
+mod one_way;
+mod scenarios;
+mod support;
+mod ways;

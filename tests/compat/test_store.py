@@ -16,6 +16,7 @@ from support import (
     fields,
     for_each_release,
     free_addresses,
+    needs,
     releases_with,
     request,
     run,
@@ -392,6 +393,33 @@ class Backups(StoreTest):
     def test_the_released_store_restores_todays_backup(self) -> None:
         self.check_backup(CURRENT, self.RELEASE)
 
+    def check_move(self, restorer: Path, replacer: Path) -> None:
+        """Two tries of a move replace the same directory. The released store runs before and after them."""
+        address, http = free_addresses(2)
+        config = self.write_config([address])
+        data, backup = self.directory / "cluster-0", self.directory / "backup"
+        running = self.store(self.RELEASE, config, 0, http)
+        self.put(http, "key", b"value")
+        running.kill()
+        self.succeeds(self.RELEASE, "backup", "--from", data, "--to", backup)
+        for name, restores, replaces in [("first", restorer, replacer), ("second", CURRENT, CURRENT)]:
+            result = self.directory / name
+            directories = ["--from", backup, "--to", result]
+            self.succeeds(restores, "restore", "--require-majority", "--config", config, *directories)
+            paths = ["--dir", data, "--with", result / "replica-0"]
+            self.succeeds(replaces, "replace", *paths, "--keep-in", self.directory)
+        self.store(self.RELEASE, config, 0, http)
+        self.assertEqual(self.contents(http), {"key": b"value"})
+        self.succeeds(CURRENT, "confirm", *paths)
+
+    @needs("replace")
+    def test_todays_store_continues_a_released_move(self) -> None:
+        self.check_move(self.RELEASE, CURRENT)
+
+    @needs("replace")
+    def test_the_released_store_puts_todays_move_in_place(self) -> None:
+        self.check_move(CURRENT, self.RELEASE)
+
     def test_the_released_store_refuses_an_unfinished_replacement(self) -> None:
         address, http = free_addresses(2)
         config, data = self.write_config([address]), self.directory / "cluster-0"
@@ -400,7 +428,8 @@ class Backups(StoreTest):
         run(CURRENT / "replicated-kv", "replace", "--dir", data, "--keep-in", self.directory)
         (data / "part-obstacle").rmdir()
         result = run(self.RELEASE / "replicated-kv", "serve", "--config", config, "--http", http, "--dir", data)
-        self.assertIn("in the middle of replicated-kv replace", result.stderr)
+        # A release that has no `replace` quotes the mark as the name of another owner.
+        self.assertRegex(result.stderr, "in the middle of replicated-kv replace|replace has not finished")
 
     def follow_released_manual(self, scenario: str) -> None:
         """Runs the release's own test of its recovery page. Replica 1 runs the release, and all else is today's."""

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -15,6 +16,7 @@ use compio::io::{AsyncRead, AsyncWrite};
 use compio::net::TcpStream;
 use replink_transport::handshake::ChannelBinding;
 use replink_transport::memory::{SEND_MAX, SLICES_MAX};
+use rustix::net::getpeername;
 
 use crate::operation::Operation;
 use crate::sys::{Batch, Room};
@@ -83,6 +85,17 @@ impl Duplex {
     /// Returns the TCP socket that carries the stream, if it is known.
     pub(crate) fn connection(&self) -> Option<BorrowedFd<'_>> {
         self.socket.as_ref().map(AsFd::as_fd).or(self.carrier.as_ref().map(AsFd::as_fd))
+    }
+
+    /// Returns the peer's address, or `0.0.0.0:0` if the stream has none.
+    pub(crate) fn peer_address(&self) -> SocketAddr {
+        let address =
+            self.connection().and_then(|socket| getpeername(socket).ok().flatten()?.try_into().ok());
+        address.unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
+    }
+
+    pub(crate) fn is_inside_tls(&self) -> bool {
+        matches!(self.binding, ChannelBinding::TlsExporter(_))
     }
 
     pub(crate) fn binding(&self) -> ChannelBinding {

@@ -1,7 +1,8 @@
 //! [`LinkEndpoint`], which authenticates streams.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 use std::{fmt, io};
 
@@ -9,39 +10,44 @@ use compio::net::{TcpSocket, TcpStream};
 use compio::time::{timeout, timeout_at};
 use replink_transport::config::UnusableConfig;
 use replink_transport::exchange::{
-    AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Step, StreamError, VersionOneKeys,
-    Want,
+    AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Leaving, Step, StreamError,
+    VersionOneKeys, Want,
 };
-use replink_transport::frame::Version;
-use replink_transport::gate::{Gate, Slot};
-use replink_transport::handshake::{Authenticated, Availability, DialTarget};
+use replink_transport::frame::{Status, Version};
+use replink_transport::gate::Gate;
+use replink_transport::handshake::{Authenticated, Availability, DialTarget, Peer};
+use replink_transport::internals::{LinkRecord, Registry};
 use replink_transport::memory::FrameMemory;
 use replink_transport::mesh::PROBE_LANE;
 use replink_transport::node::ReloadError;
-use replink_transport::{Config, ReplicaId, connecting, fresh};
+use replink_transport::{Config, EndpointHandle, ReplicaId, connecting, fresh};
 
+use crate::admission::{Admission, SharedGate};
 use crate::exchange::drive;
+use crate::link::Setup;
 use crate::settings::{Current, Settings};
 use crate::turns::next_turn;
 use crate::{AsyncLink, Duplex};
 
 /// Authenticates the connections of one replica, and turns them into links.
 ///
-/// Create one for the process, and give each thread a clone. All clones share the configuration, and the count of
-/// connections that have not authenticated yet.
+/// Create one for the process, and give each thread a clone. All clones share the configuration, the count of
+/// connections that have not authenticated yet, and the [statistics](Self::handle).
 ///
 /// The server decides which links exist. The replica with the lower id dials ([H-1](crate::transport::protocol#h-1)),
-/// and dials again when a link has ended. A newly accepted link replaces any older one to the same
-/// [replica and lane](AsyncLink::peer), because the peer has given that one up.
+/// and dials again when [a link is needed](Self::link_needed). So a second link can arrive from the same
+/// [replica and lane](AsyncLink::peer). Send on the newer one, and see [`with_renewal`](Self::with_renewal) for the older.
 ///
 /// `cluster.auth.handshake_timeout` bounds each call. Dropping a call closes its connection. The calls panic outside a
 /// compio runtime.
 #[derive(Clone)]
 pub struct LinkEndpoint {
     settings: Current,
-    gate: Arc<Mutex<Gate>>,
+    gate: Arc<SharedGate>,
+    registry: Arc<Registry>,
     version_one_keys: Arc<VersionOneKeys>,
     memory: Option<Arc<dyn FrameMemory>>,
+    renews: bool,
 }
 
 impl LinkEndpoint {
@@ -55,11 +61,14 @@ impl LinkEndpoint {
     pub fn new(config: &Config, replica: ReplicaId, incarnation: u64) -> Result<Self, UnusableConfig> {
         let settings = Settings::new(config, replica, incarnation)?;
         let gate = Gate::new(settings.terms.clone(), settings.addresses.iter().copied());
+        let registry = Registry::new(config, replica);
         Ok(Self {
             settings: Current::new(settings),
-            gate: Arc::new(Mutex::new(gate)),
+            gate: Arc::new(SharedGate::new(gate, Arc::clone(&registry))),
+            registry,
             version_one_keys: Arc::default(),
             memory: None,
+            renews: false,
         })
     }
 
@@ -69,10 +78,47 @@ impl LinkEndpoint {
         Self { memory: Some(memory), ..self }
     }
 
+    /// Makes the links of this value survive a retired key and `cluster.link.link_max_age`, with every frame in order
+    /// ([D-13](crate::transport::protocol#d-13)). Call it before you clone the endpoint.
+    ///
+    /// Such a link stays up until its replacement is, or for a few seconds if its key is retired and none comes. The server
+    /// has three duties:
+    ///
+    /// 1. Dial whenever [`link_needed`](Self::link_needed) returns.
+    /// 2. Send on the newest link. The older one refuses frames from the moment at which the newer is up, and returns them in
+    ///    its errors. Send those on the newer one.
+    /// 3. If the newer link [is a renewal](AsyncLink::is_renewal), keep receiving the older one until it ends. The newer one
+    ///    delivers nothing before that, even if it is on another thread. If the older one is dead, it ends after
+    ///    `heartbeat_timeout`.
+    ///
+    /// Links of version 1, and those without a key, have no goodbye and are not renewed.
+    ///
+    /// Without this call, a link on a retired key simply closes. A peer may still renew its link, so receive an older link to
+    /// its end if the newer has the same `incarnation`.
+    pub fn with_renewal(self) -> Self {
+        Self { renews: true, ..self }
+    }
+
+    /// Returns a handle that shows this endpoint's links, handshakes, keys and security findings, on any thread.
+    /// `replink-ops` serves it as metrics.
+    pub fn handle(&self) -> EndpointHandle {
+        EndpointHandle::of(Arc::clone(&self.registry))
+    }
+
+    /// Waits until `peer` should be dialed: no link to it on that lane accepts frames, or the newest is due for
+    /// [renewal](Self::with_renewal). That link may be on any thread. The future may be dropped.
+    ///
+    /// This returns at once after a failed dial, so pause between two attempts.
+    pub async fn link_needed(&self, peer: impl Into<DialTarget>) {
+        let target = peer.into();
+        poll_fn(|context| self.registry.poll_link_needed(target, context)).await;
+    }
+
     /// Replaces the configuration, for all clones of this endpoint. It may be called on any thread.
     ///
     /// Within a second, each link that the new configuration would not accept closes gracefully
-    /// ([C-4](crate::transport::protocol#c-4)): with `key_retired` if its key is gone, and with `operator` if its peer
+    /// ([C-4](crate::transport::protocol#c-4)): with `key_retired` if its key is gone and it is not
+    /// [renewed](Self::with_renewal), and with `operator` if its peer
     /// is. The other links take over the new heartbeat. Limits and socket options apply only to new links. A handshake in
     /// progress fails if the new configuration would not accept its link.
     ///
@@ -83,10 +129,12 @@ impl LinkEndpoint {
     pub fn reload(&self, config: &Config) -> Result<(), ReloadError> {
         let settings = self.settings.get().reloaded(config)?;
         // The gate's lock keeps two reloads from each winning in one place.
-        let mut gate = self.gate();
-        gate.replace_terms(settings.terms.clone());
-        gate.replace_roster(settings.addresses.iter().copied());
-        self.settings.set(settings);
+        self.gate.with(|gate| {
+            gate.replace_terms(settings.terms.clone());
+            gate.replace_roster(settings.addresses.iter().copied());
+            self.settings.set(settings);
+            self.registry.set_config(config);
+        });
         Ok(())
     }
 
@@ -103,8 +151,11 @@ impl LinkEndpoint {
     /// Returns an [`AcceptFailure`]. A rejected peer has been sent the reason.
     pub async fn accept(&self, stream: impl Into<Duplex>) -> Result<Option<AsyncLink>, AcceptFailure> {
         let stream = stream.into();
-        let admission = stream.socket().map(|socket| self.admit(socket)).transpose()?;
-        self.answer(stream, admission).await
+        self.serve(async |began| {
+            let admission = stream.socket().map(|socket| self.admit(socket)).transpose()?;
+            self.answer(stream, admission, began).await
+        })
+        .await
     }
 
     /// Like [`accept`](Self::accept), over a layer such as TLS that `wrap` sets up on the socket.
@@ -119,9 +170,12 @@ impl LinkEndpoint {
         socket: TcpStream,
         wrap: impl AsyncFnOnce(TcpStream) -> io::Result<Duplex>,
     ) -> Result<Option<AsyncLink>, AcceptFailure> {
-        let admission = self.admit(&socket)?;
-        let stream = wrap_until(admission.slot().deadline(), socket, wrap).await?;
-        self.answer(stream, Some(admission)).await
+        self.serve(async |began| {
+            let admission = self.admit(&socket)?;
+            let stream = wrap_until(admission.slot().deadline(), socket, wrap).await?;
+            self.answer(stream, Some(admission), began).await
+        })
+        .await
     }
 
     /// Connects to each of `addresses` in turn, until one authenticates as `peer`.
@@ -160,25 +214,24 @@ impl LinkEndpoint {
         addresses: impl IntoIterator<Item = SocketAddr>,
         mut wrap: impl AsyncFnMut(TcpStream) -> io::Result<Duplex>,
     ) -> Result<AsyncLink, DialFailure> {
-        let settings = self.settings.get();
-        let now = Instant::now();
-        let deadline = now + settings.terms.handshake_timeout;
-        let mut dialing =
-            Dialing::new(&settings.endpoint, peer, addresses.into_iter().collect(), deadline, now);
-        loop {
-            drive(&mut dialing).await;
-            let Want::Connect { address } = dialing.want() else { break };
-            let connecting = async { wrap(connect(&settings, address).await?).await };
-            match timeout_at(dialing.until(), connecting).await {
-                Ok(Ok(stream)) => {
-                    let binding = stream.binding();
-                    dialing.connected(stream, binding, fresh()?, Instant::now());
+        let addresses = addresses.into_iter().collect();
+        self.establish(peer, async |settings, deadline| {
+            let mut dialing = Dialing::new(&settings.endpoint, peer, addresses, deadline, Instant::now());
+            loop {
+                drive(&mut dialing).await;
+                let Want::Connect { address } = dialing.want() else { return dialing.finish() };
+                let connecting = async { wrap(connect(settings, address).await?).await };
+                match timeout_at(dialing.until(), connecting).await {
+                    Ok(Ok(stream)) => {
+                        let binding = stream.binding();
+                        dialing.connected(stream, binding, fresh()?, Instant::now());
+                    }
+                    Ok(Err(error)) => dialing.failed(error, Instant::now()),
+                    Err(_) => dialing.timed_out(Instant::now()),
                 }
-                Ok(Err(error)) => dialing.failed(error, Instant::now()),
-                Err(_) => dialing.timed_out(Instant::now()),
             }
-        }
-        self.finish_dial(dialing).await
+        })
+        .await
     }
 
     /// Runs the dialer's side of the handshake on a stream that is already connected to `peer`.
@@ -195,12 +248,14 @@ impl LinkEndpoint {
         peer: impl Into<DialTarget>,
     ) -> Result<AsyncLink, DialFailure> {
         let stream = stream.into();
-        let settings = self.settings.get();
-        if let Some(socket) = stream.socket() {
-            settings.configure(socket).map_err(before_hello)?;
-        }
-        let deadline = Instant::now() + settings.terms.handshake_timeout;
-        self.initiate_until(stream, peer.into(), &settings, deadline).await
+        let peer = peer.into();
+        self.establish(peer, async |settings, deadline| {
+            if let Some(socket) = stream.socket() {
+                settings.configure(socket).map_err(before_hello)?;
+            }
+            initiate_until(deadline, stream, peer, settings).await
+        })
+        .await
     }
 
     /// Like [`initiate`](Self::initiate), over a layer such as TLS that `wrap` sets up on the socket.
@@ -216,48 +271,66 @@ impl LinkEndpoint {
         peer: impl Into<DialTarget>,
         wrap: impl AsyncFnOnce(TcpStream) -> io::Result<Duplex>,
     ) -> Result<AsyncLink, DialFailure> {
-        let settings = self.settings.get();
-        settings.configure(&socket).map_err(before_hello)?;
-        let deadline = Instant::now() + settings.terms.handshake_timeout;
-        let stream = wrap_until(deadline, socket, wrap).await?;
-        self.initiate_until(stream, peer.into(), &settings, deadline).await
+        let peer = peer.into();
+        self.establish(peer, async |settings, deadline| {
+            settings.configure(&socket).map_err(before_hello)?;
+            let stream = wrap_until(deadline, socket, wrap).await?;
+            initiate_until(deadline, stream, peer, settings).await
+        })
+        .await
     }
 
-    async fn initiate_until(
+    /// Runs a dialer's `handshake` with the present settings and its deadline, and records the outcome.
+    async fn establish(
         &self,
-        stream: Duplex,
         peer: DialTarget,
-        settings: &Settings,
-        deadline: Instant,
+        handshake: impl AsyncFnOnce(&Settings, Instant) -> Result<Authenticated<Duplex>, DialFailure>,
     ) -> Result<AsyncLink, DialFailure> {
-        let binding = stream.binding();
-        let mut dialing = Dialing::on(stream, &settings.endpoint, peer, binding, deadline, fresh()?);
-        drive(&mut dialing).await;
-        self.finish_dial(dialing).await
-    }
-
-    async fn finish_dial(&self, dialing: Dialing<Duplex>) -> Result<AsyncLink, DialFailure> {
-        // A reload during the handshake applies to its link too (C-4).
+        let began = Instant::now();
+        let settings = self.settings.get();
+        let dialed = handshake(&settings, began + settings.terms.handshake_timeout).await;
         let present = self.settings.get();
-        let failure = match dialing.finish() {
-            Ok(link) => match present.endpoint.refusal(link.peer()) {
-                None => return Ok(self.open(link, &present)),
+        let failure = match dialed {
+            Ok(link) => match self.refusal_of_dialed(link.peer(), &present) {
+                None => return Ok(self.open(link, &present, began)),
                 Some(status) => DialFailure::Outdated(status),
             },
             Err(failure) => failure,
         };
+        self.registry.dial_failed(peer, &failure);
         // A dial can fail without waiting for anything, and a loop of those must not keep the thread.
         next_turn().await;
         Err(failure)
     }
 
+    /// Applies a reload during the handshake to a dialed link (C-4).
+    fn refusal_of_dialed(&self, peer: &Peer, present: &Settings) -> Option<Status> {
+        // The acceptor has already begun to close the older link, so dropping its replacement would lose frames.
+        let is_renewal = self.renews && self.registry.would_renew(peer);
+        present.endpoint.refusal(peer).filter(|_| !is_renewal)
+    }
+
+    /// Runs an acceptor's `handshake`, which gets the time at which it began, and records the outcome.
+    async fn serve(
+        &self,
+        handshake: impl AsyncFnOnce(Instant) -> Result<AsyncLink, AcceptFailure>,
+    ) -> Result<Option<AsyncLink>, AcceptFailure> {
+        self.registry.count_accepted();
+        let mut link =
+            handshake(Instant::now()).await.inspect_err(|failure| self.registry.accept_failed(failure))?;
+        if !is_probe(link.peer()) {
+            return Ok(Some(link));
+        }
+        // A probe uses a real replica's id, and only wants a pong. Receiving answers it.
+        let answering = async { while link.receive_with(|_| ()).await.is_ok() {} };
+        let time_limit = self.settings.get().terms.handshake_timeout;
+        let _ = timeout(time_limit, answering).await;
+        Ok(None)
+    }
+
     fn admit(&self, socket: &TcpStream) -> Result<Admission<'_>, AcceptFailure> {
         let address = socket.peer_addr().map_err(before_hello)?.ip();
-        let mut gate = self.gate();
-        let slot = gate.admit(address, Instant::now()).map_err(AcceptFailure::Refused)?;
-        let is_known = gate.knows(address);
-        drop(gate);
-        let admission = Admission { endpoint: self, slot: Some(slot), is_known };
+        let admission = self.gate.admit(address).map_err(AcceptFailure::Refused)?;
         self.settings.get().configure(socket).map_err(before_hello)?;
         Ok(admission)
     }
@@ -266,13 +339,15 @@ impl LinkEndpoint {
         &self,
         stream: Duplex,
         admission: Option<Admission<'_>>,
-    ) -> Result<Option<AsyncLink>, AcceptFailure> {
+        began: Instant,
+    ) -> Result<AsyncLink, AcceptFailure> {
         let settings = self.settings.get();
         let Settings { endpoint, terms, .. } = &*settings;
         let binding = stream.binding();
+        let deadline = began + terms.handshake_timeout;
         let mut accepting = match &admission {
             Some(admission) => Accepting::admitted(stream, endpoint, binding, admission.slot()),
-            None => Accepting::new(stream, endpoint, binding, Instant::now() + terms.handshake_timeout),
+            None => Accepting::new(stream, endpoint, binding, deadline),
         };
         // Only roster addresses may influence which version 1 key is tried next (K-2).
         if admission.as_ref().is_some_and(|admission| admission.is_known) {
@@ -286,35 +361,39 @@ impl LinkEndpoint {
         }
         let present = self.settings.get();
         let authenticated = match accepting.finish_under(&present.endpoint, Instant::now()) {
+            // The dialer keeps its later link, so this one must not replace that (D-15).
+            Accepted::Proved(verified)
+                if self.renews && self.registry.is_overtaken(verified.peer(), began) =>
+            {
+                let refused = verified.refuse(Status::DUPLICATE_REPLICA, 0);
+                return Err(reject(Leaving::new(refused, deadline, Instant::now())).await);
+            }
             Accepted::Proved(verified) => verified.admit(),
             Accepted::Unproved(unauthenticated) => unauthenticated,
-            Accepted::Rejected(mut leaving) => {
-                drive(&mut leaving).await; // This tells the peer why (H-7, H-9).
-                return Err(leaving.finish().into());
-            }
+            Accepted::Rejected(leaving) => return Err(reject(leaving).await),
             Accepted::Failed(failure) => return Err(failure),
         };
         if let Some(admission) = admission {
             admission.finish(&authenticated);
         }
-        let mut link = self.open(authenticated, &present);
-        if link.peer().version == Version::V2 && link.peer().lane == PROBE_LANE {
-            // A probe uses a real replica's id, and only wants a pong. Receiving answers it.
-            let _ =
-                timeout(terms.handshake_timeout, async { while link.receive_with(|_| ()).await.is_ok() {} })
-                    .await;
-            return Ok(None);
-        }
-        Ok(Some(link))
+        Ok(self.open(authenticated, &present, began))
     }
 
-    /// Starts a link that `settings` accept.
-    fn open(&self, link: Authenticated<Duplex>, settings: &Settings) -> AsyncLink {
-        AsyncLink::open(link, &settings.endpoint, self.settings.clone(), self.memory.clone())
-    }
-
-    fn gate(&self) -> MutexGuard<'_, Gate> {
-        self.gate.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Starts a link whose handshake `began` then.
+    fn open(&self, link: Authenticated<Duplex>, settings: &Settings, began: Instant) -> AsyncLink {
+        let peer = link.peer();
+        let is_weaker = settings.endpoint.missing_protection(peer, link.link().is_inside_tls()).is_some();
+        self.registry.count_handshake(peer, began, is_weaker);
+        let register =
+            || LinkRecord::new(&self.registry, peer, link.link().peer_address(), began, self.renews);
+        let setup = Setup {
+            endpoint: &settings.endpoint,
+            settings: self.settings.clone(),
+            memory: self.memory.clone(),
+            renews: self.renews && !is_probe(peer),
+            registration: (!is_probe(peer)).then(register),
+        };
+        AsyncLink::open(link, setup)
     }
 }
 
@@ -322,39 +401,6 @@ impl fmt::Debug for LinkEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replica = self.settings.get().endpoint.local().replica;
         f.debug_struct("LinkEndpoint").field("replica", &replica).finish_non_exhaustive()
-    }
-}
-
-/// A connection's slot in the gate. Dropping it frees the slot.
-struct Admission<'a> {
-    endpoint: &'a LinkEndpoint,
-    /// `None` once the gate has it back.
-    slot: Option<Slot>,
-    /// Whether the connection comes from an address on the roster.
-    is_known: bool,
-}
-
-impl Admission<'_> {
-    fn slot(&self) -> &Slot {
-        self.slot.as_ref().expect("only `finish` and `drop` take the slot")
-    }
-
-    fn availability(&self) -> Availability {
-        self.endpoint.gate().availability(self.slot(), Instant::now())
-    }
-
-    fn finish(mut self, link: &Authenticated<Duplex>) {
-        if let Some(slot) = self.slot.take() {
-            self.endpoint.gate().authenticated(slot, link, Instant::now());
-        }
-    }
-}
-
-impl Drop for Admission<'_> {
-    fn drop(&mut self) {
-        if let Some(slot) = self.slot.take() {
-            self.endpoint.gate().release(slot);
-        }
     }
 }
 
@@ -367,6 +413,28 @@ async fn connect(settings: &Settings, address: SocketAddr) -> io::Result<TcpStre
     connecting::confirm(&socket)?;
     settings.configure(&socket)?;
     Ok(socket)
+}
+
+async fn initiate_until(
+    deadline: Instant,
+    stream: Duplex,
+    peer: DialTarget,
+    settings: &Settings,
+) -> Result<Authenticated<Duplex>, DialFailure> {
+    let binding = stream.binding();
+    let mut dialing = Dialing::on(stream, &settings.endpoint, peer, binding, deadline, fresh()?);
+    drive(&mut dialing).await;
+    dialing.finish()
+}
+
+/// Tells a rejected peer why (H-7, H-9).
+async fn reject(mut leaving: Leaving<Duplex>) -> AcceptFailure {
+    drive(&mut leaving).await;
+    leaving.finish().into()
+}
+
+fn is_probe(peer: &Peer) -> bool {
+    peer.version == Version::V2 && peer.lane == PROBE_LANE
 }
 
 async fn wrap_until(

@@ -68,6 +68,8 @@ mod entropy;
 mod heartbeat;
 #[cfg(feature = "sockets")]
 mod link;
+#[cfg(feature = "node")]
+mod own_links;
 mod socket_options;
 mod standing;
 mod sync;
@@ -99,6 +101,8 @@ pub use exchange::EntropyError;
 pub use heartbeat::Heartbeat;
 #[cfg(feature = "sockets")]
 pub use link::Link;
+#[cfg(feature = "node")]
+pub use own_links::EndpointHandle;
 pub use socket_options::SocketOptions;
 
 pub use replink_frame as frame;

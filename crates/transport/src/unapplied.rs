@@ -1,6 +1,7 @@
 //! The warnings about `lanes` and `link_max_age`, which only a node applies by itself.
 //!
-//! Without a node, the server decides which links exist. So no link is refused or ended for either setting.
+//! Without a node, the server decides which links exist. So no link is refused or ended for either setting, unless the server
+//! has chosen to renew its links.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,20 +20,33 @@ pub(crate) struct Unapplied {
     lanes: u16,
     /// Zero means no limit.
     link_max_age: Duration,
+    /// A link is renewed no more often than a flapping one is redialed.
+    reconnect_max: Duration,
     has_warned_of_lane: AtomicBool,
     has_warned_of_age: AtomicBool,
 }
 
 impl Unapplied {
     #[cfg(feature = "config")]
-    pub(crate) fn new(replica: ReplicaId, lanes: u16, link_max_age: Duration) -> Self {
+    pub(crate) fn new(
+        replica: ReplicaId,
+        lanes: u16,
+        link_max_age: Duration,
+        reconnect_max: Duration,
+    ) -> Self {
         Self {
             replica,
             lanes,
             link_max_age,
+            reconnect_max,
             has_warned_of_lane: AtomicBool::new(false),
             has_warned_of_age: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the age at which a server that renews its links does so.
+    pub(crate) fn renewal_age(&self) -> Option<Duration> {
+        (!self.link_max_age.is_zero()).then(|| self.link_max_age.max(self.reconnect_max))
     }
 
     /// Returns a warning if the link with `peer` is the first on a lane beyond `lanes`.
@@ -79,6 +93,10 @@ pub(crate) struct AgeWarning {
 impl AgeWarning {
     pub(crate) fn new(up_since: Instant) -> Self {
         Self { up_since, settings: None, is_done: false }
+    }
+
+    pub(crate) fn up_since(&self) -> Instant {
+        self.up_since
     }
 
     /// Takes the limit from `settings`. A link that has reached one limit warns of no other.

@@ -1,6 +1,6 @@
-//! Runs the two ends of an established link under their `LiveLink`s, in virtual time (C-1 to C-4).
+//! Runs the two ends of an established link under their `LiveLink`s, in virtual time (C-1 to C-4, D-13, D-14).
 //!
-//! The first byte chooses the kind of link and each end's heartbeat. Every later pair of bytes is a step for one end:
+//! The first byte chooses the kind of link, each end's heartbeat, and whether the ends renew the link. Every later pair of bytes is a step for one end:
 //! see `World::step`. At the end, all stalls and delays are lifted, and the link runs until its fate is certain.
 
 use std::collections::VecDeque;
@@ -23,6 +23,12 @@ use crate::node::{Randomness, Role};
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a replaced link may wait for its peer to read, and how long a retired one may take to close (D-14).
+const DRAIN_MAX: Duration = Duration::from_secs(60);
+
+/// How long a retired link waits for its replacement at most (C-4).
+const RENEW_MAX: Duration = Duration::from_secs(7);
+
 /// The time between two turns of each end.
 const TICK: Duration = Duration::from_millis(250);
 
@@ -38,6 +44,7 @@ pub struct Reached {
     pub frames: usize,
     pub graceful: usize,
     pub retired: usize,
+    pub renewed: usize,
     pub violations: usize,
     pub silent: usize,
     pub unanswered: usize,
@@ -90,6 +97,10 @@ struct End {
     /// Since when this end has run without a pause.
     running_since: Instant,
     leaving_since: Option<Instant>,
+    /// Since when the settings have not accepted the link's key.
+    retired_since: Option<Instant>,
+    /// When this end learned of a replacement, or last wrote a byte since.
+    replaced_and_wrote_at: Option<Instant>,
     fails_next_write: bool,
     end: Option<LinkEnd>,
 }
@@ -104,6 +115,9 @@ struct World {
     has_faults: bool,
     has_busy_end: bool,
     has_retired_key: bool,
+    renews: bool,
+    /// When both ends learned of a replacement, if the link was open until then.
+    replaced_at: Option<Instant>,
     reached: Reached,
 }
 
@@ -118,9 +132,10 @@ impl World {
         // The handshake is deterministic, so a second one has the same keys.
         let [first_witness, second_witness] = handshake(version, flags);
         let [first, second] = handshake(version, flags);
+        let renews = kind & 16 != 0 && version == Version::V2;
         let ends = [
-            End::new(first, second_witness, kind & 4 == 0, now),
-            End::new(second, first_witness, kind & 8 == 0, now),
+            End::new(first, second_witness, kind & 4 == 0, renews, now),
+            End::new(second, first_witness, kind & 8 == 0, renews, now),
         ];
         let pipes = Default::default();
         let reached = Reached::default();
@@ -132,6 +147,8 @@ impl World {
             has_faults: false,
             has_busy_end: false,
             has_retired_key: false,
+            renews,
+            replaced_at: None,
             reached,
         }
     }
@@ -141,12 +158,14 @@ impl World {
         match action % 12 {
             0..=2 => end.send(usize::from(argument) * 32),
             3..=5 => (0..=argument % 32).for_each(|_| self.tick()),
+            6 if self.renews && argument & 1 == 1 => self.replace(),
             6 => end.rules.leave(GoodbyeReason::SHUTDOWN, self.now),
             7 => {
                 let is_retired = argument & 1 == 1;
                 let was_open = end.rules.refusal().is_none();
                 end.rules.reload(&endpoint(index, is_retired), heartbeat(end.has_heartbeats), self.now);
-                assert_eq!(end.rules.refusal().is_none(), was_open && !is_retired, "C-4");
+                assert_eq!(end.rules.refusal().is_none(), was_open && (self.renews || !is_retired), "C-4");
+                end.retired_since = is_retired.then(|| end.retired_since.unwrap_or(self.now));
                 self.has_retired_key |= is_retired;
             }
             8 => {
@@ -177,6 +196,17 @@ impl World {
         }
     }
 
+    /// Tells both ends that a replacement is up.
+    fn replace(&mut self) {
+        if self.ends.iter().all(|end| end.rules.refusal().is_none()) {
+            self.replaced_at = Some(self.now);
+        }
+        for end in &mut self.ends {
+            end.rules.handle_replacement(self.now);
+            end.replaced_and_wrote_at = Some(self.now);
+        }
+    }
+
     /// Lets both ends run until neither has anything to do, and advances the time.
     fn tick(&mut self) {
         loop {
@@ -204,10 +234,14 @@ impl World {
             end.health = Health::Running;
             end.running_since = self.now;
         }
-        (0..3 * TIMEOUT.as_millis() / TICK.as_millis()).for_each(|_| self.tick());
+        // A busy end does not cut a replaced link short, as long as no limit of D-14 is reached.
+        let is_patient =
+            !self.has_retired_key && self.replaced_at.is_some_and(|at| self.now + TIMEOUT < at + DRAIN_MAX);
+        let run_time = 3 * TIMEOUT + if self.renews { RENEW_MAX + DRAIN_MAX } else { Duration::ZERO };
+        (0..run_time.as_millis() / TICK.as_millis()).for_each(|_| self.tick());
 
         let was_closed = self.ends.iter().any(|end| end.leaving_since.is_some());
-        let is_undisturbed = !self.has_faults && !self.has_busy_end;
+        let is_undisturbed = !self.has_faults && (is_patient || !self.has_busy_end);
         for (end, peer) in [(&self.ends[0], &self.ends[1]), (&self.ends[1], &self.ends[0])] {
             self.reached.frames += end.received as usize;
             let counter = match &end.end {
@@ -215,7 +249,11 @@ impl World {
                     assert_eq!(end.received, peer.sent, "C-3: a goodbye overtook a frame");
                     let is_retired = *reason == GoodbyeReason::KEY_RETIRED;
                     assert!(!is_retired || self.has_retired_key);
-                    if is_retired { &mut self.reached.retired } else { &mut self.reached.graceful }
+                    match *reason {
+                        GoodbyeReason::KEY_RETIRED => &mut self.reached.retired,
+                        GoodbyeReason::SUPERSEDED => &mut self.reached.renewed,
+                        _ => &mut self.reached.graceful,
+                    }
                 }
                 Some(other) => {
                     let is_close_of_version_1 = self.version == Version::V1 && was_closed;
@@ -248,10 +286,12 @@ impl End {
         link: Authenticated<()>,
         peers_link: Authenticated<()>,
         has_heartbeats: bool,
+        renews: bool,
         now: Instant,
     ) -> Self {
         let limits = OutboundLimits { queue_frames: 4, ..OutboundLimits::default() };
         let rules = LiveLink::new(link.peer(), heartbeat(has_heartbeats), now);
+        let rules = if renews { rules.with_renewal() } else { rules };
         let (receiving, sending) = link.into_parts().1.split();
         Self {
             rules,
@@ -266,6 +306,8 @@ impl End {
             heard_at: now,
             running_since: now,
             leaving_since: None,
+            retired_since: None,
+            replaced_and_wrote_at: None,
             fails_next_write: false,
             end: None,
         }
@@ -350,6 +392,10 @@ impl End {
         assert_eq!(self.witness.push(bytes), bytes.len());
         let count = bytes.len();
         self.outbound.advance(count);
+        if count > 0 {
+            self.rules.handle_send_progress(now);
+            self.replaced_and_wrote_at = self.replaced_and_wrote_at.map(|_| now);
+        }
         while let Some(received) = self.witness.next().expect("an end writes only valid frames") {
             assert!(!self.has_said_goodbye, "C-3: a frame follows the goodbye");
             self.has_said_goodbye = matches!(received, Received::Control(ControlMessage::Goodbye(_)));
@@ -363,15 +409,28 @@ impl End {
             return;
         }
         let limit = TIMEOUT + LINGER_TIME_MAX + 2 * TICK;
-        match self.leaving_since {
-            Some(since) => assert!(now < since.max(self.running_since) + limit, "C-3: a close does not end"),
-            None if self.has_heartbeats && version == Version::V2 => {
+        if let (Some(since), None) = (self.retired_since, self.leaving_since) {
+            assert!(
+                now < since.max(self.running_since) + RENEW_MAX + limit,
+                "C-4: a retired link stays open"
+            );
+        }
+        match (self.leaving_since, self.replaced_and_wrote_at) {
+            (Some(since), Some(wrote_at)) => {
+                let progress_at = since.max(self.running_since).max(self.heard_at).max(wrote_at);
+                let limit = if self.rules.succession().is_some() { DRAIN_MAX + limit } else { limit };
+                assert!(now < progress_at + limit, "D-14: a close without progress does not end");
+            }
+            (Some(since), None) => {
+                assert!(now < since.max(self.running_since) + limit, "C-3: a close does not end")
+            }
+            (None, _) if self.has_heartbeats && version == Version::V2 => {
                 assert!(
                     now < self.heard_at.max(self.running_since) + limit,
                     "C-1: a silent peer is not noticed"
                 );
             }
-            None => {}
+            (None, _) => {}
         }
     }
 }

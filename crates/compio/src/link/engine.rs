@@ -18,7 +18,7 @@ use std::{io, mem};
 
 use replink_transport::codec::{Inbound, Outbound};
 use replink_transport::frame::GoodbyeReason;
-use replink_transport::internals::{Place, unacknowledged_for};
+use replink_transport::internals::{LinkRecord, Place, Traffic, unacknowledged_for};
 use replink_transport::live::{Input, LinkEnd, LiveLink};
 use replink_transport::mesh::ARRIVING_INTERVAL;
 use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
@@ -52,12 +52,26 @@ pub(super) struct Parts {
     pub(super) rules: LiveLink,
     pub(super) outbound: Outbound,
     pub(super) settings: Current,
+    /// `None` for a probe.
+    pub(super) record: Option<LinkRecord>,
+}
+
+impl Parts {
+    /// Frees a link that has ended.
+    pub(super) fn finish(self, end: &LinkEnd) {
+        if let Some(record) = self.record {
+            record.end(end, &self.rules, &self.outbound);
+        }
+    }
 }
 
 pub(super) struct Engine {
     pub(super) stream: Duplex,
     rules: LiveLink,
     settings: Current,
+    record: Option<LinkRecord>,
+    /// The counts that the reader and the writer do not keep, since the last tick.
+    traffic: Traffic,
     reader: Reader,
     writer: Writer,
     mode: Mode,
@@ -75,12 +89,14 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    pub(super) fn new(stream: Duplex, Parts { rules, outbound, settings }: Parts) -> Self {
+    pub(super) fn new(stream: Duplex, Parts { rules, outbound, settings, record }: Parts) -> Self {
         let writer = Writer::new(outbound);
         Self {
             stream,
             rules,
             settings,
+            record,
+            traffic: Traffic::default(),
             reader: Reader::default(),
             frames_end: writer.end_of_queue(),
             writer,
@@ -109,7 +125,7 @@ impl Engine {
         if self.mode == Mode::Detaching {
             return Ok(now + TICK_MAX);
         }
-        if self.tick_at <= now {
+        if self.tick_at <= now || self.is_record_behind() {
             self.tick(now);
         }
         self.write();
@@ -121,24 +137,53 @@ impl Engine {
                 self.wake_caller();
             }
         }
+        if self.rules.succession().is_some() {
+            self.wake_caller();
+        }
         Ok(self.tick_at)
     }
 
     fn tick(&mut self, now: Instant) {
         let settings = self.settings.get();
         self.rules.reload(&settings.endpoint, settings.endpoint.heartbeat(), now);
+        if let Some(record) = &self.record {
+            record.update(&mut self.rules, now);
+        }
+        let traffic = self.take_traffic();
+        if traffic.written_bytes > 0 {
+            self.rules.handle_send_progress(now);
+        }
         self.rules.check_host(|| unacknowledged_for(&self.stream.connection()?), now);
-        let ping_at = self.rules.handle_timer(now);
+        let timer_at = self.rules.handle_timer(now);
         let close_at = self.rules.close_deadline();
-        let due = [ping_at, close_at.filter(|&at| at > now)];
+        let due = [timer_at, close_at.filter(|&at| at > now)];
         self.tick_at = due.into_iter().flatten().fold(now + TICK_MAX, Instant::min);
         self.mode.give_to_task();
         // The link ends only once the caller has taken its frames. Senders must not wait for that.
         if self.mode == Mode::FrameWaits && close_at.is_some_and(|at| at <= now) && self.can_write() {
             self.rules.handle_write_error(io::ErrorKind::TimedOut, now);
         }
+        self.report(traffic);
         // Senders learn of a close, and the wakers of flushes that have given up are freed.
         self.wake_senders();
+    }
+
+    fn take_traffic(&mut self) -> Traffic {
+        let mut traffic = mem::take(&mut self.traffic);
+        self.reader.take_counts(&mut traffic);
+        self.writer.take_counts(&mut traffic);
+        traffic
+    }
+
+    fn report(&mut self, traffic: Traffic) {
+        if let Some(record) = &mut self.record {
+            record.report(&self.rules, &self.writer.outbound, traffic, &self.task);
+        }
+    }
+
+    /// Returns whether the link has been replaced, or has changed its state, since the last tick.
+    fn is_record_behind(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.is_behind(&self.rules))
     }
 
     /// Makes the task tick at `at`, or earlier.
@@ -164,12 +209,17 @@ impl Engine {
             }
             result
         };
-        if result.is_pending()
-            && !self.caller.as_ref().is_some_and(|caller| caller.will_wake(context.waker()))
-        {
+        if result.is_ready() {
+            self.traffic.frames += u64::from(matches!(result, Poll::Ready(Ok(()))));
+        } else if !self.caller.as_ref().is_some_and(|caller| caller.will_wake(context.waker())) {
             self.caller = Some(context.waker().clone());
         }
         result
+    }
+
+    /// See [`LiveLink::succession`].
+    pub(super) fn succession(&self) -> Option<GoodbyeReason> {
+        self.rules.succession()
     }
 
     /// Reads until `inbound` holds an application frame, or the link ends.
@@ -209,13 +259,16 @@ impl Engine {
         if mem::take(&mut self.reads) > 0 {
             self.pace.handle_wait();
         }
-        let due = self.rules.handle_idle(inbound, Instant::now());
+        let now = Instant::now();
+        let due = self.rules.handle_idle(inbound, now);
         if self.rules.has_ended() {
             return Poll::Ready(());
         }
         if self.rules.has_output() {
             self.write();
         }
+        // The peer's goodbye may have asked for a replacement.
+        let due = if self.rules.wants_replacement() && self.is_record_behind() { Some(now) } else { due };
         if let Some(due) = due {
             self.tick_by(due);
         }
@@ -297,6 +350,14 @@ impl Engine {
         self.writer.written()
     }
 
+    pub(super) fn outbound(&self) -> &Outbound {
+        &self.writer.outbound
+    }
+
+    pub(super) fn count_backpressure(&mut self) {
+        self.traffic.backpressure += 1;
+    }
+
     /// Returns why the queued frames will never be written, if that is so.
     pub(super) fn failure(&self) -> Option<SendCause> {
         self.rules.refusal().filter(|cause| matches!(cause, SendCause::Failed(_)))
@@ -351,8 +412,15 @@ impl Engine {
     pub(super) fn into_parts(mut self) -> Parts {
         self.wake_caller();
         self.waiters.wake_all();
+        let traffic = self.take_traffic();
+        self.report(traffic);
         self.task.wake();
-        Parts { rules: self.rules, outbound: self.writer.outbound, settings: self.settings }
+        Parts {
+            rules: self.rules,
+            outbound: self.writer.outbound,
+            settings: self.settings,
+            record: self.record,
+        }
     }
 
     fn wake_caller(&mut self) {

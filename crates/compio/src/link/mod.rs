@@ -5,6 +5,7 @@ mod in_flight;
 mod mode;
 mod pace;
 mod reader;
+mod receiving;
 mod sender;
 mod shared;
 mod waiters;
@@ -16,12 +17,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
-use std::{fmt, io};
+use std::{fmt, io, mem};
 
 use compio::net::TcpStream;
 use replink_transport::codec::{Inbound, Outbound, Received};
-use replink_transport::frame::{ClusterId, GoodbyeReason, Version};
-use replink_transport::handshake::{Authenticated, ChannelBinding, Peer};
+use replink_transport::frame::{ClusterId, GoodbyeReason};
+use replink_transport::handshake::{Authenticated, Peer};
+use replink_transport::internals::{Delivery, LinkRecord};
 use replink_transport::live::{LinkEnd, LiveLink};
 use replink_transport::memory::FrameMemory;
 use replink_transport::{Admitted, Endpoint, OwnedFrame, SendCause};
@@ -30,6 +32,7 @@ use thiserror::Error;
 use crate::Duplex;
 use crate::settings::Current;
 use engine::{Engine, Parts};
+use receiving::Receiving;
 use shared::Shared;
 
 pub use sender::AsyncSender;
@@ -49,22 +52,27 @@ pub struct AsyncLink {
     shared: Rc<Shared>,
     peer: Peer,
     cluster: ClusterId,
-    /// Whether a receive has returned a graceful end.
-    has_ended_well: bool,
+    receiving: Receiving,
+}
+
+/// What a new link gets from its `LinkEndpoint`.
+pub(crate) struct Setup<'a> {
+    /// The endpoint that accepts the link.
+    pub(crate) endpoint: &'a Endpoint,
+    /// The link follows their reloads.
+    pub(crate) settings: Current,
+    pub(crate) memory: Option<Arc<dyn FrameMemory>>,
+    pub(crate) renews: bool,
+    /// `None` for a probe.
+    pub(crate) registration: Option<(LinkRecord, Delivery)>,
 }
 
 impl AsyncLink {
-    /// Starts a link that `endpoint` has authenticated. It follows the reloads of `settings`.
-    pub(crate) fn open(
-        link: Authenticated<Duplex>,
-        endpoint: &Endpoint,
-        settings: Current,
-        memory: Option<Arc<dyn FrameMemory>>,
-    ) -> Self {
+    pub(crate) fn open(link: Authenticated<Duplex>, setup: Setup<'_>) -> Self {
+        let Setup { endpoint, settings, memory, renews, registration } = setup;
         let peer = *link.peer();
         let (stream, session) = link.into_parts();
-        let inside_tls = matches!(stream.binding(), ChannelBinding::TlsExporter(_));
-        for warning in endpoint.warnings(&peer, inside_tls) {
+        for warning in endpoint.warnings(&peer, stream.is_inside_tls()) {
             tracing::warn!(replica = %endpoint.local().replica, peer = %peer.replica, "{warning}");
         }
         let cluster = session.cluster();
@@ -74,13 +82,17 @@ impl AsyncLink {
         if let Some(memory) = memory {
             inbound = inbound.with_memory(memory);
         }
-        let rules = LiveLink::new(&peer, endpoint.heartbeat(), Instant::now()).with_endpoint(endpoint);
-        let parts = Parts { rules, outbound: Outbound::new(sending, limits), settings };
+        let mut rules = LiveLink::new(&peer, endpoint.heartbeat(), Instant::now());
+        if renews {
+            rules = rules.with_renewal();
+        }
+        let (record, delivery) = registration.unzip();
+        let parts = Parts { rules, outbound: Outbound::new(sending, limits), settings, record };
         Self {
             shared: Shared::start(Engine::new(stream, parts), inbound),
             peer,
             cluster,
-            has_ended_well: false,
+            receiving: Receiving::new(delivery),
         }
     }
 
@@ -92,6 +104,15 @@ impl AsyncLink {
     /// Returns the cluster id that every frame must carry ([F-3](crate::transport::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.cluster
+    }
+
+    /// Returns whether this link has replaced an older one to the same process, on an endpoint
+    /// [with renewal](crate::LinkEndpoint::with_renewal).
+    ///
+    /// If so, receive the older link to its end: this link delivers no frame before that. If not, the peer has restarted or
+    /// cannot renew, and any older link to it on this lane should be dropped.
+    pub fn is_renewal(&self) -> bool {
+        self.receiving.is_renewal()
     }
 
     /// Returns a sender for this link.
@@ -124,12 +145,12 @@ impl AsyncLink {
         if self.shared.turns.is_due() {
             self.shared.turns.wait().await;
         }
+        if !self.receiving.is_open() {
+            self.receiving.wait_until_open().await?;
+        }
         if let Err(end) = poll_fn(|context| self.shared.poll_frame(context)).await {
-            let end = *end;
-            // Version 1 has no goodbye (H-13).
-            let is_plain_close = matches!(end, LinkEnd::Closed) && self.peer.version == Version::V1;
-            self.has_ended_well |= end.is_graceful() || is_plain_close;
-            return Err(end);
+            self.receiving.handle_end(&end, &self.peer);
+            return Err(*end);
         }
         match self.shared.inbound.borrow_mut().as_mut().and_then(Inbound::take) {
             Some(Received::Frame(frame)) => Ok(take(frame)),
@@ -143,6 +164,8 @@ impl AsyncLink {
     /// Queued frames are sent first. Frames that still arrive are discarded. To get them, call [`AsyncSender::leave`] and
     /// receive until the link ends.
     ///
+    /// To wait less for a peer that hangs, put the call in a timeout. The link then goes on closing until its runtime stops.
+    ///
     /// # Errors
     ///
     /// Returns the [`LinkEnd`] if the close was not [graceful](LinkEnd::is_graceful), and [`LinkEnd::Over`] if an earlier
@@ -150,12 +173,13 @@ impl AsyncLink {
     pub async fn close(mut self) -> Result<(), LinkEnd> {
         let sender = self.sender();
         sender.leave(GoodbyeReason::SHUTDOWN);
+        self.receiving.give_up_order();
         let end = loop {
             if let Err(end) = self.receive_with(|_| ()).await {
                 break end;
             }
         };
-        if !self.has_ended_well {
+        if !self.receiving.has_ended_well() {
             return Err(end);
         }
         sender.flush().await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe).into())
@@ -170,7 +194,7 @@ impl AsyncLink {
     ///
     /// Returns the link unchanged if its stream is no `TcpStream`, if it has ended, or if the process is out of file
     /// descriptors.
-    pub async fn detach(self) -> Result<DetachedLink, DetachError> {
+    pub async fn detach(mut self) -> Result<DetachedLink, DetachError> {
         // compio's socket cannot leave its thread, but a duplicate of its descriptor can.
         let duplicate = self.shared.with(|engine, _| match engine.stream.socket() {
             Some(socket) => socket.as_fd().try_clone_to_owned(),
@@ -188,7 +212,14 @@ impl AsyncLink {
         .await;
         match self.shared.take(SendCause::HandedOff) {
             Some((parts, inbound)) => {
-                Ok(DetachedLink(Box::new(Detached { socket, inbound, parts, cluster: self.cluster })))
+                let receiving = mem::replace(&mut self.receiving, Receiving::new(None));
+                Ok(DetachedLink(Box::new(Detached {
+                    socket,
+                    inbound,
+                    parts,
+                    cluster: self.cluster,
+                    receiving,
+                })))
             }
             None => Err(DetachError { link: self, source: io::ErrorKind::NotConnected.into() }),
         }
@@ -219,6 +250,7 @@ struct Detached {
     inbound: Inbound,
     parts: Parts,
     cluster: ClusterId,
+    receiving: Receiving,
 }
 
 impl DetachedLink {
@@ -237,14 +269,9 @@ impl DetachedLink {
     ///
     /// Panics outside a compio runtime.
     pub fn attach(self) -> io::Result<AsyncLink> {
-        let Detached { socket, inbound, parts, cluster } = *self.0;
+        let Detached { socket, inbound, parts, cluster, receiving } = *self.0;
         let engine = Engine::new(TcpStream::from_std(socket)?.into(), parts);
-        Ok(AsyncLink {
-            peer: *inbound.peer(),
-            shared: Shared::start(engine, inbound),
-            cluster,
-            has_ended_well: false,
-        })
+        Ok(AsyncLink { peer: *inbound.peer(), shared: Shared::start(engine, inbound), cluster, receiving })
     }
 }
 

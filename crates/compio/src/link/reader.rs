@@ -1,10 +1,12 @@
 //! [`Reader`]: the one read that a link has in flight.
 
+use std::mem;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use compio::BufResult;
 use replink_transport::codec::Inbound;
+use replink_transport::internals::Traffic;
 use replink_transport::live::LiveLink;
 use replink_transport::memory::ReceiveMemory;
 use rustix::io::Errno;
@@ -24,6 +26,8 @@ pub(super) struct Reader {
     is_discarding: bool,
     /// Whether the last read filled its buffer, so that the stream probably holds more.
     has_backlog: bool,
+    reads: u64,
+    read_bytes: u64,
 }
 
 impl Reader {
@@ -53,6 +57,7 @@ impl Reader {
             return false;
         }
         inbound.received(result.unwrap_or(0));
+        self.count(result.unwrap_or(0));
         rules.handle_read(result.map_err(Into::into), inbound, Instant::now);
         true
     }
@@ -74,11 +79,24 @@ impl Reader {
         let BufResult(result, mut room) = ready!(read.poll(context));
         self.read = None;
         self.has_backlog = result.as_ref().is_ok_and(|&count| count == room.space().len());
+        let count = *result.as_ref().unwrap_or(&0);
+        self.count(count);
         if !self.is_discarding {
-            inbound.take_back(room.memory, *result.as_ref().unwrap_or(&0));
+            inbound.take_back(room.memory, count);
         }
         rules.handle_read(result, inbound, Instant::now);
         Poll::Ready(())
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.reads += u64::from(bytes > 0);
+        self.read_bytes += bytes as u64;
+    }
+
+    /// Moves the counts since the last call into `traffic`.
+    pub(super) fn take_counts(&mut self, traffic: &mut Traffic) {
+        traffic.reads = mem::take(&mut self.reads);
+        traffic.read_bytes = mem::take(&mut self.read_bytes);
     }
 
     pub(super) fn cancel(&self) {

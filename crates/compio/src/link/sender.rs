@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::{fmt, mem};
 
+use replink_transport::codec::Outbound;
 use replink_transport::frame::GoodbyeReason;
 use replink_transport::internals::Place;
 use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
@@ -12,6 +13,8 @@ use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
 use super::shared::{Shared, State};
 
 /// Sends frames on an [`AsyncLink`](crate::AsyncLink). Each task of the link's thread can have a clone.
+///
+/// A sender cannot leave that thread. Other threads pass their frames to one of its tasks, or use links of their own on other lanes.
 ///
 /// Frames wait in a queue that `cluster.link.send_queue_frames` and `send_queue_bytes` bound. The link writes them by
 /// itself, as soon as the sending task waits for something. All frames that were queued until then share one write.
@@ -30,7 +33,15 @@ impl AsyncSender {
     /// Returns the frame in a [`SendError`]. Its cause is [`SendCause::HandedOff`] if the link has moved to another
     /// thread.
     pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
-        let body = body.into();
+        self.try_queue(header, body.into()).inspect_err(|refused| {
+            if let (true, State::Live(engine)) = (refused.is_backpressure(), &mut *self.0.state.borrow_mut())
+            {
+                engine.count_backpressure();
+            }
+        })
+    }
+
+    fn try_queue(&self, header: &GenericHeader, body: Bytes) -> Result<(), SendError> {
         match &mut *self.0.state.borrow_mut() {
             State::Live(engine) => engine.queue(header, body, None),
             State::Gone { cause, .. } => Err(SendError::new(*header, body, *cause)),
@@ -53,7 +64,7 @@ impl AsyncSender {
         if self.0.turns.is_due() {
             self.0.turns.wait().await;
         }
-        match self.queue(header, body) {
+        match self.try_queue(header, body) {
             Err(full) if full.is_backpressure() => self.queue_when_room(header, full.into_frame().1).await,
             result => result,
         }
@@ -112,6 +123,24 @@ impl AsyncSender {
             }
         })
         .await
+    }
+
+    /// Returns the number of frames that are not fully written, including the link's own pings and pongs. It is zero once
+    /// the link has ended or moved.
+    pub fn queued_frames(&self) -> usize {
+        self.read_queue(Outbound::queued_frames)
+    }
+
+    /// Returns the unwritten bytes of those frames.
+    pub fn queued_bytes(&self) -> u64 {
+        self.read_queue(Outbound::queued_bytes)
+    }
+
+    fn read_queue<T: Default>(&self, read: impl FnOnce(&Outbound) -> T) -> T {
+        match &*self.0.state.borrow() {
+            State::Live(engine) => read(engine.outbound()),
+            State::Gone { .. } => T::default(),
+        }
     }
 
     /// Begins a graceful close ([C-3](crate::transport::protocol#c-3)). The link sends its queued frames and then a

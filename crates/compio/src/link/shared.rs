@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 use compio::time::sleep_until;
@@ -59,11 +59,17 @@ impl Shared {
     }
 
     /// Waits until `inbound` holds an application frame.
+    ///
+    /// A replaced link has no more frames after the peer's goodbye, although its task may still be writing.
     pub(super) fn poll_frame(&self, context: &mut Context<'_>) -> Polled {
-        let Some(polled) = self.with(|engine, inbound| engine.poll_frame(inbound, context)) else {
-            return Poll::Ready(Err(Box::new(self.end.take().unwrap_or(LinkEnd::Over))));
-        };
-        Poll::Ready(ready!(polled).inspect_err(|_| self.release()))
+        match self.with(|engine, inbound| engine.poll_frame(inbound, context)) {
+            Some(Poll::Ready(result)) => Poll::Ready(result.inspect_err(|end| self.release(end))),
+            Some(Poll::Pending) => match self.with(|engine, _| engine.succession()).flatten() {
+                Some(reason) => Poll::Ready(Err(Box::new(LinkEnd::Left(reason)))),
+                None => Poll::Pending,
+            },
+            None => Poll::Ready(Err(Box::new(self.end.take().unwrap_or(LinkEnd::Over)))),
+        }
     }
 
     /// Takes the link apart. Its senders get `cause` from now on.
@@ -78,15 +84,17 @@ impl Shared {
     }
 
     /// Frees the stream and the buffers of a link that has ended, however long its senders live.
-    fn release(&self) {
+    fn release(&self, end: &LinkEnd) {
         let failure = self.with(|engine, _| engine.failure()).flatten();
-        drop(self.take(failure.unwrap_or(SendCause::Closed)));
+        if let Some((parts, _)) = self.take(failure.unwrap_or(SendCause::Closed)) {
+            parts.finish(end);
+        }
     }
 
     /// Ends the link on behalf of its task. The caller gets `end` from its next receive.
     fn end_with(&self, end: LinkEnd) {
+        self.release(&end);
         self.end.set(Some(end));
-        self.release();
     }
 }
 

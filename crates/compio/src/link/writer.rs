@@ -1,14 +1,14 @@
 //! [`Writer`]: the send queue of a link, and the write that drains it.
 
-use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
+use std::{io, mem};
 
 use compio::BufResult;
 use compio::net::TcpStream;
 use replink_transport::codec::Outbound;
-use replink_transport::internals::send_without_blocking;
+use replink_transport::internals::{Traffic, send_without_blocking};
 use replink_transport::live::{LiveLink, Output};
 use replink_transport::memory::SendBatch;
 
@@ -22,6 +22,9 @@ pub(super) struct Writer {
     state: State,
     /// The frame bytes that the stream has accepted.
     written: u64,
+    writes: u64,
+    /// The bytes of those writes, including what sealing adds.
+    stream_bytes: u64,
 }
 
 enum State {
@@ -32,7 +35,7 @@ enum State {
 
 impl Writer {
     pub(super) fn new(outbound: Outbound) -> Self {
-        Self { outbound, state: State::Idle, written: 0 }
+        Self { outbound, state: State::Idle, written: 0, writes: 0, stream_bytes: 0 }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -95,6 +98,14 @@ impl Writer {
         let queued = self.outbound.queued_bytes();
         self.outbound.take_back(batch, count);
         self.written += queued - self.outbound.queued_bytes();
+        self.writes += 1;
+        self.stream_bytes += count as u64;
+    }
+
+    /// Moves the counts since the last call into `traffic`.
+    pub(super) fn take_counts(&mut self, traffic: &mut Traffic) {
+        traffic.writes = mem::take(&mut self.writes);
+        traffic.written_bytes = mem::take(&mut self.stream_bytes);
     }
 
     /// Waits for the operation in flight, if there is one, and starts no other.

@@ -2,10 +2,12 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod faults;
+mod iggy;
 mod interop;
 mod lone_frames;
 mod memory;
 mod moves;
+mod renewal;
 mod safeguards;
 mod shard;
 mod support;

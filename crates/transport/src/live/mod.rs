@@ -1,4 +1,4 @@
-//! The rules of an established link, without I/O: pings, pongs, silence, vanished hosts, goodbyes and retired keys.
+//! The rules of an established link, without I/O: pings, pongs, silence, vanished hosts, goodbyes, retired keys and renewal.
 //!
 //! `blocking::keep_alive`, `replink-tokio` and `replink-compio` apply them through a [`LiveLink`], and so can a driver for
 //! another runtime. A node has timers of its own, because it also decides between rival links. It calls the same functions
@@ -8,6 +8,8 @@ pub(crate) mod ack_timeout;
 mod end;
 pub(crate) mod limits;
 pub(crate) mod pulse;
+pub(crate) mod renewal;
+pub(crate) mod round_trip;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -23,6 +25,8 @@ use crate::{Endpoint, Heartbeat, SendCause};
 use ack_timeout::AckTimeout;
 use limits::PINGS_IN_FLIGHT_MAX;
 use pulse::Pulse;
+use renewal::Renewal;
+use round_trip::RoundTrips;
 
 pub use end::LinkEnd;
 pub(crate) use end::owed_for;
@@ -33,6 +37,10 @@ const PING_CHECK_FRAMES: u8 = 4;
 
 /// The most pongs that wait for [`LiveLink::output`]. A peer could send pings without reading the pongs.
 const OWED_PONGS_MAX: usize = 4 * PINGS_IN_FLIGHT_MAX;
+
+/// How long a replaced link waits for its stream to accept more, once the peer has said goodbye. The peer then sends no sign
+/// of life, and a socket reports a slow reader's progress only in large steps (D-14).
+const DRAIN_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Decides when one end of a link pings, what it answers, when its peer is dead, and how it closes.
 ///
@@ -54,15 +62,23 @@ const OWED_PONGS_MAX: usize = 4 * PINGS_IN_FLIGHT_MAX;
 ///
 /// Each call on the receiving side can make a control frame due, so check [`LiveLink::has_output`] after it. While
 /// no receive is in progress, [`LiveLink::handle_timer`] keeps the pings going.
+///
+/// A driver whose server replaces links without a gap also calls [`LiveLink::with_renewal`].
 #[derive(Debug)]
 pub struct LiveLink {
     peer: Peer,
     pulse: Pulse,
     acks: AckTimeout,
     age_warning: AgeWarning,
+    /// `None` unless the link is to be renewed.
+    renewal: Option<Renewal>,
+    round_trips: RoundTrips,
     receiving: ReceiveState,
     sending: SendState,
-    owes_ping: bool,
+    /// The reason in this end's goodbye, if this end began the close.
+    own_goodbye: Option<GoodbyeReason>,
+    /// Since when a ping is due.
+    owed_ping: Option<Instant>,
     /// The counters of the pings to answer.
     owed_pongs: VecDeque<u64>,
     grace: Grace,
@@ -70,8 +86,20 @@ pub struct LiveLink {
     frame_count: u8,
     /// Whether a frame has arrived since the last control frame.
     has_received: bool,
+    /// Whether a frame has been found since the driver last waited for input.
+    has_backlog: bool,
     /// How many frames the `Outbound` had ever queued after the last control frame.
     queued_at_control: u64,
+}
+
+/// What a link's rules have seen.
+#[cfg(feature = "node")]
+pub(crate) struct Observations {
+    /// When the peer last showed liveness (C-1).
+    pub(crate) heard_at: Option<Instant>,
+    pub(crate) round_trip: Option<round_trip::RoundTrip>,
+    /// The reason in this end's goodbye, if this end began the close.
+    pub(crate) own_goodbye: Option<GoodbyeReason>,
 }
 
 /// What the receiving side of a driver must do next.
@@ -108,7 +136,8 @@ pub enum Output {
 enum ReceiveState {
     Open,
     /// The peer's last frame has arrived: its goodbye, or a violation. Until `until`, this end writes its own goodbye,
-    /// and discards up to `discard_max` more bytes, such as a TLS `close_notify`.
+    /// and discards up to `discard_max` more bytes, such as a TLS `close_notify`. If it awaits a replacement, it first keeps
+    /// sending.
     Lingering {
         end: LinkEnd,
         until: Instant,
@@ -159,11 +188,15 @@ impl LiveLink {
             age_warning: AgeWarning::new(now),
             receiving: ReceiveState::Open,
             sending: SendState::Open,
-            owes_ping: false,
+            renewal: None,
+            round_trips: RoundTrips::default(),
+            own_goodbye: None,
+            owed_ping: None,
             owed_pongs: VecDeque::new(),
             grace: Grace::Unused { attended_at: None },
             frame_count: 0,
             has_received: false,
+            has_backlog: false,
             queued_at_control: 0,
         }
     }
@@ -174,16 +207,23 @@ impl LiveLink {
         self
     }
 
+    /// Makes the link wait for a replacement when its key is retired, and ask for one at `link_max_age`
+    /// ([D-13](crate::protocol#d-13)). This has no effect in version 1 or without authentication.
+    ///
+    /// The driver must then call [`LiveLink::reload`] once at the start, dial when [`LiveLink::wants_replacement`], and report
+    /// [the replacement](LiveLink::handle_replacement) and [progress](LiveLink::handle_send_progress).
+    pub fn with_renewal(mut self) -> Self {
+        self.renewal = Renewal::of(&self.peer);
+        self
+    }
+
     /// Handles the control frames in `inbound`, up to the next application frame.
     ///
     /// `clock` returns the current time. It is a function because most frames do not need the time.
     #[inline]
     pub fn input(&mut self, inbound: &mut Inbound, clock: impl Fn() -> Instant) -> Input {
         while let ReceiveState::Open = self.receiving {
-            let is_late = self.close_deadline().is_some_and(|until| {
-                let now = clock();
-                self.deadline_with_grace(until, now) <= now
-            });
+            let is_late = self.close_deadline().is_some() && self.is_close_late(clock());
             // After a write error the deadline only stops reading. Buffered frames, which may end with the peer's
             // goodbye, are still delivered.
             if is_late && self.write_error().is_none() {
@@ -193,6 +233,7 @@ impl LiveLink {
             match inbound.find() {
                 Ok(Some(Found::Frame(_))) => {
                     self.has_received = true;
+                    self.has_backlog = true;
                     self.pulse.set_stuck(true);
                     // The peer's pings wait behind a backlog of frames, so it must hear this end's own (C-2).
                     self.frame_count = self.frame_count.wrapping_add(1);
@@ -221,7 +262,7 @@ impl LiveLink {
         match (&mut self.receiving, self.sending) {
             (ReceiveState::Ended(end), _) => Input::End(mem::replace(end, LinkEnd::Over)),
             (ReceiveState::Lingering { discard_max: 1.., .. }, _) => Input::Discard,
-            (_, SendState::Leaving { .. }) => Input::Wait,
+            (_, SendState::Open | SendState::Leaving { .. }) => Input::Wait,
             _ => {
                 self.stop_lingering(now);
                 self.input_after_last_frame(now)
@@ -258,8 +299,16 @@ impl LiveLink {
     /// Only this call finds a silent peer, so a driver that reads late does not blame its peer. A stream that always has
     /// bytes must not put this call off forever.
     pub fn handle_idle(&mut self, inbound: &mut Inbound, now: Instant) -> Option<Instant> {
+        let has_heard = inbound.take_liveness() | mem::take(&mut self.has_backlog);
+        if has_heard && matches!(self.receiving, ReceiveState::Open) {
+            self.extend_close(now);
+        }
         match (&self.receiving, self.close_deadline()) {
             (ReceiveState::Ended(_), _) => {}
+            // The link awaits its replacement.
+            (ReceiveState::Lingering { .. }, None) => {
+                return self.handle_timer(now).or(self.close_deadline());
+            }
             (&ReceiveState::Lingering { until, .. }, _) if now < until => return Some(until),
             (ReceiveState::Lingering { .. }, _) => self.stop_lingering(now),
             (ReceiveState::Open, Some(until)) => {
@@ -273,13 +322,13 @@ impl LiveLink {
                 self.time_out(now);
             }
             (ReceiveState::Open, None) => {
-                self.pulse.handle_wait(inbound.take_liveness(), now);
+                self.pulse.handle_wait(has_heard, now);
                 self.pulse.set_stuck(!inbound.is_at_frame_boundary());
-                let ping_at = self.handle_timer(now);
+                let timer_at = self.handle_timer(now).or(self.close_deadline());
                 match self.pulse.silence(now) {
                     Some(silence) => self.end(LinkEnd::Silent(silence), now),
                     None => {
-                        let timers = [ping_at, self.pulse.silent_at(), self.age_warning.due()];
+                        let timers = [timer_at, self.pulse.silent_at(), self.age_warning.due()];
                         return timers.into_iter().flatten().min();
                     }
                 }
@@ -288,15 +337,26 @@ impl LiveLink {
         Some(now)
     }
 
-    /// Makes a ping due if its time has come, and returns the time of the next one.
+    /// Makes a ping or a goodbye due if its time has come, and returns the time of the next one.
     ///
     /// A link whose frames are not taken pings at least once a second ([C-2](crate::protocol#c-2)). That can begin at any
     /// time, so call this again within [`ARRIVING_INTERVAL`](crate::mesh::ARRIVING_INTERVAL), whatever it returns.
     pub fn handle_timer(&mut self, now: Instant) -> Option<Instant> {
-        let SendState::Open = self.sending else { return None };
+        let SendState::Open = self.sending else {
+            self.extend_close_for_backlog(now);
+            return None;
+        };
         self.age_warning.handle_timer(&self.peer, now);
-        self.owes_ping |= self.pulse.take_ping(now);
-        self.pulse.ping_at()
+        if self.pulse.take_ping(now) {
+            self.owed_ping = Some(now);
+        }
+        let Some(renewal) = &mut self.renewal else { return self.pulse.ping_at() };
+        let leave_max = self.pulse.leave_max();
+        if let Some(reason) = renewal.poll_goodbye(leave_max, now) {
+            self.leave(reason, now);
+            return None;
+        }
+        [self.pulse.ping_at(), renewal.next_timer(leave_max)].into_iter().flatten().min()
     }
 
     /// Fails the writes of a link without heartbeats if the peer's host has vanished, which then ends the link. On a TCP
@@ -315,7 +375,7 @@ impl LiveLink {
     #[inline]
     pub fn has_output(&self) -> bool {
         match self.sending {
-            SendState::Open => self.owes_ping || !self.owed_pongs.is_empty(),
+            SendState::Open => self.owed_ping.is_some() || !self.owed_pongs.is_empty(),
             SendState::Leaving { .. } => true,
             SendState::Finished { .. } | SendState::Failed { .. } => false,
         }
@@ -341,8 +401,10 @@ impl LiveLink {
         for echo in self.owed_pongs.drain(..) {
             outbound.pong(echo);
         }
-        if mem::take(&mut self.owes_ping) {
-            outbound.ping();
+        if let Some(due_at) = self.owed_ping.take()
+            && let Some(counter) = outbound.ping()
+        {
+            self.round_trips.handle_sent(counter, due_at);
         }
         if let SendState::Leaving { goodbye, .. } = &mut self.sending
             && let Some(reason) = goodbye.take()
@@ -369,23 +431,77 @@ impl LiveLink {
     /// Begins a graceful close ([C-3](crate::protocol#c-3)), unless one has begun. The goodbye follows all queued
     /// frames, and the peer's frames keep arriving until its own.
     pub fn leave(&mut self, reason: GoodbyeReason, now: Instant) {
-        if let SendState::Open = self.sending {
-            self.sending = SendState::Leaving { goodbye: Some(reason), until: now + self.pulse.leave_max() };
+        let SendState::Open = self.sending else { return };
+        let deadline = now + self.pulse.leave_max();
+        self.sending = SendState::Leaving { goodbye: Some(reason), until: deadline };
+        match &mut self.receiving {
+            ReceiveState::Lingering { until, .. } => *until = deadline,
+            ReceiveState::Open | ReceiveState::Ended(_) => self.own_goodbye = Some(reason),
         }
     }
 
     /// Applies a new configuration: its `heartbeat`, and its verdict on the link ([C-4](crate::protocol#c-4)).
     ///
     /// The link leaves with `key_retired` if `endpoint` no longer accepts its key, its version or its protection, and
-    /// with `operator` if its peer is no longer on the roster.
+    /// with `operator` if its peer is no longer on the roster. [With renewal](LiveLink::with_renewal), it waits a few seconds
+    /// for a replacement before it leaves with `key_retired`.
     pub fn reload(&mut self, endpoint: &Endpoint, heartbeat: Heartbeat, now: Instant) {
         if heartbeat != self.pulse.heartbeat() {
             self.pulse = Pulse::new(heartbeat, self.peer.version, now);
         }
-        self.age_warning.follow(endpoint.unapplied());
-        if let Some(reason) = endpoint.standing(&self.peer).close_reason(&self.peer) {
+        let mut reason = endpoint.standing(&self.peer).close_reason(&self.peer);
+        if let Some(renewal) = &mut self.renewal {
+            let age = endpoint.unapplied().and_then(|settings| settings.renewal_age());
+            renewal.reconfigure(reason.is_some(), age.map(|age| self.age_warning.up_since() + age), now);
+            reason.take_if(|reason| *reason == GoodbyeReason::KEY_RETIRED);
+            self.age_warning.follow(None);
+        } else {
+            self.age_warning.follow(endpoint.unapplied());
+        }
+        if let Some(reason) = reason {
             self.leave(reason, now);
         }
+    }
+
+    /// Returns whether this end should dial a replacement for a link [with renewal](LiveLink::with_renewal).
+    #[inline]
+    pub fn wants_replacement(&self) -> bool {
+        self.renewal.as_ref().is_some_and(Renewal::is_due)
+    }
+
+    /// Records that a newer link to the same process is up on the same lane, and closes this one with `superseded`.
+    ///
+    /// [With renewal](LiveLink::with_renewal), that close lasts as long as it makes progress ([D-14](crate::protocol#d-14)).
+    pub fn handle_replacement(&mut self, now: Instant) {
+        if let Some(renewal) = &mut self.renewal {
+            renewal.handle_replacement();
+        }
+        self.leave(GoodbyeReason::SUPERSEDED, now);
+        self.extend_close(now);
+    }
+
+    /// Records that the stream has accepted bytes lately. A replaced link needs this about once a second.
+    pub fn handle_send_progress(&mut self, now: Instant) {
+        // Before its goodbye the peer must be heard, because its host accepts bytes even if the process hangs.
+        if matches!(self.receiving, ReceiveState::Lingering { .. }) {
+            self.extend_close(now);
+        }
+    }
+
+    /// Returns the peer's goodbye, if the link has been replaced and has only its own queue left to write.
+    ///
+    /// Its replacement's frames must be delivered from then on ([C-3](crate::protocol#c-3)). The peer may be unable to take that
+    /// queue until it can send its answers there.
+    #[inline]
+    pub fn succession(&self) -> Option<GoodbyeReason> {
+        match self.receiving {
+            ReceiveState::Lingering { end: LinkEnd::Left(reason), .. } if self.is_replaced() => Some(reason),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.renewal.as_ref().is_some_and(Renewal::is_replaced)
     }
 
     /// Returns why no more frames may be queued, or `None` while the link is open.
@@ -414,6 +530,16 @@ impl LiveLink {
         matches!(self.receiving, ReceiveState::Ended(_))
     }
 
+    /// Returns what the link's metrics need.
+    #[cfg(feature = "node")]
+    pub(crate) fn observations(&self) -> Observations {
+        Observations {
+            heard_at: self.pulse.heard_at(),
+            round_trip: self.round_trips.estimate(),
+            own_goodbye: self.own_goodbye,
+        }
+    }
+
     fn handle_control(&mut self, inbound: &mut Inbound, now: Instant) {
         let Some(Received::Control(control)) = inbound.take() else { return };
         if !mem::take(&mut self.has_received) {
@@ -426,19 +552,69 @@ impl LiveLink {
                     self.owed_pongs.push_back(counter);
                 }
             }
-            ControlMessage::Pong { .. } => {}
-            ControlMessage::Goodbye(reason) => {
-                // One deadline covers the whole close, whichever end began it (C-3).
-                let until = self.close_deadline().unwrap_or(now + self.pulse.leave_max());
-                self.linger(LinkEnd::Left(reason), reason, until, now);
-            }
+            ControlMessage::Pong { echo } => _ = self.round_trips.handle_pong(echo, now),
+            ControlMessage::Goodbye(reason) => self.handle_goodbye(reason, now),
         }
+    }
+
+    fn handle_goodbye(&mut self, reason: GoodbyeReason, now: Instant) {
+        let end = LinkEnd::Left(reason);
+        let leave_max = self.pulse.leave_max();
+        if let (SendState::Open, Some(renewal)) = (self.sending, &mut self.renewal)
+            && let Some(until) = renewal.handle_goodbye(reason, leave_max, now)
+        {
+            self.receiving = ReceiveState::Lingering { end, until, discard_max: LINGER_BYTES_MAX };
+            return;
+        }
+        // One deadline covers the whole close, whichever end began it (C-3).
+        let until = self.close_deadline().unwrap_or(now + leave_max);
+        self.linger(end, reason, until, now);
+        self.extend_close(now);
     }
 
     /// Answers the peer's last frame with a goodbye for `reason`. The link ends with `end`, by `until`.
     fn linger(&mut self, end: LinkEnd, reason: GoodbyeReason, until: Instant, now: Instant) {
-        self.leave(reason, now);
+        if let SendState::Open = self.sending {
+            self.sending = SendState::Leaving { goodbye: Some(reason), until: now + self.pulse.leave_max() };
+        }
         self.receiving = ReceiveState::Lingering { end, until, discard_max: LINGER_BYTES_MAX };
+    }
+
+    /// Restarts the time limit of a close that has made progress at `now`, if the link's renewal allows that (D-14).
+    #[inline]
+    fn extend_close(&mut self, now: Instant) {
+        let (Some(renewal), SendState::Leaving { until, .. } | SendState::Finished { until }) =
+            (&self.renewal, &mut self.sending)
+        else {
+            return;
+        };
+        let allowance = match &self.receiving {
+            ReceiveState::Open => self.pulse.leave_max(),
+            ReceiveState::Lingering { end, .. } if end.is_graceful() => DRAIN_STALL_MAX,
+            ReceiveState::Lingering { .. } | ReceiveState::Ended(_) => return,
+        };
+        let Some(extended) = renewal.extension(now + allowance).filter(|extended| extended > until) else {
+            return;
+        };
+        *until = extended;
+        if let ReceiveState::Lingering { until, .. } = &mut self.receiving {
+            *until = extended;
+        }
+        self.grace = Grace::Unused { attended_at: Some(now) };
+    }
+
+    /// Counts frames that wait for the application as progress, because that delay is not the peer's.
+    fn extend_close_for_backlog(&mut self, now: Instant) {
+        if self.has_backlog && matches!(self.receiving, ReceiveState::Open) {
+            self.extend_close(now);
+        }
+    }
+
+    /// Returns whether a link that is closing must stop receiving.
+    #[cold]
+    fn is_close_late(&mut self, now: Instant) -> bool {
+        self.extend_close_for_backlog(now);
+        self.close_deadline().is_some_and(|until| self.deadline_with_grace(until, now) <= now)
     }
 
     fn stop_lingering(&mut self, now: Instant) {

@@ -73,6 +73,11 @@ impl Pulse {
         self.ping_at.is_some()
     }
 
+    #[cfg(feature = "node")]
+    pub(super) fn heard_at(&self) -> Option<Instant> {
+        self.heard_at
+    }
+
     pub(super) fn leave_max(&self) -> Duration {
         leave_max(self.heartbeat.timeout())
     }

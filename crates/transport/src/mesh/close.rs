@@ -1,19 +1,12 @@
-//! Which links close gracefully, and how long that may take (C-3, D-14).
+//! How long a graceful close may take (C-3, D-14).
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use replink_frame::{GoodbyeReason, Version};
-use replink_handshake::{Authentication, Peer};
+use replink_frame::GoodbyeReason;
 
 use super::DownReason;
-
-/// The longest that a link may spend closing once the settings no longer accept it, even if it still carries
-/// traffic.
-const RETIRED_CLOSE_MAX: Duration = Duration::from_secs(60);
-
-/// The longest that an acceptor waits for the replacement that its goodbye asked for, even if the old link
-/// still carries traffic.
-const REPLACEMENT_REQUEST_MAX: Duration = Duration::from_secs(60);
+use crate::live::limits::{REPLACEMENT_REQUEST_MAX, RETIRED_CLOSE_MAX};
+pub(crate) use crate::live::renewal::has_goodbye;
 
 /// A graceful close, from this end's goodbye until the link is removed.
 pub(super) struct GracefulClose {
@@ -35,13 +28,6 @@ enum Replacement {
     },
     /// One has come up. It may have ended since.
     Established,
-}
-
-/// Whether a link with `peer` can be closed gracefully. Version 1 has no goodbye (H-13). An unauthenticated
-/// link is always closed immediately, so that it cannot delay an authenticated one or use up its capacity
-/// (H-12).
-pub(crate) fn has_goodbye(peer: &Peer) -> bool {
-    peer.version == Version::V2 && peer.authentication != Authentication::Disabled
 }
 
 /// Returns the reason that `Down` carries for a link that this end closed with `goodbye`.

@@ -5,9 +5,6 @@ use std::time::Duration;
 /// The longest wait that a peer can request with `retry_after_ms`.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// The period over which links with a retired key are renewed, so that they do not all reconnect at once.
-pub const RETIRE_SPREAD: Duration = Duration::from_secs(2);
-
 /// The longest wait for all lanes of a peer, as long as they keep coming up one after another.
 pub(super) const LANES_WAIT_MAX: Duration = Duration::from_secs(60);
 

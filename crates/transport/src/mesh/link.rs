@@ -30,10 +30,12 @@ use replink_handshake::{Peer, Side};
 
 use super::close::{GracefulClose, down_reason, has_goodbye};
 use super::liveness::{Liveness, OtherProcesses};
-use super::pings::{Pings, RoundTrip};
+use super::pings::Pings;
 use super::redial::Jitter;
 use super::renewal::{Renewal, RenewalStep};
 use super::{DownReason, Loss, MeshSettings};
+use crate::live::renewal::replacement_wait;
+use crate::live::round_trip::{RoundTrip, RoundTrips};
 
 /// One established link.
 pub(super) struct MeshLink {
@@ -44,6 +46,7 @@ pub(super) struct MeshLink {
     phase: LinkPhase,
     liveness: Liveness,
     pings: Pings,
+    round_trips: RoundTrips,
 }
 
 enum LinkPhase {
@@ -135,6 +138,7 @@ impl MeshLink {
             phase: LinkPhase::Up(Renewal::new(&peer, settings, now, jitter)),
             liveness: Liveness::new(now),
             pings: Pings::new(&peer, settings, now),
+            round_trips: RoundTrips::default(),
         }
     }
 
@@ -207,11 +211,7 @@ impl MeshLink {
         settings: &MeshSettings,
         now: Instant,
     ) {
-        // D-13: the dialer must give up before the acceptor does.
-        let deadline = match self.peer.side {
-            Side::Dialer => now + settings.leave_max() * 3 / 4,
-            Side::Acceptor => now + settings.leave_max(),
-        };
+        let deadline = now + replacement_wait(self.peer.side, settings.leave_max());
         self.phase = match mem::replace(&mut self.phase, LinkPhase::Finished) {
             LinkPhase::Up(mut renewal)
             | LinkPhase::AwaitingReplacement(LocalEnd::Sending { mut renewal, .. }) => {
@@ -336,8 +336,7 @@ impl MeshLink {
 
     /// Whether this link wins against another authenticated process with the same replica id (C-1).
     pub(super) fn is_alive(&self, settings: &MeshSettings, now: Instant) -> bool {
-        let window =
-            settings.alive_window() + self.pings.shortest_round_trip().min(settings.heartbeat_timeout);
+        let window = settings.alive_window() + self.round_trips.shortest().min(settings.heartbeat_timeout);
         self.is_up() && settings.pings(&self.peer) && self.liveness.was_alive_within(window, now)
     }
 
@@ -347,7 +346,7 @@ impl MeshLink {
     }
 
     pub(super) fn round_trip(&self) -> Option<RoundTrip> {
-        self.pings.round_trip()
+        self.round_trips.estimate()
     }
 
     pub(super) fn handle_heard(&mut self, now: Instant) {
@@ -355,11 +354,11 @@ impl MeshLink {
     }
 
     pub(super) fn handle_ping_sent(&mut self, counter: u64, now: Instant) {
-        self.pings.handle_sent(counter, now);
+        self.round_trips.handle_sent(counter, now);
     }
 
     pub(super) fn handle_pong(&mut self, echo: u64, now: Instant) -> OtherProcesses {
-        if let Some(sent) = self.pings.handle_pong(echo, now) {
+        if let Some(sent) = self.round_trips.handle_pong(echo, now) {
             self.liveness.handle_pong(sent, now);
         }
         self.liveness.take_other_processes()

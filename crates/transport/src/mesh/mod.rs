@@ -52,14 +52,14 @@ use std::time::{Duration, Instant};
 use replink_frame::{Command, Flags, GoodbyeReason, KeyId, ReplicaId, Status, Version};
 use replink_handshake::{Authentication, DialError, Peer, Side};
 
-pub use crate::live::limits::{ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX};
+pub use crate::live::limits::{ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX, RETIRE_SPREAD};
+pub use crate::live::round_trip::RoundTrip;
 pub use crate::standing::PROBE_LANE;
 pub use action::{Action, LinkId, MeshWarning, Verdict};
 #[cfg(feature = "node")]
 pub(crate) use close::has_goodbye;
 pub use down::{DownReason, Loss};
-pub use limits::{RETIRE_SPREAD, RETRY_AFTER_MAX, WARN_AGAIN};
-pub use pings::RoundTrip;
+pub use limits::{RETRY_AFTER_MAX, WARN_AGAIN};
 pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 #[cfg(feature = "node")]
 pub(crate) use warnings::Warned;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use replink_frame::{Command, CommandClass, Flags, GoodbyeReason, KeyId, ReplicaId, Version};
 use replink_handshake::{Authentication, Peer};
 
-use super::LEAVE_MAX;
 use crate::MissingProtection;
 use crate::live::pulse::leave_max;
+use crate::live::renewal::renew_max;
 use crate::standing::Standing;
 
 /// The age, in heartbeat intervals, up to which an answered ping proves that the peer is alive
@@ -91,7 +91,7 @@ impl MeshSettings {
     }
 
     /// Returns the time limit of a graceful close ([C-3](crate::protocol#c-3)): `heartbeat_timeout`, or
-    /// [`LEAVE_MAX`] if that is zero.
+    /// [`LEAVE_MAX`](super::LEAVE_MAX) if that is zero.
     pub fn leave_max(&self) -> Duration {
         leave_max(self.heartbeat_timeout)
     }
@@ -103,10 +103,9 @@ impl MeshSettings {
         (!self.heartbeat_interval.is_zero()).then_some(silence)
     }
 
-    /// Returns the time limit for renewing a link with a retired key. It is at least [`LEAVE_MAX`], because
-    /// the heartbeat timeout may be much shorter than a handshake, and handshakes queue behind each other.
+    /// Returns the time limit for renewing a link with a retired key.
     pub(super) fn renew_max(&self) -> Duration {
-        self.leave_max().max(LEAVE_MAX)
+        renew_max(self.leave_max())
     }
 
     /// Returns the flags that this end offers and the link with `peer` lacks, because the peer has them off

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, KeyId, ReplicaId};
-use replink_handshake::{Authentication, KeyRing};
+use replink_handshake::Authentication;
 
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 use super::hand_off::{
@@ -37,7 +37,7 @@ use crate::driver::Socket;
 use crate::internals::Host;
 use crate::membership::{CommittedRoster, Findings, LogRosters, NotServing, Standing};
 use crate::mesh::LinkId;
-use crate::security::{KeyStats, SecurityStatus};
+use crate::security::SecurityStatus;
 use crate::sync::lock;
 use crate::{Link, SendCause, SendError, Sent};
 
@@ -298,7 +298,7 @@ impl<S: Socket> Handle<S> {
             (self.shared.routes.all().iter().map(link_stats).collect(), *ended)
         };
         NodeStats {
-            keys: self.key_stats(&links),
+            keys: super::stats::key_stats(&self.shared.settings.current().config, &links),
             links,
             ended,
             peers: self.peer_stats(),
@@ -602,22 +602,6 @@ impl<S: Socket> Handle<S> {
         let now = self.shared.nanos(self.shared.now());
         let polled_at = self.shared.clocks.iter().map(|clock| clock.busy_since().unwrap_or(now));
         polled_at.map(|at| ShardStats::new(Duration::from_nanos(now.saturating_sub(at)))).collect()
-    }
-
-    fn key_stats(&self, links: &[LinkStats]) -> Vec<KeyStats> {
-        let settings = self.shared.settings.current();
-        let stats = |ring: &KeyRing, key| KeyStats {
-            key,
-            offered: ring.is_offered(key),
-            links: links.iter().filter(|link| link.peer.authentication.key_id() == Some(key)).count(),
-        };
-        settings
-            .config
-            .auth
-            .keys
-            .iter()
-            .flat_map(|ring| ring.ids().map(move |key| stats(ring, key)))
-            .collect()
     }
 }
 

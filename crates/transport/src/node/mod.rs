@@ -39,6 +39,7 @@
 mod bind;
 mod control;
 mod event;
+pub(crate) mod failures;
 mod hand_off;
 mod handle;
 mod lane;
@@ -59,7 +60,7 @@ mod own_address;
 mod settings;
 mod shard;
 mod shared;
-mod stats;
+pub(crate) mod stats;
 #[cfg(test)]
 mod tests;
 mod wait;

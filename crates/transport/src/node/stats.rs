@@ -7,12 +7,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replink_frame::{Flags, ReplicaId, Status};
-use replink_handshake::{Authentication, Peer};
+use replink_handshake::{Authentication, KeyRing, Peer};
 
 use super::event::RejectedBy;
 use super::lane::PeerLane;
 use crate::OutboundStats;
-use crate::config::NodeConfig;
+use crate::config::{Config, NodeConfig};
 use crate::exchange::UnreachableReason;
 use crate::membership::{CommittedRoster, Findings, Standing};
 #[cfg(doc)]
@@ -22,6 +22,8 @@ use crate::security::KeyStats;
 
 /// A snapshot of a node, from [`Handle::stats`](super::Handle::stats). Counters start when the node is
 /// created.
+///
+/// [`EndpointHandle::stats`](crate::EndpointHandle::stats) returns the same for links without a node.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeStats {
@@ -239,6 +241,16 @@ impl LinkStats {
     }
 }
 
+/// Returns how many of `links` use each key of `config`.
+pub(crate) fn key_stats(config: &Config, links: &[LinkStats]) -> Vec<KeyStats> {
+    let stats = |ring: &KeyRing, key| KeyStats {
+        key,
+        offered: ring.is_offered(key),
+        links: links.iter().filter(|link| link.peer.authentication.key_id() == Some(key)).count(),
+    };
+    config.auth.keys.iter().flat_map(|ring| ring.ids().map(move |key| stats(ring, key))).collect()
+}
+
 /// Counters of received traffic.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
@@ -252,7 +264,7 @@ pub struct InboundStats {
 }
 
 impl InboundStats {
-    fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.bytes += other.bytes;
         self.frames += other.frames;
         self.reads += other.reads;
@@ -268,7 +280,7 @@ impl InboundStats {
     }
 }
 
-fn add_written(sum: &mut OutboundStats, other: &OutboundStats) {
+pub(crate) fn add_written(sum: &mut OutboundStats, other: &OutboundStats) {
     sum.written_frames += other.written_frames;
     sum.written_bytes += other.written_bytes;
     sum.writes += other.writes;
@@ -325,23 +337,23 @@ impl ReceiveCounters {
 
 /// The live counters behind [`NodeStats`], which documents them.
 #[derive(Default)]
-pub(super) struct Counters {
-    pub(super) pending: AtomicU32,
-    pub(super) accepted: AtomicU64,
-    pub(super) closed_unread: AtomicU64,
-    pub(super) broken: AtomicU64,
-    pub(super) accept_errors: AtomicU64,
-    pub(super) backpressure: AtomicU64,
-    pub(super) broken_records: CounterMap<ReplicaId>,
-    pub(super) weaker: CounterMap<ReplicaId>,
-    pub(super) dial_failures: CounterMap<(ReplicaId, UnreachableReason)>,
-    pub(super) downs: CounterMap<(ReplicaId, &'static str)>,
-    pub(super) renewed: CounterMap<ReplicaId>,
-    pub(super) membership_events: CounterMap<&'static str>,
-    pub(super) announcements: CounterMap<&'static str>,
+pub(crate) struct Counters {
+    pub(crate) pending: AtomicU32,
+    pub(crate) accepted: AtomicU64,
+    pub(crate) closed_unread: AtomicU64,
+    pub(crate) broken: AtomicU64,
+    pub(crate) accept_errors: AtomicU64,
+    pub(crate) backpressure: AtomicU64,
+    pub(crate) broken_records: CounterMap<ReplicaId>,
+    pub(crate) weaker: CounterMap<ReplicaId>,
+    pub(crate) dial_failures: CounterMap<(ReplicaId, UnreachableReason)>,
+    pub(crate) downs: CounterMap<(ReplicaId, &'static str)>,
+    pub(crate) renewed: CounterMap<ReplicaId>,
+    pub(crate) membership_events: CounterMap<&'static str>,
+    pub(crate) announcements: CounterMap<&'static str>,
     findings: Mutex<Findings>,
-    pub(super) handshake_times: DurationCounter,
-    pub(super) round_trips: DurationCounter,
+    pub(crate) handshake_times: DurationCounter,
+    pub(crate) round_trips: DurationCounter,
     handshakes: CounterMap<(Status, RejectedBy)>,
     /// When each peer was last heard on a link that is down, in nanoseconds since the node's epoch.
     last_heard: Mutex<BTreeMap<PeerLane, u64>>,
@@ -349,23 +361,23 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    pub(super) fn findings(&self) -> Findings {
+    pub(crate) fn findings(&self) -> Findings {
         lock(&self.findings).clone()
     }
 
-    pub(super) fn set_findings(&self, findings: &Findings) {
+    pub(crate) fn set_findings(&self, findings: &Findings) {
         let mut published = lock(&self.findings);
         if *published != *findings {
             published.clone_from(findings);
         }
     }
 
-    pub(super) fn count_handshake(&self, status: Status, by: RejectedBy) {
+    pub(crate) fn count_handshake(&self, status: Status, by: RejectedBy) {
         self.handshakes.count((status, by));
     }
 
     /// Locks the totals of ended links.
-    pub(super) fn ended(&self) -> MutexGuard<'_, EndedStats> {
+    pub(crate) fn ended(&self) -> MutexGuard<'_, EndedStats> {
         lock(&self.ended)
     }
 
@@ -382,7 +394,7 @@ impl Counters {
     }
 
     /// Returns the counters. The fields about links, peers, keys and shards are left empty.
-    pub(super) fn snapshot(&self) -> NodeStats {
+    pub(crate) fn snapshot(&self) -> NodeStats {
         let broken_records = self.broken_records.pairs();
         NodeStats {
             pending: self.pending.load(Ordering::Relaxed),
@@ -406,7 +418,7 @@ impl Counters {
 }
 
 /// Counts rare events by key. Keys that never occurred are absent.
-pub(super) struct CounterMap<K>(Mutex<BTreeMap<K, u64>>);
+pub(crate) struct CounterMap<K>(Mutex<BTreeMap<K, u64>>);
 
 impl<K> Default for CounterMap<K> {
     fn default() -> Self {
@@ -415,11 +427,11 @@ impl<K> Default for CounterMap<K> {
 }
 
 impl<K: Copy + Ord> CounterMap<K> {
-    pub(super) fn count(&self, key: K) {
+    pub(crate) fn count(&self, key: K) {
         *lock(&self.0).entry(key).or_default() += 1;
     }
 
-    pub(super) fn pairs(&self) -> Vec<(K, u64)> {
+    pub(crate) fn pairs(&self) -> Vec<(K, u64)> {
         lock(&self.0).iter().map(|(&key, &count)| (key, count)).collect()
     }
 }
@@ -456,14 +468,14 @@ pub struct Histogram {
 
 /// The live counters behind a [`Histogram`].
 #[derive(Default)]
-pub(super) struct DurationCounter {
+pub(crate) struct DurationCounter {
     buckets: [AtomicU64; BOUNDS_MICROS.len()],
     overflow: AtomicU64,
     sum_nanos: AtomicU64,
 }
 
 impl DurationCounter {
-    pub(super) fn count(&self, duration: Duration) {
+    pub(crate) fn count(&self, duration: Duration) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let index = BOUNDS_MICROS.partition_point(|&bound| bound < micros);
         self.buckets.get(index).unwrap_or(&self.overflow).fetch_add(1, Ordering::Relaxed);
@@ -471,7 +483,7 @@ impl DurationCounter {
         self.sum_nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
-    pub(super) fn histogram(&self) -> Histogram {
+    pub(crate) fn histogram(&self) -> Histogram {
         let mut count = 0;
         let buckets = BOUNDS_MICROS.iter().zip(&self.buckets).map(|(&bound, bucket)| {
             count += bucket.load(Ordering::Relaxed);

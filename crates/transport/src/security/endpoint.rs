@@ -40,6 +40,8 @@ impl Config {
             Address::Name { .. } => None,
         });
         let gate = EndpointGate::new(Terms::from(&self.auth), addresses);
-        Ok(endpoint.with_safeguards(gate, Unapplied::new(replica, self.link.lanes, self.link.link_max_age)))
+        let unapplied =
+            Unapplied::new(replica, self.link.lanes, self.link.link_max_age, self.link.reconnect_max);
+        Ok(endpoint.with_safeguards(gate, unapplied))
     }
 }

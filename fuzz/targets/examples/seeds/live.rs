@@ -26,8 +26,21 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let other_kinds = [0, 1, 6, 10, 14].into_iter().cycle();
     let mut seeds = Vec::new();
     for (script, other_kind) in scripts.into_iter().zip(other_kinds) {
-        let steps = script.iter().flat_map(|&(end, action, argument)| [action << 1 | end, argument]);
-        seeds.extend([2, other_kind].map(|kind| std::iter::once(kind).chain(steps.clone()).collect()));
+        seeds.extend([2, other_kind].map(|kind| input(kind, script)));
+    }
+    // An odd argument of `LEAVE` is a replacement, on the kinds of link that are renewed.
+    let renewals: [&[(u8, u8, u8)]; 3] = [
+        &[(1, HEALTH, 1), (0, SEND, 255), (0, SEND, 255), (0, LEAVE, 1), (0, WAIT, 31), (0, WAIT, 31)],
+        &[(0, SEND, 200), (1, RELOAD, 1), (0, WAIT, 20), (0, SEND, 200), (0, LEAVE, 1)],
+        &[(0, SEND, 200), (1, HEALTH, 2), (0, LEAVE, 1), (0, WAIT, 31), (0, RELOAD, 1)],
+    ];
+    for script in renewals {
+        seeds.extend([18, 29].map(|kind| input(kind, script)));
     }
     seeds
+}
+
+fn input(kind: u8, script: &[(u8, u8, u8)]) -> Vec<u8> {
+    let steps = script.iter().flat_map(|&(end, action, argument)| [action << 1 | end, argument]);
+    std::iter::once(kind).chain(steps).collect()
 }

@@ -383,7 +383,7 @@ impl Diagnostics {
             AcceptFailure::Entropy(error) => tracing::error!(%address, "connection closed: {error}"),
             // The mesh checks a node's links against the present settings, so its handshakes do not end this way.
             outdated @ AcceptFailure::Outdated(_) => {
-                tracing::debug!(%address, "connection closed: {outdated}")
+                tracing::debug!(%address, "connection closed: {outdated}");
             }
         }
     }

@@ -58,6 +58,11 @@ pub(crate) fn single<V>(value: V) -> [(Labels, V); 1] {
     [(Vec::new(), value)]
 }
 
+/// Like [`single`], but the metric has no sample unless it `is_present`.
+pub(crate) fn single_if<V>(is_present: bool, value: V) -> Option<(Labels, V)> {
+    is_present.then(|| (Vec::new(), value))
+}
+
 /// A number that a counter or a gauge can hold.
 pub(crate) trait Number {
     fn into_value(self) -> Value;

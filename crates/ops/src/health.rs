@@ -94,7 +94,7 @@ impl Criteria {
         }
     }
 
-    fn ready(self, stats: &NodeStats, not_serving: Option<NotServing>) -> Result<(), NotReady> {
+    pub(crate) fn ready(self, stats: &NodeStats, not_serving: Option<NotServing>) -> Result<(), NotReady> {
         let mut peers = BTreeMap::new();
         for peer in stats.peers.iter().filter(|peer| peer.role == Role::Voter) {
             *peers.entry(peer.peer).or_insert(false) |= peer.up;

@@ -1,6 +1,7 @@
 //! Metrics, health checks, systemd notification and configuration reloads for a server that embeds replink.
 //!
-//! Everything starts from the node's [`Handle`](replink_transport::node::Handle). Background work runs on
+//! Everything starts from the node's [`Handle`](replink_transport::node::Handle), or from the
+//! [`EndpointHandle`](replink_transport::EndpointHandle) of a server without a node. Background work runs on
 //! this crate's own threads, so the caller needs no async runtime.
 //!
 //! | Item | Feature | Purpose |
@@ -35,6 +36,7 @@ mod process;
 mod prometheus;
 #[cfg(feature = "reload")]
 mod reload;
+mod source;
 #[cfg(feature = "systemd")]
 mod systemd;
 #[cfg(any(feature = "reload", feature = "systemd"))]

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use replink_transport::EndpointHandle;
+use replink_transport::internals::failures;
 use replink_transport::node::{Event, Handle};
 use replink_transport::security::SecurityWarning;
 
@@ -12,6 +14,7 @@ use crate::active_config::{ActiveConfig, configuration_hash};
 use crate::exposition::Snapshot;
 use crate::health::Criteria;
 use crate::process::Usage;
+use crate::source::Source;
 use crate::{Family, Observer};
 
 /// Reads a counter that the embedder keeps.
@@ -20,7 +23,7 @@ type CountFn = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// The embedder's own condition for readiness.
 type ReadinessFn = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// The metrics of one node, under the names that `replink status`, `replink rotate` and the shipped alert
+/// The metrics of one node or endpoint, under the names that `replink status`, `replink rotate` and the shipped alert
 /// rules expect.
 ///
 /// A monitor reads the node's counters only when it is scraped. Clones share their state, but call the
@@ -43,7 +46,7 @@ type ReadinessFn = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 /// ```
 #[derive(Clone)]
 pub struct Monitor {
-    handle: Handle,
+    source: Source,
     observer: Observer,
     reloads: Arc<Mutex<Reloads>>,
     has_process_metrics: bool,
@@ -68,6 +71,18 @@ struct Reloads {
 impl Monitor {
     /// Creates a monitor for the node behind `handle`.
     pub fn new(handle: Handle) -> Self {
+        Self::of(Source::Node(handle))
+    }
+
+    /// Creates a monitor for a server that has links of its own, and no node.
+    ///
+    /// It needs no events to say why a link is missing. It omits the metrics of shards, and `/healthz` then always
+    /// succeeds, because only the server knows whether its threads are stalled. Reload with `Reloader::start_for_endpoint`.
+    pub fn for_endpoint(endpoint: EndpointHandle) -> Self {
+        Self::of(Source::Endpoint(endpoint))
+    }
+
+    fn of(source: Source) -> Self {
         let reloads = Reloads {
             succeeded: 0,
             failed: 0,
@@ -77,7 +92,7 @@ impl Monitor {
             identity: None,
         };
         Self {
-            handle,
+            source,
             observer: Observer::default(),
             reloads: Arc::new(Mutex::new(reloads)),
             has_process_metrics: true,
@@ -124,8 +139,17 @@ impl Monitor {
     }
 
     /// Returns the node's handle.
+    ///
+    /// # Panics
+    ///
+    /// Panics on a monitor from [`Monitor::for_endpoint`], which has no node.
     pub fn handle(&self) -> &Handle {
-        &self.handle
+        self.source.node().expect("this monitor is for an endpoint, which has no node")
+    }
+
+    #[cfg(any(feature = "http", feature = "reload"))]
+    pub(crate) fn source(&self) -> &Source {
+        &self.source
     }
 
     /// Records an event of any shard. See [`Observer::observe`].
@@ -168,9 +192,13 @@ impl Monitor {
         (reloads.sighup_file, reloads.identity) = (file, identity);
     }
 
-    /// Returns the result of `/readyz`. The error has a line for each cause.
-    pub(crate) fn ready(&self) -> Result<(), String> {
-        let node = crate::ready(&self.handle).map_err(|error| error.to_string());
+    /// Returns the result of `/readyz`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a line for each cause.
+    pub fn ready(&self) -> Result<(), String> {
+        let node = self.source.ready().map_err(|error| error.to_string());
         let server = self.readiness.as_ref().map_or(Ok(()), |check| check());
         match (node, server) {
             (Err(node), Err(server)) if node != server => Err(format!("{node}\n{server}")),
@@ -180,11 +208,18 @@ impl Monitor {
 
     pub(crate) fn families(&self) -> Vec<Family> {
         let reloads = self.reloads().clone();
-        let (stats, config, replica) = (self.handle.stats(), self.handle.config(), self.handle.replica());
+        let stats = self.source.stats();
+        let config = self.source.config();
+        let replica = self.source.replica();
+        let failures = match &self.source {
+            Source::Node(_) => self.observer.failures(&stats.peers),
+            Source::Endpoint(endpoint) => failures::of_endpoint(endpoint),
+        };
         let loaded_at = self.observer.reloaded_at().unwrap_or(UNIX_EPOCH).max(reloads.loaded_at);
         let count = |count: &Option<CountFn>| count.as_ref().map_or(0, |count| count());
         let snapshot = Snapshot {
             replica,
+            has_node: self.source.node().is_some(),
             is_ready: self.ready().is_ok(),
             active: ActiveConfig {
                 file: reloads.sighup_file,
@@ -195,8 +230,8 @@ impl Monitor {
                 has_failed_reload: reloads.has_last_failed,
                 since: loaded_at.duration_since(UNIX_EPOCH).unwrap_or_default(),
             },
-            findings: self.handle.security_status().warnings().iter().map(SecurityWarning::kind).collect(),
-            failures: self.observer.failures(&stats.peers),
+            findings: self.source.security_status().warnings().iter().map(SecurityWarning::kind).collect(),
+            failures,
             stats,
             now: Instant::now(),
             events_dropped: count(&self.dropped_events),
@@ -213,6 +248,6 @@ impl Monitor {
 
 impl fmt::Debug for Monitor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Monitor").field("replica", &self.handle.replica()).finish_non_exhaustive()
+        f.debug_struct("Monitor").field("replica", &self.source.replica()).finish_non_exhaustive()
     }
 }

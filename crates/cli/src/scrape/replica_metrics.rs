@@ -41,6 +41,8 @@ pub(crate) struct ReplicaMetrics {
     pub(crate) version: Option<String>,
     pub(crate) healthy: Option<bool>,
     pub(crate) ready: Option<bool>,
+    /// Whether the server has links of its own. It then has no shards, whose health `healthy` would report.
+    pub(crate) has_own_links: bool,
     /// Every link that the replica should have, ordered by peer and lane.
     pub(crate) links: Vec<Link>,
     /// Whether a link is missing from `links` because its peer or lane label is invalid.
@@ -165,6 +167,7 @@ impl Collector {
                 (metrics.replica, metrics.version) = (sample.parsed("replica"), label(sample, "version"));
             }
             "replink_healthy" => metrics.healthy = boolean(value),
+            "replink_own_links_info" => metrics.has_own_links = boolean(value) == Some(true),
             "replink_ready" => metrics.ready = boolean(value),
             "replink_links" => metrics.link_count = count(value),
             "replink_roster_version" | "replink_membership_events_total" => metrics.membership.add(sample),

@@ -28,7 +28,9 @@ impl Answer {
 
     pub(super) fn exit_code(&self, expected: Option<Expected>) -> ExitCode {
         let Ok(metrics) = &self.0 else { return ExitCode::from(NOT_REACHABLE) };
-        let (is_healthy, is_ready) = (metrics.healthy == Some(true), metrics.ready == Some(true));
+        // As with `/healthz`, a server without a node is healthy if it answers.
+        let is_healthy = metrics.healthy.unwrap_or(metrics.has_own_links);
+        let is_ready = metrics.ready == Some(true);
         let is_met = match expected {
             None => true,
             Some(Expected::Healthy) => is_healthy,

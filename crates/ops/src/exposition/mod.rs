@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::{Flags, ReplicaId, Status, Version};
+use replink_transport::internals::failures::{Failures, LOSS_WINDOW, status_name};
 use replink_transport::mesh::{DownReason, RoundTrip};
 use replink_transport::node::{LinkStats, NodeStats, RejectedBy};
 use replink_transport::security::SecurityWarning;
 
 use crate::active_config::ActiveConfig;
-use crate::family::{Family, Labels, Page, single};
-use crate::observer::{Failures, LOSS_WINDOW, status_name};
+use crate::family::{Family, Labels, Page, single, single_if};
 use crate::process;
 
 /// The state of a replica at the time of one scrape.
@@ -23,6 +23,8 @@ use crate::process;
 pub(crate) struct Snapshot {
     pub(crate) stats: NodeStats,
     pub(crate) replica: ReplicaId,
+    /// Without a node, the metrics that only a node can fill have no series.
+    pub(crate) has_node: bool,
     pub(crate) is_ready: bool,
     pub(crate) active: ActiveConfig,
     /// The kind of each security warning.
@@ -48,7 +50,7 @@ impl Snapshot {
         self.add_handshakes(&mut page);
         membership::add(&mut page, &self.stats);
         keys(&mut page, &self.stats);
-        links(&mut page, &self.stats.links);
+        links(&mut page, &self.stats.links, self.has_node);
         if let Some(usage) = &self.process {
             usage.add_to(&mut page);
         }
@@ -63,7 +65,12 @@ impl Snapshot {
         page.gauge(
             "replink_healthy",
             "1 if no shard is stalled, as reported by /healthz.",
-            single(u32::from(active.criteria.healthy(stats).is_ok())),
+            single_if(self.has_node, u32::from(active.criteria.healthy(stats).is_ok())),
+        );
+        page.gauge(
+            "replink_own_links_info",
+            "Present if the server has links of its own, and no node.",
+            single_if(!self.has_node, 1_u64),
         );
         page.gauge(
             "replink_ready",
@@ -299,7 +306,11 @@ impl Snapshot {
             "Connections closed unread: source not allowed, or too many pending.",
             single(stats.closed_unread),
         );
-        page.counter("replink_accept_errors_total", "Failed accept calls.", single(stats.accept_errors));
+        page.counter(
+            "replink_accept_errors_total",
+            "Failed accept calls.",
+            single_if(self.has_node, stats.accept_errors),
+        );
     }
 }
 
@@ -313,7 +324,7 @@ fn keys(page: &mut Page, stats: &NodeStats) {
 
 /// Adds the per-link metrics. These series restart with each new link and are absent while the link is
 /// down.
-fn links(page: &mut Page, links: &[LinkStats]) {
+fn links(page: &mut Page, links: &[LinkStats], has_node: bool) {
     let mut counter = |name, help, value: fn(&LinkStats) -> u64| {
         page.counter(name, help, links.iter().map(|link| (labels(link), value(link))));
     };
@@ -342,12 +353,17 @@ fn links(page: &mut Page, links: &[LinkStats]) {
         "Bytes of queued frames and messages that are not yet written.",
         |link| link.sent.queued_bytes,
     );
-    gauge(
+    let of_node = || links.iter().filter(|_| has_node);
+    page.gauge(
         "replink_link_waits_for_credit",
         "1 if messages wait because the peer's application has not taken earlier ones.",
-        |link| link.waits_for_credit.into(),
+        of_node().map(|link| (labels(link), u64::from(link.waits_for_credit))),
     );
-    gauge("replink_link_shard", "The shard that owns the link.", |link| link.shard as u64);
+    page.gauge(
+        "replink_link_shard",
+        "The shard that owns the link.",
+        of_node().map(|link| (labels(link), link.shard)),
+    );
 
     let up = links.iter().map(|link| (labels(link), link.up_for.as_secs_f64()));
     page.gauge("replink_link_up_seconds", "How long the link has been up.", up);

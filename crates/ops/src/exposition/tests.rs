@@ -8,13 +8,13 @@ use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
 use replink_transport::frame::{Flags, KeyId, Version};
 use replink_transport::handshake::{Authentication, Peer, Side};
+use replink_transport::internals::failures::{FailedAttempt, LastDown};
 use replink_transport::mesh::{LinkId, Role};
 use replink_transport::node::{PeerStats, ShardStats};
 use replink_transport::security::KeyStats;
 
 use super::*;
 use crate::health::Criteria;
-use crate::observer::{FailedAttempt, LastDown};
 
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
@@ -84,6 +84,7 @@ fn snapshot(stats: NodeStats) -> Snapshot {
     Snapshot {
         stats,
         replica: ReplicaId(1),
+        has_node: true,
         is_ready: true,
         findings: vec!["migrating", "file_access", "file_access"],
         failures: failures(began),

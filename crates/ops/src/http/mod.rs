@@ -161,7 +161,7 @@ impl Pages for NodePages {
     }
 
     fn healthy(&self) -> Result<(), String> {
-        crate::healthy(self.monitor.handle()).map_err(|error| error.to_string())
+        self.monitor.source().node().map_or(Ok(()), crate::healthy).map_err(|error| error.to_string())
     }
 
     fn ready(&self) -> Result<(), String> {

@@ -144,13 +144,39 @@ impl Reloader {
     ///
     /// # Errors
     ///
-    /// Fails if the thread cannot be started, or if [`Self::on_file_change`] has no file to watch.
+    /// Fails if the thread cannot be started, if [`Self::on_file_change`] has no file to watch, or if `monitor` has no node.
     pub fn start(
         self,
         monitor: &Monitor,
-        reload: impl FnMut(&Handle) -> Result<(), ReloadFailure> + Send + 'static,
+        mut reload: impl FnMut(&Handle) -> Result<(), ReloadFailure> + Send + 'static,
     ) -> io::Result<RunningReloader> {
-        let config = monitor.handle().config();
+        let Some(node) = monitor.source().node().cloned() else {
+            let problem = "this monitor has no node; call Reloader::start_for_endpoint";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
+        };
+        self.spawn(monitor, move || reload(&node))
+    }
+
+    /// Like [`Self::start`], for a monitor from [`Monitor::for_endpoint`]. `reload` must pass the configuration to the
+    /// endpoint's own `reload`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the thread cannot be started, or if [`Self::on_file_change`] has no file to watch.
+    pub fn start_for_endpoint(
+        self,
+        monitor: &Monitor,
+        reload: impl FnMut() -> Result<(), ReloadFailure> + Send + 'static,
+    ) -> io::Result<RunningReloader> {
+        self.spawn(monitor, reload)
+    }
+
+    fn spawn(
+        self,
+        monitor: &Monitor,
+        reload: impl FnMut() -> Result<(), ReloadFailure> + Send + 'static,
+    ) -> io::Result<RunningReloader> {
+        let config = monitor.source().config();
         let file = self.file.or(config.path).map(std::path::absolute).transpose()?;
         if self.is_watching && file.is_none() && config.auth.key_files.is_empty() {
             let problem = "the configuration came from no file; name one with Reloader::with_file";
@@ -257,12 +283,12 @@ struct Worker<F> {
     failure: Option<Failure>,
 }
 
-impl<F: FnMut(&Handle) -> Result<(), ReloadFailure>> Worker<F> {
+impl<F: FnMut() -> Result<(), ReloadFailure>> Worker<F> {
     fn run(mut self, mut requests: Requests) {
         loop {
             match requests.wait() {
                 Wake::Requested => self.reload(),
-                Wake::TimedOut if self.monitor.handle().is_stopped() => {}
+                Wake::TimedOut if self.monitor.source().node().is_some_and(Handle::is_stopped) => {}
                 Wake::TimedOut => self.poll_files(),
                 Wake::Closed => return,
             }
@@ -306,7 +332,7 @@ impl<F: FnMut(&Handle) -> Result<(), ReloadFailure>> Worker<F> {
         if let Some(watcher) = &mut self.watcher {
             watcher.begin_load(paths);
         }
-        match catch_unwind(AssertUnwindSafe(|| (self.reload)(self.monitor.handle()))) {
+        match catch_unwind(AssertUnwindSafe(&mut self.reload)) {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("the reload function panicked".to_owned()),
         }
@@ -328,6 +354,6 @@ impl<F: FnMut(&Handle) -> Result<(), ReloadFailure>> Worker<F> {
 
     /// Returns the configuration file and the key files of the active configuration.
     fn paths(&self) -> Vec<PathBuf> {
-        self.file.iter().cloned().chain(self.monitor.handle().config().auth.key_files).collect()
+        self.file.iter().cloned().chain(self.monitor.source().config().auth.key_files).collect()
     }
 }

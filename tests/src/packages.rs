@@ -104,3 +104,12 @@ fn published_in(manifest: &str) -> Vec<Published> {
         })
         .collect()
 }
+
+/// Builds the CLI and returns its path. Selecting its tests reuses the build of a plain `cargo test`.
+pub fn build_cli() -> PathBuf {
+    let built = cargo(&["test", "--no-run", "--locked", "--test", "cli", "--message-format", "json"]);
+    let output = String::from_utf8(built.stdout).unwrap();
+    let messages = output.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let mut programs = messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
+    programs.find(|program| program.ends_with("replink")).unwrap()
+}

@@ -10,24 +10,14 @@ use std::process::Command;
 use replink_tests::children::Guard;
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::packages::cargo;
+use replink_tests::packages::build_cli;
 use replink_tests::shard_threads::wait_until;
-use serde_json::Value;
 
 /// Runs `command`, which must succeed, and returns its output.
 fn run(command: &mut Command) -> String {
     let output = command.output_guarded().unwrap();
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
-}
-
-/// Builds the CLI and returns its path. Selecting its tests reuses the build of a plain `cargo test`.
-fn build_cli() -> PathBuf {
-    let built = cargo(&["test", "--no-run", "--locked", "--test", "cli", "--message-format", "json"]);
-    let output = String::from_utf8(built.stdout).unwrap();
-    let messages = output.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let mut programs = messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
-    programs.find(|program| program.ends_with("replink")).unwrap()
 }
 
 fn write_private(path: &Path, content: &[u8]) {

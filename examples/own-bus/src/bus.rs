@@ -1,16 +1,28 @@
-//! The server's message bus: all of its code that concerns links.
+//! All that the server has to say about links: it accepts, dials, renews, sends, receives and closes them, and lets an
+//! operator see and reload them.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use compio::net::TcpStream;
+use compio::runtime::{JoinHandle, spawn};
+use compio::time::{sleep, timeout};
+use replink_compio::transport::frame::GoodbyeReason;
 use replink_compio::transport::memory::{OwnBuffer, OwnMemory};
 use replink_compio::transport::{Config, OwnedFrame, ReplicaId, incarnation};
-use replink_compio::{AsyncLink, DetachedLink, LinkEndpoint};
+use replink_compio::{AsyncLink, AsyncSender, DetachedLink, LinkEndpoint};
+use replink_ops::{MetricsServer, Monitor, Reloader, RunningReloader, RunningServer};
 
-use crate::Failure;
 use crate::message::Message;
+use crate::{Failure, settings};
+
+/// How long a message waits before it looks for a newer link again.
+const RESEND_DELAY: Duration = Duration::from_millis(2);
 
 impl OwnBuffer for Message {
     fn truncate(&mut self, len: usize) {
@@ -28,8 +40,21 @@ pub(crate) struct Bus {
 impl Bus {
     pub(crate) fn new(config: &Config, replica: ReplicaId) -> Result<Self, Failure> {
         let memory = Arc::new(OwnMemory::new(Message::zeroed));
-        let endpoint = LinkEndpoint::new(config, replica, incarnation()?)?.with_memory(memory.clone());
-        Ok(Self { endpoint, memory })
+        let endpoint = LinkEndpoint::new(config, replica, incarnation()?)?;
+        Ok(Self { endpoint: endpoint.with_memory(memory.clone()).with_renewal(), memory })
+    }
+
+    /// Serves the metrics, and reloads `file` on SIGHUP, until the results are dropped.
+    pub(crate) fn operate(
+        &self,
+        reloader: Reloader,
+        file: PathBuf,
+        metrics: SocketAddr,
+    ) -> Result<(RunningReloader, RunningServer), Failure> {
+        let monitor = Monitor::for_endpoint(self.endpoint.handle());
+        let endpoint = self.endpoint.clone();
+        let reload = move || Ok(endpoint.reload(&settings::load(&file)?.cluster)?);
+        Ok((reloader.start_for_endpoint(&monitor, reload)?, MetricsServer::bind(metrics)?.start(&monitor)?))
     }
 
     /// Authenticates an accepted socket. The link can then go to any thread. A probe yields none.
@@ -38,11 +63,14 @@ impl Bus {
         Ok(Some(link.detach().await.map_err(io::Error::from)?))
     }
 
-    pub(crate) async fn dial(&self, peer: ReplicaId, address: SocketAddr) -> Result<AsyncLink, Failure> {
-        Ok(self.endpoint.dial(peer, [address]).await?)
+    /// Dials `peer` once its link has ended or is due for renewal. Call this in a loop, with a pause.
+    pub(crate) async fn dial(&self, peer: ReplicaId, address: SocketAddr) -> Result<DetachedLink, Failure> {
+        self.endpoint.link_needed(peer).await;
+        let link = self.endpoint.dial(peer, [address]).await?;
+        Ok(link.detach().await.map_err(io::Error::from)?)
     }
 
-    /// Returns the next message, or `None` once the peer has closed the link gracefully.
+    /// Returns the next message, or `None` once the link has closed gracefully.
     pub(crate) async fn receive(&self, link: &mut AsyncLink) -> Result<Option<Message>, Failure> {
         match link.receive_with(|frame| frame.into_own(&self.memory)).await {
             Ok(message) => Ok(Some(message)),
@@ -52,8 +80,51 @@ impl Bus {
     }
 }
 
-/// Queues a message without copying its body.
-pub(crate) async fn send(link: &AsyncLink, message: Message) -> Result<(), Failure> {
-    let frame = OwnedFrame::from_buffer(message)?;
-    Ok(link.sender().send(&frame.header, frame.body).await?)
+/// The newest link to each peer, with the task that receives it. All are on one thread.
+#[derive(Default)]
+pub(crate) struct Links(RefCell<HashMap<ReplicaId, (AsyncSender, JoinHandle<()>)>>);
+
+impl Links {
+    /// Sends on `link` from now on, and starts the task that `receives` it to its end.
+    pub(crate) fn adopt(&self, link: AsyncLink, receives: impl AsyncFnOnce(AsyncLink) + 'static) {
+        let peer = link.peer().replica;
+        let is_renewal = link.is_renewal();
+        let newest = (link.sender(), spawn(receives(link)));
+        match self.0.borrow_mut().insert(peer, newest) {
+            // The older link's frames come first. The newer one holds its own back until that task has taken them.
+            Some((_, older)) if is_renewal => older.detach(),
+            // The peer has restarted. Dropping the task closes the older link.
+            older => drop(older),
+        }
+    }
+
+    /// Queues a message without copying its body. It waits for room, and for a link if there is none.
+    pub(crate) async fn send(&self, peer: ReplicaId, message: Message) -> Result<(), Failure> {
+        let frame = OwnedFrame::from_buffer(message)?;
+        loop {
+            let newest = self.0.borrow().get(&peer).map(|(sender, _)| sender.clone());
+            if let Some(sender) = newest {
+                match sender.send(&frame.header, frame.body.clone()).await {
+                    // The link is closing, and has not taken the frame. Its replacement will.
+                    Err(refused) if refused.is_gone() => {}
+                    result => return Ok(result?),
+                }
+            }
+            sleep(RESEND_DELAY).await;
+        }
+    }
+
+    /// Closes all links. A peer that hangs gets only `grace`, and not the whole `heartbeat_timeout`.
+    pub(crate) async fn close(&self, grace: Duration) {
+        let links = self.0.take();
+        for (sender, _) in links.values() {
+            sender.leave(GoodbyeReason::SHUTDOWN);
+        }
+        let closing = async {
+            for (_, receiving) in links.into_values() {
+                let _ = receiving.await;
+            }
+        };
+        let _ = timeout(grace, closing).await;
+    }
 }

@@ -5,6 +5,7 @@ use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout};
 
 pub(crate) const PREPARE: u8 = 6;
 pub(crate) const PREPARE_OK: u8 = 7;
+pub(crate) const COMMIT: u8 = 9;
 
 const PAGE_SIZE: usize = 4096;
 

@@ -11,9 +11,27 @@ use serde::Deserialize;
 
 use crate::Failure;
 
+pub(crate) struct Settings {
+    pub(crate) server: Server,
+    pub(crate) nodes: Vec<Node>,
+    /// What replink has read from the same file.
+    pub(crate) cluster: Config,
+}
+
 #[derive(Deserialize)]
 struct File {
+    server: Server,
     cluster: Cluster,
+}
+
+/// The table `[server]`, which `server.toml` explains.
+#[derive(Deserialize, Clone, Copy)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Server {
+    pub(crate) entries: Option<u64>,
+    pub(crate) entry_bytes: u32,
+    pub(crate) store_millis: u64,
+    pub(crate) polling: bool,
 }
 
 #[derive(Deserialize)]
@@ -22,7 +40,7 @@ struct Cluster {
 }
 
 #[derive(Deserialize)]
-struct Node {
+pub(crate) struct Node {
     replica_id: u8,
     ip: IpAddr,
     ports: Ports,
@@ -31,14 +49,28 @@ struct Node {
 #[derive(Deserialize)]
 struct Ports {
     replica: u16,
+    metrics: u16,
 }
 
-/// Reads the roster, and has replink load the rest of `[cluster]` from the same file.
-pub(crate) fn load(path: &Path) -> Result<Config, Failure> {
-    let file: File = toml::from_str(&fs::read_to_string(path)?)?;
-    let entry = |node: &Node| {
-        NodeConfig::new(ReplicaId(node.replica_id), SocketAddr::new(node.ip, node.ports.replica), Role::Voter)
-    };
-    let roster: Vec<_> = file.cluster.nodes.iter().map(entry).collect();
-    Ok(Config::loader().own_keys(["cluster.nodes"]).default_nodes(&roster).load(path)?)
+impl Node {
+    pub(crate) fn id(&self) -> ReplicaId {
+        ReplicaId(self.replica_id)
+    }
+
+    pub(crate) fn replica_address(&self) -> SocketAddr {
+        SocketAddr::new(self.ip, self.ports.replica)
+    }
+
+    pub(crate) fn metrics_address(&self) -> SocketAddr {
+        SocketAddr::new(self.ip, self.ports.metrics)
+    }
+}
+
+/// Reads the server's own settings, and has replink load the rest of `[cluster]` from the same file.
+pub(crate) fn load(path: &Path) -> Result<Settings, Failure> {
+    let File { server, cluster: Cluster { nodes } } = toml::from_str(&fs::read_to_string(path)?)?;
+    let entry = |node: &Node| NodeConfig::new(node.id(), node.replica_address(), Role::Voter);
+    let roster: Vec<_> = nodes.iter().map(entry).collect();
+    let cluster = Config::loader().own_keys(["cluster.nodes"]).default_nodes(&roster).load(path)?;
+    Ok(Settings { server, nodes, cluster })
 }

@@ -131,7 +131,7 @@ fn the_server_on_compio_runs_from_git() {
     let manifest = format!("[package]\nname = \"on-compio\"\nedition = \"2024\"\n{dependencies}\n");
     fs::write(project.join("Cargo.toml"), manifest).unwrap();
     let output = run(cargo(outside, &project, "run").arg("--offline").env_remove(SECRET_VARIABLE));
-    assert!(String::from_utf8(output.stdout).unwrap().contains("op 3 is acknowledged"));
+    assert!(String::from_utf8(output.stdout).unwrap().contains("3 entries from replica 2, with 0 gaps"));
 }
 
 /// Unpacks the packages, and returns the table that uses them in place of the registry's.

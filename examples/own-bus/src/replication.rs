@@ -1,0 +1,153 @@
+//! A stand-in for a replication protocol. Each replica streams numbered entries to each peer, which checks their order.
+//!
+//! A replica that stops sends the number of its last entry, and waits until its peers have acknowledged that and have stopped
+//! too. A real protocol would also resend the entries that a failed link has lost.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use compio::runtime::spawn;
+use compio::time::{sleep, timeout};
+use replink_compio::transport::ReplicaId;
+use replink_compio::{AsyncLink, DetachedLink};
+
+use crate::Failure;
+use crate::bus::{Bus, Links};
+use crate::message::{COMMIT, Message, PREPARE, PREPARE_OK};
+use crate::server::report;
+use crate::settings::{Server, Settings};
+
+/// How long a replica that stops waits for its peers to do so.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long it then waits for their goodbyes.
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+pub(crate) struct Replication {
+    bus: Bus,
+    links: Links,
+    replica: ReplicaId,
+    cluster: [u8; 16],
+    settings: Server,
+    peers: RefCell<BTreeMap<ReplicaId, Progress>>,
+    is_stopping: Arc<AtomicBool>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The peer's last entry that has arrived.
+    received: u64,
+    /// How often an entry did not follow the one before it.
+    gaps: u64,
+    has_stopped: bool,
+    has_acknowledged: bool,
+}
+
+impl Replication {
+    pub(crate) fn new(
+        bus: Bus,
+        settings: &Settings,
+        replica: ReplicaId,
+        is_stopping: Arc<AtomicBool>,
+    ) -> Self {
+        let peers = settings.nodes.iter().filter(|node| node.id() != replica);
+        Self {
+            bus,
+            links: Links::default(),
+            replica,
+            cluster: settings.cluster.cluster.0,
+            settings: settings.server,
+            peers: RefCell::new(peers.map(|node| (node.id(), Progress::default())).collect()),
+            is_stopping,
+        }
+    }
+
+    /// Receives on each link that the other thread passes on.
+    pub(crate) async fn adopt(self: Rc<Self>, new_links: flume::Receiver<DetachedLink>) {
+        while let Ok(link) = new_links.recv_async().await {
+            let this = Rc::clone(&self);
+            match link.attach() {
+                Ok(link) => {
+                    self.links.adopt(link, async move |link| report(this.replica, this.receive(link).await))
+                }
+                Err(error) => report(self.replica, Err(error.into())),
+            }
+        }
+    }
+
+    /// Streams to all peers until the replica stops.
+    pub(crate) async fn run(self: Rc<Self>) -> Result<(), Failure> {
+        for &peer in self.peers.borrow().keys() {
+            let this = Rc::clone(&self);
+            spawn(async move { report(this.replica, this.stream_to(peer).await) }).detach();
+        }
+        let is_done = || self.peers.borrow().values().all(|peer| peer.has_stopped && peer.has_acknowledged);
+        wait_until(|| is_done() || self.is_stopping.load(Ordering::Relaxed)).await;
+        let stopped = timeout(STOP_TIMEOUT, wait_until(is_done)).await;
+        self.links.close(CLOSE_GRACE).await;
+        Ok(stopped.map_err(|_| "a peer has not stopped in time")?)
+    }
+
+    async fn stream_to(&self, peer: ReplicaId) -> Result<(), Failure> {
+        let mut op = 0;
+        while self.settings.entries.is_none_or(|entries| op < entries)
+            && !self.is_stopping.load(Ordering::Relaxed)
+        {
+            op += 1;
+            self.links.send(peer, Message::new(self.cluster, PREPARE, op, self.settings.entry_bytes)).await?;
+        }
+        self.links.send(peer, Message::new(self.cluster, COMMIT, op, 0)).await
+    }
+
+    async fn receive(&self, mut link: AsyncLink) -> Result<(), Failure> {
+        let peer = link.peer().replica;
+        while let Some(message) = self.bus.receive(&mut link).await? {
+            let op = message.header().op.get();
+            match message.header().command {
+                PREPARE => {
+                    self.update(peer, |progress| {
+                        progress.gaps += u64::from(op != progress.received + 1);
+                        progress.received = op;
+                    });
+                    // This stands for a write to the disk, for which the message is aligned.
+                    sleep(Duration::from_millis(self.settings.store_millis)).await;
+                }
+                COMMIT => {
+                    self.links.send(peer, Message::new(self.cluster, PREPARE_OK, op, 0)).await?;
+                    self.update(peer, |progress| {
+                        let gaps = progress.gaps + u64::from(op != progress.received);
+                        println!(
+                            "replica {}: {op} entries from replica {peer}, with {gaps} gaps",
+                            self.replica
+                        );
+                        progress.has_stopped = true;
+                    });
+                }
+                PREPARE_OK => self.update(peer, |progress| progress.has_acknowledged = true),
+                command => {
+                    return Err(format!("replica {peer} has sent the unknown command {command}").into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A peer that a reload has added has no progress, because this server reads its roster only at the start.
+    fn update(&self, peer: ReplicaId, change: impl FnOnce(&mut Progress)) {
+        if let Some(progress) = self.peers.borrow_mut().get_mut(&peer) {
+            change(progress);
+        }
+    }
+}
+
+async fn wait_until(is_done: impl Fn() -> bool) {
+    while !is_done() {
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,83 @@
+//! `replink rotate` against three replicas that stream numbered entries as fast as their peers take them.
+#![cfg(target_os = "linux")] // Elsewhere, the command cannot signal a replica.
+
+use std::time::Duration;
+
+use replink_tests::timeouts::{timed_out, with_growing_times};
+use replink_tests::watchdog::with_watchdog;
+
+use crate::cluster::{Cluster, OLD_KEY, REPLICAS, Server, Tuning, wait_until};
+use crate::node::RunningNode;
+
+/// Rotates the key, with a node in place of replica `node`. Returns all that the replicas have printed if something was lost.
+fn rotate(tuning: Tuning<'_>, node: Option<u8>) -> Result<(), String> {
+    let cluster = Cluster::new(tuning, [OLD_KEY; 3]);
+    let others = REPLICAS.into_iter().filter(|&replica| Some(replica) != node);
+    let servers: Vec<_> = others.map(|replica| cluster.start(replica)).collect();
+    let store_time = Duration::from_millis(tuning.store_millis);
+    let node = node.map(|replica| RunningNode::start(&cluster, replica, store_time));
+    cluster.wait_for_links();
+    for replica in REPLICAS {
+        wait_until("a replica has a backlog", || cluster.sum(replica, "replink_link_queue_frames{") > 0);
+    }
+
+    let files = REPLICAS.map(|replica| format!("--config={replica}.toml"));
+    let metrics = cluster.metrics.iter().map(|address| format!("--metrics={address}"));
+    let options: Vec<_> = files.into_iter().chain(metrics).collect();
+    let mut arguments = vec!["rotate", "--own-key=cluster.nodes", "--new-key=new.key"];
+    arguments.extend(options.iter().map(String::as_str));
+    let rotated = cluster.replink(&arguments);
+    assert!(rotated.status.success(), "{rotated:?}");
+    let ended = |replica| cluster.sum(replica, "replink_links_ended_total{");
+    for replica in REPLICAS {
+        let closed = || cluster.sum(replica, "replink_links_renewed_total{") + ended(replica);
+        wait_until("both older links of a replica have closed", || closed() >= 2);
+    }
+    let ended = REPLICAS.map(ended);
+
+    servers.iter().for_each(Server::stop);
+    node.iter().for_each(RunningNode::stop);
+    let printed: Vec<_> =
+        servers.into_iter().map(Server::finish).chain(node.map(RunningNode::finish)).collect();
+    let printed = printed.join("\n");
+    let is_whole = printed.matches(", with 0 gaps").count() == 6 && ended == [0; 3];
+    if is_whole { Ok(()) } else { Err(format!("links that ended without a renewal: {ended:?}\n{printed}")) }
+}
+
+/// Each queue takes one and a half times `heartbeat_timeout` to drain, and so does each older link.
+fn rotate_with_a_long_backlog(scale: u32, polling: bool, node: Option<u8>) {
+    with_watchdog(move || {
+        let timeout = 2 * scale;
+        let link = format!("send_queue_frames = 300\nheartbeat_timeout = \"{timeout}s\"");
+        let tuning = Tuning { polling, store_millis: 10 * u64::from(scale), link: &link };
+        // A machine that pauses a replica for that long ends its links, and nothing else tells the two apart.
+        rotate(tuning, node).unwrap_or_else(|printed| timed_out(printed));
+    });
+}
+
+macro_rules! rotations {
+    ($($name:ident: $polling:expr, $node:expr;)+) => {$(
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn a_rotation_loses_and_reorders_nothing() {
+                let tuning = Tuning { polling: $polling, ..Tuning::default() };
+                with_watchdog(move || rotate(tuning, $node).unwrap_or_else(|printed| panic!("{printed}")));
+            }
+
+            #[test]
+            fn a_backlog_may_outlast_the_heartbeat_timeout() {
+                with_growing_times(|scale| rotate_with_a_long_backlog(scale, $polling, $node));
+            }
+        }
+    )+};
+}
+
+// Replica 1 accepts one of its links, and dials the other. Without `polling`, compio takes io_uring if it is available.
+rotations! {
+    three_servers: false, None;
+    three_servers_on_polling: true, None;
+    beside_a_node: false, Some(1);
+    beside_a_node_on_polling: true, Some(1);
+}

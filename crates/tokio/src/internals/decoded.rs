@@ -33,6 +33,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {
 ///
 /// ciborium drops the rest of a byte string in silence if an array or a tuple takes only its first bytes.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_structs, reason = "callers take it apart")]
 pub struct Exact<T>(pub T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Exact<T> {

@@ -260,7 +260,9 @@ fn a_leader_is_replaced_if_no_follower_can_decode_its_entry() {
     for (seed, later) in [(0, 0), (1, 40), (2, 40)] {
         with_seed(seed, async move |nodes| {
             let [leader, followers @ ..] = nodes;
-            followers.iter().for_each(|node| node.is_outdated.set(true));
+            for node in followers {
+                node.is_outdated.set(true);
+            }
             // Each read sends heartbeats too.
             let read = async {
                 loop {
@@ -299,7 +301,9 @@ fn a_leader_commits_again_once_its_followers_can_decode_its_entry() {
         tokio::join!(propose_new_command(leader, 0), async {
             sleep(2 * SECOND).await;
             assert_eq!(leader.count(), 1);
-            followers.iter().for_each(|node| node.is_outdated.set(false));
+            for node in followers {
+                node.is_outdated.set(false);
+            }
         });
         until(|| followers.iter().all(|node| node.count() == 2)).await;
         assert!(may_read(&leader.raft()).await);

@@ -13,7 +13,7 @@ use replink_frame::ReplicaId;
 use replink_tests::allocations::{AllocationStats, CountingAllocator, HELD, PEAK, counted};
 use replink_tests::descriptors::with_descriptors;
 use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, plain, wire};
-use replink_tests::links::AUTH;
+use replink_tests::links::{AUTH, endpoint_with, receive_control, shake_hands};
 use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while, prepare, start_all,
 };
@@ -23,7 +23,7 @@ use replink_transport::config::DriverChoice;
 use replink_transport::driver::SystemDriver;
 use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
-use replink_transport::{Inbound, Outbound, Received};
+use replink_transport::{Inbound, Outbound, Received, blocking};
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
@@ -77,6 +77,28 @@ fn control_frames_allocate_nothing() {
         }
     });
     assert_eq!(counted, AllocationStats::default());
+}
+
+#[test]
+fn a_link_that_is_kept_alive_waits_for_heartbeats_without_a_large_buffer() {
+    with_watchdog(|| {
+        let [dialer, acceptor] =
+            [0, 1].map(|replica| endpoint_with(replica, AUTH, "heartbeat_timeout = \"1h\""));
+        let (dialed, accepted) = shake_hands(&dialer, &acceptor);
+        let (mut pinging, mut pongs) = blocking::open(dialed.unwrap(), dialer.outbound_limits()).unwrap();
+        let (_sender, mut receiver) = blocking::keep_alive(accepted.unwrap(), &acceptor).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                for _ in 0..5 {
+                    pinging.ping().unwrap();
+                    receive_control(&mut pongs);
+                }
+                pinging.send(&prepare(0, 0), Bytes::new()).unwrap();
+            });
+            let counted = counted(|| drop(receiver.receive().unwrap()));
+            assert!(counted.largest <= 4096, "{counted:?}");
+        });
+    });
 }
 
 /// A retained small body is copied, so it does not pin the receive block.

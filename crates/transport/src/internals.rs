@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, ReplicaId};
 
-use crate::SendCause;
 pub use crate::memory::pool::BufferPool;
 use crate::mesh::{LinkId, Role};
+use crate::{Outbound, SendCause};
 
 // For the tests of receiving in place.
 pub use crate::codec::inbound::copied_bytes;
@@ -20,7 +20,18 @@ pub use crate::codec::inbound::copied_bytes;
 // For `replink-compio`.
 pub use crate::codec::waiting_sends::{Place, WaitingSends};
 
+/// For `replink-compio`: [`Outbound::push`] without moving `body`, which stays with the caller unless it is shared.
+///
+/// # Errors
+///
+/// Returns the cause of a refusal.
+#[inline]
+pub fn enqueue(outbound: &mut Outbound, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
+    outbound.enqueue(header, body)
+}
+
 // For `replink-compio` and `replink-tokio`.
+pub use crate::codec::inbound::IDLE_READ_LEN;
 #[cfg(feature = "sockets")]
 pub use crate::link::{enable_keepalive, unacknowledged_for};
 

@@ -107,6 +107,34 @@ fn shards_run_in_an_external_event_loop() {
     });
 }
 
+/// Otherwise each answer to such a frame would take a write of its own.
+#[test]
+fn one_poll_delivers_several_large_frames_of_a_backlog() {
+    const LEN: usize = 50_000;
+    const FRAMES: usize = 8;
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut replicas = start_all(&fixture, AUTH, &format!("{FAST_RECONNECT}{NO_TIMERS}"), 1);
+        let _outer = OuterLoop::new(&replicas);
+        poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
+        // The first frames of a link are read together in any case, because it does not expect large ones yet.
+        let mut most_in_a_poll = 0;
+        for round in 1..=5 {
+            most_in_a_poll = 0;
+            for _ in 0..FRAMES {
+                replicas[0].handle().queue(ReplicaId(1), &prepare(0, LEN), vec![1; LEN]).unwrap();
+            }
+            while replicas[1].frames().count() < round * FRAMES {
+                replicas[0].poll(Duration::from_millis(1));
+                let before = replicas[1].frames().count();
+                replicas[1].poll(Duration::ZERO);
+                most_in_a_poll = most_in_a_poll.max(replicas[1].frames().count() - before);
+            }
+        }
+        assert!(most_in_a_poll > 1);
+    });
+}
+
 #[test]
 fn shard_descriptor_is_readable_only_when_there_is_work() {
     with_watchdog(|| {

@@ -18,10 +18,10 @@ use std::{io, mem};
 
 use replink_transport::codec::{Inbound, Outbound};
 use replink_transport::frame::GoodbyeReason;
-use replink_transport::internals::{LinkRecord, Place, Traffic, unacknowledged_for};
+use replink_transport::internals::{LinkRecord, Place, Traffic, enqueue, unacknowledged_for};
 use replink_transport::live::{Input, LinkEnd, LiveLink};
 use replink_transport::mesh::ARRIVING_INTERVAL;
-use replink_transport::{Bytes, GenericHeader, SendCause, SendError};
+use replink_transport::{Bytes, GenericHeader, SendCause};
 
 use super::mode::Mode;
 use super::pace::Pace;
@@ -194,6 +194,24 @@ impl Engine {
         }
     }
 
+    /// Like [`Engine::poll_frame`], but only if no read is needed. Pending registers no waker: call `poll_frame` then.
+    ///
+    /// Most frames of a busy link follow another in the same read. This is all that they need.
+    #[inline]
+    pub(super) fn find_buffered(&mut self, inbound: &mut Inbound) -> Polled {
+        if self.mode != Mode::CallerReads || !self.reader.is_idle() {
+            return Poll::Pending;
+        }
+        match self.rules.input(inbound, Instant::now) {
+            Input::Frame => {
+                self.traffic.frames += 1;
+                Poll::Ready(Ok(()))
+            }
+            Input::End(end) => Poll::Ready(Err(Box::new(end))),
+            Input::Read | Input::Discard | Input::Wait => Poll::Pending,
+        }
+    }
+
     /// Waits until `inbound` holds an application frame for the caller.
     pub(super) fn poll_frame(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Polled {
         if self.mode.give_to_caller() {
@@ -296,34 +314,51 @@ impl Engine {
         self.rules.refusal().is_none() || self.rules.has_output()
     }
 
-    /// Queues a frame from the waiting send at `place`, or from a new call if that is `None`.
+    /// Queues a frame from the waiting send at `place`, or from a new call if that is `None`. A refused `body` is unchanged.
+    #[inline]
     pub(super) fn queue(
         &mut self,
         header: &GenericHeader,
-        body: Bytes,
+        body: &mut Bytes,
         place: Option<Place>,
-    ) -> Result<(), SendError> {
+    ) -> Result<(), SendCause> {
         if let Some(cause) = self.rules.refusal() {
-            return Err(SendError::new(*header, body, cause));
+            return Err(cause);
         }
         if !self.waiters.sends.is_empty() {
-            if let Err(cause) = self.waiters.sends.check(&self.writer.outbound, header, body.len(), place) {
-                return Err(SendError::new(*header, body, cause));
-            }
-            if let Some(place) = place {
-                self.waiters.sends.remove(place);
-            }
+            self.pass_waiting_sends(header, body.len(), place)?;
         }
-        self.writer.outbound.push(header, body)?;
+        enqueue(&mut self.writer.outbound, header, body)?;
         self.frames_end = self.writer.end_of_queue();
         let is_alone = self.pace.handle_frame();
-        if self.is_task_woken || !self.writer.is_idle() || (is_alone && self.write_at_once()) {
-            return Ok(());
+        if !self.is_task_woken && self.writer.is_idle() {
+            self.start_writing(is_alone);
+        }
+        Ok(())
+    }
+
+    /// Fails if a frame needs room that is reserved for a send before `place`.
+    #[cold]
+    fn pass_waiting_sends(
+        &mut self,
+        header: &GenericHeader,
+        body_len: usize,
+        place: Option<Place>,
+    ) -> Result<(), SendCause> {
+        self.waiters.sends.check(&self.writer.outbound, header, body_len, place)?;
+        if let Some(place) = place {
+            self.waiters.sends.remove(place);
+        }
+        Ok(())
+    }
+
+    fn start_writing(&mut self, is_alone: bool) {
+        if is_alone && self.write_at_once() {
+            return;
         }
         // The task runs once the caller waits for something, and then writes all that it has queued together.
         self.is_task_woken = true;
         self.task.wake_by_ref();
-        Ok(())
     }
 
     /// Returns whether the socket has accepted the whole queue without the task's help.

@@ -148,7 +148,11 @@ impl AsyncLink {
         if !self.receiving.is_open() {
             self.receiving.wait_until_open().await?;
         }
-        if let Err(end) = poll_fn(|context| self.shared.poll_frame(context)).await {
+        let found = match self.shared.find_buffered() {
+            Poll::Ready(found) => found,
+            Poll::Pending => poll_fn(|context| self.shared.poll_frame(context)).await,
+        };
+        if let Err(end) = found {
             self.receiving.handle_end(&end, &self.peer);
             return Err(*end);
         }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use compio::BufResult;
 use replink_transport::codec::Inbound;
-use replink_transport::internals::Traffic;
+use replink_transport::internals::{IDLE_READ_LEN, Traffic};
 use replink_transport::live::LiveLink;
 use replink_transport::memory::ReceiveMemory;
 use rustix::io::Errno;
@@ -15,10 +15,6 @@ use rustix::net::{RecvFlags, recv};
 use super::in_flight::InFlight;
 use crate::duplex::Duplex;
 use crate::sys::Room;
-
-/// The size of a read on an idle link, which holds no receive buffer, and of a read whose bytes are discarded. It fits a
-/// few control frames.
-const SMALL_READ_LEN: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct Reader {
@@ -31,10 +27,15 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.read.is_none()
+    }
+
     /// Starts a read into the codec's own buffers, so that nothing is copied.
     pub(super) fn start(&mut self, stream: &Duplex, inbound: &mut Inbound) {
         let memory =
-            if inbound.holds_nothing() { ReceiveMemory::with_len(SMALL_READ_LEN) } else { inbound.lend() };
+            if inbound.holds_nothing() { ReceiveMemory::with_len(IDLE_READ_LEN) } else { inbound.lend() };
         self.read = Some(InFlight::new(stream, stream.read(Room::new(memory))));
     }
 
@@ -65,7 +66,7 @@ impl Reader {
     pub(super) fn start_discarding(&mut self, stream: &Duplex) {
         self.is_discarding = true;
         self.read =
-            Some(InFlight::new(stream, stream.read(Room::new(ReceiveMemory::with_len(SMALL_READ_LEN)))));
+            Some(InFlight::new(stream, stream.read(Room::new(ReceiveMemory::with_len(IDLE_READ_LEN)))));
     }
 
     /// Waits for the read in flight, if there is one, and gives its result to the codec and the rules.

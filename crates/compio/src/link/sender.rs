@@ -1,9 +1,9 @@
 //! [`AsyncSender`], the sending side of a link.
 
+use std::fmt;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
-use std::{fmt, mem};
 
 use replink_transport::codec::Outbound;
 use replink_transport::frame::GoodbyeReason;
@@ -33,18 +33,20 @@ impl AsyncSender {
     /// Returns the frame in a [`SendError`]. Its cause is [`SendCause::HandedOff`] if the link has moved to another
     /// thread.
     pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
-        self.try_queue(header, body.into()).inspect_err(|refused| {
-            if let (true, State::Live(engine)) = (refused.is_backpressure(), &mut *self.0.state.borrow_mut())
-            {
+        let mut body = body.into();
+        self.try_queue(header, &mut body).map_err(|cause| {
+            if let (true, State::Live(engine)) = (cause.is_backpressure(), &mut *self.0.state.borrow_mut()) {
                 engine.count_backpressure();
             }
+            SendError::new(*header, body, cause)
         })
     }
 
-    fn try_queue(&self, header: &GenericHeader, body: Bytes) -> Result<(), SendError> {
+    #[inline]
+    fn try_queue(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         match &mut *self.0.state.borrow_mut() {
             State::Live(engine) => engine.queue(header, body, None),
-            State::Gone { cause, .. } => Err(SendError::new(*header, body, *cause)),
+            State::Gone { cause, .. } => Err(*cause),
         }
     }
 
@@ -60,38 +62,37 @@ impl AsyncSender {
     ///
     /// The same as [`queue`](Self::queue), apart from backpressure.
     pub async fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
-        let body = body.into();
+        let mut body = body.into();
         if self.0.turns.is_due() {
             self.0.turns.wait().await;
         }
-        match self.try_queue(header, body) {
-            Err(full) if full.is_backpressure() => self.queue_when_room(header, full.into_frame().1).await,
-            result => result,
-        }
+        let queued = match self.try_queue(header, &mut body) {
+            Ok(()) => return Ok(()),
+            Err(cause) if cause.is_backpressure() => self.queue_when_room(header, &mut body).await,
+            Err(cause) => Err(cause),
+        };
+        queued.map_err(|cause| SendError::new(*header, body, cause))
     }
 
-    async fn queue_when_room(&self, header: &GenericHeader, mut body: Bytes) -> Result<(), SendError> {
+    async fn queue_when_room(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         let mut reservation = Reservation { link: &self.0, place: None };
         poll_fn(|context| {
             let mut state = self.0.state.borrow_mut();
             let engine = match &mut *state {
                 State::Live(engine) => engine,
-                State::Gone { cause, .. } => {
-                    return Poll::Ready(Err(SendError::new(*header, mem::take(&mut body), *cause)));
-                }
+                State::Gone { cause, .. } => return Poll::Ready(Err(*cause)),
             };
-            match engine.queue(header, mem::take(&mut body), reservation.place) {
+            match engine.queue(header, body, reservation.place) {
                 Ok(()) => {
                     reservation.place = None;
                     Poll::Ready(Ok(()))
                 }
-                Err(full) if full.is_backpressure() => {
-                    body = full.into_frame().1;
+                Err(cause) if cause.is_backpressure() => {
                     reservation.place =
                         Some(engine.wait_for_room(reservation.place, header, context.waker()));
                     Poll::Pending
                 }
-                Err(refused) => Poll::Ready(Err(refused)),
+                Err(cause) => Poll::Ready(Err(cause)),
             }
         })
         .await

@@ -51,11 +51,19 @@ impl Shared {
     }
 
     /// Calls `work`, unless the link is gone.
+    #[inline]
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Engine, &mut Inbound) -> T) -> Option<T> {
         match (&mut *self.state.borrow_mut(), &mut *self.inbound.borrow_mut()) {
             (State::Live(engine), Some(inbound)) => Some(work(engine, inbound)),
             _ => None,
         }
+    }
+
+    /// See [`Engine::find_buffered`].
+    #[inline]
+    pub(super) fn find_buffered(&self) -> Polled {
+        let found = self.with(Engine::find_buffered).unwrap_or(Poll::Pending);
+        found.map(|result| result.inspect_err(|end| self.release(end)))
     }
 
     /// Waits until `inbound` holds an application frame.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use compio::runtime::spawn;
 use replink_compio::LinkEnd;
-use replink_tests::allocations::{CountingAllocator, HELD};
-use replink_tests::links::AUTH;
+use replink_tests::allocations::{CountingAllocator, HELD, PEAK};
+use replink_tests::links::{AUTH, receive_control};
 use replink_tests::nodes::{ClusterFixture, heartbeats};
 use replink_tests::own_buffers::Ledger;
 use replink_transport::OwnedFrame;
@@ -22,15 +22,36 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 fn an_idle_link_frees_the_buffers_of_its_traffic() {
     on_each_driver(async |_| {
         let before = HELD.get();
+        PEAK.set(before);
         let (dialed, mut accepted) = pair(PATIENT).await;
         for number in 0..8 {
             send(&dialed.sender(), numbered(number)).await;
             assert!(accepted.receive().await.unwrap() == numbered(number));
         }
-        assert!(HELD.get() - before > 128 << 10, "the traffic has needed a receive buffer");
+        assert!(PEAK.get() - before > 128 << 10, "the traffic has needed a receive buffer");
         let _waiting = spawn(async move { accepted.receive().await });
         // This covers all the memory of both ends, whose reads are in flight.
         wait_until(|| HELD.get() - before <= 2 * (16 << 10)).await;
+    });
+}
+
+#[test]
+fn a_heartbeat_allocates_no_large_buffer() {
+    on_each_driver(async |_| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, PATIENT);
+        let one = endpoint(&config, 1);
+        let (_link, mut sender, mut receiver) = link_by_hand(&fixture, &config, &one).await;
+        let before = HELD.get();
+        PEAK.set(before);
+        let pinging = std::thread::spawn(move || {
+            for _ in 0..5 {
+                sender.ping().unwrap();
+                receive_control(&mut receiver);
+            }
+        });
+        crate::support::join(pinging).await;
+        assert!(PEAK.get() - before < 32 << 10, "{} bytes", PEAK.get() - before);
     });
 }
 

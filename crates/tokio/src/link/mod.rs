@@ -19,6 +19,7 @@ use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use replink_transport::frame::{ClusterId, Flags, GenericHeader, GoodbyeReason, Version};
 use replink_transport::handshake::{Authenticated, Peer};
+use replink_transport::internals::IDLE_READ_LEN;
 use replink_transport::live::{Input, LiveLink, Output};
 use replink_transport::memory::FrameMemory;
 use replink_transport::{
@@ -35,10 +36,6 @@ use time_budget::TimeBudget;
 use wakers::TaskWakers;
 
 pub use end::{LinkEnd, SendFailure};
-
-/// The size of the stack buffer for reads on an idle link, which holds no receive buffer. It fits a few
-/// control frames.
-const IDLE_READ_LEN: usize = 1024;
 
 /// The number of reads without a frame after which `poll_frame` checks the heartbeat and yields, as if the
 /// stream were pending. A stream that is always ready would otherwise keep every timer from firing.

@@ -123,7 +123,7 @@ impl LiveReceiver {
         loop {
             match self.next_input(read.take()) {
                 Input::Frame => break,
-                Input::Read => read = Some(self.reader.read()),
+                Input::Read => read = Some(self.reader.read_frugally()),
                 Input::Discard => read = Some(self.reader.discard()),
                 Input::Wait => {
                     drop(self.shared.rules_changed.wait_timeout(lock(&self.shared.rules), CHECK_INTERVAL));

@@ -7,6 +7,7 @@ use replink_frame::GoodbyeReason;
 use replink_handshake::{ControlMessage, Peer};
 
 use super::{is_transient, patience};
+use crate::codec::inbound::IDLE_READ_LEN;
 use crate::live::LinkEnd;
 use crate::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
 use crate::{Inbound, Link, Received};
@@ -115,7 +116,7 @@ impl Receiver {
     }
 
     /// Reads once into the codec. An error of the kind `Interrupted` means that nothing has arrived yet.
-    pub(super) fn read(&mut self) -> io::Result<usize> {
+    fn read(&mut self) -> io::Result<usize> {
         let received = patience::read(&self.link, || self.link.receive(self.inbound.room()));
         let received = received.map_err(|error| self.classify(error))?;
         self.inbound.received(received);
@@ -123,10 +124,24 @@ impl Receiver {
         Ok(received)
     }
 
+    /// Like [`Receiver::read`], but an idle link waits for its heartbeats without a receive buffer.
+    pub(super) fn read_frugally(&mut self) -> io::Result<usize> {
+        if !self.inbound.holds_nothing() {
+            return self.read();
+        }
+        let mut bytes = [0; IDLE_READ_LEN];
+        let received = self.read_into(&mut bytes)?;
+        self.received_bytes += received as u64;
+        Ok(self.inbound.push(&bytes[..received]))
+    }
+
     /// Like [`Receiver::read`], but drops the bytes.
     pub(super) fn discard(&mut self) -> io::Result<usize> {
-        patience::read(&self.link, || self.link.read(&mut [0; DISCARD_LEN]))
-            .map_err(|error| self.classify(error))
+        self.read_into(&mut [0; DISCARD_LEN])
+    }
+
+    fn read_into(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        patience::read(&self.link, || self.link.read(bytes)).map_err(|error| self.classify(error))
     }
 
     pub(super) fn inbound_mut(&mut self) -> &mut Inbound {

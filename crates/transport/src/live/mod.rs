@@ -325,13 +325,11 @@ impl LiveLink {
                 self.pulse.handle_wait(has_heard, now);
                 self.pulse.set_stuck(!inbound.is_at_frame_boundary());
                 let timer_at = self.handle_timer(now).or(self.close_deadline());
-                match self.pulse.silence(now) {
-                    Some(silence) => self.end(LinkEnd::Silent(silence), now),
-                    None => {
-                        let timers = [timer_at, self.pulse.silent_at(), self.age_warning.due()];
-                        return timers.into_iter().flatten().min();
-                    }
-                }
+                let Some(silence) = self.pulse.silence(now) else {
+                    let timers = [timer_at, self.pulse.silent_at(), self.age_warning.due()];
+                    return timers.into_iter().flatten().min();
+                };
+                self.end(LinkEnd::Silent(silence), now);
             }
         }
         Some(now)

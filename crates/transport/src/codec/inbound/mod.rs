@@ -21,6 +21,7 @@ use thiserror::Error;
 use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, ReceiveMemory, Window};
 use buffer::{Allocators, DIRECT_BODY_MIN, Next, ReadAhead, RecordReader, Spare};
 
+pub use buffer::IDLE_READ_LEN;
 pub use frame::{Admitted, OwnedFrame, copied_bytes};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) use hand_off::InboundState;
@@ -620,6 +621,9 @@ impl Inbound {
 
     /// Copies as much of `chunk` as fits and returns the number of bytes copied. Push the rest after
     /// [`Inbound::next`] has returned `None`. To avoid the copy, use [`Inbound::room`] or [`Inbound::lend`].
+    ///
+    /// While the codec [holds nothing](Inbound::holds_nothing), a chunk of up to 1 KiB makes it allocate no more than that.
+    /// So an idle link should read its heartbeats into a small buffer, and push them.
     pub fn push(&mut self, chunk: &[u8]) -> usize {
         self.release_taken();
         if self.lent.is_some() {
@@ -633,14 +637,7 @@ impl Inbound {
             }
             None => 0,
         };
-        let rest = &chunk[in_body..];
-        let mut in_ahead = 0;
-        if !rest.is_empty() {
-            let room = self.input_buffer().room(usize::MAX);
-            in_ahead = room.len().min(rest.len());
-            room[..in_ahead].copy_from_slice(&rest[..in_ahead]);
-            self.input_buffer().received(in_ahead);
-        }
+        let in_ahead = self.input_buffer().push(&chunk[in_body..]);
         self.note_liveness(in_body + in_ahead);
         in_body + in_ahead
     }

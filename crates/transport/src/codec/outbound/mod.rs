@@ -201,7 +201,7 @@ impl Outbound {
     /// Queues a frame. A body that is copied or refused stays in `body`, so that the caller can drop it
     /// outside a lock.
     #[inline]
-    fn enqueue(&mut self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
+    pub(crate) fn enqueue(&mut self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         self.check(header, body.len())?;
         self.segments.push(header.bytes(), body);
         self.count(header.size.get());

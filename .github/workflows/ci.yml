@@ -32,7 +32,7 @@ jobs:
           - tools confined_tests slow_tests system_tests drivers
           - tools raft_seeds slow_guarantees store_mistakes workloads
           - tools packaging documentation compatible_source oldest_programs
-          - tools platforms loom models
+          - tools platforms loom models lowest_compio
           - simulation
           - sanitizer
     steps:

@@ -14,6 +14,7 @@ use compio::BufResult;
 use compio::io::util::Splittable;
 use compio::io::{AsyncRead, AsyncWrite};
 use compio::net::TcpStream;
+use compio::runtime::Runtime;
 use replink_transport::handshake::ChannelBinding;
 use replink_transport::memory::{SEND_MAX, SLICES_MAX};
 use rustix::net::getpeername;
@@ -228,4 +229,13 @@ impl<S: futures_io::AsyncRead + futures_io::AsyncWrite + Unpin + 'static> Io for
 
 fn not_connected() -> io::Error {
     io::ErrorKind::NotConnected.into()
+}
+
+/// Gives a socket the mode that the current runtime needs. Before compio 0.19.2, `from_std` does not do that, and the first
+/// wait of the polling driver then blocks the thread.
+pub(crate) fn fit_to_driver(socket: std::net::TcpStream) -> io::Result<std::net::TcpStream> {
+    if Runtime::with_current(|runtime| runtime.driver_type().is_polling()) {
+        socket.set_nonblocking(true)?;
+    }
+    Ok(socket)
 }

@@ -23,6 +23,7 @@ use replink_transport::node::ReloadError;
 use replink_transport::{Config, EndpointHandle, ReplicaId, connecting, fresh};
 
 use crate::admission::{Admission, SharedGate};
+use crate::duplex::fit_to_driver;
 use crate::exchange::drive;
 use crate::link::Setup;
 use crate::settings::{Current, Settings};
@@ -409,7 +410,7 @@ async fn connect(settings: &Settings, address: SocketAddr) -> io::Result<TcpStre
     let socket = connecting::socket(address, settings.endpoint.source())?;
     // TCP derives its window scale from the buffer sizes when it connects.
     settings.endpoint.socket_options().apply(&socket)?;
-    let socket = TcpSocket::from_std_stream(socket)?.connect(address).await?;
+    let socket = TcpSocket::from_std_stream(fit_to_driver(socket)?)?.connect(address).await?;
     connecting::confirm(&socket)?;
     settings.configure(&socket)?;
     Ok(socket)

@@ -30,6 +30,7 @@ use replink_transport::{Admitted, Endpoint, OwnedFrame, SendCause};
 use thiserror::Error;
 
 use crate::Duplex;
+use crate::duplex::fit_to_driver;
 use crate::settings::Current;
 use engine::{Engine, Parts};
 use receiving::Receiving;
@@ -274,7 +275,7 @@ impl DetachedLink {
     /// Panics outside a compio runtime.
     pub fn attach(self) -> io::Result<AsyncLink> {
         let Detached { socket, inbound, parts, cluster, receiving } = *self.0;
-        let engine = Engine::new(TcpStream::from_std(socket)?.into(), parts);
+        let engine = Engine::new(TcpStream::from_std(fit_to_driver(socket)?)?.into(), parts);
         Ok(AsyncLink { peer: *inbound.peer(), shared: Shared::start(engine, inbound), cluster, receiving })
     }
 }

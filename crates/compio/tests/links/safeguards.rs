@@ -12,7 +12,7 @@ use replink_transport::ReplicaId;
 use replink_transport::exchange::{AcceptFailure, StreamError};
 use replink_transport::gate::Refused;
 
-use crate::support::{PATIENT, endpoint, link, next_socket, on_each_driver};
+use crate::support::{PATIENT, endpoint, fit_to_driver, link, next_socket, on_each_driver};
 
 #[test]
 fn an_address_outside_allow_is_closed_unread_also_below_tls() {
@@ -82,7 +82,7 @@ fn a_stream_without_an_address_links_and_warns_of_the_limits_that_it_escapes() {
         compio::runtime::Runtime::new().unwrap().block_on(async {
             link(&fixture, &zero, &one).await;
             let (near, far) = std::os::unix::net::UnixStream::pair().unwrap();
-            let [near, far] = [near, far].map(|stream| UnixStream::from_std(stream).unwrap());
+            let [near, far] = [near, far].map(|stream| UnixStream::from_std(fit_to_driver(stream)).unwrap());
             let (dialed, accepted) = zip(zero.initiate(near, ReplicaId(1)), one.accept(far)).await;
             let _accepted = accepted.unwrap().unwrap();
             dialed.unwrap().close().await.unwrap();

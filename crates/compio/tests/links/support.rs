@@ -1,5 +1,6 @@
 //! Runtimes, links and frames for the tests.
 
+use std::os::fd::AsFd;
 use std::thread;
 use std::time::Duration;
 
@@ -59,8 +60,15 @@ pub(crate) async fn accept(fixture: &ClusterFixture, endpoint: &LinkEndpoint) ->
     endpoint.accept(next_socket(fixture).await).await.unwrap().unwrap()
 }
 
+/// Makes a socket non-blocking for the polling driver, as `from_std` does from compio 0.19.2 on.
+pub(crate) fn fit_to_driver<S: AsFd>(socket: S) -> S {
+    let is_polling = Runtime::with_current(|runtime| runtime.driver_type().is_polling());
+    socket2::SockRef::from(&socket).set_nonblocking(is_polling).unwrap();
+    socket
+}
+
 pub(crate) async fn next_socket(fixture: &ClusterFixture) -> compio::net::TcpStream {
-    TcpListener::from_std(fixture.listener(1)).unwrap().accept().await.unwrap().0
+    TcpListener::from_std(fit_to_driver(fixture.listener(1))).unwrap().accept().await.unwrap().0
 }
 
 /// Links two endpoints, and returns the dialer's end first.

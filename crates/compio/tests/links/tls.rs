@@ -21,7 +21,9 @@ use replink_transport::handshake::ChannelBinding;
 use replink_transport::{ReplicaId, blocking};
 
 use crate::interop::{accept_on_tokio, echo, on_tokio};
-use crate::support::{PATIENT, check_echo, endpoint, join, next_socket, numbered, on_each_driver, send};
+use crate::support::{
+    PATIENT, check_echo, endpoint, fit_to_driver, join, next_socket, numbered, on_each_driver, send,
+};
 
 #[derive(Clone)]
 struct Tls {
@@ -192,7 +194,7 @@ fn a_socket_that_the_server_has_connected_gets_its_options_beneath_tls() {
         let connected = std::net::TcpStream::connect(fixture.address(1)).unwrap();
         let duplicate = socket2::Socket::from(connected.try_clone().unwrap());
         let size_before = duplicate.recv_buffer_size().unwrap();
-        let socket = TcpStream::from_std(connected).unwrap();
+        let socket = TcpStream::from_std(fit_to_driver(connected)).unwrap();
         let peer = ReplicaId(1);
         let dialing = dialer.initiate_over(socket, peer, async |socket| tls.connect(socket).await);
         let accepting = async {

@@ -37,7 +37,7 @@ use crate::{AsyncLink, Duplex};
 ///
 /// The server decides which links exist. The replica with the lower id dials ([H-1](crate::transport::protocol#h-1)),
 /// and dials again when [a link is needed](Self::link_needed). So a second link can arrive from the same
-/// [replica and lane](AsyncLink::peer). Send on the newer one, and see [`with_renewal`](Self::with_renewal) for the older.
+/// [replica and lane](AsyncLink::peer). [`with_renewal`](Self::with_renewal) says what to do with the two.
 ///
 /// `cluster.auth.handshake_timeout` bounds each call. Dropping a call closes its connection. The calls panic outside a
 /// compio runtime.
@@ -94,8 +94,9 @@ impl LinkEndpoint {
     ///
     /// Links of version 1, and those without a key, have no goodbye and are not renewed.
     ///
-    /// Without this call, a link on a retired key simply closes. A peer may still renew its link, so receive an older link to
-    /// its end if the newer has the same `incarnation`.
+    /// Without this call, a link on a retired key simply closes. A peer may still renew its link. So if a newer link has the same
+    /// `incarnation`, keep sending and receiving on the older one until it ends, and only then use the newer. The peer takes
+    /// nothing from the newer link before that, so a send on it could wait forever.
     pub fn with_renewal(self) -> Self {
         Self { renews: true, ..self }
     }

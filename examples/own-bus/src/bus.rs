@@ -80,7 +80,7 @@ impl Bus {
     }
 }
 
-/// The newest link to each peer, with the task that receives it. All are on one thread.
+/// The newest link to each peer, with the task that receives it and owns those of older links. All are on one thread.
 #[derive(Default)]
 pub(crate) struct Links(RefCell<HashMap<ReplicaId, (AsyncSender, JoinHandle<()>)>>);
 
@@ -88,14 +88,16 @@ impl Links {
     /// Sends on `link` from now on, and starts the task that `receives` it to its end.
     pub(crate) fn adopt(&self, link: AsyncLink, receives: impl AsyncFnOnce(AsyncLink) + 'static) {
         let peer = link.peer().replica;
-        let is_renewal = link.is_renewal();
-        let newest = (link.sender(), spawn(receives(link)));
-        match self.0.borrow_mut().insert(peer, newest) {
-            // The older link's frames come first. The newer one holds its own back until that task has taken them.
-            Some((_, older)) if is_renewal => older.detach(),
-            // The peer has restarted. Dropping the task closes the older link.
-            older => drop(older),
-        }
+        let sender = link.sender();
+        // A renewal holds its frames back until the older task has taken its own. Dropping that task closes its link.
+        let older = self.0.borrow_mut().remove(&peer).filter(|_| link.is_renewal()).map(|(_, task)| task);
+        let task = spawn(async move {
+            receives(link).await;
+            if let Some(older) = older {
+                let _ = older.await;
+            }
+        });
+        self.0.borrow_mut().insert(peer, (sender, task));
     }
 
     /// Queues a message without copying its body. It waits for room, and for a link if there is none.

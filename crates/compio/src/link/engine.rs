@@ -325,6 +325,10 @@ impl Engine {
         if let Some(cause) = self.rules.refusal() {
             return Err(cause);
         }
+        // The task may not have run since. This frame must not overtake one on the newer link.
+        if self.record.as_ref().is_some_and(LinkRecord::is_replaced) {
+            return Err(SendCause::Leaving);
+        }
         if !self.waiters.sends.is_empty() {
             self.pass_waiting_sends(header, body.len(), place)?;
         }

@@ -110,8 +110,8 @@ impl AsyncLink {
     /// Returns whether this link has replaced an older one to the same process, on an endpoint
     /// [with renewal](crate::LinkEndpoint::with_renewal).
     ///
-    /// If so, receive the older link to its end: this link delivers no frame before that. If not, the peer has restarted or
-    /// cannot renew, and any older link to it on this lane should be dropped.
+    /// If so, receive the older link to its end: this link delivers no frame before that. If not, the older link has failed, or
+    /// the peer has restarted or cannot renew. Any older link to it on this lane should then be dropped.
     pub fn is_renewal(&self) -> bool {
         self.receiving.is_renewal()
     }
@@ -154,8 +154,8 @@ impl AsyncLink {
             Poll::Pending => poll_fn(|context| self.shared.poll_frame(context)).await,
         };
         if let Err(end) = found {
-            self.receiving.handle_end(&end, &self.peer);
-            return Err(*end);
+            self.receiving.handle_end(end, &self.peer);
+            return Err(self.receiving.take_end().await);
         }
         match self.shared.inbound.borrow_mut().as_mut().and_then(Inbound::take) {
             Some(Received::Frame(frame)) => Ok(take(frame)),
@@ -166,7 +166,7 @@ impl AsyncLink {
     /// Closes the link gracefully, and waits for the peer's goodbye for at most `heartbeat_timeout`
     /// ([C-3](crate::transport::protocol#c-3)).
     ///
-    /// Queued frames are sent first. Frames that still arrive are discarded. To get them, call [`AsyncSender::leave`] and
+    /// Queued frames are sent first, also those of a link that this one has renewed. Frames that still arrive are discarded. To get them, call [`AsyncSender::leave`] and
     /// receive until the link ends.
     ///
     /// To wait less for a peer that hangs, put the call in a timeout. The link then goes on closing until its runtime stops.

@@ -9,9 +9,11 @@ use replink_transport::live::LinkEnd;
 
 pub(super) struct Receiving {
     phase: Phase,
-    /// Holds back the frames of a link that renews this one. `None` for a probe, and after the last frame.
+    /// Holds back the frames of a link that renews this one. `None` for a probe, and after the end.
     delivery: Option<Delivery>,
     is_renewal: bool,
+    /// How the link has ended, until a receive returns that.
+    end: Option<Box<LinkEnd>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,16 +21,21 @@ enum Phase {
     /// An older link, which this one has renewed, may still have frames.
     HeldBack,
     Open,
-    /// A receive has returned a graceful end.
+    /// The link has ended gracefully.
     EndedWell,
-    /// A receive has returned any other end.
+    /// It has ended in any other way.
     Failed,
 }
 
 impl Receiving {
     pub(super) fn new(delivery: Option<Delivery>) -> Self {
         let is_renewal = delivery.as_ref().is_some_and(Delivery::is_renewal);
-        Self { phase: if is_renewal { Phase::HeldBack } else { Phase::Open }, delivery, is_renewal }
+        Self {
+            phase: if is_renewal { Phase::HeldBack } else { Phase::Open },
+            delivery,
+            is_renewal,
+            end: None,
+        }
     }
 
     pub(super) fn is_renewal(&self) -> bool {
@@ -44,11 +51,11 @@ impl Receiving {
         self.phase == Phase::EndedWell
     }
 
-    /// Waits until the link's frames are next. Fails if its end has been returned.
+    /// Waits until the link's frames are next. Fails if it has ended.
     #[cold]
     pub(super) async fn wait_until_open(&mut self) -> Result<(), LinkEnd> {
         let (Phase::HeldBack, Some(delivery)) = (self.phase, &self.delivery) else {
-            return Err(LinkEnd::Over);
+            return Err(self.take_end().await);
         };
         poll_fn(|context| delivery.poll_turn(context)).await;
         self.phase = Phase::Open;
@@ -62,10 +69,25 @@ impl Receiving {
         }
     }
 
-    pub(super) fn handle_end(&mut self, end: &LinkEnd, peer: &Peer) {
+    pub(super) fn handle_end(&mut self, end: Box<LinkEnd>, peer: &Peer) {
         // Version 1 has no goodbye (H-13).
-        let is_plain_close = matches!(end, LinkEnd::Closed) && peer.version == Version::V1;
+        let is_plain_close = matches!(*end, LinkEnd::Closed) && peer.version == Version::V1;
         self.phase = if end.is_graceful() || is_plain_close { Phase::EndedWell } else { Phase::Failed };
+        self.end = Some(end);
+        if let Some(delivery) = &self.delivery {
+            delivery.finish();
+        }
+    }
+
+    /// Returns how the link has ended, once. The future may be dropped.
+    ///
+    /// A server may exit after a graceful end. So that waits for the queues of the links that this one has renewed.
+    #[cold]
+    pub(super) async fn take_end(&mut self) -> LinkEnd {
+        if let (Phase::EndedWell, Some(delivery)) = (self.phase, &self.delivery) {
+            poll_fn(|context| delivery.poll_older_written(context)).await;
+        }
         self.delivery = None;
+        self.end.take().map_or(LinkEnd::Over, |end| *end)
     }
 }

@@ -1,5 +1,6 @@
 //! Links that are replaced without a gap, and what an endpoint reports of its links.
 
+use std::pin::pin;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -79,6 +80,15 @@ impl Pair {
             assert_eq!(endpoint.handle().stats().links_ended, []);
         }
     }
+}
+
+/// Fills the queue of `link` with more than its socket can hold, and returns the number of frames.
+fn fill(link: &AsyncLink) -> u32 {
+    let queued = (0..).take_while(|&number| {
+        let frame = sized(number, 1 << 20);
+        link.sender().queue(&frame.header, frame.body).is_ok()
+    });
+    u32::try_from(queued.count()).unwrap()
 }
 
 #[test]
@@ -177,11 +187,7 @@ fn the_older_link_ends_for_its_receiver_while_it_still_writes() {
         let pair = Pair::new([&format!("{PATIENT}send_queue_frames = 64"); 2]);
         let (mut dialed, mut accepted) = pair.link().await;
         let sender = dialed.sender();
-        let queued = (0..).take_while(|&number| {
-            let frame = sized(number, 1 << 20);
-            sender.queue(&frame.header, frame.body).is_ok()
-        });
-        let queued = u32::try_from(queued.count()).unwrap();
+        let queued = fill(&dialed);
         let _newer = pair.link().await;
         assert!(dialed.receive().await.unwrap_err().is_graceful());
         assert!(sender.queued_frames() > 0 && sender.queued_bytes() > 0);
@@ -192,6 +198,53 @@ fn the_older_link_ends_for_its_receiver_while_it_still_writes() {
             assert_eq!(accepted.receive().await.unwrap().header.view.get(), number);
         }
         assert!(accepted.receive().await.unwrap_err().is_graceful());
+    });
+}
+
+#[test]
+fn the_older_link_refuses_frames_before_its_task_has_run() {
+    on_each_driver(async |_| {
+        let pair = Pair::new([PATIENT; 2]);
+        let (older, _accepted) = pair.link().await;
+        let dialing = async {
+            let newer = pair.dialer.dial(ONE, [pair.fixture.address(1)]).await.unwrap();
+            (older.sender().queue(&numbered(0).header, numbered(0).body), newer)
+        };
+        let ((queued, _), _) = zip(dialing, accept(&pair.fixture, &pair.acceptor)).await;
+        assert_eq!(queued.unwrap_err().cause(), SendCause::Leaving);
+    });
+}
+
+#[test]
+fn a_close_waits_for_the_queue_of_the_older_link() {
+    on_each_driver(async |_| {
+        let pair = Pair::new([&format!("{PATIENT}send_queue_frames = 64"); 2]);
+        let (older, mut accepted) = pair.link().await;
+        let queued = fill(&older);
+        let (newer, _newer_accepted) = pair.link().await;
+        let mut closing = pin!(newer.close());
+        assert!(timeout(Duration::from_millis(200), &mut closing).await.is_err());
+        let receiving = async {
+            for number in 0..queued {
+                assert_eq!(accepted.receive().await.unwrap().header.view.get(), number);
+            }
+        };
+        zip(closing, receiving).await.0.unwrap();
+        assert_eq!(older.sender().queued_frames(), 0);
+    });
+}
+
+#[test]
+fn a_link_is_not_renewed_for_its_age_while_the_older_one_closes() {
+    on_each_driver(async |_| {
+        let aging = format!("{PATIENT}link_max_age = \"100ms\"\nreconnect_max = \"100ms\"");
+        let pair = Pair::new([&aging, PATIENT]);
+        let older = pair.link().await;
+        send(&older.1.sender(), numbered(0)).await;
+        let _newer = pair.link().await;
+        assert!(timeout(Duration::from_millis(500), pair.dialer.link_needed(ONE)).await.is_err());
+        drop(older);
+        pair.dialer.link_needed(ONE).await;
     });
 }
 
@@ -260,5 +313,8 @@ fn an_endpoint_reports_every_peer_and_only_the_lanes_in_use() {
         assert_eq!(handle.stats().links_ended, [(ReplicaId(0), "goodbye_shutdown", 1)]);
         assert_eq!(dialer.handle().stats().links_ended, [(ONE, "left", 1)]);
         assert_eq!(handle.stats().received().frames, 3);
+
+        acceptor.reload(&fixture.config(AUTH, &format!("{PATIENT}lanes = 5"))).unwrap();
+        assert_eq!(peers(), [(0, 0, false), (2, 0, false)]);
     });
 }

@@ -478,6 +478,14 @@ impl LiveLink {
         self.extend_close(now);
     }
 
+    /// Records that a link which this one has replaced is still closing.
+    #[cfg(feature = "node")]
+    pub(crate) fn handle_older_link(&mut self, now: Instant) {
+        if let Some(renewal) = &mut self.renewal {
+            renewal.handle_older_link(now);
+        }
+    }
+
     /// Records that the stream has accepted bytes lately. A replaced link needs this about once a second.
     pub fn handle_send_progress(&mut self, now: Instant) {
         // Before its goodbye the peer must be heard, because its host accepts bytes even if the process hangs.

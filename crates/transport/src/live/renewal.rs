@@ -59,6 +59,8 @@ pub(super) struct Renewal {
     too_old_at: Option<Instant>,
     /// Whether a timer has found that it has.
     is_too_old: bool,
+    /// The link does not count as too old before this time.
+    young_until: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,13 +87,23 @@ impl Renewal {
             retired_since: None,
             too_old_at: None,
             is_too_old: false,
+            young_until: None,
         })
     }
 
     /// Applies the verdict and the age limit of the present settings. Repeating them gives a retired link no more time.
     pub(super) fn reconfigure(&mut self, is_retired: bool, too_old_at: Option<Instant>, now: Instant) {
         self.retired_since = is_retired.then(|| self.retired_since.unwrap_or(now));
-        self.too_old_at = too_old_at;
+        self.too_old_at = too_old_at.map(|at| self.young_until.map_or(at, |until| at.max(until)));
+    }
+
+    /// Puts off a renewal for age, because the link before this one is still closing. Otherwise a slow peer would collect
+    /// links, each with a full queue. Call this once a second while that holds.
+    #[cfg(feature = "node")]
+    pub(super) fn handle_older_link(&mut self, now: Instant) {
+        let until = now + 2 * super::limits::ARRIVING_INTERVAL;
+        self.young_until = Some(until);
+        self.too_old_at = self.too_old_at.map(|at| at.max(until));
     }
 
     /// Returns whether this end should dial a replacement.

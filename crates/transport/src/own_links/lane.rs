@@ -41,8 +41,10 @@ pub(super) enum Phase {
     Open,
     /// It is open, and this end should dial a replacement.
     Due,
-    /// It accepts no more frames.
+    /// It accepts no more frames, and writes those that it has.
     Closing,
+    /// It writes nothing more.
+    Written,
     /// Its traffic is in the totals.
     Ended,
 }
@@ -78,9 +80,20 @@ impl Lane {
         self.links.iter().filter(|link| link.is_renewed_by(peer))
     }
 
+    /// Returns the links that `id` has renewed, and that have not finished.
+    pub(super) fn before<'a>(&'a self, id: LinkId, peer: &'a Peer) -> impl Iterator<Item = &'a Entry> {
+        self.renewed_by(peer).filter(move |link| link.stats.link.0 < id.0)
+    }
+
+    /// Returns whether `id` is the newest link of its process, and one that it has renewed still writes.
+    pub(super) fn writes_before_newest(&self, id: LinkId, peer: &Peer) -> bool {
+        self.renewed_by(peer).all(|link| link.stats.link.0 <= id.0)
+            && self.before(id, peer).any(|link| !matches!(link.phase, Phase::Written | Phase::Ended))
+    }
+
     /// Returns whether a link that `id` has renewed may still deliver a frame (C-3).
     pub(super) fn holds_back(&self, id: LinkId, peer: &Peer) -> bool {
-        self.renewed_by(peer).take_while(|link| link.stats.link != id).any(|link| link.is_delivering)
+        self.before(id, peer).any(|link| link.is_delivering)
     }
 
     pub(super) fn remove_finished(&mut self) {

@@ -46,8 +46,8 @@ pub struct LinkRecord {
     phase: Phase,
 }
 
-/// Keeps the frames of a link behind those of the links that it has renewed (C-3). Drop it once the server has taken the
-/// link's last frame, or has given the link up.
+/// Keeps the frames of a link behind those of the links that it has renewed (C-3). [Finish](Delivery::finish) or drop it
+/// once the server has taken the link's last frame, or has given the link up.
 #[derive(Debug)]
 pub struct Delivery {
     registry: Arc<Registry>,
@@ -91,15 +91,24 @@ impl LinkRecord {
         self.phase != phase_of(rules) || self.has_news(rules)
     }
 
+    /// Returns whether a replacement is up, even if the link's rules have not heard of it yet.
     #[inline]
-    fn has_news(&self, rules: &LiveLink) -> bool {
-        self.is_replaced.load(Ordering::Acquire) && !rules.is_replaced()
+    pub fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::Acquire)
     }
 
-    /// Tells `rules` if their link has been replaced.
+    #[inline]
+    fn has_news(&self, rules: &LiveLink) -> bool {
+        self.is_replaced() && !rules.is_replaced()
+    }
+
+    /// Tells `rules` if their link has been replaced, or if one that it has replaced is still closing.
     pub fn update(&self, rules: &mut LiveLink, now: Instant) {
         if self.has_news(rules) {
             rules.handle_replacement(now);
+        }
+        if self.registry.lock().lane(&self.peer).before(self.id, &self.peer).next().is_some() {
+            rules.handle_older_link(now);
         }
     }
 
@@ -143,7 +152,7 @@ impl LinkRecord {
 
     /// Records how the link has ended.
     pub fn end(mut self, end: &LinkEnd, rules: &LiveLink, outbound: &Outbound) {
-        let is_replaced = self.is_replaced.load(Ordering::Acquire);
+        let is_replaced = self.is_replaced();
         if is_replaced && end.is_graceful() && outbound.is_empty() {
             self.registry.counters.renewed.count(self.peer.replica);
         } else if is_replaced {
@@ -200,10 +209,19 @@ impl Delivery {
         state.watch(context.waker());
         Poll::Pending
     }
-}
 
-impl Drop for Delivery {
-    fn drop(&mut self) {
+    /// Is ready once those older links have nothing left to write, or a newer link has come up that waits for that instead.
+    pub fn poll_older_written(&self, context: &mut Context<'_>) -> Poll<()> {
+        let mut state = self.registry.lock();
+        if !state.lane(&self.peer).writes_before_newest(self.id, &self.peer) {
+            return Poll::Ready(());
+        }
+        state.watch(context.waker());
+        Poll::Pending
+    }
+
+    /// Lets newer links deliver their frames.
+    pub fn finish(&self) {
         self.registry.change_lane(&self.peer, |state| {
             if let Some(entry) = state.lane(&self.peer).entry(self.id) {
                 entry.is_delivering = false;
@@ -212,10 +230,16 @@ impl Drop for Delivery {
     }
 }
 
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        self.finish();
+    }
+}
+
 #[inline]
 fn phase_of(rules: &LiveLink) -> Phase {
     if rules.refusal().is_some() {
-        Phase::Closing
+        if rules.has_output() { Phase::Closing } else { Phase::Written }
     } else if rules.wants_replacement() {
         Phase::Due
     } else {

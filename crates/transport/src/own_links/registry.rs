@@ -31,6 +31,8 @@ pub(super) struct State {
     config: Arc<Config>,
     /// The lanes that have had a link or a dial.
     lanes: BTreeMap<(ReplicaId, u16), Lane>,
+    /// The highest `cluster.link.lanes` of an earlier configuration.
+    lanes_before: u16,
     next_id: u64,
     /// The traffic of the links that have ended.
     pub(super) ended: EndedStats,
@@ -52,8 +54,13 @@ impl State {
 
     fn peers(&self, replica: ReplicaId, now: Instant) -> Vec<PeerStats> {
         let mut peers = Vec::new();
+        // A server may use any lane. But one that a reload has removed is not down.
+        let removed = self.config.link.lanes..self.lanes_before;
         for node in self.config.nodes.iter().filter(|node| node.id != replica) {
-            let mut used = self.lanes.range((node.id, 0)..=(node.id, u16::MAX)).peekable();
+            let lanes = self.lanes.range((node.id, 0)..=(node.id, u16::MAX));
+            let mut used = lanes
+                .filter(|((_, number), lane)| !removed.contains(number) || lane.current().is_some())
+                .peekable();
             if used.peek().is_none() {
                 peers.push(PeerStats::new(node.id, 0, node.role));
             }
@@ -74,6 +81,7 @@ impl Registry {
         let state = State {
             config: Arc::new(config.clone()),
             lanes: BTreeMap::new(),
+            lanes_before: 0,
             next_id: 0,
             ended: EndedStats::default(),
             failures: Failures::default(),
@@ -85,6 +93,7 @@ impl Registry {
     /// Records a reload, and forgets the unused lanes of peers that it has removed.
     pub fn set_config(&self, config: &Config) {
         let mut state = self.lock();
+        state.lanes_before = state.lanes_before.max(state.config.link.lanes);
         state.config = Arc::new(config.clone());
         state.lanes.retain(|&(peer, _), lane| config.node(peer).is_some() || !lane.links.is_empty());
     }
@@ -209,6 +218,7 @@ impl Registry {
             is_replaced: Arc::clone(&is_replaced),
             task: None,
         });
+        tasks.append(&mut state.watchers);
         drop(state);
         tasks.into_iter().for_each(Waker::wake);
         Added { id, is_replaced, is_renewal }

@@ -64,8 +64,8 @@ pub use crate::driver::busy_poll::BusyPoll;
 #[cfg(feature = "node")]
 pub use crate::config::mounts::is_mount_point;
 
-/// The `tracing` name of each log line for which `replink serve` also prints an event. On a terminal it omits those lines.
-pub const LOGGED_EVENT: &str = "replink event";
+/// For `replink serve`, which prints an event for each log line with this `tracing` name. On a terminal it omits those lines.
+pub const LOGGED_EVENT: &str = crate::LOGGED_EVENT;
 
 /// The node beneath a message layer.
 pub trait Host: Send + Sync {

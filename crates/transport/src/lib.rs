@@ -131,3 +131,6 @@ pub const READ_AHEAD_SIZE: usize = memory::BLOCK_SIZE;
 
 /// The longest duration that any setting may have. Adding it to the current time cannot overflow.
 pub const DURATION_MAX: std::time::Duration = std::time::Duration::from_secs(24 * 60 * 60);
+
+/// The `tracing` name of each log line that reports an event.
+const LOGGED_EVENT: &str = "replink event";

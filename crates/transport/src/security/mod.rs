@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use replink_frame::{KeyId, ReplicaId, Version};
 
+use crate::LOGGED_EVENT;
 use crate::config::{Address, Config, Policy, SecretRemark, TextFlaw, host_disagrees, replica_id_of_host};
-use crate::internals::LOGGED_EVENT;
 pub use warning::SecurityWarning;
 
 /// The warnings that an operator should review, most serious first. Empty if there are none.

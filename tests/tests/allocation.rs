@@ -455,7 +455,7 @@ fn large_bodies_are_sent_without_copying() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn nodes_that_send_and_receive_allocate_nothing() {
     for (shards, body_len) in [(1, 0), (1, 700), (2, 700), (1, 60_000), (1, 255 * 1024), (1, 1_000_000)] {
         let fixture = ClusterFixture::new(2, "");

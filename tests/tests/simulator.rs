@@ -139,7 +139,7 @@ fn replicate(seed: u64) -> (u64, Vec<u8>) {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn a_log_survives_faults_and_each_seed_gives_its_own_run() {
     let (hashes, logs): (BTreeSet<_>, BTreeSet<_>) = (0..SEEDS).map(replicate).unzip();
     assert_eq!((hashes.len() as u64, logs.len() as u64), (SEEDS, SEEDS));

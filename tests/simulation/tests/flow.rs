@@ -147,7 +147,7 @@ fn pushed_body_stays_within_the_memory_cap() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn pushed_body_of_a_gibibyte_stays_within_the_memory_cap() {
     push_within_the_memory_cap(1024 * MIB);
 }

@@ -374,7 +374,7 @@ fn the_same_seed_gives_the_same_run() {
 
 /// Each deliberate defect is detected, and is reported under the rule that it breaks.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn every_defect_is_found_by_its_rule() {
     let defects = Mutex::new(Defect::ALL.into_iter());
     let found = Mutex::new(Vec::new());

@@ -1,4 +1,4 @@
-//! Tests that need a network namespace of their own. Only `.ci/run` runs them.
+//! Tests that need a network namespace of their own. Only `.ci/run full` runs them.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 #[cfg(target_os = "linux")]

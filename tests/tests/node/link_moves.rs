@@ -82,7 +82,7 @@ fn send(handle: &Handle, to: ReplicaId, stream: u32, observer: &Observer, done: 
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn a_thousand_moves_under_full_load_lose_nothing() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");

@@ -112,7 +112,7 @@ fn two_step_key_rotation_loses_no_accepted_frame() {
 
 /// The peer reads so slowly that draining the queue takes longer than the time limit for a graceful close.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn a_rotation_loses_nothing_of_a_long_queue() {
     const LARGE: u32 = 80;
     with_growing_times(|scale| {

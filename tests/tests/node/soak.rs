@@ -5,7 +5,7 @@ use replink_tests::skip::skipped;
 use replink_tests::soak::Soak;
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn soak_of_links_and_failed_handshakes_leaks_nothing() {
     alone(None, || {
         let mut soak = Soak::new();

@@ -122,7 +122,7 @@ fn c_and_cpp_interoperate_when_linked_dynamically() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn c_and_cpp_interoperate_when_linked_statically() {
     with_watchdog(|| against_each_other(Linked::Statically));
 }

@@ -21,7 +21,7 @@ const NAMES: [&str; 14] = [
 ];
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn json_reports_every_result_for_link_and_raw_tcp() {
     for (driver, more) in [("blocking", &[][..]), ("poll", &[]), ("auto", &["--shards", "2", "--unpinned"])] {
         let bench =
@@ -61,7 +61,7 @@ fn json_reports_every_result_for_link_and_raw_tcp() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn table_shows_every_result_and_a_legend() {
     let bench = finish(replink().args(["bench", "--driver", "blocking", "--seconds", "0.1"]));
     assert!(bench.status.success(), "{}", bench.stderr);
@@ -97,7 +97,7 @@ fn invalid_arguments_are_refused() {
 
 /// Whether `io_uring` is available depends on the machine, so both outcomes are valid.
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn io_uring_is_measured_or_reported_as_unavailable() {
     let bench = finish(replink().args(["bench", "--driver", "io_uring", "--json", "--seconds", "0.1"]));
     if bench.status.success() {

@@ -41,7 +41,7 @@ fn c_replica_interoperates() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn cpp_replica_interoperates() {
     against_serve(Language::Cpp, "replica.cpp", Linked::Statically);
 }

@@ -110,7 +110,7 @@ fn full_or_closed_output_is_counted_and_not_fatal() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn unread_output_blocks_neither_links_nor_signals() {
     let cluster = Cluster::new("", "");
     let mut serve = Serve::start(&cluster, Stdio::piped(), Stdio::piped());

@@ -1,5 +1,5 @@
 //! Tests that need network namespaces or other programs: deployment files, network and machine faults,
-//! Prometheus and the Python client. Only `.ci/run` runs them.
+//! Prometheus and the Python client. Only `.ci/run full` runs them.
 #![allow(clippy::unwrap_used, unreachable_pub, reason = "tests fail by panicking and share support code")]
 
 #[cfg(target_os = "linux")]

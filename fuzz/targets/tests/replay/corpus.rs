@@ -35,7 +35,7 @@ reaches! {
     exchange: up introductions unauthenticated moved_on key_retries refused rejected refused_late lingered_to_the_bound left timed_out;
     inbound: frames large controls violations late_rejects cut long v1 over_sockets queued refused backpressure
         lent foreign partly nothing found queued_while_lent;
-    #[ignore = "slow: .ci/run runs it"]
+    #[ignore = "slow: .ci/run full runs it"]
     sealed: frames controls by_codec cut_anywhere full_record tiny_record body_record beyond_body split_header
         split_frame stepped flipped dropped repeated swapped spliced garbled cut honest broken_tag broken_length
         frame_fault clear_reject forged_reject late inside short lent foreign;

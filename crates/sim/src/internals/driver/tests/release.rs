@@ -76,7 +76,7 @@ impl Moving {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/run full runs it"]
 fn a_connection_that_moves_loses_nothing_and_repeats_nothing() {
     let to_meet = ["released with operations in flight", "released with received bytes"];
     for_seeds(150, &to_meet, |world| {

@@ -39,23 +39,6 @@ pub use crate::link::{enable_keepalive, unacknowledged_for};
 #[cfg(feature = "node")]
 pub use crate::driver::system_calls::send as send_without_blocking;
 
-// For `replink-compio`.
-#[cfg(feature = "node")]
-pub use crate::own_links::record::{Delivery, LinkRecord, Traffic};
-#[cfg(feature = "node")]
-pub use crate::own_links::registry::Registry;
-
-/// For `replink-ops`.
-#[cfg(feature = "node")]
-pub mod failures {
-    pub use crate::node::failures::{FailedAttempt, Failures, LOSS_WINDOW, LastDown, status_name};
-
-    /// Returns why the links of an endpoint have failed lately.
-    pub fn of_endpoint(endpoint: &crate::EndpointHandle) -> Failures {
-        endpoint.failures()
-    }
-}
-
 // For `replink-tokio`.
 #[cfg(feature = "node")]
 pub use crate::driver::busy_poll::BusyPoll;

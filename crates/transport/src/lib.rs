@@ -69,7 +69,8 @@ mod heartbeat;
 #[cfg(feature = "sockets")]
 mod link;
 #[cfg(feature = "node")]
-mod own_links;
+#[doc(hidden)]
+pub mod own_links;
 mod socket_options;
 mod standing;
 mod sync;
@@ -102,6 +103,7 @@ pub use heartbeat::Heartbeat;
 #[cfg(feature = "sockets")]
 pub use link::Link;
 #[cfg(feature = "node")]
+#[doc(inline)]
 pub use own_links::EndpointHandle;
 pub use socket_options::SocketOptions;
 

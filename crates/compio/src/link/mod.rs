@@ -23,9 +23,9 @@ use compio::net::TcpStream;
 use replink_transport::codec::{Inbound, Outbound, Received};
 use replink_transport::frame::{ClusterId, GoodbyeReason};
 use replink_transport::handshake::{Authenticated, Peer};
-use replink_transport::internals::{Delivery, LinkRecord};
 use replink_transport::live::{LinkEnd, LiveLink};
 use replink_transport::memory::FrameMemory;
+use replink_transport::own_links::internals::{Delivery, LinkRecord};
 use replink_transport::{Admitted, Endpoint, OwnedFrame, SendCause};
 use thiserror::Error;
 

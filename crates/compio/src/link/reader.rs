@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use compio::BufResult;
 use replink_transport::codec::Inbound;
-use replink_transport::internals::{IDLE_READ_LEN, Traffic};
+use replink_transport::internals::IDLE_READ_LEN;
 use replink_transport::live::LiveLink;
 use replink_transport::memory::ReceiveMemory;
+use replink_transport::own_links::internals::Traffic;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 

@@ -4,8 +4,8 @@ use std::future::poll_fn;
 
 use replink_transport::frame::Version;
 use replink_transport::handshake::Peer;
-use replink_transport::internals::Delivery;
 use replink_transport::live::LinkEnd;
+use replink_transport::own_links::internals::Delivery;
 
 pub(super) struct Receiving {
     phase: Phase,

@@ -22,10 +22,11 @@ fn a_lone_frame_is_written_before_its_sender_waits_and_a_burst_is_not() {
         let (mut dialed, mut accepted) = pair(SILENT).await;
         send_alone(&mut dialed, 0).await;
         let sender = dialed.sender();
-        send(&sender, sized(1, 1)).await;
-        assert_eq!(poll_once(sender.flush()).await, Some(Ok(())));
-        send(&sender, sized(2, 1)).await;
-        assert_eq!(poll_once(sender.flush()).await, None);
+        // Unlike `send`, this never lets the task run, however slow the machine is.
+        for (frame, waiting) in [(sized(1, 1), 0), (sized(2, 1), 1)] {
+            sender.queue(&frame.header, frame.body).unwrap();
+            assert_eq!(sender.queued_frames(), waiting);
+        }
         for number in 0..3 {
             assert!(accepted.receive().await.unwrap() == sized(number, 1));
         }
@@ -42,7 +43,7 @@ fn polling_one_pending_receive_does_not_make_each_frame_a_lone_one() {
             sender.queue(&frame.header, frame.body).unwrap();
             assert!(poll_once(dialed.receive()).await.is_none());
         }
-        assert_eq!(poll_once(sender.flush()).await, None);
+        assert_eq!(sender.queued_frames(), 1);
     });
 }
 

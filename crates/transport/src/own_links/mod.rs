@@ -10,18 +10,33 @@
 //! A link reports about once a second, and never for each frame.
 
 mod lane;
-pub(crate) mod record;
-pub(crate) mod registry;
+mod record;
+mod registry;
 
 use std::fmt;
 use std::sync::Arc;
 
 use replink_frame::ReplicaId;
 
-use crate::node::failures::Failures;
 use crate::security::SecurityStatus;
 use crate::{Config, NodeStats};
 use registry::Registry;
+
+/// For `replink-compio` and `replink-ops`. It may change in any release.
+pub mod internals {
+    pub use super::record::{Delivery, LinkRecord, Traffic};
+    pub use super::registry::Registry;
+
+    /// Why links have failed lately, on a node or on an endpoint.
+    pub mod failures {
+        pub use crate::node::failures::{FailedAttempt, Failures, LOSS_WINDOW, LastDown, status_name};
+
+        /// Returns the failures of an endpoint.
+        pub fn of_endpoint(endpoint: &crate::EndpointHandle) -> Failures {
+            endpoint.0.failures()
+        }
+    }
+}
 
 /// Shows the links of a server that has no node, from any thread. It is what a node's [`Handle`](crate::Handle) is to an
 /// operator, and `replink-ops` serves it in the same way.
@@ -61,10 +76,6 @@ impl EndpointHandle {
         let mut status = SecurityStatus::of(&self.0.config(), Some(self.replica()));
         status.add_keys(&self.stats().keys);
         status
-    }
-
-    pub(crate) fn failures(&self) -> Failures {
-        self.0.failures()
     }
 }
 

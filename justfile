@@ -161,9 +161,14 @@ reviewed:
 release-check: reviewed features msrv minimal-versions packages docs-rs compat semver
     ! grep -n '^repository = "https://example' Cargo.toml
 
-# Compare replink with raw TCP, rustls, tonic and quinn, in 25 minutes. See --help, or try: just workloads quorum --rounds 5
+# Compare replink with raw TCP, rustls, tonic and quinn, in 4 minutes. See --help, or try: just workloads quorum
 workloads *options:
     cargo run --release -p replink-workloads --features aws-lc -- {{options}}
+
+# Run the workloads, and rewrite the chart and the tables of the README and the manual. Use an otherwise idle machine.
+workloads-publish *options:
+    cargo run --release -p replink-workloads --features aws-lc -- \
+        --chart docs/performance.svg --update README.md,docs/internals/benchmarks.md {{options}}
 
 # Count instructions per operation with valgrind, and fail above the budget.
 instructions:

@@ -10,9 +10,13 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Job {
     pub(crate) workload: Workload,
     pub(crate) contender: Contender,
+    /// The library that encrypts, if the contender uses TLS or QUIC.
+    pub(crate) provider: Provider,
     /// The uncounted time after the first message has arrived.
     pub(crate) warm_up: Duration,
     pub(crate) length: Duration,
+    /// The length of each [turn](crate::turns), or `None` if the window runs without a pause.
+    pub(crate) turn: Option<Duration>,
     pub(crate) tuning: Tuning,
 }
 
@@ -20,6 +24,33 @@ impl Job {
     /// Returns whether the base of this job's ratios is rustls on compio. No other base makes bare round trips.
     pub(crate) fn is_compared_on_compio(&self) -> bool {
         self.contender.is_on_compio() || matches!(self.workload, Workload::RoundTrip { .. })
+    }
+
+    /// Returns whether both jobs have the same workload and, unless it is idle, the same base for their ratios.
+    pub(crate) fn is_compared_with(&self, other: &Self) -> bool {
+        let has_same_base = self.is_compared_on_compio() == other.is_compared_on_compio()
+            && self.contender.is_multi_thread() == other.contender.is_multi_thread();
+        self.workload == other.workload && (has_same_base || self.workload == Workload::Idle)
+    }
+}
+
+/// A library that encrypts for rustls. Which one is faster depends on the CPU and the workload.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]
+pub(crate) enum Provider {
+    AwsLc,
+    Ring,
+}
+
+impl Provider {
+    /// The providers of this build.
+    pub(crate) const BUILT: &[Self] =
+        if cfg!(feature = "aws-lc") { &[Self::AwsLc, Self::Ring] } else { &[Self::Ring] };
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::AwsLc => "aws-lc",
+            Self::Ring => "ring",
+        }
     }
 }
 
@@ -160,6 +191,11 @@ impl Contender {
         }
     }
 
+    /// Returns whether the contender is rustls with no protocol above it.
+    pub(crate) fn is_rustls(self) -> bool {
+        matches!(self, Self::CompioTls | Self::Rustls | Self::RustlsTuned | Self::RustlsThreads)
+    }
+
     pub(crate) fn is_multi_thread(self) -> bool {
         matches!(self, Self::AsyncThreads | Self::RustlsThreads)
     }
@@ -218,7 +254,8 @@ impl Driver {
 /// The result of a window.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// Messages, commits, replies, handshakes or parts per second. For the bulk workloads, bytes on the wire per second.
+    /// Messages, commits, replies, handshakes or parts per second, in the median turn.
+    /// For the bulk workloads, bytes on the wire per second.
     pub(crate) rate: f64,
     /// The median latency of a commit or request, in seconds. Zero for other workloads.
     pub(crate) p50: f64,

@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 pub(crate) static METER: Meter = Meter {
     progress: Progress(AtomicU64::new(0)),
     recording: AtomicBool::new(false),
+    resumed: Mutex::new(None),
     requests: AtomicU64::new(0),
     refused: AtomicU64::new(0),
     latencies: Mutex::new(Vec::new()),
@@ -29,6 +30,8 @@ pub(crate) fn is_timed(in_flight: usize, sequence: u64) -> bool {
 pub(crate) struct Meter {
     progress: Progress,
     recording: AtomicBool,
+    /// When the process last continued after a pause between turns.
+    resumed: Mutex<Option<Instant>>,
     /// The number of requests that started while recording.
     requests: AtomicU64,
     refused: AtomicU64,
@@ -68,13 +71,23 @@ impl Meter {
         self.recording.store(recording, Relaxed);
     }
 
-    /// Counts a commit or a reply. Records the time since `start`, unless the window is warming up or has ended.
+    /// Notes that the process has been stopped until now.
+    pub(crate) fn resume(&self) {
+        *self.resumed() = Some(Instant::now());
+    }
+
+    fn resumed(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.resumed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts a commit or a reply. While recording, also records the time since `start`, unless that includes a pause.
     #[inline]
     pub(crate) fn complete(&self, start: Option<Instant>) {
         // On a multi-thread runtime, several callers complete requests at the same time.
         self.progress.0.fetch_add(1, Relaxed);
         if let Some(start) = start
             && self.recording.load(Relaxed)
+            && self.resumed().is_none_or(|resumed| start >= resumed)
         {
             let latency = start.elapsed();
             self.latencies().push(latency);

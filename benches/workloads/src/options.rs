@@ -3,14 +3,31 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum, value_parser};
+use clap::{ArgAction, Parser, ValueEnum, value_parser};
 
-use crate::job::{Contender, Driver, Tuning, Workload};
+use crate::job::{Contender, Driver, Provider, Tuning, Workload};
 
 /// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their size.
 const SIZE_MAX: usize = 1 << 20;
 
-/// Compares replink with raw TCP, rustls, tonic and quinn in interleaved rounds, and prints Markdown tables.
+/// The options that concern only a run that measures.
+const SELECTION: [&str; 6] = ["kinds", "contenders", "sizes", "in_flight", "lanes", "retries"];
+
+/// The options that a saved run has already fixed.
+const SETTINGS: [&str; 10] = [
+    "rounds",
+    "distance_rounds",
+    "providers",
+    "window",
+    "turn",
+    "shaped_window",
+    "idle",
+    "driver",
+    "busy_poll",
+    "baseline",
+];
+
+/// Compares replink with raw TCP, rustls, tonic and quinn in short turns, and prints Markdown tables.
 #[derive(Debug, Parser)]
 #[command(name = "workloads")]
 pub(crate) struct Options {
@@ -29,6 +46,9 @@ pub(crate) struct Options {
                          async-threads,rustls-threads,tonic,tonic-stream,quinn,tcp"
     )]
     pub(crate) contenders: Vec<Contender>,
+    /// The libraries that encrypt for rustls. tonic, quinn and the workloads on a shaped link use only the first
+    #[arg(long, value_delimiter = ',', default_values_t = Provider::BUILT.to_vec(), value_enum)]
+    pub(crate) providers: Vec<Provider>,
     /// Message sizes [default: 0,64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 4KiB,64KiB for distance]
     #[arg(short, long, value_delimiter = ',', value_parser = parse_size)]
     sizes: Vec<usize>,
@@ -39,19 +59,25 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', default_value = "1,2", value_parser = value_parser!(u16).range(1..=2))]
     lanes: Vec<u16>,
     /// The number of rounds. The idle workload runs only once
-    #[arg(short, long, default_value_t = 7, value_parser = value_parser!(u16).range(1..))]
-    pub(crate) rounds: u16,
+    #[arg(short, long, default_value_t = 5, value_parser = value_parser!(u16).range(1..))]
+    rounds: u16,
     /// The most rounds that include the distance workload
-    #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
-    pub(crate) distance_rounds: u16,
-    /// The length of a window. Distance windows are twice as long
-    #[arg(short, long, default_value = "1s", value_parser = parse_duration)]
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u16).range(1..))]
+    distance_rounds: u16,
+    /// The measured time of a contender in one round on loopback, which is divided into turns
+    #[arg(short, long, default_value = "125ms", value_parser = parse_duration)]
     pub(crate) window: Duration,
+    /// How long a contender runs on loopback before the next one does
+    #[arg(long, default_value = "25ms", value_parser = parse_duration)]
+    pub(crate) turn: Duration,
+    /// The length of a window of the bulk workload. Distance windows are twice as long
+    #[arg(long, default_value = "400ms", value_parser = parse_duration)]
+    pub(crate) shaped_window: Duration,
     /// How long the links of the idle workload stay idle
-    #[arg(long, default_value = "60s", value_parser = parse_duration)]
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub(crate) idle: Duration,
-    /// How often to repeat a window that other processes disturbed
-    #[arg(long, default_value_t = 2)]
+    /// How often to repeat turns that other processes disturbed
+    #[arg(long, default_value_t = 0)]
     pub(crate) retries: u8,
     /// Sets replink's `driver`. The async API cannot use `io_uring`
     #[arg(long)]
@@ -68,6 +94,18 @@ pub(crate) struct Options {
     /// Replaces the tables between the `<!-- workloads: ... -->` lines of these Markdown files
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     pub(crate) update: Vec<PathBuf>,
+    /// Saves the results as JSON
+    #[arg(long, value_name = "FILE")]
+    pub(crate) save: Option<PathBuf>,
+    /// Reports a saved run, and measures nothing
+    #[arg(long, value_name = "FILE", conflicts_with_all = SELECTION, conflicts_with_all = SETTINGS)]
+    pub(crate) load: Option<PathBuf>,
+    /// Reports a saved run, after measuring the selected cells again with that run's settings
+    #[arg(long, value_name = "FILE", conflicts_with = "load", conflicts_with_all = SETTINGS)]
+    pub(crate) rerun: Option<PathBuf>,
+    /// Lists the cells of the README's table that differ by more than 10 % between two saved runs
+    #[arg(long, value_names = ["FILE", "FILE"], num_args = 2, action = ArgAction::Set, exclusive = true)]
+    pub(crate) compare: Vec<PathBuf>,
     /// Runs one window. The parent process passes this to its children
     #[arg(long, hide = true)]
     pub(crate) job: Option<String>,
@@ -134,6 +172,14 @@ impl Options {
             workloads.push(Workload::Idle);
         }
         workloads
+    }
+
+    pub(crate) fn rounds_of(&self, workload: Workload) -> usize {
+        usize::from(match workload {
+            Workload::Idle => 1,
+            _ if workload.is_distant() => self.rounds.min(self.distance_rounds),
+            _ => self.rounds,
+        })
     }
 
     pub(crate) fn tuning(&self) -> Tuning {

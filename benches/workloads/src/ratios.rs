@@ -1,38 +1,45 @@
-//! Compares each contender with rustls, round by round.
+//! Compares each contender with the faster rustls of its workload and kind of runtime.
 
-use std::iter;
+use std::{iter, ptr};
 
 use replink_benches::Spread;
 
-use crate::contenders::TLS_PROVIDER;
-use crate::job::{Contender, Outcome};
-use crate::rounds::Series;
+use crate::job::{Contender, Outcome, Provider};
+use crate::results::Series;
 
-/// Returns the base of the single-threaded contenders outside compio: the tuned tokio-rustls, or the untuned one if only that was
-/// measured.
-pub(crate) fn base(all: &[Series]) -> Option<Contender> {
-    let was_measured = |contender: &Contender| all.iter().any(|series| series.job.contender == *contender);
-    [Contender::RustlsTuned, Contender::Rustls].into_iter().find(was_measured)
+/// Returns whether `series` can be the base of ratios. The untuned tokio-rustls can only if the tuned one was not measured.
+fn is_base(series: &Series, all: &[Series]) -> bool {
+    match series.job.contender {
+        Contender::Rustls => all.iter().all(|other| other.job.contender != Contender::RustlsTuned),
+        contender => contender.is_rustls(),
+    }
 }
 
 pub(crate) fn describe_base(all: &[Series]) -> String {
-    let tuned = if base(all) == Some(Contender::Rustls) { "" } else { "tuned " };
-    format!("{tuned}rustls with {TLS_PROVIDER}")
+    let bases: Vec<_> = all.iter().filter(|series| is_base(series, all)).map(|series| series.job).collect();
+    let tuned = if bases.iter().any(|job| job.contender == Contender::Rustls) { "" } else { "tuned " };
+    let uses = |provider| bases.iter().any(|job| job.provider == provider);
+    let provider = match (uses(Provider::AwsLc), uses(Provider::Ring)) {
+        (true, true) => " with the faster of aws-lc and ring",
+        (true, false) => " with aws-lc",
+        (false, true) => " with ring",
+        (false, false) => "",
+    };
+    format!("{tuned}rustls{provider}")
 }
 
-/// Returns the per-round ratios of `series` to rustls on the same kind of runtime. Returns `None` for a base
-/// itself, and if the base was not measured.
+/// Compares `series` with the base that has the highest median rate. Returns `None` for that base itself, and if no base
+/// was measured.
+///
+/// The range is that of the rounds' ratios. The median is the ratio of the two medians, so that it agrees with the
+/// figures that a table shows beside it. It always lies within the range.
 pub(crate) fn of(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<Spread> {
-    let contender = series.job.contender;
-    let base = match contender {
-        _ if series.job.is_compared_on_compio() => Contender::CompioTls,
-        _ if contender.is_multi_thread() => Contender::RustlsThreads,
-        _ => base(all)?,
-    };
-    if base == contender {
+    let rate = |series: &Series| series.median(|outcome| outcome.rate);
+    let bases = all.iter().filter(|other| other.job.is_compared_with(&series.job) && is_base(other, all));
+    let base = bases.max_by(|a, b| rate(a).total_cmp(&rate(b)))?;
+    if ptr::eq(base, series) {
         return None;
     }
-    let is_base = |s: &&Series| s.job.contender == base && s.job.workload == series.job.workload;
-    let rounds = iter::zip(&series.outcomes, &all.iter().find(is_base)?.outcomes);
-    Some(Spread::of(rounds.map(|(own, base)| figure(own) / figure(base))))
+    let rounds = iter::zip(&series.outcomes, &base.outcomes).map(|(own, base)| figure(own) / figure(base));
+    Some(Spread { median: series.median(figure) / base.median(figure), ..Spread::of(rounds) })
 }

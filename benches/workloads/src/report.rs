@@ -1,30 +1,14 @@
 //! Formats the results as Markdown tables.
 
-use std::{fs, iter, thread};
+use std::iter;
 
 use replink_benches::Spread;
 
-use crate::contenders::TLS_PROVIDER;
 use crate::delay_line::ROUND_TRIP;
 use crate::job::{Contender, Driver, IDLE_LINKS, Job, Outcome, Workload};
-use crate::options::Options;
-use crate::ratios;
-use crate::rounds::{Series, glibc_tunables, is_disturbed};
+use crate::results::{Results, Series};
 use crate::summary::{COLUMNS, Summary};
-
-/// The rows of the README's table: small and large items, alone and pipelined.
-const HEADLINES: [Workload; 10] = [
-    Workload::Stream { size: 0 },
-    Workload::Stream { size: 64 },
-    Workload::Stream { size: 4 << 10 },
-    Workload::Stream { size: 64 << 10 },
-    Workload::Quorum { size: 128, in_flight: 1 },
-    Workload::Quorum { size: 128, in_flight: 64 },
-    Workload::Quorum { size: 16 << 10, in_flight: 64 },
-    Workload::RoundTrip { in_flight: 1 },
-    Workload::Request { in_flight: 1 },
-    Workload::Handshake,
-];
+use crate::{headlines, ratios, rounds};
 
 /// A part of the report.
 pub(crate) struct Section {
@@ -33,8 +17,9 @@ pub(crate) struct Section {
     pub(crate) text: String,
 }
 
-/// Returns a description of the run, a summary, and the tables of every workload in `all`.
-pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
+/// Returns a description of the run, a summary, and the tables of every workload in `results`.
+pub(crate) fn render(results: &Results) -> Vec<Section> {
+    let all = &results.series[..];
     let select_on = |is_on_compio: bool, wanted: fn(Workload) -> bool| -> Vec<_> {
         let is_wanted = |job: &Job| job.is_compared_on_compio() == is_on_compio && wanted(job.workload);
         all.iter().filter(|series| is_wanted(&series.job)).collect()
@@ -49,9 +34,9 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
     let requests = select(|workload| matches!(workload, Workload::Request { .. }));
     let replies = select(|workload| matches!(workload, Workload::DistantReply { .. }));
     let rate = |series: &Series| rate(series, all);
-    let cpu = |series: &Series| number(median_of(series, |outcome| outcome.cores / outcome.rate) * 1e6);
+    let cpu = |series: &Series| number(series.median(|outcome| outcome.cores / outcome.rate) * 1e6);
     let latency = |series: &Series| {
-        let (p50, p99) = (median_of(series, |outcome| outcome.p50), median_of(series, |outcome| outcome.p99));
+        let (p50, p99) = (series.median(|outcome| outcome.p50), series.median(|outcome| outcome.p99));
         format!("{} / {}", number(p50 * 1e6), number(p99 * 1e6))
     };
     let shaped = select(|workload| matches!(workload, Workload::Bulk { .. }));
@@ -59,8 +44,8 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> Vec<Section> {
         grid(&format!("Streamed reply, {} ms round trip", ROUND_TRIP.as_millis()), &replies, rate);
     let distant = select(|workload| workload == Workload::DistantBulk);
     let sections = [
-        section("method", [Some(preamble(options, all))]),
-        section("headlines", [headlines(all)]),
+        section("method", [Some(method(results))]),
+        section("headlines", [headlines(results)]),
         section("summary", [summary(all)]),
         section(
             "compio",
@@ -98,60 +83,80 @@ fn section(name: &'static str, parts: impl IntoIterator<Item = Option<String>>) 
     (!parts.is_empty()).then(|| Section { name, text: parts.join("\n") })
 }
 
-fn headlines(all: &[Series]) -> Option<String> {
-    let rows = HEADLINES.into_iter().filter_map(|workload| {
-        let cells = [Contender::Compio, Contender::Async, Contender::AsyncThreads].map(|contender| {
-            let series = all.iter().find(|s| s.job.workload == workload && s.job.contender == contender)?;
-            ratio(series, all, |outcome| outcome.rate)
-        });
-        if cells.iter().all(Option::is_none) {
-            return None;
-        }
-        Some(iter::once(workload.title()?).chain(cells.map(Option::unwrap_or_default)).collect())
+fn headlines(results: &Results) -> Option<String> {
+    let rows = headlines::rows(&results.series).into_iter().map(|row| {
+        iter::once(row.title)
+            .chain(row.cells.map(|cell| cell.map(format_ratio).unwrap_or_default()))
+            .collect()
     });
-    let title = format!("Rate relative to {}", ratios::describe_base(all));
-    table(&[&title, "Thread per core, on compio", "tokio, current-thread", "tokio, multi-thread"], rows)
+    let header: Vec<_> =
+        iter::once("Rate relative to TLS").chain(headlines::COLUMNS.map(|(_, title)| title)).collect();
+    Some(format!(
+        "{}\nMeasured on {}.\nTLS is {}.\n",
+        table(&header, rows)?,
+        results.machine.description,
+        ratios::describe_base(&results.series),
+    ))
 }
 
 fn summary(all: &[Series]) -> Option<String> {
     let summary = Summary::of(all)?;
     let title = format!("Rate relative to {}", summary.base);
     let header: Vec<_> = iter::once(title.as_str()).chain(COLUMNS.map(|column| column.title)).collect();
-    let cell = |ratio: Option<f64>| ratio.map(|ratio| format!("{ratio:.1}×")).unwrap_or_default();
+    let cell = |ratio: Option<f64>| ratio.map(|ratio| format!("{ratio:.2}×")).unwrap_or_default();
     let rows = summary.rows.into_iter();
     table(&header, rows.map(|row| iter::once(row.label).chain(row.ratios.map(cell)).collect()))
 }
 
-fn preamble(options: &Options, all: &[Series]) -> String {
-    let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
-    let model = model.map_or("Unknown CPU", |(_, model)| model.trim());
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+/// Describes the machine and the settings, with a sentence on each line.
+fn method(results: &Results) -> String {
+    let all = &results.series;
+    let mut lines = vec![results.machine.description.clone()];
+    let mut describe_rounds = |place: &str, wanted: fn(Workload) -> bool| {
+        if let Some(series) = all.iter().find(|series| wanted(series.job.workload)) {
+            let rounds = series.outcomes.len();
+            let length = humantime::format_duration(series.job.length);
+            let turns =
+                series.job.turn.map(|turn| format!(", in turns of {}", humantime::format_duration(turn)));
+            lines.push(format!(
+                "{place}, medians of {rounds} rounds with {length} windows{}",
+                turns.unwrap_or_default()
+            ));
+        }
+    };
+    describe_rounds("On loopback", Workload::is_cpu_bound);
+    describe_rounds("Under bulk", |workload| matches!(workload, Workload::Bulk { .. }));
+    describe_rounds("At a distance", Workload::is_distant);
 
-    let tuning = options.tuning();
-    let driver = tuning.driver.map(|driver| format!(", driver {}", driver.name()));
-    let busy_poll = tuning.busy_poll.map(|time| format!(", busy_poll {}", humantime::format_duration(time)));
-    let settings: String = driver.into_iter().chain(busy_poll).collect();
+    if let Some(driver) = results.tuning.driver {
+        lines.push(format!("replink has the driver {}", driver.name()));
+    }
+    if let Some(time) = results.tuning.busy_poll {
+        lines.push(format!("replink has busy_poll {}", humantime::format_duration(time)));
+    }
+    if let Some(value) = &results.machine.glibc_tunables {
+        lines.push(format!("Every contender has `GLIBC_TUNABLES={value}`"));
+    }
+    if let Some(series) = all.iter().find(|series| !series.job.contender.is_rustls()) {
+        lines.push(format!(
+            "TLS and QUIC use {}, unless a row names its provider",
+            series.job.provider.name()
+        ));
+    }
 
-    let windows = || all.iter().flat_map(|series| series.outcomes.iter().map(|o| (series.job.workload, o)));
-    let disturbed = windows().filter(|&(workload, outcome)| is_disturbed(workload, outcome)).count();
-    let distance = all.iter().find(|series| series.job.workload.is_distant()).map(|series| {
-        let length = humantime::format_duration(series.job.length);
-        format!("At a distance, medians of {} rounds with {length} windows.\n", series.outcomes.len())
-    });
-    let base = ratios::base(all).map(|base| format!("Outside compio, ratios are to {}. ", base.name()));
-    let tunables = glibc_tunables().map(|value| format!("Every contender has `GLIBC_TUNABLES={value}`.\n"));
-    let notes: String = distance.into_iter().chain(tunables).chain(base).collect();
-    format!(
-        "{model}, {cores} cores, Linux {}. Medians of {} rounds with {} windows{settings}.\n\
-         {notes}TLS and QUIC use {TLS_PROVIDER}.\n\
-         Other processes disturbed {disturbed} of {} windows.\n",
-        kernel.trim().split('-').next().unwrap_or_default(),
-        options.rounds,
-        humantime::format_duration(options.window),
-        windows().count(),
-    )
+    let on_loopback = all.iter().filter(|series| series.job.workload.is_cpu_bound());
+    let outcomes: Vec<_> = on_loopback.flat_map(|series| &series.outcomes).copied().collect();
+    if !outcomes.is_empty() {
+        let percent = rounds::interference(&outcomes) * 100.0;
+        lines.push(format!(
+            "During the turns, other processes and the hypervisor took {percent:.0} % of a core"
+        ));
+    }
+    let rerun = all.iter().filter(|series| series.was_rerun).count();
+    if rerun > 0 {
+        lines.push(format!("{rerun} of the {} results were measured again after the others", all.len()));
+    }
+    lines.join(".\n") + ".\n"
 }
 
 /// Formats the rate of `series`, and its ratio if it has one.
@@ -163,7 +168,7 @@ fn rate(series: &Series, all: &[Series]) -> String {
         Workload::DistantBulk => (1e-6, "MB/s"),
         _ => (1e-3, "k/s"),
     };
-    let rate = format!("{} {unit}", number(median_of(series, |outcome| outcome.rate) * scale));
+    let rate = format!("{} {unit}", number(series.median(|outcome| outcome.rate) * scale));
     match ratio(series, all, |outcome| outcome.rate) {
         Some(ratio) => format!("{rate}, {ratio}"),
         None => rate,
@@ -188,10 +193,10 @@ fn bulk(series: &[&Series], all: &[Series]) -> Option<String> {
             format!("{}, {}", series.name, series.job.workload.label()),
             format!("{} ({}–{})", number(p50.median), number(p50.lowest), number(p50.highest)),
             ratio(series, all, |outcome| outcome.p50).unwrap_or_default(),
-            number(median_of(series, |outcome| outcome.p99) * 1e3),
+            number(series.median(|outcome| outcome.p99) * 1e3),
             total_of(series, |outcome| outcome.refused),
             total_of(series, |outcome| outcome.unanswered),
-            number(median_of(series, |outcome| outcome.rate) * 8.0 / 1e6),
+            number(series.median(|outcome| outcome.rate) * 8.0 / 1e6),
         ]
     });
     let header =
@@ -205,8 +210,8 @@ fn distant_bulk(series: &[&Series], all: &[Series]) -> Option<String> {
         vec![
             format!("{}, {paths}", series.name),
             rate(series, all),
-            number(median_of(series, |outcome| outcome.p50) * 1e3),
-            number(median_of(series, |outcome| outcome.p99) * 1e3),
+            number(series.median(|outcome| outcome.p50) * 1e3),
+            number(series.median(|outcome| outcome.p99) * 1e3),
             total_of(series, |outcome| outcome.refused),
             total_of(series, |outcome| outcome.unanswered),
         ]
@@ -216,8 +221,7 @@ fn distant_bulk(series: &[&Series], all: &[Series]) -> Option<String> {
 }
 
 fn idle(series: &[&Series]) -> Option<String> {
-    let mebibytes =
-        |series: &Series| median_of(series, |outcome| outcome.anonymous_bytes as f64) / 1_048_576.0;
+    let mebibytes = |series: &Series| series.median(|outcome| outcome.anonymous_bytes as f64) / 1_048_576.0;
     let rows = series.iter().map(|own| {
         // The setting `driver` does not concern a link on compio.
         let driver_of =
@@ -246,18 +250,15 @@ fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Option<Str
 
 /// Formats the [ratios](ratios::of) of `series`, if it has any.
 fn ratio(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<String> {
-    let Spread { lowest, median, highest } = ratios::of(series, all, figure)?;
-    // Rounds differ in the first decimal, so only a very small ratio gets a second.
-    let decimals = if median < 0.2 { 2 } else { 1 };
-    Some(format!("**{median:.decimals$}×** ({lowest:.decimals$}–{highest:.decimals$})"))
+    ratios::of(series, all, figure).map(format_ratio)
+}
+
+fn format_ratio(Spread { lowest, median, highest }: Spread) -> String {
+    format!("**{median:.2}×** ({lowest:.2}–{highest:.2})")
 }
 
 fn total_of(series: &Series, count: fn(&Outcome) -> u64) -> String {
     series.outcomes.iter().map(count).sum::<u64>().to_string()
-}
-
-fn median_of(series: &Series, figure: fn(&Outcome) -> f64) -> f64 {
-    Spread::of(series.outcomes.iter().map(figure)).median
 }
 
 /// Formats `value` with about three significant digits.
@@ -268,31 +269,43 @@ fn number(value: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
     use std::time::Duration;
 
-    use clap::Parser;
-
     use super::*;
-    use crate::job::Tuning;
+    use crate::job::{Provider, Tuning};
+    use crate::results::Machine;
 
     fn stream(contender: Contender, size: usize, millions: [f64; 3]) -> Series {
-        let (workload, length) = (Workload::Stream { size }, Duration::ZERO);
         Series {
             name: contender.name().to_owned(),
-            job: Job { workload, contender, warm_up: length, length, tuning: Tuning::default() },
-            program: PathBuf::new(),
+            job: Job {
+                workload: Workload::Stream { size },
+                contender,
+                provider: Provider::AwsLc,
+                warm_up: Duration::ZERO,
+                length: Duration::ZERO,
+                turn: None,
+                tuning: Tuning::default(),
+            },
+            program: None,
             outcomes: millions.map(|rate| Outcome { rate: rate * 1e6, ..Outcome::default() }).to_vec(),
+            was_rerun: false,
         }
     }
 
-    fn text(name: &str, all: &[Series]) -> String {
-        let sections = render(&Options::parse_from(["workloads"]), all);
-        sections.into_iter().find(|section| section.name == name).unwrap().text
+    fn with_ring(series: Series) -> Series {
+        Series { job: Job { provider: Provider::Ring, ..series.job }, ..series }
+    }
+
+    fn assert_contains(name: &str, all: impl Into<Vec<Series>>, expected: &[&str]) {
+        let machine = Machine { description: "Some CPU".to_owned(), glibc_tunables: None };
+        let sections = render(&Results { machine, tuning: Tuning::default(), series: all.into() });
+        let text = sections.into_iter().find(|section| section.name == name).unwrap().text;
+        assert!(expected.iter().all(|part| text.contains(part)), "{text}");
     }
 
     #[test]
-    fn ratios_pair_windows_of_the_same_round_and_workload() {
+    fn a_ratio_agrees_with_the_rates_beside_it_and_its_range_pairs_the_rounds() {
         let all = [
             stream(Contender::Shard, 64, [10.0, 1.2, 6.0]),
             stream(Contender::Rustls, 64, [10.0, 4.0, 2.0]),
@@ -302,23 +315,52 @@ mod tests {
         let expected = "\
             | Stream | 64 B | 4 KiB |\n\
             |---|---:|---:|\n\
-            | replink, shard API | 6.00 M/s, **1.0×** (0.3–3.0) | 4.10 GB/s, **2.0×** (2.0–2.0) |\n\
+            | replink, shard API | 6.00 M/s, **1.50×** (0.30–3.00) | 4.10 GB/s, **2.00×** (2.00–2.00) |\n\
             | tokio-rustls | 4.00 M/s | 2.05 GB/s |\n";
-        let report = text("streams", &all);
-        assert!(report.contains(expected), "{report}");
+        assert_contains("streams", all, &[expected]);
+    }
+
+    #[test]
+    fn each_cell_is_compared_with_its_faster_provider() {
+        let all = [
+            stream(Contender::Compio, 0, [6.0; 3]),
+            stream(Contender::CompioTls, 0, [4.0; 3]),
+            with_ring(stream(Contender::CompioTls, 0, [8.0; 3])),
+            stream(Contender::Compio, 64, [6.0; 3]),
+            stream(Contender::CompioTls, 64, [3.0; 3]),
+            with_ring(stream(Contender::CompioTls, 64, [2.0; 3])),
+        ];
+        let expected =
+            ["headers | **0.75×**", "64 B | **2.00×**", "Some CPU", "the faster of aws-lc and ring"];
+        assert_contains("headlines", all, &expected);
     }
 
     #[test]
     fn the_summary_compares_runtimes_of_the_same_kind() {
-        let all = [
-            stream(Contender::Async, 64, [6.0; 3]),
-            stream(Contender::RustlsTuned, 64, [4.0; 3]),
-            stream(Contender::AsyncThreads, 64, [1.0; 3]),
-            stream(Contender::RustlsThreads, 64, [2.0; 3]),
-        ];
-        let summary = text("summary", &all);
-        assert!(summary.ends_with("| Stream of 64 B |  |  | 1.5× | 0.5× |  |  |\n"), "{summary}");
-        let headlines = text("headlines", &all);
-        assert!(headlines.ends_with("| **1.5×** (1.5–1.5) | **0.5×** (0.5–0.5) |\n"), "{headlines}");
+        let all = || {
+            [
+                stream(Contender::Async, 64, [6.0; 3]),
+                stream(Contender::RustlsTuned, 64, [4.0; 3]),
+                stream(Contender::AsyncThreads, 64, [1.0; 3]),
+                stream(Contender::RustlsThreads, 64, [2.0; 3]),
+            ]
+        };
+        assert_contains("summary", all(), &["| Stream of 64 B |  |  | 1.50× | 0.50× |  |  |\n"]);
+        assert_contains("headlines", all(), &["| **1.50×** (1.50–1.50) | **0.50×** (0.50–0.50) |\n"]);
+    }
+
+    #[test]
+    fn a_comparison_lists_the_cells_that_differ_by_more_than_a_tenth() {
+        let run = |links: f64, shard: f64| {
+            [
+                stream(Contender::Compio, 64, [links; 3]),
+                stream(Contender::CompioShard, 64, [shard; 3]),
+                stream(Contender::CompioTls, 64, [1.0; 3]),
+            ]
+        };
+        let expected = "\
+            1 of the 2 cells that both runs have differ by more than 10 %.\n\
+            - Stream of 64 B; A shard on compio: 1.20× and 1.00× (20.0 %)\n";
+        assert_eq!(headlines::compare(&run(1.0, 1.2), &run(1.09, 1.0)), expected);
     }
 }

@@ -1,138 +1,134 @@
-//! Runs the windows in child processes, round by round.
+//! Plans the windows, and runs them round by round.
 
-use std::os::unix::process::parent_id;
-use std::path::PathBuf;
-use std::process::{self, Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
-use std::{env, fs};
+use std::{env, iter, mem};
 
 use anyhow::{Context, Result, ensure};
-use nix::sys::prctl::set_pdeathsig;
-use nix::sys::signal::Signal;
 
-use crate::job::{Contender, Driver, Job, Outcome, Tuning, Workload};
+use crate::job::{Contender, Driver, Job, Outcome, Provider, Tuning, Workload};
 use crate::options::Options;
+use crate::results::{Machine, Results, Series};
+use crate::turns;
 
-/// A window is repeated if other processes took more than this share of one core.
+/// With `--retries`, windows are repeated if other processes took more than this share of one core.
 const INTERFERENCE_MAX: f64 = 0.15;
 
-/// Keeps glibc's `memcpy` from using `rep movsb`. On AMD Zen 3, that instruction is so slow for the copies in rustls that
-/// the ratios of streams would favor replink by up to 1.8 times.
-const AMD_TUNABLES: &str = "glibc.cpu.x86_rep_movsb_threshold=100000000";
+/// The longest warm-up on loopback, where buffers reach their size quickly.
+const WARM_UP_MAX: Duration = Duration::from_millis(200);
 
-/// Returns the value of `GLIBC_TUNABLES` for every window. The caller's own value takes precedence.
-pub(crate) fn glibc_tunables() -> Option<String> {
-    let is_amd = fs::read_to_string("/proc/cpuinfo").is_ok_and(|info| info.contains("AuthenticAMD"));
-    env::var("GLIBC_TUNABLES").ok().or_else(|| is_amd.then(|| AMD_TUNABLES.to_owned()))
+/// Runs everything that `options` selects.
+pub(crate) fn run(options: &Options) -> Result<Results> {
+    let workloads = options.workloads().into_iter();
+    let mut series: Vec<_> = workloads.flat_map(|workload| plan(options, workload)).collect();
+    ensure!(!series.is_empty(), "no selected contender supports a selected workload");
+    if series.iter().any(|series| series.job.workload.is_distant())
+        && let Err(error) = probe_delay_line()
+    {
+        eprintln!("skipped the distance workload: {error}");
+        series.retain(|series| !series.job.workload.is_distant());
+    }
+
+    let machine = Machine::current();
+    let mut groups = Group::split(&mut series);
+    for group in &mut groups {
+        group.rounds = options.rounds_of(group.workload());
+    }
+    measure(groups, &machine, options.retries)?;
+    Ok(Results { machine, tuning: options.tuning(), series })
 }
 
-/// Tells a window the process ID of its parent.
-const PARENT_VARIABLE: &str = "REPLINK_WORKLOADS_PARENT";
+/// Measures the part of `results` that `options` selects again, with the settings that it had.
+pub(crate) fn rerun(options: &Options, mut results: Results) -> Result<Results> {
+    let machine = Machine::current();
+    ensure!(machine == results.machine, "the run is from {:?}, but this is {machine:?}", results.machine);
 
-/// Has the kernel kill this window when its parent dies. A thread that waits for a pipe to close would keep
-/// the window from creating a user namespace.
-pub(crate) fn exit_with_parent() -> Result<()> {
-    set_pdeathsig(Signal::SIGKILL)?;
-    let parent = env::var(PARENT_VARIABLE).ok();
-    ensure!(parent.is_none_or(|parent| parent == parent_id().to_string()), "the parent process has exited");
+    let workloads = options.workloads();
+    let is_selected =
+        |job: Job| workloads.contains(&job.workload) && options.contenders.contains(&job.contender);
+    let mut groups = Group::split(&mut results.series);
+    // A ratio needs both of its sides from the same turns, so one selected contender selects its whole group.
+    groups.retain(|group| group.series.iter().any(|series| is_selected(series.job)));
+    ensure!(!groups.is_empty(), "the saved run has no selected contender on a selected workload");
+    for group in &mut groups {
+        for series in &mut group.series {
+            group.rounds = mem::take(&mut series.outcomes).len();
+            series.was_rerun = true;
+        }
+    }
+    measure(groups, &machine, options.retries)?;
+    Ok(results)
+}
+
+fn measure(mut groups: Vec<Group<'_>>, machine: &Machine, retries: u8) -> Result<()> {
+    let start = Instant::now();
+    let rounds = groups.iter().map(|group| group.rounds).max().unwrap_or_default();
+    for round in 0..rounds {
+        eprintln!("round {} of {rounds}, after {} s", round + 1, start.elapsed().as_secs());
+        for group in groups.iter_mut().filter(|group| round < group.rounds) {
+            group.measure_round(machine, retries)?;
+        }
+    }
+    eprintln!("finished after {} s", start.elapsed().as_secs());
     Ok(())
 }
 
-/// The windows of one contender on one workload.
-#[derive(Debug)]
-pub(crate) struct Series {
-    pub(crate) name: String,
-    pub(crate) job: Job,
-    pub(crate) program: PathBuf,
-    /// One outcome per round.
-    pub(crate) outcomes: Vec<Outcome>,
+/// The series that are [compared](Job::is_compared_with) with each other, and therefore take turns.
+struct Group<'a> {
+    series: Vec<&'a mut Series>,
+    rounds: usize,
 }
 
-impl Series {
-    fn spawn(&self) -> Result<Child> {
-        let mut command = Command::new(&self.program);
-        command.arg("--job").arg(serde_json::to_string(&self.job)?).stdout(Stdio::piped());
-        command.env(PARENT_VARIABLE, process::id().to_string());
-        if let Some(tunables) = glibc_tunables() {
-            command.env("GLIBC_TUNABLES", tunables);
+impl<'a> Group<'a> {
+    /// Returns the groups of `all`, with no rounds to run yet.
+    fn split(all: &'a mut [Series]) -> Vec<Self> {
+        let mut groups: Vec<Self> = Vec::new();
+        for series in all {
+            match groups.iter_mut().find(|group| group.series[0].job.is_compared_with(&series.job)) {
+                Some(group) => group.series.push(series),
+                None => groups.push(Self { series: vec![series], rounds: 0 }),
+            }
         }
-        command.spawn().with_context(|| format!("cannot run {}", self.program.display()))
+        groups
     }
 
-    fn wait(&self, child: Child) -> Result<Outcome> {
-        let output = child.wait_with_output()?;
-        ensure!(output.status.success(), "a window of \"{}\" failed: {}", self.name, output.status);
-        Ok(serde_json::from_slice(&output.stdout)?)
+    fn workload(&self) -> Workload {
+        self.series[0].job.workload
     }
 
-    /// Runs one window, and keeps the least disturbed attempt.
-    fn measure(&mut self, retries: u8) -> Result<()> {
-        let mut best = self.wait(self.spawn()?)?;
+    /// Adds an outcome to each series, from the least disturbed attempt.
+    fn measure_round(&mut self, machine: &Machine, retries: u8) -> Result<()> {
+        // Idle links do not compete for the CPU.
+        let run = if self.workload() == Workload::Idle { turns::overlap } else { turns::alternate };
+        let mut best = run(&self.series, machine)?;
         for _ in 0..retries {
-            if !is_disturbed(self.job.workload, &best) {
+            // Only loopback windows can be judged: the kernel's work for a shaped link is not charged to its process.
+            if !self.workload().is_cpu_bound() || interference(&best) <= INTERFERENCE_MAX {
                 break;
             }
-            let outcome = self.wait(self.spawn()?)?;
-            if outcome.interference < best.interference {
-                best = outcome;
+            let outcomes = run(&self.series, machine)?;
+            if interference(&outcomes) < interference(&best) {
+                best = outcomes;
             }
         }
-        self.outcomes.push(best);
+        for (series, outcome) in iter::zip(&mut self.series, best) {
+            series.outcomes.push(outcome);
+        }
+        // The next round starts with a different contender.
+        self.series.rotate_left(1);
         Ok(())
     }
 }
 
-/// Only loopback windows can be judged: the kernel's work for a shaped link is not charged to this process.
-pub(crate) fn is_disturbed(workload: Workload, outcome: &Outcome) -> bool {
-    workload.is_cpu_bound() && outcome.interference > INTERFERENCE_MAX
-}
-
-/// Runs everything that `options` selects.
-pub(crate) fn run(options: &Options) -> Result<Vec<Series>> {
-    let (mut timed, mut idle) = (Vec::new(), Vec::new());
-    for workload in options.workloads() {
-        match plan(options, workload)? {
-            series if workload == Workload::Idle => idle = series,
-            series if series.is_empty() => {}
-            series => timed.push(series),
-        }
-    }
-    ensure!(!timed.is_empty() || !idle.is_empty(), "no selected contender supports a selected workload");
-    let is_distant = |group: &Vec<Series>| group[0].job.workload.is_distant();
-    if timed.iter().any(is_distant)
-        && let Err(error) = probe_delay_line()
-    {
-        eprintln!("skipped the distance workload: {error}");
-        timed.retain(|group| !is_distant(group));
-    }
-
-    let start = Instant::now();
-    let rounds = if timed.is_empty() { 0 } else { usize::from(options.rounds) };
-    for round in 0..rounds {
-        let includes_distance = round < usize::from(options.distance_rounds);
-        eprintln!("round {} of {rounds}, after {} s", round + 1, start.elapsed().as_secs());
-        for group in timed.iter_mut().filter(|group| includes_distance || !is_distant(group)) {
-            // Each round starts with a different contender.
-            let first = round % group.len();
-            let (back, front) = group.split_at_mut(first);
-            for series in front.iter_mut().chain(back) {
-                series.measure(options.retries)?;
-            }
-        }
-    }
-
-    // Idle links do not compete for the CPU, so their windows run at the same time.
-    let children = idle.iter().map(Series::spawn).collect::<Result<Vec<_>>>()?;
-    let outcomes: Vec<_> = idle.iter().zip(children).map(|(series, child)| series.wait(child)).collect();
-    for (series, outcome) in idle.iter_mut().zip(outcomes) {
-        series.outcomes.push(outcome?);
-    }
-    Ok(timed.into_iter().flatten().chain(idle).collect())
+/// Returns the mean share of one core that other processes took. The kernel's ticks are too coarse to judge one window.
+pub(crate) fn interference(outcomes: &[Outcome]) -> f64 {
+    let sum: f64 = outcomes.iter().map(|outcome| outcome.interference).sum();
+    (sum / outcomes.len() as f64).max(0.0)
 }
 
 /// Checks that a window can create the delay line. A child process tries it, because that changes its namespaces.
 fn probe_delay_line() -> Result<()> {
-    let mut command = Command::new(env::current_exe()?);
+    let mut command = Command::new(env::current_exe().context("cannot find this program")?);
     let output = command.arg("--probe-delay-line").env("RUST_LIB_BACKTRACE", "0").output()?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}", error.trim_start_matches("Error: ").trim_end());
@@ -140,39 +136,59 @@ fn probe_delay_line() -> Result<()> {
 }
 
 /// Returns an empty series for each contender on `workload`.
-fn plan(options: &Options, workload: Workload) -> Result<Vec<Series>> {
+fn plan(options: &Options, workload: Workload) -> Vec<Series> {
     let (warm_up, length) = match workload {
         Workload::Stream { .. }
         | Workload::Quorum { .. }
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
-        | Workload::Handshake => (options.window / 5, options.window),
+        | Workload::Handshake => (WARM_UP_MAX.min(options.window / 5), options.window),
         // Congestion control needs longer to settle on a shaped link.
-        Workload::Bulk { .. } => (options.window / 2, options.window),
-        // By default, the warm-up lasts 40 round trips, in which the congestion and flow-control windows grow.
-        Workload::DistantReply { .. } | Workload::DistantBulk => (options.window * 2, options.window * 2),
+        Workload::Bulk { .. } => (options.shaped_window / 2, options.shaped_window),
+        // By default, the warm-up lasts 16 round trips, in which the congestion and flow-control windows grow.
+        Workload::DistantReply { .. } | Workload::DistantBulk => {
+            (options.shaped_window * 2, options.shaped_window * 2)
+        }
         Workload::Idle => (Duration::ZERO, options.idle),
     };
+    // A shaped link would drain while its process is stopped.
+    let turn = workload.is_cpu_bound().then(|| options.turn.min(length));
     let tuning = options.tuning();
-    let tunings = |contender: Contender| {
-        if workload == Workload::Idle && tuning.driver.is_none() && !contender.is_on_compio() {
-            [Driver::IoUring, Driver::Poll].map(|driver| Tuning { driver: Some(driver), ..tuning }).to_vec()
-        } else {
-            vec![tuning]
-        }
-    };
 
-    let own = env::current_exe()?;
-    let current = options.contenders.iter().map(|&contender| (contender, &own, ""));
-    let baseline = options.baseline.iter().map(|program| (Contender::Shard, program, ", baseline"));
+    let current = options.contenders.iter().map(|&contender| (contender, None));
+    let baseline = options.baseline.iter().map(|program| (Contender::Shard, Some(program)));
     let mut series = Vec::new();
-    for (contender, program, suffix) in current.chain(baseline).filter(|entry| entry.0.supports(workload)) {
-        series.extend(tunings(contender).into_iter().map(|tuning| Series {
-            name: format!("{}{suffix}", contender.name()),
-            job: Job { workload, contender, warm_up, length, tuning },
-            program: program.clone(),
-            outcomes: Vec::new(),
-        }));
+    for (contender, program) in current.chain(baseline).filter(|entry| entry.0.supports(workload)) {
+        let job = Job { workload, contender, provider: options.providers[0], warm_up, length, turn, tuning };
+        let jobs = variants(job, &options.providers);
+        for job in &jobs {
+            let mut name = contender.name().to_owned();
+            if jobs.iter().any(|other| other.provider != job.provider) {
+                name = format!("{name}, {}", job.provider.name());
+            }
+            if program.is_some() {
+                name += ", baseline";
+            }
+            series.push(Series {
+                name,
+                job: *job,
+                program: program.cloned(),
+                outcomes: Vec::new(),
+                was_rerun: false,
+            });
+        }
     }
-    Ok(series)
+    series
+}
+
+/// Returns `job` with each provider or driver that gets a row of its own.
+fn variants(job: Job, providers: &[Provider]) -> Vec<Job> {
+    if job.workload.is_cpu_bound() && job.contender.is_rustls() {
+        providers.iter().map(|&provider| Job { provider, ..job }).collect()
+    } else if job.workload == Workload::Idle && job.tuning.driver.is_none() && !job.contender.is_on_compio() {
+        let with_driver = |driver| Job { tuning: Tuning { driver: Some(driver), ..job.tuning }, ..job };
+        [Driver::IoUring, Driver::Poll].map(with_driver).to_vec()
+    } else {
+        vec![job]
+    }
 }

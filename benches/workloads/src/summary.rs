@@ -2,7 +2,7 @@
 
 use crate::job::{Contender, Workload};
 use crate::ratios;
-use crate::rounds::Series;
+use crate::results::Series;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Column {

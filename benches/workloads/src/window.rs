@@ -6,18 +6,22 @@ use std::{fs, iter, panic, process, thread};
 use anyhow::{Context, Result, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
+use replink_benches::Spread;
 
-use crate::contenders;
 use crate::job::{IDLE_LINKS, Job, Outcome, Workload};
 use crate::meter::METER;
 use crate::network::ShapedLink;
 use crate::testbed::Testbed;
+use crate::{contenders, turns};
 
 /// How long a contender may take to connect and deliver its first message.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long requests may stay unanswered after the window has ended.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The uncounted start of each turn, in which the caches and the pipeline fill again.
+const SETTLING_TIME: Duration = Duration::from_millis(3);
 
 /// The unit of `/proc/stat`.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -40,11 +44,10 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
     ensure!(wait_until(START_TIMEOUT, || METER.progress() >= ready), "the contender made no progress");
     thread::sleep(job.warm_up);
 
-    let start = Counters::read(job.workload)?;
-    METER.set_recording(true);
-    thread::sleep(job.length);
-    METER.set_recording(false);
-    let end = Counters::read(job.workload)?;
+    let periods = match job.turn {
+        Some(turn) => take_turns(job, turn)?,
+        None => vec![Period::measure(job.workload, job.length)?],
+    };
 
     wait_until(REPLY_TIMEOUT, || METER.unanswered() == 0);
     let unanswered = METER.unanswered();
@@ -55,18 +58,52 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
     let percentile =
         |rank: usize| latencies.get(latencies.len() * rank / 100).map_or(0.0, Duration::as_secs_f64);
 
-    let seconds = (end.time - start.time).as_secs_f64();
-    let cores = (end.process_cpu - start.process_cpu) / seconds;
+    let mean = |figure: fn(&Period) -> f64| periods.iter().map(figure).sum::<f64>() / periods.len() as f64;
     Ok(Outcome {
-        rate: (end.progress - start.progress) as f64 / seconds,
+        rate: Spread::of(periods.iter().map(|period| period.rate)).median,
         p50: percentile(50),
         p99: percentile(99),
         refused: METER.refused(),
         unanswered,
-        cores,
-        interference: (end.machine_cpu - start.machine_cpu) / seconds - cores,
+        cores: mean(|period| period.cores),
+        interference: mean(|period| period.interference),
         anonymous_bytes: anonymous_bytes()?,
     })
+}
+
+fn take_turns(job: Job, turn: Duration) -> Result<Vec<Period>> {
+    let take_turn = |_| {
+        turns::wait_for_turn()?;
+        METER.resume();
+        thread::sleep(SETTLING_TIME);
+        Period::measure(job.workload, turn)
+    };
+    (0..job.length.as_nanos().div_ceil(turn.as_nanos())).map(take_turn).collect()
+}
+
+/// The figures of a time without a pause. [`Outcome`] describes them.
+struct Period {
+    rate: f64,
+    cores: f64,
+    interference: f64,
+}
+
+impl Period {
+    fn measure(workload: Workload, length: Duration) -> Result<Self> {
+        let start = Counters::read(workload)?;
+        METER.set_recording(true);
+        thread::sleep(length);
+        METER.set_recording(false);
+        let end = Counters::read(workload)?;
+
+        let seconds = (end.time - start.time).as_secs_f64();
+        let cores = (end.process_cpu - start.process_cpu) / seconds;
+        Ok(Self {
+            rate: (end.progress - start.progress) as f64 / seconds,
+            cores,
+            interference: (end.machine_cpu - start.machine_cpu) / seconds - cores,
+        })
+    }
 }
 
 /// A snapshot of everything that is reported as a rate. CPU times are in seconds.

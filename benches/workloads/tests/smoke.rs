@@ -19,9 +19,15 @@ fn run(arguments: &[&str]) -> Output {
     Command::new(PROGRAM).args(arguments).output_guarded().unwrap()
 }
 
-/// Runs one short round, and returns the report.
+/// Runs one short round with ring, which every build has, and returns the report.
 fn report(arguments: &[&str]) -> String {
-    let output = run(&[arguments, &["--rounds=1", "--window=20ms", "--retries=0"]].concat());
+    report_with("ring", arguments)
+}
+
+fn report_with(providers: &str, arguments: &[&str]) -> String {
+    let arguments = &[arguments, &["--providers", providers]].concat()[..];
+    let output =
+        run(&[arguments, &["--rounds=1", "--window=20ms", "--turn=10ms", "--shaped-window=20ms"]].concat());
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
@@ -88,6 +94,15 @@ fn every_contender_on_compio_carries_frames() {
     }
 }
 
+#[cfg(feature = "aws-lc")]
+#[test]
+fn rustls_has_a_row_for_each_provider_and_one_of_them_is_the_base() {
+    let report = report_with("aws-lc,ring", &["handshake"]);
+    let rows = rows(&report, "Handshakes | one at a time |");
+    assert_eq!([rows[1][0], rows[2][0]], ["tokio-rustls, tuned, aws-lc", "tokio-rustls, tuned, ring"]);
+    assert_eq!(rows.iter().filter(|row| row[1].contains('×')).count(), 2, "{report}");
+}
+
 #[test]
 fn round_trips_compare_compio_and_both_drivers() {
     let report = report(&["round-trip"]);
@@ -131,7 +146,7 @@ fn replies_and_bulk_cross_the_delay_line() {
 
 #[test]
 fn the_distance_workload_is_skipped_without_a_delay_line() {
-    let arguments = ["request,distance", "--contenders=async", "--rounds=1", "--window=20ms", "--retries=0"];
+    let arguments = ["request,distance", "--contenders=async", "--rounds=1", "--window=20ms"];
     // Without a search path, the program cannot find `ip`.
     let output = Command::new(PROGRAM).args(arguments).env("PATH", "/nonexistent").output_guarded().unwrap();
     let (report, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -172,6 +187,7 @@ fn a_run_updates_a_page_and_draws_the_chart() {
         "--contenders=async,rustls-tuned",
         "--rounds=1",
         "--window=20ms",
+        "--providers=ring",
         &update,
         &draw,
     ]);
@@ -189,11 +205,49 @@ fn a_run_updates_a_page_and_draws_the_chart() {
 }
 
 #[test]
+fn a_saved_run_is_reported_again_compared_and_partly_rerun() {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("workloads-{}.json", process::id()));
+    let saved = path.to_str().unwrap();
+    let print = |arguments: &[&str]| String::from_utf8(run(arguments).stdout).unwrap();
+    let first = report(&["stream", "--sizes=64,4KiB", "--contenders=async,rustls-tuned", "--save", saved]);
+    let loaded = print(&["--load", saved]);
+    let comparison = print(&["--compare", saved, saved]);
+    let rerun = print(&["stream", "--sizes=64", "--contenders=async", "--rerun", saved]);
+    fs::remove_file(&path).unwrap();
+
+    assert_eq!(loaded, first);
+    assert!(comparison.starts_with("0 of the 2 cells"), "{comparison}");
+    assert!(rerun.contains("2 of the 4 results were measured again"), "{rerun}");
+    let large = |report| rows(report, "Stream | 64 B | 4 KiB |").iter().map(|row| row[2]).collect::<Vec<_>>();
+    assert_eq!(large(&rerun), large(&first));
+}
+
+#[test]
+fn a_contender_is_stopped_during_the_turn_of_another() {
+    let arguments = ["handshake", "--contenders=async,rustls-tuned", "--window=1m", "--turn=5ms"];
+    let mut parent = Command::new(PROGRAM).args(arguments).spawn_guarded().unwrap();
+    let is_stopped = |window| {
+        fs::read_to_string(format!("/proc/{window}/status")).is_ok_and(|status| status.contains("(stopped)"))
+    };
+    wait_until("both windows have started", || children_of(parent.id()).len() >= 2);
+    let windows = children_of(parent.id());
+    for (window, _) in &windows {
+        wait_until("the window waits for its turn", || is_stopped(*window));
+        wait_until("the window has its turn", || !is_stopped(*window));
+    }
+    parent.kill().unwrap();
+    wait_until("the windows have ended", || windows.iter().all(|(window, _)| !is_running(*window)));
+}
+
+#[test]
 fn invalid_options_are_refused() {
     for (arguments, expected) in [
         (&["--sizes=2MiB"][..], "at most 1MiB"),
         (&["--window=0s"], "above zero"),
         (&["--rounds=0"], "--rounds"),
+        (&["--load=/nonexistent"], "cannot read a saved run from /nonexistent"),
+        (&["--load=/nonexistent", "stream"], "cannot be used with"),
+        (&["--rerun=/nonexistent", "--rounds=2"], "cannot be used with"),
         (&["idle", "--contenders=quinn"], "no selected contender"),
     ] {
         let output = run(arguments);

@@ -1,26 +1,33 @@
 //! Opens the byte streams of the tokio contenders. TCP sockets have `TCP_NODELAY`.
 
 use std::net::{self, SocketAddr, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Endpoint, EndpointConfig, TokioRuntime};
-use rustls::crypto::CryptoProvider;
-#[cfg(feature = "aws-lc")]
-use rustls::crypto::aws_lc_rs as crypto;
-#[cfg(not(feature = "aws-lc"))]
-use rustls::crypto::ring as crypto;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, ConnectionCommon, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, ConnectionCommon, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use crate::job::Provider;
 use crate::testbed::{End, Testbed, spawn_task};
 
-/// The library that encrypts for tokio-rustls, tonic and quinn.
-pub(crate) const TLS_PROVIDER: &str = if cfg!(feature = "aws-lc") { "aws-lc" } else { "ring" };
+/// The library that encrypts for rustls, tonic and quinn. A process runs one window, so it has one provider.
+static PROVIDER: OnceLock<CryptoProvider> = OnceLock::new();
+
+pub(super) fn select_provider(provider: Provider) -> Result<()> {
+    ensure!(Provider::BUILT.contains(&provider), "this build lacks the feature `{}`", provider.name());
+    PROVIDER.get_or_init(|| match provider {
+        #[cfg(feature = "aws-lc")]
+        Provider::AwsLc => rustls::crypto::aws_lc_rs::default_provider(),
+        _ => ring::default_provider(),
+    });
+    Ok(())
+}
 
 pub(super) const SERVER_NAME: &str = "replica";
 
@@ -39,9 +46,9 @@ pub(super) enum Protocol {
 
 impl Protocol {
     pub(super) fn provider(self) -> CryptoProvider {
-        let mut provider = crypto::default_provider();
+        let mut provider = PROVIDER.get().expect("a window selects its provider first").clone();
         if self == Self::TunedTls {
-            provider.cipher_suites = vec![crypto::cipher_suite::TLS13_AES_128_GCM_SHA256];
+            provider.cipher_suites.retain(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
         }
         provider
     }

@@ -20,7 +20,6 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 
 use self::connections::Protocol;
-pub(crate) use self::connections::TLS_PROVIDER;
 use self::shard::Proposals;
 use crate::job::{Contender, Driver, Job, Tuning, Workload};
 use crate::testbed::Testbed;
@@ -28,6 +27,7 @@ use crate::testbed::Testbed;
 /// Starts the traffic of `job`, and returns without waiting for it.
 pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
     let Job { workload, tuning, .. } = job;
+    connections::select_provider(job.provider)?;
     match job.contender {
         Contender::Async if workload == Workload::Handshake => handshakes::start_replink(testbed, tuning),
         Contender::Async | Contender::AsyncThreads => cluster::start(testbed, workload, tuning),

@@ -1,6 +1,7 @@
 //! Configures the replink clusters of all APIs.
 
 use std::net::TcpListener;
+use std::time::Duration;
 
 use anyhow::Result;
 use replink_tokio::{Cluster, ClusterOptions, Incoming, StreamEndpoint};
@@ -16,6 +17,9 @@ use crate::testbed::{End, Testbed};
 pub(super) const SENDER: ReplicaId = ReplicaId(0);
 pub(super) const RECEIVER: ReplicaId = ReplicaId(1);
 pub(super) const FOLLOWERS: [ReplicaId; crate::quorum::FOLLOWERS] = [ReplicaId(1), ReplicaId(2)];
+
+/// Keeps links up while their process is stopped between its turns, however slow the other contenders are.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// A replica that has its port, but has not started yet.
 pub(super) struct Replica {
@@ -54,7 +58,8 @@ impl Replica {
     }
 }
 
-/// Returns the sender and the receivers for `workload`. Apart from lanes and `tuning`, all settings are defaults.
+/// Returns the sender and the receivers for `workload`. Apart from lanes, [`HEARTBEAT_TIMEOUT`] and `tuning`, all
+/// settings are defaults.
 pub(super) fn configure(
     testbed: &Testbed,
     workload: Workload,
@@ -77,7 +82,8 @@ pub(super) fn configure(
     }
 
     let secret = Secret::new(b"this key protects only benchmark traffic".to_vec())?;
-    let mut builder = Config::builder("workloads").shared_secret(secret).lanes(lanes);
+    let mut builder =
+        Config::builder("workloads").shared_secret(secret).lanes(lanes).heartbeat_timeout(HEARTBEAT_TIMEOUT);
     for (id, listener) in &listeners {
         builder = builder.node(*id, listener.local_addr()?);
     }

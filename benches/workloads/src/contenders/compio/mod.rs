@@ -42,7 +42,10 @@ impl Frame {
     #[inline]
     fn take(frame: Admitted<'_>, memory: &OwnMemory<Vec<u8>>) -> Self {
         if frame.body().len() < LARGE_BODY_MIN {
-            Self([frame.header().bytes(), frame.body()].concat())
+            let mut bytes = Vec::with_capacity(HEADER_SIZE + frame.body().len());
+            bytes.extend_from_slice(frame.header().bytes());
+            bytes.extend_from_slice(frame.body());
+            Self(bytes)
         } else {
             Self(frame.into_own(memory))
         }

@@ -3,8 +3,6 @@
 
 mod documents;
 mod harness;
-mod impls;
-mod module_paths;
 #[cfg(not(target_os = "linux"))]
 mod platform;
 mod snippets;

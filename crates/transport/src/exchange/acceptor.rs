@@ -145,7 +145,7 @@ impl<L> Accepting<L> {
     /// Whether the peer may already consider the link established: it may have received the challenge, or it
     /// expects none (H-12).
     #[cfg(feature = "node")]
-    pub(crate) fn may_be_taken_for_made(&self) -> bool {
+    pub(crate) fn may_be_complete_for_peer(&self) -> bool {
         match &self.state {
             State::Finish { .. } => true,
             State::Hello { waiting, .. } => matches!(waiting, Hello::Disabled(_)) || self.migrating.is_some(),

@@ -1097,16 +1097,16 @@ mod acceptor {
     #[test]
     fn each_end_knows_when_the_peer_may_consider_the_link_established() {
         let now = Instant::now();
-        assert!(!accept(&endpoint(ACCEPTOR), now).may_be_taken_for_made());
+        assert!(!accept(&endpoint(ACCEPTOR), now).may_be_complete_for_peer());
         // H-12: a dialer without a key does not wait for an answer.
-        assert!(accept(&disabled(ACCEPTOR), now).may_be_taken_for_made());
-        assert!(accept(&migrating(ACCEPTOR), now).may_be_taken_for_made());
+        assert!(accept(&disabled(ACCEPTOR), now).may_be_complete_for_peer());
+        assert!(accept(&migrating(ACCEPTOR), now).may_be_complete_for_peer());
 
         let mut dialing = dial(&endpoint(DIALER), 1, now);
         hello(&mut dialing, now);
-        assert!(!dialing.may_be_taken_for_made());
+        assert!(!dialing.may_be_complete_for_peer());
         let (dialing, accepting) = challenged(&endpoint(DIALER), &endpoint(ACCEPTOR), now);
-        assert!(dialing.may_be_taken_for_made() && accepting.may_be_taken_for_made());
+        assert!(dialing.may_be_complete_for_peer() && accepting.may_be_complete_for_peer());
     }
 }
 

@@ -2,26 +2,16 @@
 
 use std::fmt;
 use std::future::Future;
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-use std::os::unix::net::UnixStream;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-use std::time::Instant;
 
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, KeyId, ReplicaId};
 use replink_handshake::Authentication;
 
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-use super::hand_off::{
-    simulated::{self, SimulatedExport},
-    transfer::{self, HandOverError, HandedOver},
-};
 use super::lane::PeerLane;
-use super::layer::NodeHost;
 use super::link::SharedLink;
 use super::link_sender::{LinkSender, queue_frame, submit, write_now};
 use super::mailbox::{ControlCommand, ShardCommand};
@@ -34,7 +24,6 @@ use crate::codec::outbound::FollowUp;
 use crate::config::mounts::warn_of_stale_mounts;
 use crate::config::{Config, NodeConfig};
 use crate::driver::Socket;
-use crate::internals::Host;
 use crate::membership::{CommittedRoster, Findings, LogRosters, NotServing, Standing};
 use crate::mesh::LinkId;
 use crate::security::SecurityStatus;
@@ -474,16 +463,6 @@ impl<S: Socket> Handle<S> {
         self.shared.lifecycle.lost_shard()
     }
 
-    /// Prepares the node for a message layer on shard 0. The arguments of the first call apply to all shards.
-    ///
-    /// Frames with `command` pass the node's command policy, because they carry items of several kinds. The layer
-    /// applies the policy to those. The links of a removed member stay up until the layer
-    /// [releases](Host::release) them, or for at most `removal_grace`.
-    #[doc(hidden)]
-    pub fn attach_layer(&self, command: Command, removal_grace: Duration) -> Box<dyn Host> {
-        Box::new(NodeHost::attach(self.clone(), 0, command, removal_grace))
-    }
-
     /// Returns the link that `to` currently refers to.
     #[inline]
     fn route<'a>(&self, routes: &'a RouteTable<S>, to: To) -> Option<&'a Arc<SharedLink<S>>> {
@@ -602,66 +581,6 @@ impl<S: Socket> Handle<S> {
         let now = self.shared.nanos(self.shared.now());
         let polled_at = self.shared.clocks.iter().map(|clock| clock.busy_since().unwrap_or(now));
         polled_at.map(|at| ShardStats::new(Duration::from_nanos(now.saturating_sub(at)))).collect()
-    }
-}
-
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-impl Handle {
-    /// Passes the node's listener and links to the process that calls [`Node::take_over`](super::Node::take_over) at the other
-    /// end of `stream`.
-    ///
-    /// The peers notice nothing and no frame is lost. The successor gets all input not yet yielded and all
-    /// frames not yet written. **`stream` must be private, because session keys pass over it.**
-    ///
-    /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
-    /// shard emits [`Event::Stopped`](super::Event::Stopped). The embedder must pass on its own state, such
-    /// as its log position, before the successor handles any frame. A handshake that the peer may already
-    /// consider complete gets up to half a second to finish, and other handshakes are cancelled. Links that a
-    /// reload has retired close with a goodbye instead.
-    ///
-    /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
-    /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
-    /// quarters of that time, or for so long that the other links would time out. Their peers reconnect. In
-    /// that case exit the process once the other shards have stopped, because a stuck shard 0 keeps accepting
-    /// connections.
-    ///
-    /// If shards have a `Messenger`, this first lets those drain for at most half of the time. The successor waits
-    /// meanwhile, so its deadline must allow for that.
-    ///
-    /// Afterwards, drop every [`LinkSender`] or exit soon. A sender keeps its connection
-    /// open, so the peer would not notice if the successor died.
-    ///
-    /// # Errors
-    ///
-    /// Each [`HandOverError`] says whether this node keeps running.
-    ///
-    /// [`HandOffError::Late`]: crate::hand_off::HandOffError::Late
-    pub fn hand_over(&self, stream: &UnixStream, deadline: Instant) -> Result<HandedOver, HandOverError> {
-        transfer::hand_over(self, stream, deadline)
-    }
-}
-
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-impl<S: Socket> Handle<S> {
-    /// Starts a simulated hand-off. The shards, which must still be polled, export all links. If they have a
-    /// `Messenger`, [`SimulatedExport::is_complete`] must be called after each poll.
-    ///
-    /// Returns `None` if the node is already stopping.
-    #[doc(hidden)]
-    pub fn simulate_hand_off(&self) -> Option<SimulatedExport<S>> {
-        self.simulate_hand_off_with_grace(simulated::DRAIN_MAX)
-    }
-
-    /// Like [`Handle::simulate_hand_off`], and lets each `Messenger` drain for at most `grace`.
-    #[doc(hidden)]
-    pub fn simulate_hand_off_with_grace(&self, grace: Duration) -> Option<SimulatedExport<S>> {
-        SimulatedExport::begin(self, grace)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `simulate_hand_off`")]
-    pub fn surrender(&self) -> Option<SimulatedExport<S>> {
-        self.simulate_hand_off()
     }
 }
 

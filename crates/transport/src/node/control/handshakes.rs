@@ -150,8 +150,8 @@ impl<S: Socket> Stage<S> {
     /// Returns whether the peer may already consider the link up, and so may have sent frames on it.
     fn may_be_complete_for_peer(&self) -> bool {
         match self {
-            Self::Dialing(exchange) => exchange.may_be_taken_for_made(),
-            Self::Accepting { exchange, .. } => exchange.may_be_taken_for_made(),
+            Self::Dialing(exchange) => exchange.may_be_complete_for_peer(),
+            Self::Accepting { exchange, .. } => exchange.may_be_complete_for_peer(),
             Self::Rejecting { .. } | Self::Announcing { .. } | Self::Answering(_) => false,
         }
     }

@@ -25,7 +25,30 @@ use crate::node::{BindError, NodeOptions, assemble};
 use crate::sync::lock;
 
 /// How long a simulated hand-off lets each `Messenger` drain.
-pub(in crate::node) const DRAIN_MAX: Duration = Duration::from_secs(1);
+const DRAIN_MAX: Duration = Duration::from_secs(1);
+
+impl<S: Socket> Handle<S> {
+    /// Starts a simulated hand-off. The shards, which must still be polled, export all links. If they have a
+    /// `Messenger`, [`SimulatedExport::is_complete`] must be called after each poll.
+    ///
+    /// Returns `None` if the node is already stopping.
+    #[doc(hidden)]
+    pub fn simulate_hand_off(&self) -> Option<SimulatedExport<S>> {
+        self.simulate_hand_off_with_grace(DRAIN_MAX)
+    }
+
+    /// Like [`Handle::simulate_hand_off`], and lets each `Messenger` drain for at most `grace`.
+    #[doc(hidden)]
+    pub fn simulate_hand_off_with_grace(&self, grace: Duration) -> Option<SimulatedExport<S>> {
+        SimulatedExport::begin(self, grace)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `simulate_hand_off`")]
+    pub fn surrender(&self) -> Option<SimulatedExport<S>> {
+        self.simulate_hand_off()
+    }
+}
 
 /// The sending side of a simulated hand-off. Links that are not [given](Self::give) away close when it is
 /// dropped.
@@ -49,7 +72,7 @@ enum Stage<S> {
 
 impl<S: Socket> SimulatedExport<S> {
     /// Lets each `Messenger` of `node` drain for at most `grace`. Returns `None` if the node is already stopping.
-    pub(in crate::node) fn begin(node: &Handle<S>, grace: Duration) -> Option<Self> {
+    fn begin(node: &Handle<S>, grace: Duration) -> Option<Self> {
         if node.is_stopped() || node.shared.lifecycle.is_stopping() {
             return None;
         }

@@ -1,8 +1,10 @@
 //! Passing a node's listener and links to another process, for upgrades without reconnecting. Linux only.
 //!
 //! [`Handle::hand_over`] and [`Node::take_over`] do this over a Unix socket.
+//!
+//! A *layer* is a `Messenger` or `Cluster` on one of the node's shards. It holds messages that are in no link's queue yet, so
+//! it must write them before the links leave.
 
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -12,7 +14,6 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 
 use super::collector::{Collector, ExportedLink, InheritedLinks};
-use crate::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
 use crate::driver::{Socket, SystemDriver};
@@ -25,6 +26,7 @@ use crate::node::mailbox::ControlCommand;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::{BindError, Node, NodeOptions};
+use crate::{Endpoint, Link, SendCause};
 
 /// File descriptors kept free for the shards while inherited links are received.
 const RESERVED_DESCRIPTORS: usize = 64;
@@ -113,53 +115,107 @@ pub(super) fn export_links<S: Socket>(
     Some(collector)
 }
 
-/// Runs the predecessor's side of the transfer, for [`Handle::hand_over`].
-pub(in crate::node) fn hand_over(
-    node: &Handle,
-    stream: &UnixStream,
-    deadline: Instant,
+impl Handle {
+    /// Passes the node's listener and links to the process that calls [`Node::take_over`] at the other
+    /// end of `stream`.
+    ///
+    /// The peers notice nothing and no frame is lost. The successor gets all input not yet yielded and all
+    /// frames not yet written. **`stream` must be private, because session keys pass over it.**
+    ///
+    /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
+    /// shard emits [`Event::Stopped`](crate::node::Event::Stopped). The embedder must pass on its own state, such
+    /// as its log position, before the successor handles any frame. A handshake that the peer may already
+    /// consider complete gets up to half a second to finish, and other handshakes are cancelled. Links that a
+    /// reload has retired close with a goodbye instead.
+    ///
+    /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
+    /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
+    /// quarters of that time, or for so long that the other links would time out. Their peers reconnect. In
+    /// that case exit the process once the other shards have stopped, because a stuck shard 0 keeps accepting
+    /// connections.
+    ///
+    /// If shards have a `Messenger`, this first lets those drain for at most half of the time. The successor waits
+    /// meanwhile, so its deadline must allow for that.
+    ///
+    /// Afterwards, drop every [`LinkSender`](crate::node::LinkSender) or exit soon. A sender keeps its connection
+    /// open, so the peer would not notice if the successor died.
+    ///
+    /// # Errors
+    ///
+    /// Each [`HandOverError`] says whether this node keeps running.
+    pub fn hand_over(&self, stream: &UnixStream, deadline: Instant) -> Result<HandedOver, HandOverError> {
+        if self.is_stopped() || self.shared.lifecycle.is_stopping() {
+            return Err(HandOverError::Stopping); // The successor would get the listener but no links.
+        }
+        let initial = self.shared.settings.current();
+        let mut predecessor =
+            Predecessor::begin(stream, &initial.endpoint, deadline).map_err(HandOverError::NotBegun)?;
+
+        // The drain gets half of the time, and each of the layers' two further steps at most an eighth. That leaves
+        // a quarter or more for the links, however slow the layers are.
+        let now = Instant::now();
+        let time_left = deadline.saturating_duration_since(now);
+        let drain_until = now + time_left / 2;
+        let step_max = LAYER_STEP_MAX.min(time_left / 8);
+
+        // The layers drain before the listener is sent, so the node keeps running if the successor fails meanwhile.
+        let layers = LayerHandOff::begin(&self.shared, drain_until).ok_or(HandOverError::Stopping)?;
+        wait_for_step(&layers, drain_until + step_max);
+        // Duplicate the listener only now. A copy held while waiting would keep the port open through a shutdown.
+        let listener = self.shared.listener.try_clone().map_err(HandOverError::Listener)?;
+        if let Some(listener) = &listener {
+            predecessor.listener(listener).map_err(HandOverError::NotBegun)?;
+        }
+
+        // From here on, the node stops whatever the outcome.
+        if !layers.begin_export() {
+            return Err(HandOverError::Stopping);
+        }
+        wait_for_step(&layers, Instant::now() + step_max);
+        let up = self.shared.routes.all();
+        // Read the settings again, because a reload may have happened while waiting for the successor.
+        let until = export_deadline(&self.shared.settings.current().mesh, deadline);
+        let collector = export_links(&self.shared, Some(until)).ok_or(HandOverError::Stopping)?;
+        let (links, requested) = collector.wait(until);
+        // The successor keeps no link unless the whole transfer succeeds, so nothing counts as delivered yet.
+        let undelivered = self.shared.layer.undelivered(&[]);
+        // A reload may also have changed the links' keys.
+        let reloaded = self.shared.settings.current();
+        let lost = abort_late_links(up.into_iter().chain(requested), &links);
+        let done = HandedOver { links: 0, lost, undelivered };
+        send_links(&self.shared, predecessor, &reloaded.endpoint, links, done)
+    }
+}
+
+/// Aborts each of the `expected` links that is still open although its shard has not exported it. Returns an error for each.
+///
+/// That shard is stuck. The successor's new link to the peer would otherwise wait for the old one to end.
+fn abort_late_links(
+    expected: impl Iterator<Item = Arc<SharedLink<Link>>>,
+    exported: &[ExportedLink<Link>],
+) -> Vec<HandOffError> {
+    // `expected` may name a link twice.
+    let expected: BTreeMap<_, _> = expected.map(|link| (link.id(), link)).collect();
+    let mut lost = Vec::new();
+    for (id, link) in expected {
+        let was_exported = exported.iter().any(|other| other.shared.id() == id);
+        if !was_exported && matches!(link.outbound.ended(), None | Some(SendCause::HandedOff)) {
+            link.abort();
+            lost.push(HandOffError::Late);
+        }
+    }
+    lost
+}
+
+/// Sends `links` to the successor with the keys of `endpoint`, and ends the transfer. Adds each link's outcome to `done`.
+fn send_links<'a>(
+    node: &Shared<Link>,
+    mut predecessor: Predecessor<'a>,
+    endpoint: &'a Endpoint,
+    links: Vec<ExportedLink<Link>>,
+    mut done: HandedOver,
 ) -> Result<HandedOver, HandOverError> {
-    if node.is_stopped() || node.shared.lifecycle.is_stopping() {
-        return Err(HandOverError::Stopping); // The successor would get the listener but no links.
-    }
-    let (initial, settings) = (node.shared.settings.current(), OnceCell::new());
-    let mut predecessor =
-        Predecessor::begin(stream, &initial.endpoint, deadline).map_err(HandOverError::NotBegun)?;
-    let now = Instant::now();
-    let time_left = deadline.saturating_duration_since(now);
-    let drain_until = now + time_left / 2;
-    let step_max = LAYER_STEP_MAX.min(time_left / 8);
-    // The layers drain before the listener is sent, so the node keeps running if the successor fails meanwhile.
-    let layers = LayerHandOff::begin(&node.shared, drain_until).ok_or(HandOverError::Stopping)?;
-    wait_for_step(&layers, drain_until + step_max);
-    // Duplicate it only now. A copy held while waiting would keep the port open through a shutdown.
-    let listener = node.shared.listener.try_clone().map_err(HandOverError::Listener)?;
-    if let Some(listener) = &listener {
-        predecessor.listener(listener).map_err(HandOverError::NotBegun)?;
-    }
-    if !layers.begin_export() {
-        return Err(HandOverError::Stopping);
-    }
-    wait_for_step(&layers, Instant::now() + step_max);
-    let up = node.shared.routes.all();
-    // Read the settings again, because a reload may have happened while waiting for the successor.
-    let until = export_deadline(&node.shared.settings.current().mesh, deadline);
-    let collector = export_links(&node.shared, Some(until)).ok_or(HandOverError::Stopping)?;
-    let (links, requested) = collector.wait(until);
-    // The successor keeps no link unless the whole transfer succeeds.
-    let mut done = HandedOver { undelivered: node.shared.layer.undelivered(&[]), ..HandedOver::default() };
-    // A reload may also have changed the links' keys.
-    predecessor.set_endpoint(&settings.get_or_init(|| node.shared.settings.current()).endpoint);
-    let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
-    let is_late = |link: &SharedLink<_>| {
-        !was_exported(link.id()) && matches!(link.outbound.ended(), None | Some(SendCause::HandedOff))
-    };
-    let up: BTreeMap<_, _> = up.into_iter().chain(requested).map(|link| (link.id(), link)).collect();
-    for late in up.into_values().filter(|link| is_late(link)) {
-        // Its shard is stuck. The successor's new link would otherwise wait for this one to end.
-        late.abort();
-        done.lost.push(HandOffError::Late);
-    }
+    predecessor.set_endpoint(endpoint);
     let mut transferred = Vec::new();
     let mut links = links.into_iter();
     while let Some(ExportedLink { shared, inbound, outbound }) = links.next() {
@@ -183,7 +239,7 @@ pub(in crate::node) fn hand_over(
         }
     }
     match predecessor.finish() {
-        Ok(()) => Ok(HandedOver { undelivered: node.shared.layer.undelivered(&transferred), ..done }),
+        Ok(()) => Ok(HandedOver { undelivered: node.layer.undelivered(&transferred), ..done }),
         Err(source) => Err(HandOverError::BrokenOff { done, source }),
     }
 }

@@ -28,6 +28,18 @@ use crate::mesh::LinkId;
 use crate::sync::lock;
 use crate::{DURATION_MAX, SendCause};
 
+impl<S: Socket> Handle<S> {
+    /// Prepares the node for a message layer on shard 0. The arguments of the first call apply to all shards.
+    ///
+    /// Frames with `command` pass the node's command policy, because they carry items of several kinds. The layer
+    /// applies the policy to those. The links of a removed member stay up until the layer
+    /// [releases](Host::release) them, or for at most `removal_grace`.
+    #[doc(hidden)]
+    pub fn attach_layer(&self, command: Command, removal_grace: Duration) -> Box<dyn Host> {
+        Box::new(NodeHost::attach(self.clone(), 0, command, removal_grace))
+    }
+}
+
 pub(super) struct NodeShard<S> {
     shared: Arc<Shared<S>>,
     index: usize,

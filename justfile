@@ -92,10 +92,6 @@ compile-fail:
 public-api:
     UPDATE_SNAPSHOTS=1 cargo test --test packaging public_api
 
-# Measure the cost of connections that never authenticate. `nice` is the priority of the flooding threads.
-flood connections="10000" nice="19":
-    cargo run --profile dist -p replink-tests --example flood -- {{connections}} {{nice}}
-
 # Open and close links and failed handshakes, and compare memory and descriptors before and after.
 soak cycles="10000":
     cargo run --release -p replink-tests --example soak -- {{cycles}}

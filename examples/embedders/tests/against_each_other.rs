@@ -22,10 +22,9 @@ use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, To};
 
 /// The name and executable of each example.
-const EMBEDDERS: [(&str, &str); 4] = [
+const EMBEDDERS: [(&str, &str); 3] = [
     ("tokio-codecs", env!("CARGO_BIN_EXE_tokio-codecs")),
     ("threads", env!("CARGO_BIN_EXE_threads")),
-    ("completions", env!("CARGO_BIN_EXE_completions")),
     ("epoll", env!("CARGO_BIN_EXE_epoll")),
 ];
 

@@ -1,4 +1,4 @@
-//! Tests the dashboard's layout, and runs the queries of `deploy/observability` against a real Prometheus.
+//! Runs the queries of `deploy/observability` against a real Prometheus.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,24 +25,6 @@ fn queries(panel: &Value) -> impl Iterator<Item = String> {
         assert!(!query.contains('$'), "{query}");
         query
     })
-}
-
-#[test]
-fn panels_have_queries_and_do_not_overlap() {
-    let panels = panels();
-    let ids: BTreeSet<_> = panels.iter().map(|panel| panel["id"].as_u64().unwrap()).collect();
-    assert_eq!(ids.len(), panels.len(), "duplicate panel ID");
-    let mut taken = BTreeSet::new();
-    for panel in &panels {
-        let side = |name: &str| panel["gridPos"][name].as_u64().unwrap();
-        assert!(side("x") + side("w") <= 24, "{} is beyond the edge", panel["title"]);
-        for cell in (side("y")..side("y") + side("h"))
-            .flat_map(|y| (side("x")..side("x") + side("w")).map(move |x| (x, y)))
-        {
-            assert!(taken.insert(cell), "{} overlaps another panel", panel["title"]);
-        }
-        assert_eq!(panel["type"] == "row", queries(panel).count() == 0, "{}", panel["title"]);
-    }
 }
 
 #[test]

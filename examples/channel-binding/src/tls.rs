@@ -1,23 +1,46 @@
-//! Self-signed certificates generated at startup, and rustls configurations that allow only TLS 1.3.
+//! TLS 1.3 sessions, with self-signed certificates that are generated at startup.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::Failure;
 
 /// The server name in the example's certificates.
 pub const NAME: &str = "localhost";
 
-/// Returns [`NAME`] as the server name that a client verifies.
+/// How long a TLS handshake may take. replink's own timeout starts only after it.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Either end of a TLS session.
+pub type Stream = tokio_rustls::TlsStream<TcpStream>;
+
+/// Runs the client's side of the TLS handshake.
 ///
 /// # Errors
 ///
-/// Never fails in practice, because [`NAME`] is a valid DNS name.
-pub fn name() -> Result<ServerName<'static>, Failure> {
-    Ok(ServerName::try_from(NAME)?)
+/// Fails if the handshake fails or times out.
+pub async fn connect(socket: TcpStream, config: Arc<ClientConfig>) -> Result<Stream, Failure> {
+    socket.set_nodelay(true)?;
+    let handshake = TlsConnector::from(config).connect(ServerName::try_from(NAME)?, socket);
+    Ok(timeout(HANDSHAKE_TIMEOUT, handshake).await??.into())
+}
+
+/// Runs the server's side of the TLS handshake.
+///
+/// # Errors
+///
+/// Fails if the handshake fails or times out.
+pub async fn accept(socket: TcpStream, config: Arc<ServerConfig>) -> Result<Stream, Failure> {
+    socket.set_nodelay(true)?;
+    let handshake = TlsAcceptor::from(config).accept(socket);
+    Ok(timeout(HANDSHAKE_TIMEOUT, handshake).await??.into())
 }
 
 /// A self-signed certificate for [`NAME`] and the server configuration that presents it.

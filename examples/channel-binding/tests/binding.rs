@@ -1,78 +1,74 @@
 //! Tests that a bound link works over a direct TLS session and fails through a relay that terminates TLS.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
-use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process;
 
-use channel_binding::link::{self, Link};
-use channel_binding::tls::{self, Identity};
-use channel_binding::{Failure, TlsStream};
-use replink_tests::watchdog::{test_deadline, with_watchdog};
-use replink_transport::exchange::{AcceptFailure, DialFailure, StreamError};
-use replink_transport::frame::{ReplicaId, Status};
-use replink_transport::handshake::{ChannelBinding, DialError};
-use rustls::ClientConfig;
+use channel_binding::tls::{self, Identity, Stream};
+use channel_binding::{Failure, binding, endpoint};
+use replink_tokio::transport::exchange::{AcceptFailure, DialFailure, StreamError};
+use replink_tokio::transport::frame::{Command, GenericHeader, Status};
+use replink_tokio::transport::handshake::{ChannelBinding, DialError};
+use replink_tokio::{FramedLink, ReplicaId, accept_bound, initiate_bound};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 
 const SECRET: &[u8] = b"a-secret-for-tests-32-bytes-or-more";
 
-type Outcome = Result<Link<TlsStream>, Failure>;
-
-fn listen() -> (TcpListener, SocketAddr) {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let address = listener.local_addr().unwrap();
-    (listener, address)
-}
+type Outcome = Result<FramedLink<Stream>, Failure>;
 
 /// Starts replica 2, which accepts one connection. With `bound`, it uses the channel binding.
-fn acceptor(identity: &Identity, bound: bool) -> (SocketAddr, JoinHandle<Outcome>) {
-    let ((listener, address), server) = (listen(), identity.server());
-    let accepting = thread::spawn(move || {
-        let stream = TlsStream::accept(listener.accept().unwrap().0, server, test_deadline())?;
-        let binding = if bound { stream.binding()? } else { ChannelBinding::None };
-        link::accept(stream, &link::replica(2, SECRET)?, binding)
+async fn acceptor(identity: &Identity, bound: bool) -> (SocketAddr, JoinHandle<Outcome>) {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let server = identity.server();
+    let accepting = tokio::spawn(async move {
+        let stream = tls::accept(listener.accept().await?.0, server).await?;
+        let binding = if bound { binding(&stream)? } else { ChannelBinding::None };
+        let endpoint = endpoint(2, SECRET)?;
+        Ok(accept_bound(&endpoint, stream, binding).await?)
     });
     (address, accepting)
 }
 
 /// Dials as replica 0. With `bound`, it uses the channel binding.
-fn dial(address: SocketAddr, client: &Arc<ClientConfig>, bound: bool) -> Outcome {
-    let stream = TlsStream::connect(TcpStream::connect(address)?, Arc::clone(client), test_deadline())?;
-    let binding = if bound { stream.binding()? } else { ChannelBinding::None };
-    link::initiate(stream, &link::replica(0, SECRET)?, ReplicaId(2), binding)
+async fn dial(address: SocketAddr, trusted: &[&Identity], bound: bool) -> Outcome {
+    let stream = tls::connect(TcpStream::connect(address).await?, tls::client(trusted)?).await?;
+    let binding = if bound { binding(&stream)? } else { ChannelBinding::None };
+    Ok(initiate_bound(&endpoint(0, SECRET)?, stream, binding, ReplicaId(2)).await?)
 }
 
-/// Starts a relay that terminates TLS towards both ends and forwards handshake frames in alternating
-/// directions until one end closes. Its thread returns the number of frames forwarded.
-fn relay(identity: &Identity, to: SocketAddr, client: Arc<ClientConfig>) -> (SocketAddr, JoinHandle<usize>) {
-    let ((listener, address), server) = (listen(), identity.server());
-    let relaying = thread::spawn(move || {
-        let dialer = TlsStream::accept(listener.accept().unwrap().0, server, test_deadline()).unwrap();
-        let acceptor = TlsStream::connect(TcpStream::connect(to).unwrap(), client, test_deadline()).unwrap();
-        assert_ne!(dialer.binding().unwrap(), acceptor.binding().unwrap(), "the sessions share a binding");
-        let (mut from, mut to, mut passed) = (dialer, acceptor, 0);
-        let mut frame = [0; 256];
-        while from.read_exact(&mut frame).is_ok() && to.write_all(&frame).is_ok() {
-            passed += 1;
-            std::mem::swap(&mut from, &mut to);
-        }
-        from.close();
-        to.close();
-        passed
+/// Starts a relay that terminates TLS towards both ends, and forwards everything. Returns its address.
+async fn relay(identity: &Identity, to: SocketAddr, trusted: &Identity) -> SocketAddr {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let server = identity.server();
+    let client = tls::client(&[trusted]).unwrap();
+    tokio::spawn(async move {
+        // Connect first, so that the acceptor does not wait forever if a handshake fails.
+        let socket = TcpStream::connect(to).await.unwrap();
+        let mut acceptor = tls::connect(socket, client).await.unwrap();
+        let mut dialer = tls::accept(listener.accept().await.unwrap().0, server).await.unwrap();
+        // An end that refuses the other drops its connection, which is an error here.
+        let _ = copy_bidirectional(&mut dialer, &mut acceptor).await;
     });
-    (address, relaying)
+    address
 }
 
-fn assert_exchange(dialed: Outcome, accepted: Outcome) {
-    let (mut dialed, mut accepted) = (dialed.unwrap(), accepted.unwrap());
+async fn assert_carries(from: &mut FramedLink<Stream>, to: &mut FramedLink<Stream>, body: Vec<u8>) {
+    let header = GenericHeader::new(from.cluster(), Command::PREPARE, body.len());
+    let (sent, received) = tokio::join!(from.send(&header, body.clone()), to.receive());
+    sent.unwrap();
+    assert_eq!(received.unwrap().body(), body);
+}
+
+async fn assert_exchange(dialed: Outcome, accepted: Outcome) {
+    let mut dialed = dialed.unwrap();
+    let mut accepted = accepted.unwrap();
     assert_eq!((dialed.peer().replica, accepted.peer().replica), (ReplicaId(2), ReplicaId(0)));
-    assert_eq!(dialed.exported().bytes(), accepted.exported().bytes());
-    dialed.send(&b"there"[..]).unwrap();
-    assert_eq!(accepted.receive().unwrap().body, b"there"[..]);
-    accepted.send(vec![7; 50_000]).unwrap();
-    assert_eq!(dialed.receive().unwrap().body, vec![7; 50_000]);
+    assert_carries(&mut dialed, &mut accepted, b"there".to_vec()).await;
+    assert_carries(&mut accepted, &mut dialed, vec![7; 50_000]).await;
 }
 
 /// Asserts that the dialer detected the wrong MAC and that the acceptor never received a Finish.
@@ -89,71 +85,59 @@ fn assert_dialer_refuses(dialed: Outcome, accepted: Outcome) {
     );
 }
 
-#[test]
-fn direct_session_links_and_both_ends_export_the_same_key() {
-    with_watchdog(|| {
-        let identity = Identity::generate().unwrap();
-        let (address, accepting) = acceptor(&identity, true);
-        let dialed = dial(address, &tls::client(&[&identity]).unwrap(), true);
-        assert_exchange(dialed, accepting.join().unwrap());
-    });
+#[tokio::test]
+async fn direct_session_links() {
+    let identity = Identity::generate().unwrap();
+    let (address, accepting) = acceptor(&identity, true).await;
+    let dialed = dial(address, &[&identity], true).await;
+    assert_exchange(dialed, accepting.await.unwrap()).await;
 }
 
-#[test]
-fn relay_that_terminates_tls_is_detected() {
-    with_watchdog(|| {
-        let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
-        let (address, accepting) = acceptor(&identity, true);
-        let (address, relaying) = relay(&relay_identity, address, tls::client(&[&identity]).unwrap());
-        // The worst case: the dialer also trusts the relay's certificate.
-        let dialed = dial(address, &tls::client(&[&identity, &relay_identity]).unwrap(), true);
-        assert_eq!(relaying.join().unwrap(), 2, "only Hello and Challenge were relayed");
-        assert_dialer_refuses(dialed, accepting.join().unwrap());
-    });
+#[tokio::test]
+async fn relay_that_terminates_tls_is_detected() {
+    let identity = Identity::generate().unwrap();
+    let relay_identity = Identity::generate().unwrap();
+    let (address, accepting) = acceptor(&identity, true).await;
+    let address = relay(&relay_identity, address, &identity).await;
+    // The worst case: the dialer also trusts the relay's certificate.
+    let dialed = dial(address, &[&identity, &relay_identity], true).await;
+    assert_dialer_refuses(dialed, accepting.await.unwrap());
 }
 
 /// The control for the test above: it is the binding that detects the relay.
-#[test]
-fn relay_goes_undetected_without_a_binding() {
-    with_watchdog(|| {
-        let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
-        let (address, accepting) = acceptor(&identity, false);
-        let (address, relaying) = relay(&relay_identity, address, tls::client(&[&identity]).unwrap());
-        let dialed = dial(address, &tls::client(&[&relay_identity]).unwrap(), false).unwrap();
-        let accepted = accepting.join().unwrap().unwrap();
-        assert_eq!(dialed.exported().bytes(), accepted.exported().bytes());
-        dialed.into_stream().close();
-        accepted.into_stream().close();
-        assert_eq!(relaying.join().unwrap(), 3);
-    });
+#[tokio::test]
+async fn relay_goes_undetected_without_a_binding() {
+    let identity = Identity::generate().unwrap();
+    let relay_identity = Identity::generate().unwrap();
+    let (address, accepting) = acceptor(&identity, false).await;
+    let address = relay(&relay_identity, address, &identity).await;
+    let dialed = dial(address, &[&relay_identity], false).await;
+    assert_exchange(dialed, accepting.await.unwrap()).await;
 }
 
-#[test]
-fn binding_on_one_side_only_is_refused() {
+#[tokio::test]
+async fn binding_on_one_side_only_is_refused() {
     for dialer_is_bound in [true, false] {
-        with_watchdog(move || {
-            let identity = Identity::generate().unwrap();
-            let (address, accepting) = acceptor(&identity, !dialer_is_bound);
-            let dialed = dial(address, &tls::client(&[&identity]).unwrap(), dialer_is_bound);
-            assert_dialer_refuses(dialed, accepting.join().unwrap());
-        });
+        let identity = Identity::generate().unwrap();
+        let (address, accepting) = acceptor(&identity, !dialer_is_bound).await;
+        let dialed = dial(address, &[&identity], dialer_is_bound).await;
+        assert_dialer_refuses(dialed, accepting.await.unwrap());
     }
 }
 
 /// TLS itself stops a relay whose certificate the dialer does not trust.
-#[test]
-fn untrusted_certificate_fails_the_tls_handshake() {
-    with_watchdog(|| {
-        let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
-        let (address, accepting) = acceptor(&identity, true);
-        assert!(dial(address, &tls::client(&[&relay_identity]).unwrap(), true).is_err());
-        assert!(accepting.join().unwrap().is_err());
-    });
+#[tokio::test]
+async fn untrusted_certificate_fails_the_tls_handshake() {
+    let identity = Identity::generate().unwrap();
+    let other_identity = Identity::generate().unwrap();
+    let (address, accepting) = acceptor(&identity, true).await;
+    assert!(dial(address, &[&other_identity], true).await.is_err());
+    assert!(accepting.await.unwrap().is_err());
 }
 
 #[test]
 fn the_example_runs() {
-    let output = Command::new(env!("CARGO_BIN_EXE_channel-binding")).output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success() && text.contains("exported keys are equal: true"), "{text}");
+    let output = process::Command::new(env!("CARGO_BIN_EXE_channel-binding")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8(output.stdout).unwrap().contains("reply: hello inside of TLS, and back"));
 }

@@ -84,7 +84,9 @@ fn parse_arguments() -> Result<(u64, FirstStart)> {
 
 fn load_config() -> Result<Config> {
     // A joiner gets the roster from the leader, so its file needs none.
-    Ok(Config::loader().optional_nodes().load("cluster.toml")?)
+    let mut config = Config::loader().optional_nodes().load("cluster.toml")?;
+    network::limit_reconnect_delay(&mut config.link);
+    Ok(config)
 }
 
 async fn execute_input(node: &Node) -> Result {

@@ -1,11 +1,13 @@
-//! Connects openraft to replink. The manual shows this file.
+//! Connects openraft to replink.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 use openraft::error::{InitializeError, RaftError};
 use openraft::storage::RaftLogStorage;
 use replink_openraft_09::{Discovery, Network, Replica, join_as};
+use replink_tokio::transport::config::LinkConfig;
 use replink_tokio::{Cluster, ClusterOptions, Config, HistoryId, Joined, ReplicaId};
 use tokio::sync::mpsc;
 
@@ -89,5 +91,32 @@ fn settings() -> openraft::Config {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(100),
         max_in_snapshot_log_to_keep: 100,
         ..openraft::Config::default()
+    }
+}
+
+/// Lowers `reconnect_max` if it is not below the election timeout, as with its default. A follower whose link keeps
+/// failing would otherwise campaign while it waits for the next dial.
+pub(crate) fn limit_reconnect_delay(link: &mut LinkConfig) {
+    let election_timeout = Duration::from_millis(settings().election_timeout_min);
+    if link.reconnect_max >= election_timeout {
+        link.reconnect_max = election_timeout / 2;
+        link.reconnect_min = link.reconnect_min.min(link.reconnect_max);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_redialed_within_the_election_timeout() {
+        let mut slow = LinkConfig::default();
+        slow.reconnect_min = Duration::from_secs(5);
+        slow.reconnect_max = Duration::from_secs(5);
+        for mut link in [LinkConfig::default(), slow] {
+            limit_reconnect_delay(&mut link);
+            assert!(link.reconnect_max < Duration::from_millis(settings().election_timeout_min));
+            assert!(link.reconnect_min <= link.reconnect_max);
+        }
     }
 }

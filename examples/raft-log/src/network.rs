@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use openraft::ReadPolicy;
 use replink_openraft::{Discovery, Network, join_as};
+use replink_tokio::transport::config::LinkConfig;
 use replink_tokio::{Cluster, ClusterOptions, Config, HistoryId, Incoming, Join, Received, ReplicaId};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -21,7 +22,8 @@ const HISTORY_PREFIX: &str = "/history ";
 const HISTORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts the node `id`. A founder passes no `join`.
-pub(crate) async fn start(id: u64, config: Config, join: Option<Join>) -> Result<Node> {
+pub(crate) async fn start(id: u64, mut config: Config, join: Option<Join>) -> Result<Node> {
+    limit_reconnect_delay(&mut config.link);
     let is_founder = join.is_none();
     let (cluster, incoming) = if let Some(join) = join {
         join_cluster(id, &config, join).await?
@@ -44,18 +46,9 @@ pub(crate) async fn start(id: u64, config: Config, join: Option<Join>) -> Result
         may_found = group.check_empty_log(&id, listen).await? == Discovery::NoCluster;
     }
 
-    let settings = openraft::Config {
-        heartbeat_interval: 250,
-        election_timeout_min: 1000,
-        election_timeout_max: 2000,
-        enable_pre_vote: Some(true),
-        // With the default, a leader that loses power can lose an acknowledged write.
-        enable_leader_restore: Some(false),
-        ..openraft::Config::default()
-    };
     let machine = Machine::default();
     let lines = machine.lines.subscribe();
-    let raft = new_raft(id, settings, group.clone(), machine).await?;
+    let raft = new_raft(id, settings(), group.clone(), machine).await?;
     // Pass the peers' RPCs to `raft`, and make the cluster's links follow its membership.
     group.serve(&raft);
     group.drive_roster(&raft);
@@ -66,6 +59,28 @@ pub(crate) async fn start(id: u64, config: Config, join: Option<Join>) -> Result
     tokio::spawn(establish_history(node.clone(), network, HistoryId::random()?));
     tokio::spawn(handle_forwarded_lines(node.clone(), others));
     Ok(node)
+}
+
+fn settings() -> openraft::Config {
+    openraft::Config {
+        heartbeat_interval: 250,
+        election_timeout_min: 1000,
+        election_timeout_max: 2000,
+        enable_pre_vote: Some(true),
+        // With the default, a leader that loses power can lose an acknowledged write.
+        enable_leader_restore: Some(false),
+        ..openraft::Config::default()
+    }
+}
+
+/// Lowers `reconnect_max` if it is not below the election timeout, as with its default. A follower whose link keeps
+/// failing would otherwise campaign while it waits for the next dial.
+fn limit_reconnect_delay(link: &mut LinkConfig) {
+    let election_timeout = Duration::from_millis(settings().election_timeout_min);
+    if link.reconnect_max >= election_timeout {
+        link.reconnect_max = election_timeout / 2;
+        link.reconnect_min = link.reconnect_min.min(link.reconnect_max);
+    }
 }
 
 /// Waits for the list's first line, and has `network` refuse the RPCs of other histories. The first leader writes `fresh`.
@@ -105,5 +120,22 @@ async fn handle_forwarded_lines(node: Node, mut others: mpsc::Receiver<Received>
             // If the reply is lost, the follower reports that the write is not confirmed.
             let _ = responder.reply(&outcome).await;
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_redialed_within_the_election_timeout() {
+        let mut slow = LinkConfig::default();
+        slow.reconnect_min = Duration::from_secs(5);
+        slow.reconnect_max = Duration::from_secs(5);
+        for mut link in [LinkConfig::default(), slow] {
+            limit_reconnect_delay(&mut link);
+            assert!(link.reconnect_max < Duration::from_millis(settings().election_timeout_min));
+            assert!(link.reconnect_min <= link.reconnect_max);
+        }
     }
 }

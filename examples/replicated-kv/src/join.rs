@@ -4,30 +4,23 @@
 //! asks to become a voter. The joiner drives both steps and may repeat either, so no crash leaves a join stuck. Until
 //! it votes, it may also repeat the first step with a corrected address.
 //!
-//! `replink-openraft` admits a joiner that brings a new node ID, and `JoinRequest::screen` refuses every voter. The store's
-//! released requests differ from both: the leader chooses the ID, and a member may ask again. So it has its own
-//! [`Admission`].
+//! This is the joiner's side. `admission` is that of the members.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver;
-use openraft::raft::Precondition;
-use openraft::{BasicNode, ChangeMembers};
-use replink_tokio::{Config, Join, JoinError, JoinRequest, Joined, ReplicaId};
+use replink_tokio::{Config, Join, JoinError, Joined};
 use replink_transport::config::Address;
 use serde::Serialize;
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::address::{canonical_address, is_same_address};
-use crate::leader::{CHANGE_STEP_TIMEOUT, Joiner, Leader};
-use crate::leadership::Leadership;
-use crate::peers::{OperationError, encode};
-use crate::storage::StateReader;
+use crate::address::canonical_address;
+use crate::leader::Joiner;
+use crate::peers::encode;
 use crate::store::Store;
-use crate::types::{Raft, RaftMetrics};
+use crate::types::RaftMetrics;
 
 /// The pause before a learner asks again to become a voter.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,7 +36,7 @@ pub(crate) struct JoinData {
 }
 
 impl JoinData {
-    fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> postcard::Result<Self> {
         let (joiner, rest) = postcard::take_from_bytes(bytes)?;
         let owns_id = if rest.is_empty() { false } else { postcard::from_bytes(rest)? };
         Ok(Self { joiner, owns_id })
@@ -86,8 +79,9 @@ pub(crate) async fn join(
         Ok(joined) => return Ok(Admitted { joined, is_new: !data.joiner.has_log }),
         Err(error) => error,
     };
-    // The leader refuses a member that asks as a new replica. It accepts one that has had a log only if a member has
-    // exactly this ID and address, and changes nothing then.
+    // This replica may be a member that has lost its log, which the leader refuses as a new replica. So ask again with
+    // `has_log`, which also stands for "will stay on probation until it has its log again". `is_new: false` keeps that
+    // promise. The second request adds nobody: the leader accepts it only from a member with this ID and address.
     if matches!(error, JoinError::Refused(_)) && data.joiner.id.is_some() && !data.joiner.has_log {
         match ask(JoinData { joiner: Joiner { has_log: true, ..data.joiner }, owns_id: false }).await {
             Ok(joined) => return Ok(Admitted { joined, is_new: false }),
@@ -124,69 +118,6 @@ pub(crate) async fn become_voter(store: Store) {
             Err(error) => tracing::warn!("this replica is not a voter yet: {error}; asking again"),
         }
         sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// The members' side of a join.
-pub(crate) struct Admission {
-    pub(crate) raft: Raft,
-    pub(crate) leader: Leader,
-    pub(crate) leadership: Leadership,
-    pub(crate) state: StateReader,
-}
-
-impl Admission {
-    /// Answers a joiner. Dropping the request makes it ask again.
-    pub(crate) async fn answer(&self, request: JoinRequest) {
-        let leader = self.leadership.leader(&self.raft.metrics().borrow_watched());
-        let Some(leader) = leader.and_then(|leader| u8::try_from(leader).ok()) else { return };
-        if u64::from(leader) != *self.raft.node_id() {
-            return request.redirect(ReplicaId(leader));
-        }
-        let Ok(data) = JoinData::decode(request.data()) else {
-            return request.refuse("the joiner is not a replica of this store");
-        };
-        match self.admit(request.member().address.to_string(), data).await {
-            Ok(()) => request.accept(),
-            Err(OperationError::Invalid(reason)) => request.refuse(&reason),
-            Err(error) => tracing::info!("cannot add {} yet: {error}", request.member().address),
-        }
-    }
-
-    async fn admit(&self, address: String, data: JoinData) -> Result<(), OperationError> {
-        if data.owns_id
-            && let Some(id) = data.joiner.id
-        {
-            self.correct_address(id.into(), &address).await?;
-        }
-        self.leader.admit(address, data.joiner, &self.state).await
-    }
-
-    /// Moves learner `id` to `address`, if an earlier attempt to join has given another one.
-    ///
-    /// A voter never moves. A copy of its disk could ask while the original still runs, and both would vote.
-    async fn correct_address(&self, id: u64, address: &str) -> Result<(), OperationError> {
-        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
-        let Some(known) = membership.get_node(&id) else { return Ok(()) };
-        if membership.nodes().any(|(_, node)| is_same_address(&node.addr, address)) {
-            // `Leader::admit` accepts the joiner if the address is its own, and refuses it otherwise.
-            return Ok(());
-        }
-        if membership.voter_ids().any(|voter| voter == id) {
-            return Err(OperationError::Invalid(format!(
-                "replica {id} is a voter at {} and cannot move to {address}; remove it, and join with an empty directory",
-                known.addr
-            )));
-        }
-        let change = ChangeMembers::SetNodes([(id, BasicNode::new(address))].into());
-        // A concurrent change could promote or remove the learner, or give the address to another replica.
-        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *membership.log_id() };
-        timeout(CHANGE_STEP_TIMEOUT, self.raft.change_membership_if(change, true, [unchanged]))
-            .await
-            .map_err(|_| OperationError::Unknown(format!("not committed within {CHANGE_STEP_TIMEOUT:?}")))?
-            .map_err(|error| OperationError::Unknown(error.to_string()))?;
-        tracing::info!("learner {id} has moved from {} to {address}", known.addr);
-        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@
 //! | [`storage`] | The Raft log, the state machine and snapshots |
 //! | `network`, `peers` | Raft on `replink-openraft`, and the store's own requests beside it |
 //! | `roster`, `address` | Keep the replink node's roster in step with the Raft membership |
-//! | `identity`, `join` | Which replica a process is, and both sides of `serve --join` |
+//! | `identity`, `join`, `admission` | Which replica a process is, and both sides of `serve --join` |
 //! | `history` | Gives the log an identity, which keeps stores with the same name and key apart |
 //! | `probation` | Keeps a replica with an empty log from founding or voting too early |
 //! | `leader`, `leadership` | Operations that only the leader can execute |
@@ -21,6 +21,7 @@
 //! | [`bench`](mod@bench) | The `bench` command, which compares replink with other transports |
 
 mod address;
+mod admission;
 pub mod backup;
 pub mod bench;
 mod cluster_file;

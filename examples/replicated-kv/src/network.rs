@@ -9,9 +9,9 @@ use replink_ops::Monitor;
 use replink_tokio::Incoming;
 use tokio::sync::watch;
 
+use crate::admission::Admission;
 use crate::compat::{MixedNetwork, RaftServer, Releases};
 use crate::history::stamp_raft_traffic;
-use crate::join::Admission;
 use crate::leader::Leader;
 use crate::leadership::Leadership;
 use crate::peers::{Peers, RequestHandler, answer_requests};

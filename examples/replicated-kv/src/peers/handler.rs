@@ -8,9 +8,9 @@ use tokio::sync::watch;
 
 use super::message::encode_response;
 use super::{OperationError, PeerRequest, PeerResponse, Stamp};
+use crate::admission::Admission;
 use crate::compat::RaftServer;
 use crate::history::HistoryCheck;
-use crate::join::Admission;
 use crate::leader::Leader;
 use crate::probation::Trusted;
 use crate::status::StatusObserver;

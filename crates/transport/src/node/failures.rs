@@ -62,7 +62,7 @@ impl Failures {
     pub fn record(&mut self, event: &Event<'_>, at: Instant) {
         match event {
             Event::Down(LinkDown { peer, reason, .. }) => {
-                self.record_down(peer.replica, peer.lane, *reason, at)
+                self.record_down(peer.replica, peer.lane, *reason, at);
             }
             Event::Rejected(Refusal { peer: Some(peer), status, by, .. }) => {
                 self.record_reject(*peer, *status, *by, at);
@@ -75,7 +75,7 @@ impl Failures {
                 self.refused.insert(*peer, FailedAttempt { by, reason, at });
             }
             Event::Unreachable(Unreachable { peer, reason, .. }) => {
-                self.record_unreachable(*peer, *reason, at)
+                self.record_unreachable(*peer, *reason, at);
             }
             _ => {}
         }

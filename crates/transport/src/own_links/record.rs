@@ -135,18 +135,18 @@ impl LinkRecord {
             lane.heard_at.max(if traffic.frames > 0 { Some(Instant::now()) } else { seen.heard_at });
         let Some(entry) = lane.entry(self.id) else { return };
         entry.task = Some(task.clone());
-        let stats = &mut entry.stats;
-        stats.received.reads += traffic.reads;
-        stats.received.bytes += traffic.read_bytes;
-        stats.received.frames += traffic.frames;
-        stats.sent.writes += traffic.writes;
-        stats.sent.written_bytes += traffic.written_bytes;
-        stats.sent.written_frames = outbound.ever_queued() - outbound.queued_frames() as u64;
-        stats.sent.queued_frames = outbound.queued_frames();
-        stats.sent.queued_bytes = outbound.queued_bytes();
-        if let Some(round_trip) = seen.round_trip.filter(|_| seen.round_trip != stats.round_trip) {
+        let link = &mut entry.stats;
+        link.received.reads += traffic.reads;
+        link.received.bytes += traffic.read_bytes;
+        link.received.frames += traffic.frames;
+        link.sent.writes += traffic.writes;
+        link.sent.written_bytes += traffic.written_bytes;
+        link.sent.written_frames = outbound.ever_queued() - outbound.queued_frames() as u64;
+        link.sent.queued_frames = outbound.queued_frames();
+        link.sent.queued_bytes = outbound.queued_bytes();
+        if let Some(round_trip) = seen.round_trip.filter(|_| seen.round_trip != link.round_trip) {
             counters.round_trips.count(round_trip.last);
-            stats.round_trip = Some(round_trip);
+            link.round_trip = Some(round_trip);
         }
     }
 

@@ -150,7 +150,7 @@ impl Registry {
             _ => match failure.status() {
                 Some(status) => self.count_reject(Some(target.peer), status, RejectedBy::Us),
                 None => {
-                    self.lock().failures.record_unreachable(target.peer, failure.reason(), Instant::now())
+                    self.lock().failures.record_unreachable(target.peer, failure.reason(), Instant::now());
                 }
             },
         }
@@ -241,7 +241,7 @@ impl Registry {
         match reason {
             // The link came up here, but to the operator a late reject is a failed handshake (H-9).
             DownReason::Rejected(reject) => {
-                self.count_reject(Some(peer.replica), reject.status, RejectedBy::Peer)
+                self.count_reject(Some(peer.replica), reject.status, RejectedBy::Peer);
             }
             DownReason::Lost(Loss::Violation(InboundError::Record(_))) => {
                 self.counters.broken_records.count(peer.replica);

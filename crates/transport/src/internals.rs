@@ -25,7 +25,8 @@ pub use crate::codec::waiting_sends::{Place, WaitingSends};
 /// # Errors
 ///
 /// Returns the cause of a refusal.
-#[inline]
+#[expect(clippy::inline_always, reason = "the call would add a twentieth to the cost of a small frame")]
+#[inline(always)]
 pub fn enqueue(outbound: &mut Outbound, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
     outbound.enqueue(header, body)
 }

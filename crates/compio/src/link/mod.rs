@@ -143,11 +143,12 @@ impl AsyncLink {
     ///
     /// The same as [`receive`](Self::receive).
     pub async fn receive_with<T>(&mut self, take: impl FnOnce(Admitted<'_>) -> T) -> Result<T, LinkEnd> {
+        // The rare waits are boxed, because callers copy this future for each frame.
         if self.shared.turns.is_due() {
-            self.shared.turns.wait().await;
+            Box::pin(self.shared.turns.wait()).await;
         }
         if !self.receiving.is_open() {
-            self.receiving.wait_until_open().await?;
+            Box::pin(self.receiving.wait_until_open()).await?;
         }
         let found = match self.shared.find_buffered() {
             Poll::Ready(found) => found,

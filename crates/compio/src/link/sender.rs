@@ -63,15 +63,25 @@ impl AsyncSender {
     /// The same as [`queue`](Self::queue), apart from backpressure.
     pub async fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
         let mut body = body.into();
-        if self.0.turns.is_due() {
+        let is_turn_due = self.0.turns.is_due();
+        if !is_turn_due && self.try_queue(header, &mut body).is_ok() {
+            return Ok(());
+        }
+        Box::pin(self.send_slowly(header, body, is_turn_due)).await
+    }
+
+    /// Does all that may wait or fail. `send` boxes it, because callers copy that future for each frame.
+    #[cold]
+    async fn send_slowly(
+        &self,
+        header: &GenericHeader,
+        mut body: Bytes,
+        is_turn_due: bool,
+    ) -> Result<(), SendError> {
+        if is_turn_due {
             self.0.turns.wait().await;
         }
-        let queued = match self.try_queue(header, &mut body) {
-            Ok(()) => return Ok(()),
-            Err(cause) if cause.is_backpressure() => self.queue_when_room(header, &mut body).await,
-            Err(cause) => Err(cause),
-        };
-        queued.map_err(|cause| SendError::new(*header, body, cause))
+        self.queue_when_room(header, &mut body).await.map_err(|cause| SendError::new(*header, body, cause))
     }
 
     async fn queue_when_room(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {

@@ -84,6 +84,8 @@ pub struct LiveLink {
     grace: Grace,
     /// A wrapping count of received frames, used to read the clock only on every few.
     frame_count: u8,
+    /// The next timer, as found while delivering the frames since the last wait or reload.
+    backlog_timer_at: Option<Instant>,
     /// Whether a frame has arrived since the last control frame.
     has_received: bool,
     /// Whether a frame has been found since the driver last waited for input.
@@ -195,6 +197,7 @@ impl LiveLink {
             owed_pongs: VecDeque::new(),
             grace: Grace::Unused { attended_at: None },
             frame_count: 0,
+            backlog_timer_at: None,
             has_received: false,
             has_backlog: false,
             queued_at_control: 0,
@@ -238,7 +241,7 @@ impl LiveLink {
                     // The peer's pings wait behind a backlog of frames, so it must hear this end's own (C-2).
                     self.frame_count = self.frame_count.wrapping_add(1);
                     if self.frame_count.is_multiple_of(PING_CHECK_FRAMES) {
-                        self.handle_timer(clock());
+                        self.handle_timer_in_backlog(clock());
                     }
                     return Input::Frame;
                 }
@@ -255,6 +258,14 @@ impl LiveLink {
             }
         }
         self.input_after_last_frame(clock())
+    }
+
+    /// Calls [`LiveLink::handle_timer`], unless an earlier call in this backlog has found that nothing is due yet.
+    #[inline]
+    fn handle_timer_in_backlog(&mut self, now: Instant) {
+        if self.backlog_timer_at.is_none_or(|at| at <= now) {
+            self.backlog_timer_at = self.handle_timer(now);
+        }
     }
 
     #[cold]
@@ -299,6 +310,7 @@ impl LiveLink {
     /// Only this call finds a silent peer, so a driver that reads late does not blame its peer. A stream that always has
     /// bytes must not put this call off forever.
     pub fn handle_idle(&mut self, inbound: &mut Inbound, now: Instant) -> Option<Instant> {
+        self.backlog_timer_at = None;
         let has_heard = inbound.take_liveness() | mem::take(&mut self.has_backlog);
         if has_heard && matches!(self.receiving, ReceiveState::Open) {
             self.extend_close(now);
@@ -444,6 +456,7 @@ impl LiveLink {
     /// with `operator` if its peer is no longer on the roster. [With renewal](LiveLink::with_renewal), it waits a few seconds
     /// for a replacement before it leaves with `key_retired`.
     pub fn reload(&mut self, endpoint: &Endpoint, heartbeat: Heartbeat, now: Instant) {
+        self.backlog_timer_at = None;
         if heartbeat != self.pulse.heartbeat() {
             self.pulse = Pulse::new(heartbeat, self.peer.version, now);
         }

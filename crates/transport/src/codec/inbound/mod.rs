@@ -337,7 +337,8 @@ impl Inbound {
 
     /// The fast path: returns the size of the next frame if it is a valid application frame that is complete
     /// in the read-ahead buffer. [`Inbound::step`] handles every other case, including all errors.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call would add a twentieth to the cost of a small frame")]
+    #[inline(always)]
     fn decode_fast(&mut self) -> Option<usize> {
         if self.lent.is_some() || self.failed.is_some() {
             return None;

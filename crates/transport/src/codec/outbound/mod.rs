@@ -200,7 +200,8 @@ impl Outbound {
 
     /// Queues a frame. A body that is copied or refused stays in `body`, so that the caller can drop it
     /// outside a lock.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call would add a twentieth to the cost of a small frame")]
+    #[inline(always)]
     pub(crate) fn enqueue(&mut self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         self.check(header, body.len())?;
         self.segments.push(header.bytes(), body);
@@ -231,7 +232,8 @@ impl Outbound {
         Ok(())
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call would add a twentieth to the cost of a small frame")]
+    #[inline(always)]
     pub(crate) fn check(&self, header: &GenericHeader, body_len: usize) -> Result<(), SendCause> {
         let version = self.peer().version;
         ReplicatedHeader::check(header, self.sending.cluster(), self.limits.frame_size, version)?;

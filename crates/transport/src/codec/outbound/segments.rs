@@ -45,7 +45,8 @@ impl Segments {
 
     /// Appends a frame. A large body is moved out of `body`. A small one is copied, and left for the caller
     /// to drop.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call would add a twentieth to the cost of a small frame")]
+    #[inline(always)]
     pub(super) fn push(&mut self, header: &[u8; HEADER_SIZE], body: &mut Bytes) {
         if body.len() <= COPY_MAX {
             self.stage(header, body);
@@ -86,7 +87,8 @@ impl Segments {
         }
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the call would add a twentieth to the cost of a small frame")]
+    #[inline(always)]
     fn stage(&mut self, header: &[u8; HEADER_SIZE], body: &[u8]) {
         let staging = self.reserve(HEADER_SIZE + body.len());
         // Copy in two halves, each small enough to be inlined instead of calling `memcpy`. The loads then

@@ -82,11 +82,10 @@ fn control_frames_allocate_nothing() {
 #[test]
 fn a_link_that_is_kept_alive_waits_for_heartbeats_without_a_large_buffer() {
     with_watchdog(|| {
-        let [dialer, acceptor] =
-            [0, 1].map(|replica| endpoint_with(replica, AUTH, "heartbeat_timeout = \"1h\""));
-        let (dialed, accepted) = shake_hands(&dialer, &acceptor);
-        let (mut pinging, mut pongs) = blocking::open(dialed.unwrap(), dialer.outbound_limits()).unwrap();
-        let (_sender, mut receiver) = blocking::keep_alive(accepted.unwrap(), &acceptor).unwrap();
+        let [zero, one] = [0, 1].map(|replica| endpoint_with(replica, AUTH, "heartbeat_timeout = \"1h\""));
+        let (dialed, accepted) = shake_hands(&zero, &one);
+        let (mut pinging, mut pongs) = blocking::open(dialed.unwrap(), zero.outbound_limits()).unwrap();
+        let (_sender, mut receiver) = blocking::keep_alive(accepted.unwrap(), &one).unwrap();
         thread::scope(|scope| {
             scope.spawn(|| {
                 for _ in 0..5 {
@@ -95,7 +94,7 @@ fn a_link_that_is_kept_alive_waits_for_heartbeats_without_a_large_buffer() {
                 }
                 pinging.send(&prepare(0, 0), Bytes::new()).unwrap();
             });
-            let counted = counted(|| drop(receiver.receive().unwrap()));
+            let counted = counted(|| assert!(receiver.receive().is_ok()));
             assert!(counted.largest <= 4096, "{counted:?}");
         });
     });

@@ -22,7 +22,7 @@ use crate::server::report;
 use crate::settings::{Server, Settings};
 
 /// How long a replica that stops waits for its peers to do so.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long it then waits for their goodbyes.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ impl Replication {
             let this = Rc::clone(&self);
             match link.attach() {
                 Ok(link) => {
-                    self.links.adopt(link, async move |link| report(this.replica, this.receive(link).await))
+                    self.links.adopt(link, async move |link| report(this.replica, this.receive(link).await));
                 }
                 Err(error) => report(self.replica, Err(error.into())),
             }

@@ -111,8 +111,8 @@ fn pongs_never_land_inside_the_frames_of_duplicates() {
             let mut pongs = 0;
             while frames < WRITERS * FRAMES || pongs == 0 {
                 match peer_receiver.receive().unwrap() {
-                    Some(Received::Frame(received)) => {
-                        assert!(received.body() == &frame[256..], "frame {frames} has changed");
+                    Some(Received::Frame(arrived)) => {
+                        assert!(arrived.body() == &frame[256..], "frame {frames} has changed");
                         frames += 1;
                     }
                     Some(Received::Control(ControlMessage::Pong { .. })) => pongs += 1,

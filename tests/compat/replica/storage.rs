@@ -114,7 +114,7 @@ impl RaftStateMachine<Types> for Machine {
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(line) => {
-                    self.lines.send_modify(|lines| lines.push(line.into_checked_text()))
+                    self.lines.send_modify(|lines| lines.push(line.into_checked_text()));
                 }
                 EntryPayload::Membership(new) => {
                     applied.last_membership = StoredMembership::new(Some(entry.log_id), new);

@@ -38,9 +38,9 @@ fn frames_pass_only_with_the_clusters_id() {
         let nodes = [0, 1].map(|id| (id, fixture.address(id)));
         let previous = Some("another-secret-which-is-as-long-as-it-must-be");
         let config = configure("orders", &nodes, "a-secret-for-tests-32-bytes-or-more", previous).unwrap();
-        let dialer = endpoint(&config, 0);
-        let (dialed, mut accepted) = link(&fixture, &dialer, &endpoint(&config, 1)).await;
-        assert_eq!((dialed.peer().version, dialer.handle().stats().keys.len()), (Version::V1, 2));
+        let zero = endpoint(&config, 0);
+        let (dialed, mut accepted) = link(&fixture, &zero, &endpoint(&config, 1)).await;
+        assert_eq!((dialed.peer().version, zero.handle().stats().keys.len()), (Version::V1, 2));
 
         let without_id = GenericHeader::new(ClusterId([0; 16]), Command::PREPARE, 0);
         assert!(dialed.sender().queue(&without_id, "").unwrap_err().is_misuse());

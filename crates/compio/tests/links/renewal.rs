@@ -102,7 +102,7 @@ fn a_link_is_renewed_whichever_end_retires_its_key() {
             retiring.reload(&pair.with_other_key(PATIENT)).unwrap();
             pair.renew(older).await;
         };
-        zip(retire(true), retire(false)).await;
+        Box::pin(zip(retire(true), retire(false))).await;
     });
 }
 
@@ -125,7 +125,7 @@ fn a_link_is_renewed_at_the_age_limit_of_either_end() {
             drop(older);
             wait_until(|| !pair.acceptor.handle().stats().links_renewed.is_empty()).await;
         };
-        zip(age([&aging, PATIENT]), age([PATIENT, &aging])).await;
+        Box::pin(zip(age([&aging, PATIENT]), age([PATIENT, &aging]))).await;
     });
 }
 
@@ -154,7 +154,7 @@ fn a_retired_link_without_a_replacement_closes() {
             let answered = if is_at_dialer { ends.1 } else { ends.0 };
             assert!(matches!(answered, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED))), "{answered:?}");
         };
-        zip(retire(true), retire(false)).await;
+        Box::pin(zip(retire(true), retire(false))).await;
     });
 }
 
@@ -286,14 +286,14 @@ fn an_endpoint_reports_every_peer_and_only_the_lanes_in_use() {
     on_each_driver(async |_| {
         let fixture = ClusterFixture::new(3, "");
         let config = fixture.config(AUTH, &format!("{PATIENT}lanes = 8"));
-        let [dialer, acceptor] = [0, 1].map(|replica| endpoint(&config, replica));
-        let handle = acceptor.handle();
+        let [zero, one] = [0, 1].map(|replica| endpoint(&config, replica));
+        let handle = one.handle();
         let peers =
             || handle.stats().peers.iter().map(|peer| (peer.peer.0, peer.lane, peer.up)).collect::<Vec<_>>();
         assert_eq!(peers(), [(0, 0, false), (2, 0, false)]);
 
-        let dialing = dialer.dial(DialTarget::new(ONE).lane(5), [fixture.address(1)]);
-        let (dialed, mut accepted) = zip(dialing, accept(&fixture, &acceptor)).await;
+        let dialing = zero.dial(DialTarget::new(ONE).lane(5), [fixture.address(1)]);
+        let (dialed, mut accepted) = zip(dialing, accept(&fixture, &one)).await;
         let dialed = dialed.unwrap();
         assert_eq!(peers(), [(0, 5, true), (2, 0, false)]);
         for number in 0..3 {
@@ -311,10 +311,10 @@ fn an_endpoint_reports_every_peer_and_only_the_lanes_in_use() {
         closed.unwrap();
         assert_eq!(peers(), [(0, 5, false), (2, 0, false)]);
         assert_eq!(handle.stats().links_ended, [(ReplicaId(0), "goodbye_shutdown", 1)]);
-        assert_eq!(dialer.handle().stats().links_ended, [(ONE, "left", 1)]);
+        assert_eq!(zero.handle().stats().links_ended, [(ONE, "left", 1)]);
         assert_eq!(handle.stats().received().frames, 3);
 
-        acceptor.reload(&fixture.config(AUTH, &format!("{PATIENT}lanes = 5"))).unwrap();
+        one.reload(&fixture.config(AUTH, &format!("{PATIENT}lanes = 5"))).unwrap();
         assert_eq!(peers(), [(0, 0, false), (2, 0, false)]);
     });
 }

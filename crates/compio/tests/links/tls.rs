@@ -189,16 +189,16 @@ fn a_socket_that_the_server_has_connected_gets_its_options_beneath_tls() {
     on_each_driver(async |_| {
         let fixture = ClusterFixture::new(2, "");
         let config = fixture.config(AUTH, &format!("{PATIENT}receive_buffer_size = \"24KiB\""));
-        let [dialer, acceptor] = [0, 1].map(|replica| endpoint(&config, replica));
+        let [zero, one] = [0, 1].map(|replica| endpoint(&config, replica));
         let tls = Tls::new();
         let connected = std::net::TcpStream::connect(fixture.address(1)).unwrap();
         let duplicate = socket2::Socket::from(connected.try_clone().unwrap());
         let size_before = duplicate.recv_buffer_size().unwrap();
         let socket = TcpStream::from_std(fit_to_driver(connected)).unwrap();
         let peer = ReplicaId(1);
-        let dialing = dialer.initiate_over(socket, peer, async |socket| tls.connect(socket).await);
+        let dialing = zero.initiate_over(socket, peer, async |socket| tls.connect(socket).await);
         let accepting = async {
-            acceptor.accept_over(next_socket(&fixture).await, async |socket| tls.accept(socket).await).await
+            one.accept_over(next_socket(&fixture).await, async |socket| tls.accept(socket).await).await
         };
         let (dialed, accepted) = zip(dialing, accepting).await;
         let dialed = dialed.unwrap();

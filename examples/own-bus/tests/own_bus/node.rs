@@ -92,7 +92,7 @@ fn replicate(mut shard: Shard, store_time: Duration, is_stopping: &AtomicBool) -
                     thread::sleep(store_time / 2); // One thread serves both peers.
                 }
                 Event::Down(down) if !is_stopping.load(Ordering::Relaxed) => {
-                    printed.push(format!("{down:?}"))
+                    printed.push(format!("{down:?}"));
                 }
                 _ => {}
             }

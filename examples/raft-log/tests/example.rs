@@ -3,29 +3,23 @@
 
 use std::path::Path;
 
-use replink_tests::free_addresses::free_addresses;
 use replink_tests::tutorial::Project;
-use replink_tokio::Config;
 
 #[test]
-fn every_node_writes_and_a_fourth_joins() {
+fn every_node_writes_and_one_that_has_lost_its_log_stays_out() {
     let directory = tempfile::tempdir().unwrap();
     let project = Project::configure(directory.path(), Path::new(env!("CARGO_BIN_EXE_raft-log")));
-    let mut founders = [0, 1, 2].map(|id| project.start(id));
-    for (id, founder) in founders.iter_mut().enumerate() {
-        founder.enter_until_committed(&format!("from {id}"));
+    let mut nodes = [0, 1, 2].map(|id| project.start(id));
+    for (id, node) in nodes.iter_mut().enumerate() {
+        node.enter_until_committed(&format!("from {id}"));
     }
+    let [zero, one, mut two] = nodes;
+    zero.wait_for(": from 2");
+    one.wait_for(": from 2");
+    two.end_input();
+    assert!(two.succeeds());
 
-    let member = Config::load(directory.path().join("cluster.toml")).unwrap().nodes[1].address.to_string();
-    let mut joiner = project.start_with(&["1000", &free_addresses(1)[0].to_string(), &member]);
-    joiner.wait_for("line 0: /history ");
-    for id in 0..3 {
-        joiner.wait_for(&format!(": from {id}"));
-    }
-    joiner.enter_until_committed("from 1000");
-    for founder in &founders {
-        founder.wait_for(": from 1000");
-    }
-    joiner.end_input();
-    assert!(joiner.succeeds());
+    let restarted = project.start(2);
+    restarted.wait_for("node 2 has run before");
+    assert!(!restarted.succeeds());
 }

@@ -1,6 +1,6 @@
 //! [`Ledger`]: what the applications of a run have sent and received, and the rules that it must obey.
 //!
-//! The rules have the numbers of docs/internals/testing.md.
+//! The rules have the numbers of tests/simulation/src/rules.rs.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

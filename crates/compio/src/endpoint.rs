@@ -19,7 +19,7 @@ use replink_transport::handshake::{Authenticated, Availability, DialTarget, Peer
 use replink_transport::memory::FrameMemory;
 use replink_transport::mesh::PROBE_LANE;
 use replink_transport::node::ReloadError;
-use replink_transport::own_links::internals::{LinkRecord, Registry};
+use replink_transport::own_links::internals::{LinkRecord, Registry, handle_of};
 use replink_transport::{Config, EndpointHandle, ReplicaId, connecting, fresh};
 
 use crate::admission::{Admission, SharedGate};
@@ -104,7 +104,7 @@ impl LinkEndpoint {
     /// Returns a handle that shows this endpoint's links, handshakes, keys and security findings, on any thread.
     /// `replink-ops` serves it as metrics.
     pub fn handle(&self) -> EndpointHandle {
-        EndpointHandle::of(Arc::clone(&self.registry))
+        handle_of(Arc::clone(&self.registry))
     }
 
     /// Waits until `peer` should be dialed: no link to it on that lane accepts frames, or the newest is due for

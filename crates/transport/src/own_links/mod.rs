@@ -27,6 +27,11 @@ pub mod internals {
     pub use super::record::{Delivery, LinkRecord, Traffic};
     pub use super::registry::Registry;
 
+    /// Returns the handle that shows `registry`.
+    pub fn handle_of(registry: std::sync::Arc<Registry>) -> super::EndpointHandle {
+        super::EndpointHandle(registry)
+    }
+
     /// Why links have failed lately, on a node or on an endpoint.
     pub mod failures {
         pub use crate::node::failures::{FailedAttempt, Failures, LOSS_WINDOW, LastDown, status_name};
@@ -46,12 +51,6 @@ pub mod internals {
 pub struct EndpointHandle(Arc<Registry>);
 
 impl EndpointHandle {
-    /// For the drivers of this workspace. It may change in any release.
-    #[doc(hidden)]
-    pub fn of(registry: Arc<Registry>) -> Self {
-        Self(registry)
-    }
-
     /// Returns this replica's id.
     pub fn replica(&self) -> ReplicaId {
         self.0.replica()

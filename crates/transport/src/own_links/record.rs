@@ -46,8 +46,8 @@ pub struct LinkRecord {
     phase: Phase,
 }
 
-/// Keeps the frames of a link behind those of the links that it has renewed (C-3). [Finish](Delivery::finish) or drop it
-/// once the server has taken the link's last frame, or has given the link up.
+/// Keeps the frames of a link behind those of the links that it has renewed ([C-3](crate::protocol#c-3)).
+/// [Finish](Delivery::finish) or drop it once the server has taken the link's last frame, or has given the link up.
 #[derive(Debug)]
 pub struct Delivery {
     registry: Arc<Registry>,

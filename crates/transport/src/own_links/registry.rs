@@ -180,7 +180,8 @@ impl Registry {
         self.any_renewed_by(peer, |link| link.phase != Phase::Ended)
     }
 
-    /// Returns whether the same process has a link on this lane from a handshake that began later (D-15).
+    /// Returns whether the same process has a link on this lane from a handshake that began later
+    /// ([D-15](crate::protocol#d-15)).
     pub fn is_overtaken(&self, peer: &Peer, began: Instant) -> bool {
         self.any_renewed_by(peer, |link| link.began > began && matches!(link.phase, Phase::Open | Phase::Due))
     }

@@ -109,7 +109,7 @@ pub(crate) async fn a_close_that_the_peer_ignores_ends_at_the_timeout(stage: &St
     }
 }
 
-/// Nobody receives, and a frame waits to be taken.
+/// No task receives, so a frame waits in the link.
 pub(crate) async fn a_close_ends_a_waiting_send_although_the_peer_does_not_read(stage: &Stage) {
     let (link, peer) = stage.link(&stage.heartbeats(50, 400).and_link(TIGHT), Habits::STALLED).await;
     peer.send_all(&frames(2, 100));

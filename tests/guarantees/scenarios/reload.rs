@@ -82,7 +82,7 @@ pub(crate) async fn a_reload_gives_a_link_the_new_heartbeat(stage: &Stage) {
     let site = stage.site(&old);
     let (link, peer) = site.link(&old, Habits::MUTE).await;
     let inbox = Inbox::start(stage, link.receiver);
-    // The peer has been silent for longer than the new timeout, but nobody has asked it anything.
+    // The peer has been silent for longer than the new timeout, but it has had no ping to answer.
     stage.pause(500).await;
     peer.adopt(Habits { pings: false, ..Habits::HEALTHY });
     site.reload(&stage.heartbeats(50, 400)).await;

@@ -57,7 +57,7 @@ impl Site {
         self.links.lock().await.recv().await.unwrap()
     }
 
-    /// Returns a link that the server has made, and that nobody has taken yet.
+    /// Returns a link that the server has made, and that the test has not taken yet.
     pub(crate) fn untaken_link(&self) -> Option<Link> {
         self.links.try_lock().unwrap().try_recv().ok()
     }

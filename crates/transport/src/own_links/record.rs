@@ -42,7 +42,7 @@ pub struct LinkRecord {
     peer: Peer,
     id: LinkId,
     is_replaced: Arc<AtomicBool>,
-    /// What the registry has been told.
+    /// The phase that this link last reported to the registry.
     phase: Phase,
 }
 

@@ -8,7 +8,7 @@ use openraft::{
     AsyncRuntime, CommittedLeaderId, LogId, Raft, RaftLogId, RaftNetworkFactory, RaftTypeConfig, Vote,
 };
 use replink_openraft_core::EntryError;
-use replink_openraft_core::internals::{RosterDriver, check_entry, serve};
+use replink_openraft_core::internals::{RosterTask, check_entry, serve};
 
 use crate::client::Client;
 use crate::directory::{Directory, InRecord};
@@ -48,8 +48,8 @@ impl<D, S> Group<D, S> {
         C: RaftTypeConfig<Responder = OneshotResponder<C>>,
         D: Directory<C>,
     {
-        let driver = RosterDriver::new(Local::new(raft, &self.directory), self.router.clone(), self.id, None);
-        drop(C::AsyncRuntime::spawn(driver.run()));
+        let task = RosterTask::new(Local::new(raft, &self.directory), self.router.clone(), self.id, None);
+        drop(C::AsyncRuntime::spawn(task.run()));
     }
 
     /// Checks that an entry with `data` can be replicated. Call it before `Raft::client_write`, because an entry that cannot

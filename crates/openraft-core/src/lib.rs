@@ -54,7 +54,7 @@ pub mod internals {
     pub use crate::heartbeats::ExtraHeartbeats;
     pub use crate::membership::{
         Answer, Check, Founding, LocalRaft, Membership, Node, Overrides, PeerLog, Progress, RaftState,
-        RosterDriver, Suffrage, Verdict, Vote, linkable, membership_version,
+        RosterTask, Suffrage, Verdict, Vote, linkable, membership_version,
     };
     pub use crate::pipeline::{FailedBatch, Pipeline};
     pub use crate::router::Router;

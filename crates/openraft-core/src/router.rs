@@ -4,7 +4,7 @@
 //!
 //! - A *history* is one log, from a founding or a restore on. Each request names its sender's history, and the router refuses
 //!   those of another. [`History`] holds this node's.
-//! - At most one group *drives the roster*: a task of that group, the driver, links the cluster with the group's Raft members
+//! - At most one group *drives the roster*: that group's *roster task* links the cluster with the group's Raft members
 //!   and answers requests to join.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,8 +44,8 @@ struct Shared {
     groups: Mutex<BTreeMap<u64, Queue>>,
     /// Each is kept alive by its group's task.
     rafts: Mutex<BTreeMap<u64, Weak<dyn ServedRaft>>>,
-    driver: Mutex<Option<Driver>>,
-    /// Tells the driver that a group has a new table.
+    roster_task: Mutex<Option<RosterTaskHandle>>,
+    /// Tells the roster task that a group has a new table.
     new_table: Notify,
     streams: AtomicU64,
     history: History,
@@ -55,14 +55,14 @@ struct Shared {
     warnings: Warnings,
 }
 
-/// The task that drives the roster.
+/// The router's end of the roster task.
 #[derive(Clone)]
-struct Driver {
+struct RosterTaskHandle {
     group: u64,
     joins: Sender<JoinRequest>,
 }
 
-impl Driver {
+impl RosterTaskHandle {
     fn is_running(&self) -> bool {
         !self.joins.is_closed()
     }
@@ -89,11 +89,11 @@ impl Router {
                 Some(Ok(header)) => self.route(header, request, responder),
                 Some(Err(refusal)) => try_reply(responder, &refusal.reply()),
             },
-            Received::Join(request) => match self.roster_driver() {
-                Some(driver) => drop(driver.joins.try_send(request)), // If the queue is full, the joiner retries.
+            Received::Join(request) => match self.roster_task() {
+                Some(task) => drop(task.joins.try_send(request)), // If the queue is full, the joiner retries.
                 None => return Some(Received::Join(request)),
             },
-            Received::Removed(_) if self.roster_driver().is_some() => {
+            Received::Removed(_) if self.roster_task().is_some() => {
                 shut_down_removed(&self.cluster);
                 return Some(received);
             }
@@ -146,7 +146,7 @@ impl Router {
         self.shared.history.get()
     }
 
-    /// Returns the state behind [`history`](Self::history), which the driver watches and tells about replays.
+    /// Returns the state behind [`history`](Self::history), which the roster task watches and tells about replays.
     pub(crate) fn history_state(&self) -> &History {
         &self.shared.history
     }
@@ -191,33 +191,33 @@ impl Router {
     }
 
     /// Sends requests to join to `joins` from now on. The task of an earlier queue ends.
-    pub(crate) fn set_roster_driver(&self, group: u64, joins: Sender<JoinRequest>) {
-        *lock(&self.shared.driver) = Some(Driver { group, joins });
+    pub(crate) fn set_roster_task(&self, group: u64, joins: Sender<JoinRequest>) {
+        *lock(&self.shared.roster_task) = Some(RosterTaskHandle { group, joins });
     }
 
-    fn roster_driver(&self) -> Option<Driver> {
-        lock(&self.shared.driver).clone().filter(Driver::is_running)
+    fn roster_task(&self) -> Option<RosterTaskHandle> {
+        lock(&self.shared.roster_task).clone().filter(RosterTaskHandle::is_running)
     }
 
     pub(crate) fn driving_group(&self) -> Option<u64> {
-        self.roster_driver().map(|driver| driver.group)
+        self.roster_task().map(|task| task.group)
     }
 
     /// Makes the cluster follow the empty log of `group`, unless it follows the log of another group.
     pub(crate) fn follow_empty_log(&self, group: u64) -> Result<(), ReconfigureError> {
-        // The lock keeps this from overwriting the first rosters of a driver that starts now.
-        let driver = lock(&self.shared.driver);
-        if driver.as_ref().is_some_and(|driver| driver.is_running() && driver.group != group) {
+        // The lock keeps this from overwriting the first rosters of a roster task that starts now.
+        let task = lock(&self.shared.roster_task);
+        if task.as_ref().is_some_and(|task| task.is_running() && task.group != group) {
             return Ok(());
         }
         let empty = CommittedRoster::default().with_history(self.history());
         self.cluster.follow_log(LogRosters::new(empty.clone(), empty)).map(drop)
     }
 
-    /// Links the cluster with the `nodes` of a new table. While a group drives the roster, its driver chooses the links instead.
+    /// Links the cluster with the `nodes` of a new table. While a group drives the roster, its roster task chooses the links instead.
     pub(crate) fn set_members(&self, nodes: &[NodeConfig]) -> Result<(), ReconfigureError> {
-        let driver = lock(&self.shared.driver);
-        if driver.as_ref().is_some_and(Driver::is_running) {
+        let task = lock(&self.shared.roster_task);
+        if task.as_ref().is_some_and(RosterTaskHandle::is_running) {
             self.shared.new_table.notify_one();
             return Ok(());
         }

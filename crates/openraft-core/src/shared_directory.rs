@@ -29,7 +29,7 @@ impl<Id: Ord + Display> SharedDirectory<InConfig<Id>> {
         // While a group drives the roster, the cluster does not see the table's nodes, and so cannot refuse them.
         if let Some(driving) = router.driving_group() {
             let replica = router.cluster.replica();
-            // The driver builds the roster from the node IDs that its group's table has.
+            // The roster task builds the roster from the node IDs that its group's table has.
             let drops_own_id = driving == group && current.has_id_in(replica) && !table.has_id_in(replica);
             if drops_own_id || !table.nodes().iter().any(|node| node.id == replica) {
                 return Err(SlotError::lacks_own(replica));

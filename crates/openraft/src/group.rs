@@ -20,6 +20,6 @@ impl<D, S> Group<D, S> {
         D: Directory<C>,
     {
         let local = Local::new(raft, &self.directory);
-        drop(C::spawn(RosterDriver::new(local, self.router.clone(), self.id, Some(overrides)).run()));
+        drop(C::spawn(RosterTask::new(local, self.router.clone(), self.id, Some(overrides)).run()));
     }
 }

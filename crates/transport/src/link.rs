@@ -160,7 +160,7 @@ pub fn unacknowledged_for(socket: &impl AsFd) -> Option<Duration> {
     crate::sys::unacknowledged_for(socket)
 }
 
-/// Operations for the blocking driver.
+/// Operations for the blocking API.
 #[cfg(feature = "blocking")]
 impl Link {
     /// Connects to `address` from `source` within `timeout`.

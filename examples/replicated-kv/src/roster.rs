@@ -113,7 +113,7 @@ pub(crate) async fn follow(
     }
     let mut changes = raft.server_metrics();
     let mut search = Search::default();
-    let mut driver: Option<watch::Sender<Overrides>> = None;
+    let mut roster_task: Option<watch::Sender<Overrides>> = None;
     loop {
         let metrics = changes.borrow_and_update().clone();
         let effective = metrics.membership_config;
@@ -122,9 +122,11 @@ pub(crate) async fn follow(
         let is_on_probation = *trusted.borrow_and_update() != Trusted::Everybody;
         let logged = [&*effective, &*metrics.committed_membership_config];
         let overrides = roster.overrides(logged, search.extra_peers(), is_on_probation);
-        match &driver {
-            Some(driver) => drop(driver.send_replace(overrides)),
-            None => group.drive_roster_with(raft, driver.insert(watch::Sender::new(overrides)).subscribe()),
+        match &roster_task {
+            Some(roster_task) => drop(roster_task.send_replace(overrides)),
+            None => {
+                group.drive_roster_with(raft, roster_task.insert(watch::Sender::new(overrides)).subscribe());
+            }
         }
         tokio::select! {
             result = changes.changed() => if result.is_err() { return },

@@ -75,7 +75,7 @@ struct Pipe {
 enum Health {
     #[default]
     Running,
-    /// The application takes no frame, but the driver's timer and its writes run.
+    /// The application takes no frame, but the caller's timer and its writes run.
     Busy,
     /// The process does not run at all.
     Stopped,
@@ -321,7 +321,7 @@ impl End {
         }
     }
 
-    /// Does what the receiving side of a driver does. Returns whether anything has happened.
+    /// Does what the receiving side of a caller does. Returns whether anything has happened.
     fn read(&mut self, pipe: &mut Pipe, now: Instant) -> bool {
         let is_discarding = match self.rules.input(&mut self.inbound, || now) {
             Input::Frame if self.health == Health::Busy => {
@@ -360,11 +360,11 @@ impl End {
     /// Returns whether waiting has ended the link.
     fn wait(&mut self, now: Instant) -> bool {
         let due = self.rules.handle_idle(&mut self.inbound, now);
-        assert!(self.rules.has_ended() || due.is_none_or(|due| due > now), "the driver would spin");
+        assert!(self.rules.has_ended() || due.is_none_or(|due| due > now), "the caller would spin");
         self.rules.has_ended()
     }
 
-    /// Does what the sending side of a driver does. Returns whether anything has happened.
+    /// Does what the sending side of a caller does. Returns whether anything has happened.
     fn write(&mut self, pipe: &mut Pipe, now: Instant, reached: &mut Reached) -> bool {
         let output = self.rules.output(&mut self.outbound);
         if output != Output::Write {

@@ -448,7 +448,7 @@ impl Engine {
         read
     }
 
-    /// Closes the stream, unless its descriptor has a duplicate. Every party wakes up, and finds the driver gone.
+    /// Closes the stream, unless its descriptor has a duplicate. Every party wakes up, and finds the engine gone.
     pub(super) fn into_parts(mut self) -> Parts {
         self.wake_caller();
         self.waiters.wake_all();

@@ -5,18 +5,18 @@
 mod addresses;
 mod admission;
 mod catch_up;
-mod driver;
 mod empty_log;
 mod founding;
 mod local_raft;
 mod members;
+mod task;
 
 pub use admission::join_as;
-pub use driver::Overrides;
-pub use driver::RosterDriver;
 pub use empty_log::{Answer, Check};
 pub use empty_log::{Discovery, EmptyLogError};
 pub use founding::{Founding, PeerLog, Verdict};
 pub use local_raft::{LocalRaft, Progress, RaftState, Vote};
 pub use members::linkable;
 pub use members::{Membership, Node, Suffrage, membership_version};
+pub use task::Overrides;
+pub use task::RosterTask;

@@ -12,7 +12,7 @@ macro_rules! define_010_group {
         use openraft::type_config::alias::LogIdOf;
         use openraft::vote::{RaftLeaderId, RaftVote};
         use openraft::{Raft, RaftNetworkFactory, RaftTypeConfig};
-        use $crate::internals::{Kind, RosterDriver, check_entry, serve};
+        use $crate::internals::{Kind, RosterTask, check_entry, serve};
         use $crate::{EntryError, InMemory, SnapshotBytes};
 
         use crate::client::Client;
@@ -63,7 +63,7 @@ macro_rules! define_010_group {
                 D: Directory<C>,
             {
                 let local = Local::new(raft, &self.directory);
-                drop(C::spawn(RosterDriver::new(local, self.router.clone(), self.id, None).run()));
+                drop(C::spawn(RosterTask::new(local, self.router.clone(), self.id, None).run()));
             }
 
             /// Checks that an entry with `data` can be replicated. Call it before `Raft::client_write`.

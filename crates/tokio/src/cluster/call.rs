@@ -14,7 +14,7 @@ use replink_requests::{Class, ErrorKind, PeerError};
 use replink_transport::frame::ReplicaId;
 use tokio::task::coop;
 
-use super::exchange::Exchange;
+use super::conversation::Conversation;
 use super::shared::{Shared, State};
 use super::{BodySender, Codec, CodecError, Raw, ReplyStream};
 
@@ -88,11 +88,11 @@ impl<C: Codec> Call<C> {
     }
 
     /// Starts a request with a stream, and waits until its queue has accepted it.
-    async fn open(self, mode: Mode) -> Result<Exchange, PeerError> {
+    async fn open(self, mode: Mode) -> Result<Conversation, PeerError> {
         let started = self.start(mode, |_, _| {}); // The request takes its place before the task can yield.
         coop::consume_budget().await;
-        let exchange = started?;
-        let Exchange { shared, token, .. } = &exchange;
+        let conversation = started?;
+        let Conversation { shared, token, .. } = &conversation;
         poll_fn(|context| {
             shared.with(|state| {
                 let accepted = state.layer.poll_accepted(*token);
@@ -100,12 +100,12 @@ impl<C: Codec> Call<C> {
             })
         })
         .await?;
-        Ok(exchange)
+        Ok(conversation)
     }
 
     /// Gives the request to the layer, and calls `then` under the same lock.
     #[inline]
-    fn start(self, mode: Mode, then: impl FnOnce(&mut State, Token)) -> Result<Exchange, PeerError> {
+    fn start(self, mode: Mode, then: impl FnOnce(&mut State, Token)) -> Result<Conversation, PeerError> {
         let Self { shared, peer, payload, timeout, class, .. } = self;
         let payload = payload.map_err(|error| error.for_peer(peer, ErrorKind::Encode))?;
         let (options, now) =
@@ -113,7 +113,7 @@ impl<C: Codec> Call<C> {
         let token = shared.with(|state| {
             state.layer.request(peer, payload, &options, now).inspect(|&token| then(state, token))
         })?;
-        Ok(Exchange::new(shared, token))
+        Ok(Conversation::new(shared, token))
     }
 
     async fn send(self) -> Result<C::Reply, PeerError> {
@@ -122,14 +122,14 @@ impl<C: Codec> Call<C> {
             let call = call.take().expect("the first poll completes");
             Poll::Ready(call.start(Mode::Single, |state, token| state.wait_for(token, context)))
         });
-        let mut exchange = match started.await {
-            Ok(exchange) => exchange,
+        let mut conversation = match started.await {
+            Ok(conversation) => conversation,
             Err(error) => {
                 coop::consume_budget().await; // A retry loop must let other tasks run.
                 return Err(error);
             }
         };
-        let (Exchange { shared, token, .. }, mut is_first_poll) = (&exchange, true);
+        let (Conversation { shared, token, .. }, mut is_first_poll) = (&conversation, true);
         let reply = poll_fn(|context| {
             if std::mem::take(&mut is_first_poll) {
                 return Poll::Pending; // `start` has registered the task.
@@ -140,8 +140,8 @@ impl<C: Codec> Call<C> {
             })
         })
         .await;
-        exchange.mark_closed();
-        exchange.decode_reply::<C>(reply?)
+        conversation.mark_closed();
+        conversation.decode_reply::<C>(reply?)
     }
 }
 

@@ -9,8 +9,8 @@
 
 mod call;
 mod codec;
+mod conversation;
 mod error;
-mod exchange;
 mod executor;
 mod few;
 mod incoming;

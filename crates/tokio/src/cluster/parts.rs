@@ -11,14 +11,14 @@ use replink_requests::{ErrorKind, PeerError};
 use tokio::io::ReadBuf;
 use tokio::task::coop;
 
-use super::exchange::Exchange;
+use super::conversation::Conversation;
 use super::shared::{Shared, yield_on_error};
 
 /// The largest part that one `AsyncWrite` call makes.
 const WRITE_MAX: usize = 64 * 1024;
 
 pub(super) struct PartReader {
-    pub(super) exchange: Exchange,
+    pub(super) conversation: Conversation,
     /// The rest of a part that `AsyncRead` has begun.
     rest: Bytes,
     /// How the stream has ended, and whether `poll_part` has returned that.
@@ -27,14 +27,14 @@ pub(super) struct PartReader {
 
 impl PartReader {
     /// Creates the reader of a stream, which may have failed to open.
-    pub(super) fn new(exchange: Exchange, opened: Result<(), PeerError>) -> Self {
-        Self { exchange, rest: Bytes::new(), end: opened.is_err().then_some((opened, false)) }
+    pub(super) fn new(conversation: Conversation, opened: Result<(), PeerError>) -> Self {
+        Self { conversation, rest: Bytes::new(), end: opened.is_err().then_some((opened, false)) }
     }
 
     /// Waits for the next part. The time limit stops if the future is dropped.
     pub(super) async fn next(&mut self) -> Option<Result<Bytes, PeerError>> {
-        let shared = Arc::clone(&self.exchange.shared);
-        let wait = CancelWaitOnDrop { shared: &shared, stream: self.exchange.token };
+        let shared = Arc::clone(&self.conversation.shared);
+        let wait = CancelWaitOnDrop { shared: &shared, stream: self.conversation.token };
         let part = poll_fn(|context| self.poll_tracked(context)).await;
         std::mem::forget(wait);
         part
@@ -44,7 +44,7 @@ impl PartReader {
     pub(super) fn poll_part(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, PeerError>>> {
         let part = self.poll_tracked(context);
         if part.is_pending() {
-            untrack_wait(&self.exchange);
+            untrack_wait(&self.conversation);
         }
         part
     }
@@ -87,7 +87,7 @@ impl PartReader {
         if self.end.is_some() {
             return Poll::Ready(None);
         }
-        let Exchange { shared, token, .. } = &self.exchange;
+        let Conversation { shared, token, .. } = &self.conversation;
         let now = shared.clock.now();
         let read = ready!(shared.with(|state| {
             let read = state.layer.poll_read(*token, now);
@@ -97,26 +97,26 @@ impl PartReader {
             return Poll::Ready(Some(part));
         }
         self.end = Some((read.map(drop), false));
-        self.exchange.close();
+        self.conversation.close();
         Poll::Ready(None)
     }
 }
 
 pub(super) struct PartWriter {
-    pub(super) exchange: Exchange,
+    pub(super) conversation: Conversation,
     /// The place in the wait queue of an `AsyncWrite` call.
     waiter: Waiter,
 }
 
 impl PartWriter {
-    pub(super) fn new(exchange: Exchange) -> Self {
-        Self { exchange, waiter: Waiter::default() }
+    pub(super) fn new(conversation: Conversation) -> Self {
+        Self { conversation, waiter: Waiter::default() }
     }
 
     /// Queues a part or, with `None`, the end of the stream.
     pub(super) async fn write(&mut self, part: Option<&Bytes>) -> Result<(), PeerError> {
         self.cancel_send();
-        let Exchange { shared, token, .. } = &self.exchange;
+        let Conversation { shared, token, .. } = &self.conversation;
         let wait = CancelWaitOnDrop { shared, stream: *token };
         let written =
             shared.enqueue(|layer, waiter| layer.poll_write(*token, part, waiter, shared.clock.now())).await;
@@ -129,7 +129,7 @@ impl PartWriter {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        let Exchange { shared, token, .. } = &self.exchange;
+        let Conversation { shared, token, .. } = &self.conversation;
         let payload_max = shared.with(|state| state.layer.payload_max(token.peer()));
         let part = Bytes::copy_from_slice(&bytes[..bytes.len().min(payload_max.clamp(1, WRITE_MAX))]);
         self.poll_part(context, Some(&part)).map_ok(|()| part.len())
@@ -142,13 +142,13 @@ impl PartWriter {
         part: Option<&Bytes>,
     ) -> Poll<io::Result<()>> {
         let budget = ready!(coop::poll_proceed(context));
-        let Exchange { shared, token, .. } = &self.exchange;
+        let Conversation { shared, token, .. } = &self.conversation;
         let now = shared.clock.now();
         let written = shared.poll_enqueue(&mut self.waiter, context, |layer, waiter| {
             layer.poll_write(*token, part, waiter, now)
         });
         let Poll::Ready(written) = written else {
-            untrack_wait(&self.exchange);
+            untrack_wait(&self.conversation);
             return Poll::Pending;
         };
         budget.made_progress();
@@ -157,7 +157,7 @@ impl PartWriter {
 
     fn cancel_send(&mut self) {
         if self.waiter.token().is_some() {
-            self.exchange.shared.with(|state| state.cancel_send(&mut self.waiter));
+            self.conversation.shared.with(|state| state.cancel_send(&mut self.waiter));
         }
     }
 }
@@ -180,8 +180,8 @@ impl Drop for CancelWaitOnDrop<'_> {
     }
 }
 
-fn untrack_wait(exchange: &Exchange) {
-    exchange.shared.with(|state| state.layer.untrack_wait(exchange.token));
+fn untrack_wait(conversation: &Conversation) {
+    conversation.shared.with(|state| state.layer.untrack_wait(conversation.token));
 }
 
 /// Wraps `error`, which `io::Error::downcast` returns again.

@@ -9,7 +9,7 @@ use replink_requests::internals::{Mode, Reason, Token};
 use replink_requests::{ErrorKind, PeerError};
 use replink_transport::frame::ReplicaId;
 
-use super::exchange::Exchange;
+use super::conversation::Conversation;
 use super::parts::PartReader;
 use super::shared::{Shared, yield_on_error};
 use super::{Body, Codec, Raw, ReplySender};
@@ -61,7 +61,7 @@ impl<C: Codec> Responder<C> {
         }
         self.mode = Mode::Single;
         let opened = self.shared.with(|state| state.layer.read_body(self.request));
-        Some(Body::new(PartReader::new(self.exchange(), opened)))
+        Some(Body::new(PartReader::new(self.conversation(), opened)))
     }
 
     /// Sends the reply. It is sent as a bulk transfer if it exceeds 64 KiB, or 4 KiB for a bulk request.
@@ -99,15 +99,15 @@ impl<C: Codec> Responder<C> {
     pub fn stream(mut self) -> Result<ReplySender<C>, PeerError> {
         self.shared.with(|state| state.layer.stream_reply(self.request))?;
         self.refusal = None;
-        Ok(ReplySender::new(self.exchange()))
+        Ok(ReplySender::new(self.conversation()))
     }
 
     pub(super) fn refuse(mut self, reason: Reason) {
         self.refusal = Some(reason);
     }
 
-    fn exchange(&self) -> Exchange {
-        Exchange::new(Arc::clone(&self.shared), self.request)
+    fn conversation(&self) -> Conversation {
+        Conversation::new(Arc::clone(&self.shared), self.request)
     }
 }
 

@@ -11,7 +11,7 @@ use futures_core::Stream;
 use replink_requests::{ErrorKind, PeerError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::exchange::Exchange;
+use super::conversation::Conversation;
 use super::parts::{PartReader, PartWriter};
 use super::shared::yield_on_error;
 use super::{Codec, Raw};
@@ -27,14 +27,14 @@ use super::{Codec, Raw};
 pub struct ReplyStream<C: Codec = Raw>(PartReader, PhantomData<fn() -> C>);
 
 impl<C: Codec> ReplyStream<C> {
-    pub(super) fn new(exchange: Exchange) -> Self {
-        Self(PartReader::new(exchange, Ok(())), PhantomData)
+    pub(super) fn new(conversation: Conversation) -> Self {
+        Self(PartReader::new(conversation, Ok(())), PhantomData)
     }
 
     /// Waits for the next part. Returns `None` after the last. This method is cancel-safe.
     pub async fn next(&mut self) -> Option<Result<C::Reply, PeerError>> {
         let part = self.0.next().await?;
-        Some(part.and_then(|part| self.0.exchange.decode_reply::<C>(part)))
+        Some(part.and_then(|part| self.0.conversation.decode_reply::<C>(part)))
     }
 }
 
@@ -44,7 +44,7 @@ impl<C: Codec> Stream for ReplyStream<C> {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let reader = &mut self.get_mut().0;
         let part = reader.poll_part(context);
-        part.map(|part| part.map(|part| reader.exchange.decode_reply::<C>(part?)))
+        part.map(|part| part.map(|part| reader.conversation.decode_reply::<C>(part?)))
     }
 }
 
@@ -57,8 +57,8 @@ impl<C: Codec> Stream for ReplyStream<C> {
 pub struct ReplySender<C: Codec = Raw>(PartWriter, PhantomData<fn() -> C>);
 
 impl<C: Codec> ReplySender<C> {
-    pub(super) fn new(exchange: Exchange) -> Self {
-        Self(PartWriter::new(exchange), PhantomData)
+    pub(super) fn new(conversation: Conversation) -> Self {
+        Self(PartWriter::new(conversation), PhantomData)
     }
 
     /// Sends the next part. This waits while the requester has not read a whole window of earlier parts.
@@ -73,12 +73,13 @@ impl<C: Codec> ReplySender<C> {
         &mut self,
         part: &C::Reply,
     ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
-        let encoded = self.0.exchange.shared.log_if_refused(C::encode_reply(part));
+        let encoded = self.0.conversation.shared.log_if_refused(C::encode_reply(part));
         async move {
             match encoded {
                 Ok(part) => self.0.write(Some(&part)).await,
                 Err(error) => {
-                    yield_on_error(Err(error.for_peer(self.0.exchange.token.peer(), ErrorKind::Encode))).await
+                    yield_on_error(Err(error.for_peer(self.0.conversation.token.peer(), ErrorKind::Encode)))
+                        .await
                 }
             }
         }
@@ -103,8 +104,8 @@ impl<C: Codec> ReplySender<C> {
 pub struct BodySender<C: Codec = Raw>(PartWriter, PhantomData<fn() -> C>);
 
 impl<C: Codec> BodySender<C> {
-    pub(super) fn new(exchange: Exchange) -> Self {
-        Self(PartWriter::new(exchange), PhantomData)
+    pub(super) fn new(conversation: Conversation) -> Self {
+        Self(PartWriter::new(conversation), PhantomData)
     }
 
     /// Sends the next part. This waits until the peer reads the body, and while it has not read a whole window.
@@ -129,7 +130,7 @@ impl<C: Codec> BodySender<C> {
             Err(error) if error.kind() != ErrorKind::StreamClosed => return Err(error),
             _ => {}
         }
-        let exchange @ Exchange { shared, token, .. } = &self.0.exchange;
+        let conversation @ Conversation { shared, token, .. } = &self.0.conversation;
         let reply = poll_fn(|context| {
             let now = shared.clock.now();
             shared.with(|state| {
@@ -137,7 +138,7 @@ impl<C: Codec> BodySender<C> {
                 state.wait_if_pending(reply, *token, context)
             })
         });
-        exchange.decode_reply::<C>(reply.await?)
+        conversation.decode_reply::<C>(reply.await?)
     }
 }
 
@@ -172,7 +173,7 @@ macro_rules! forward {
     (debug $name:ident $(<$codec:ident>)?) => {
         impl$(<$codec: Codec>)? fmt::Debug for $name$(<$codec>)? {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.debug_struct(stringify!($name)).field("peer", &self.0.exchange.token.peer()).finish_non_exhaustive()
+                f.debug_struct(stringify!($name)).field("peer", &self.0.conversation.token.peer()).finish_non_exhaustive()
             }
         }
     };

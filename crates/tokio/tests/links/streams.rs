@@ -1,4 +1,4 @@
-//! Handshakes over streams: interoperability with the other drivers, failures and admission control.
+//! Handshakes over streams: interoperability with the other kinds of link, failures and admission control.
 #![allow(clippy::similar_names, reason = "`dialer` is the endpoint and `dialed` its result")]
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

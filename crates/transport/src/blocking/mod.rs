@@ -96,7 +96,7 @@ pub fn open(link: Authenticated<Link>, limits: OutboundLimits) -> io::Result<(Se
     resume(link, Inbound::new(receiving, limits.frame_size), Outbound::new(sending, limits))
 }
 
-/// Resumes a link from another driver or process. Frames queued in `outbound` are written by the next send or
+/// Resumes a link from another runtime or process. Frames queued in `outbound` are written by the next send or
 /// [`Sender::flush`].
 ///
 /// # Errors

@@ -41,7 +41,7 @@ impl Receiver {
         &self.link
     }
 
-    /// Returns the link and its codec, for use by another driver or process.
+    /// Returns the link and its codec, for use by another runtime or process.
     pub fn into_parts(self) -> (Link, Inbound) {
         // The next owner sets its own timeout. This can fail only if the connection has already ended.
         let _ = self.link.stream().set_read_timeout(None);

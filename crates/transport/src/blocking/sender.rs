@@ -48,7 +48,7 @@ impl Sender {
         &self.link
     }
 
-    /// Returns the link and its codec, for use by another driver or process.
+    /// Returns the link and its codec, for use by another runtime or process.
     pub fn into_parts(self) -> (Link, Outbound) {
         // The next owner sets its own timeout. This can fail only if the connection has already ended.
         let _ = self.link.stream().set_write_timeout(None);

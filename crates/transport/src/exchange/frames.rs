@@ -43,7 +43,7 @@ impl Incoming {
     ///
     /// Panics if `bytes` extends past the frame, since the excess would be lost.
     pub(super) fn append(&mut self, bytes: &[u8]) -> bool {
-        assert!(bytes.len() <= self.missing(), "the driver read more bytes than were requested");
+        assert!(bytes.len() <= self.missing(), "the caller read more bytes than were requested");
         self.bytes[self.received..][..bytes.len()].copy_from_slice(bytes);
         self.received += bytes.len();
         self.missing() == 0
@@ -85,7 +85,7 @@ impl Outgoing {
     ///
     /// Panics if fewer than `count` bytes remain.
     pub(super) fn advance(&mut self, count: usize) {
-        assert!(count <= self.remaining().len(), "the driver wrote more bytes than were offered");
+        assert!(count <= self.remaining().len(), "the caller wrote more bytes than were offered");
         self.written += count;
     }
 

@@ -1,4 +1,4 @@
-//! Sans-I/O handshake drivers, usable with readiness polling, completions, blocking calls or async code.
+//! The steps of a handshake, without I/O. They work with readiness polling, completions, blocking calls or async code.
 //!
 //! A [`Dialing`] or an [`Accepting`] owns a connection and runs the handshake over it. [`Exchange::want`]
 //! returns the next operation: connect, write these bytes, or read up to so many. The caller performs it,
@@ -155,7 +155,7 @@ pub enum Want<'a, L> {
 ///
 /// A report that does not match the wanted operation is ignored, because an operation may complete after the
 /// exchange has moved on. But never report a completion from a connection that the exchange has dropped: it
-/// would be attributed to the next connection. A completion-based driver should give each connection its own
+/// would be attributed to the next connection. A caller that uses completions should give each connection its own
 /// token.
 ///
 /// An exchange drops a connection as soon as it is useless, because a peer that has sent a reject waits for

@@ -327,7 +327,7 @@ mod pair {
     }
 
     #[test]
-    #[should_panic(expected = "the driver read more bytes than were requested")]
+    #[should_panic(expected = "the caller read more bytes than were requested")]
     fn reading_more_than_requested_panics() {
         let now = Instant::now();
         let mut accepting = Accepting::new(link(2), &endpoint(ACCEPTOR), ChannelBinding::None, now + TIMEOUT);

@@ -8,7 +8,7 @@ use super::{Gate, Slot, Terms};
 
 /// The gate that the clones of an endpoint share.
 ///
-/// The blocking driver knows each connection's address, and admits it here. Other drivers work on any stream, so
+/// The blocking API knows each connection's address, and admits it here. Other handshakes work on any stream, so
 /// their caller needs a gate of its own. For those, this type only warns if a configured limit is bypassed.
 #[derive(Debug)]
 pub(crate) struct EndpointGate {

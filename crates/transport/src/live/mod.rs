@@ -1,6 +1,6 @@
 //! The rules of an established link, without I/O: pings, pongs, silence, vanished hosts, goodbyes, retired keys and renewal.
 //!
-//! `blocking::keep_alive`, `replink-tokio` and `replink-compio` apply them through a [`LiveLink`], and so can a driver for
+//! `blocking::keep_alive`, `replink-tokio` and `replink-compio` apply them through a [`LiveLink`], and so can a link on
 //! another runtime. A node has timers of its own, because it also decides between rival links. It calls the same functions
 //! for the time between pings, the limit of a close, and a vanished host.
 
@@ -44,7 +44,7 @@ const DRAIN_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Decides when one end of a link pings, what it answers, when its peer is dead, and how it closes.
 ///
-/// The driver owns the stream, the clock and the two codecs. It may run its two directions on different threads,
+/// The caller owns the stream, the clock and the two codecs. It may run its two directions on different threads,
 /// because no call needs both codecs.
 ///
 /// ```text
@@ -63,7 +63,7 @@ const DRAIN_STALL_MAX: Duration = Duration::from_secs(60);
 /// Each call on the receiving side can make a control frame due, so check [`LiveLink::has_output`] after it. While
 /// no receive is in progress, [`LiveLink::handle_timer`] keeps the pings going.
 ///
-/// A driver whose server replaces links without a gap also calls [`LiveLink::with_renewal`].
+/// To replace links without a gap, the caller also uses [`LiveLink::with_renewal`].
 #[derive(Debug)]
 pub struct LiveLink {
     peer: Peer,
@@ -88,7 +88,7 @@ pub struct LiveLink {
     backlog_timer_at: Option<Instant>,
     /// Whether a frame has arrived since the last control frame.
     has_received: bool,
-    /// Whether a frame has been found since the driver last waited for input.
+    /// Whether a frame has been found since the caller last waited for input.
     has_backlog: bool,
     /// How many frames the `Outbound` had ever queued after the last control frame.
     queued_at_control: u64,
@@ -104,10 +104,10 @@ pub(crate) struct Observations {
     pub(crate) own_goodbye: Option<GoodbyeReason>,
 }
 
-/// What the receiving side of a driver must do next.
+/// What the caller's receiving side must do next.
 #[derive(Debug)]
 #[must_use]
-#[expect(clippy::exhaustive_enums, reason = "drivers must handle every variant")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Input {
     /// [`Inbound::take`] returns an application frame.
     Frame,
@@ -121,10 +121,10 @@ pub enum Input {
     End(LinkEnd),
 }
 
-/// What the sending side of a driver must do next.
+/// What the caller's sending side must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
-#[expect(clippy::exhaustive_enums, reason = "drivers must handle every variant")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Output {
     /// Write what the [`Outbound`] holds, and flush the stream.
     Write,
@@ -169,11 +169,11 @@ enum SendState {
     },
 }
 
-/// The extra time that a closing link gets, once, if its driver was not receiving when the deadline passed. The peer may
+/// The extra time that a closing link gets, once, if its caller was not receiving when the deadline passed. The peer may
 /// have answered in time, and its last frames and its goodbye are then waiting.
 #[derive(Clone, Copy, Debug)]
 enum Grace {
-    /// `attended_at` is when the driver last asked for input, or the deadline that it is waiting for.
+    /// `attended_at` is when the caller last asked for input, or the deadline that it is waiting for.
     Unused {
         attended_at: Option<Instant>,
     },
@@ -213,7 +213,7 @@ impl LiveLink {
     /// Makes the link wait for a replacement when its key is retired, and ask for one at `link_max_age`
     /// ([D-13](crate::protocol#d-13)). This has no effect in version 1 or without authentication.
     ///
-    /// The driver must then call [`LiveLink::reload`] once at the start, dial when [`LiveLink::wants_replacement`], and report
+    /// The caller must then call [`LiveLink::reload`] once at the start, dial when [`LiveLink::wants_replacement`], and report
     /// [the replacement](LiveLink::handle_replacement) and [progress](LiveLink::handle_send_progress).
     pub fn with_renewal(mut self) -> Self {
         self.renewal = Renewal::of(&self.peer);
@@ -304,10 +304,10 @@ impl LiveLink {
         }
     }
 
-    /// Checks the timers while the driver waits for the stream, after [`Input::Read`], [`Input::Discard`] or
+    /// Checks the timers while the caller waits for the stream, after [`Input::Read`], [`Input::Discard`] or
     /// [`Input::Wait`]. Returns when to call this again. If the link [has ended](LiveLink::has_ended), that is `now`.
     ///
-    /// Only this call finds a silent peer, so a driver that reads late does not blame its peer. A stream that always has
+    /// Only this call finds a silent peer, so a caller that reads late does not blame its peer. A stream that always has
     /// bytes must not put this call off forever.
     pub fn handle_idle(&mut self, inbound: &mut Inbound, now: Instant) -> Option<Instant> {
         self.backlog_timer_at = None;
@@ -424,7 +424,7 @@ impl LiveLink {
         self.queued_at_control = outbound.ever_queued();
     }
 
-    /// Records that the driver has done all that [`Output::Finish`] asks for.
+    /// Records that the caller has done all that [`Output::Finish`] asks for.
     pub fn handle_finished(&mut self) {
         if let SendState::Leaving { until, .. } = self.sending {
             self.sending = SendState::Finished { until };

@@ -1,4 +1,4 @@
-//! The outputs of a [`Mesh`](super::Mesh): actions for the driver, admission verdicts and operator warnings.
+//! The outputs of a [`Mesh`](super::Mesh): actions for the caller, admission verdicts and operator warnings.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use replink_handshake::Peer;
 use super::DownReason;
 use crate::MissingProtection;
 
-/// Identifies one link. The driver assigns the ids and never reuses one.
+/// Identifies one link. The caller assigns the ids and never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "a plain identifier")]
 pub struct LinkId(pub u64);
@@ -20,7 +20,7 @@ impl fmt::Display for LinkId {
     }
 }
 
-/// An instruction for the driver. Actions must be carried out in the order in which they are returned.
+/// An instruction for the caller. Actions must be carried out in the order in which they are returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Action {
@@ -40,7 +40,7 @@ pub enum Action {
     /// Close a link gracefully: send the queued frames, then a `LinkGoodbye`, then nothing more
     /// ([C-3](crate::protocol#c-3)).
     ///
-    /// Keep delivering incoming frames until [`Action::Down`]. The mesh emits it when the driver reports the
+    /// Keep delivering incoming frames until [`Action::Down`]. The mesh emits it when the caller reports the
     /// peer's goodbye or the end of the stream, or right away if nothing more may be delivered. Report
     /// `closed` once both ends have sent a goodbye or the stream has ended. If that takes longer than
     /// [`leave_max`](super::MeshSettings::leave_max), an [`Action::Close`] follows.
@@ -50,12 +50,12 @@ pub enum Action {
         /// The reason to put in the `LinkGoodbye`.
         reason: GoodbyeReason,
     },
-    /// Export the link to another process. The driver need not report anything more about it.
+    /// Export the link to another process. The caller need not report anything more about it.
     HandOver {
         /// The link to export.
         link: LinkId,
     },
-    /// Close the connection immediately. The driver need not report anything more about it.
+    /// Close the connection immediately. The caller need not report anything more about it.
     Close {
         /// The link to close.
         link: LinkId,
@@ -103,7 +103,7 @@ pub enum Action {
 /// The mesh's decision on a peer that has completed the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use = "send a refused peer its reject, and report an admitted peer with `established`"]
-#[expect(clippy::exhaustive_enums, reason = "drivers must handle every verdict, including future ones")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every verdict, including future ones")]
 pub enum Verdict {
     /// Admit the peer and report the link with [`Mesh::handle_established`](super::Mesh::handle_established).
     Admit,

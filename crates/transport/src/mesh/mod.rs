@@ -1,16 +1,16 @@
 //! Link management for one replica: which peers to dial and when, which of two links to keep, and when a link
 //! is dead.
 //!
-//! A [`Mesh`] does no I/O. The driver reports each event with the current time and, where a wait may follow,
+//! A [`Mesh`] does no I/O. The caller reports each event with the current time and, where a wait may follow,
 //! a random number. It carries out the actions from [`Mesh::next_action`] in order, and calls
-//! [`Mesh::handle_timeout`] when [`Mesh::next_timeout`] is reached. The driver's loop is:
+//! [`Mesh::handle_timeout`] when [`Mesh::next_timeout`] is reached. The caller's loop is:
 //!
 //! 1. report all events, including received bytes;
 //! 2. call [`Mesh::handle_timeout`];
 //! 3. carry out every [`Action`];
 //! 4. wait for I/O, at most until [`Mesh::next_timeout`].
 //!
-//! In this order, a driver that was paused never mistakes unread data for silence.
+//! In this order, a caller that was paused never mistakes unread data for silence.
 //!
 //! Each `random` argument is a uniformly distributed `u64`. It adds jitter to waits and need not be secret.
 //!
@@ -29,7 +29,7 @@
 //! free for a *replacement*, a newer link of the same peer and lane. To *renew* a link is to establish its
 //! replacement first and close the old link afterwards, so that no frame is lost.
 //!
-//! A report about an unknown link is ignored, because the driver may have queued it before it saw the action
+//! A report about an unknown link is ignored, because the caller may have queued it before it saw the action
 //! that removed the link.
 
 mod action;
@@ -147,7 +147,7 @@ impl Mesh {
         mesh
     }
 
-    /// Returns the next action. One report queues at most a few actions per link; the driver must take all of
+    /// Returns the next action. One report queues at most a few actions per link; the caller must take all of
     /// them before it waits.
     pub fn next_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
@@ -156,7 +156,7 @@ impl Mesh {
     /// Returns when to call [`Self::handle_timeout`], which may be in the past, or `None` if no timer is
     /// running.
     pub fn next_timeout(&self) -> Option<Instant> {
-        // A dial that waits for another to finish is overdue, but waking up for it would only make the driver spin.
+        // A dial that waits for another to finish is overdue, but waking up for it would only make the caller spin.
         let at_limit = self.peers_at_dial_limit();
         let dials = self.redials.iter().filter(|((peer, _), _)| !at_limit.contains_key(peer));
         let dials = dials.filter_map(|(_, redial)| redial.due());
@@ -607,7 +607,7 @@ impl Mesh {
     }
 
     /// Reports that the peer is at fault. The link goes down with `reason` and delivers nothing more. The
-    /// peer gets a goodbye if one is [owed](DownReason::owed) ([C-3](crate::protocol#c-3)); the driver
+    /// peer gets a goodbye if one is [owed](DownReason::owed) ([C-3](crate::protocol#c-3)); the caller
     /// discards its further bytes until the stream ends.
     pub fn handle_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
         let Some(state) = self.links.get(&link) else { return };

@@ -24,7 +24,7 @@ enum Phase {
         due: Instant,
         slow: bool,
     },
-    /// The driver is connecting or running the handshake.
+    /// The caller is connecting or running the handshake.
     Dialing {
         since: Instant,
     },
@@ -166,7 +166,7 @@ impl VerifiedRefusal {
     }
 }
 
-/// Expands the driver's one random number into a sequence (splitmix64), starting with that number. Not
+/// Expands the caller's one random number into a sequence (splitmix64), starting with that number. Not
 /// suitable for secrets.
 pub(crate) struct Jitter(u64);
 

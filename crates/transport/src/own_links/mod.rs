@@ -1,8 +1,8 @@
 //! What the links of one endpoint have in common, on whichever threads they run.
 //!
-//! A server without a node decides which links exist. Its driver, such as `replink-compio`, tells a [`Registry`] about each
-//! handshake, and keeps a [`LinkRecord`](record::LinkRecord) for each link. From those, the registry answers two kinds of
-//! questions:
+//! A server without a node decides which links exist. The crate that runs them, such as `replink-compio`, tells a
+//! [`Registry`] about each handshake, and keeps a [`LinkRecord`](record::LinkRecord) for each link. From those,
+//! the registry answers two kinds of questions:
 //!
 //! - the operator's, through an [`EndpointHandle`];
 //! - those of a renewal, which involves two links: whether a lane needs a new link, and which link replaces which.

@@ -1,4 +1,4 @@
-//! [`Exchanges`]: the requests between this replica and one peer, in both directions, and their streams.
+//! [`Conversations`]: the requests between this replica and one peer, in both directions, and their streams.
 
 mod deadlines;
 mod incoming;
@@ -25,13 +25,13 @@ pub use outgoing::{CallOptions, deadline_after};
 
 /// A *call* is a request of this replica, and an *open request* is one of the peer. Either may have a stream.
 #[derive(Debug, Default)]
-pub(crate) struct Exchanges {
+pub(crate) struct Conversations {
     calls: Calls,
     requests: OpenRequests,
     streams: Streams,
 }
 
-impl Exchanges {
+impl Conversations {
     // Calls.
 
     #[inline]

@@ -38,10 +38,10 @@ impl<'a> Export<'a> {
 
     /// Refuses the peer's open requests, and fails this replica's calls.
     fn end_requests(&mut self) {
-        let (exchanges, lanes) = self.peer.exchanges_mut();
-        exchanges.refuse_all(lanes, self.cx);
+        let (conversations, lanes) = self.peer.conversations_mut();
+        conversations.refuse_all(lanes, self.cx);
         for lane in lanes.indices_where(|lane| lane.session().is_some()) {
-            exchanges.end_all(lane, ErrorKind::Stopped, lanes, self.cx);
+            conversations.end_all(lane, ErrorKind::Stopped, lanes, self.cx);
         }
         self.peer.flush(self.cx, self.now);
     }

@@ -406,8 +406,8 @@ impl Layer {
             self.cx.discard(payload);
             return Err(error);
         }
-        let (exchanges, lanes) = self.peers.get_or_insert(id).exchanges_mut();
-        let started = exchanges.start_call(payload, options, lanes, &mut self.cx, now);
+        let (conversations, lanes) = self.peers.get_or_insert(id).conversations_mut();
+        let started = conversations.start_call(payload, options, lanes, &mut self.cx, now);
         let token = started.map_err(|kind| PeerError::undelivered(id, kind))?;
         self.peers.schedule_item(id, options.class != Class::Bulk, &self.cx);
         Ok(token)
@@ -420,29 +420,29 @@ impl Layer {
 
     /// Waits until the queue has accepted a request.
     pub fn poll_accepted(&mut self, call: Token) -> Poll<Result<(), PeerError>> {
-        let (exchanges, _) = self.peers.get_or_insert(call.peer()).exchanges_mut();
-        exchanges.poll_accepted(call)
+        let (conversations, _) = self.peers.get_or_insert(call.peer()).conversations_mut();
+        conversations.poll_accepted(call)
     }
 
     /// Takes the result of a request with [`Mode::Single`], if it has ended.
     #[inline]
     pub fn take_result(&mut self, call: Token) -> Option<Result<Bytes, PeerError>> {
-        let (exchanges, _) = self.peers.get_or_insert(call.peer()).exchanges_mut();
-        exchanges.take_result(call)
+        let (conversations, _) = self.peers.get_or_insert(call.peer()).conversations_mut();
+        conversations.take_result(call)
     }
 
     /// Waits for the result of a request with [`Mode::Push`], under its time limit.
     pub fn poll_push_result(&mut self, call: Token, now: Instant) -> Poll<Result<Bytes, PeerError>> {
-        let (exchanges, _) = self.peers.get_or_insert(call.peer()).exchanges_mut();
-        exchanges.poll_push_result(call, &mut self.cx, now)
+        let (conversations, _) = self.peers.get_or_insert(call.peer()).conversations_mut();
+        conversations.poll_push_result(call, &mut self.cx, now)
     }
 
     /// Cancels a request of this replica, or closes a stream.
     #[inline]
     pub fn close(&mut self, token: Token) {
         let peer = self.peers.get_or_insert(token.peer());
-        let (exchanges, lanes) = peer.exchanges_mut();
-        let may_send = exchanges.close(token, lanes, &mut self.cx);
+        let (conversations, lanes) = peer.conversations_mut();
+        let may_send = conversations.close(token, lanes, &mut self.cx);
         // A drain may have waited for this request.
         if may_send || peer.is_draining(&self.cx) {
             self.peers.mark_dirty(token.peer());
@@ -535,8 +535,8 @@ impl Layer {
         waiter: Option<&mut Waiter>,
     ) -> Poll<Result<(), PeerError>> {
         self.check_may_reply().map_err(|kind| PeerError::undelivered(request.peer(), kind))?;
-        let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
-        let offered = exchanges.poll_send_reply(request, payload, waiter, lanes, &mut self.cx);
+        let (conversations, lanes) = self.peers.get_or_insert(request.peer()).conversations_mut();
+        let offered = conversations.poll_send_reply(request, payload, waiter, lanes, &mut self.cx);
         self.after_offer(request.peer(), offered)
     }
 
@@ -546,10 +546,10 @@ impl Layer {
     /// [`Layer::release_requests`] ([M-59](replink_frame::protocol#m-59)).
     #[inline]
     pub fn send_reply(&mut self, request: Token, mut payload: Bytes) -> Result<(), PeerError> {
-        let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
+        let (conversations, lanes) = self.peers.get_or_insert(request.peer()).conversations_mut();
         let cost = cost_of(payload.len());
         let joins_backlog = lanes.reply_backlog() + cost >= WAIT_THRESHOLD;
-        let route = if joins_backlog { exchanges.reply_route(request, payload.len()) } else { None };
+        let route = if joins_backlog { conversations.reply_route(request, payload.len()) } else { None };
         let sent = self.poll_send_reply(request, &mut payload, Some(&mut Waiter::ignoring_capacity()));
         let Poll::Ready(result) = sent else {
             unreachable!("a sender that ignores the capacity does not wait")
@@ -584,23 +584,23 @@ impl Layer {
 
     /// Refuses a request, so that its caller gets an error. Does nothing if it has had a reply.
     pub fn refuse(&mut self, request: Token, reason: Reason) {
-        let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
-        exchanges.refuse(request, reason, lanes, &mut self.cx);
+        let (conversations, lanes) = self.peers.get_or_insert(request.peer()).conversations_mut();
+        conversations.refuse(request, reason, lanes, &mut self.cx);
         self.peers.mark_dirty(request.peer());
     }
 
     /// Returns how long the caller of an open request will still wait at most, if it has said so.
     pub fn remaining(&mut self, request: Token, now: Instant) -> Option<Duration> {
-        let (exchanges, _) = self.peers.get_or_insert(request.peer()).exchanges_mut();
-        exchanges.remaining(request, now)
+        let (conversations, _) = self.peers.get_or_insert(request.peer()).conversations_mut();
+        conversations.remaining(request, now)
     }
 
     /// Starts the streamed reply to a request. The application must [close](Layer::close) the stream.
     pub fn stream_reply(&mut self, request: Token) -> Result<(), PeerError> {
         let error = |kind| PeerError::undelivered(request.peer(), kind);
         self.check_may_reply().map_err(error)?;
-        let (exchanges, _) = self.peers.get_or_insert(request.peer()).exchanges_mut();
-        exchanges.stream_reply(request).map_err(error)
+        let (conversations, _) = self.peers.get_or_insert(request.peer()).conversations_mut();
+        conversations.stream_reply(request).map_err(error)
     }
 
     /// Starts to read the body of a request. The application must [close](Layer::close) the stream.
@@ -608,16 +608,16 @@ impl Layer {
         let error = |kind| PeerError::unanswered(request.peer(), kind);
         self.check_may_reply().map_err(error)?;
         self.peers.mark_dirty(request.peer());
-        let (exchanges, lanes) = self.peers.get_or_insert(request.peer()).exchanges_mut();
-        exchanges.read_body(request, lanes, &mut self.cx).map_err(error)
+        let (conversations, lanes) = self.peers.get_or_insert(request.peer()).conversations_mut();
+        conversations.read_body(request, lanes, &mut self.cx).map_err(error)
     }
 
     // Operations: streams.
 
     /// Takes the next part of a streamed reply or of a body. Returns `None` after the last.
     pub fn poll_read(&mut self, stream: Token, now: Instant) -> Poll<Result<Option<Bytes>, PeerError>> {
-        let (exchanges, lanes) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
-        let (part, has_granted) = exchanges.poll_read(stream, lanes, &mut self.cx, now);
+        let (conversations, lanes) = self.peers.get_or_insert(stream.peer()).conversations_mut();
+        let (part, has_granted) = conversations.poll_read(stream, lanes, &mut self.cx, now);
         if has_granted {
             self.peers.mark_dirty(stream.peer());
         }
@@ -633,21 +633,21 @@ impl Layer {
         now: Instant,
     ) -> Poll<Result<(), PeerError>> {
         self.peers.mark_dirty(stream.peer());
-        let (exchanges, lanes) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
-        exchanges.poll_write(stream, part, waiter, lanes, &mut self.cx, now)
+        let (conversations, lanes) = self.peers.get_or_insert(stream.peer()).conversations_mut();
+        conversations.poll_write(stream, part, waiter, lanes, &mut self.cx, now)
     }
 
     /// Stops the time limit of a stream, because the application has cancelled its read or write.
     pub fn cancel_wait(&mut self, stream: Token, now: Instant) {
-        let (exchanges, _) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
-        exchanges.cancel_wait(stream, &mut self.cx, now);
+        let (conversations, _) = self.peers.get_or_insert(stream.peer()).conversations_mut();
+        conversations.cancel_wait(stream, &mut self.cx, now);
     }
 
     /// Records that the shell cannot see whether the application cancels the read or write that is pending. At the time
     /// limit, the token becomes ready, and the stream fails only if it is then polled promptly.
     pub fn untrack_wait(&mut self, stream: Token) {
-        let (exchanges, _) = self.peers.get_or_insert(stream.peer()).exchanges_mut();
-        exchanges.untrack_wait(stream);
+        let (conversations, _) = self.peers.get_or_insert(stream.peer()).conversations_mut();
+        conversations.untrack_wait(stream);
     }
 
     // The lifecycle.

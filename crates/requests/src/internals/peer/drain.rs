@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::round::Round;
 use crate::internals::base::{Phase, Stage};
-use crate::internals::calls::Exchanges;
+use crate::internals::calls::Conversations;
 use crate::internals::context::Context;
 use crate::internals::lanes::{Lane, Lanes};
 use crate::internals::session::Session;
@@ -104,13 +104,13 @@ impl Drain {
     pub(super) fn advance(
         &mut self,
         lanes: &mut Lanes,
-        exchanges: &Exchanges,
+        conversations: &Conversations,
         cx: &mut Context,
         now: Instant,
     ) {
-        self.round.advance(lanes, exchanges, cx);
+        self.round.advance(lanes, conversations, cx);
         self.limit_queues(lanes, cx, now);
-        self.round.advance(lanes, exchanges, cx); // The round does not wait for the senders that a limit keeps out.
+        self.round.advance(lanes, conversations, cx); // The round does not wait for the senders that a limit keeps out.
         if let Phase::Pausing(stage) = cx.phase()
             && stage != Stage::Answer
         {
@@ -156,14 +156,14 @@ impl Drain {
         &self,
         stage: Stage,
         lanes: &Lanes,
-        exchanges: &Exchanges,
+        conversations: &Conversations,
         cx: &Context,
         now: Instant,
     ) -> bool {
         // The ping of one lane may wait behind the bytes of another, because they share a path.
         let is_stalled =
             lanes.sessions().any(Session::is_stalled) && !lanes.sessions().any(Session::is_catching_up);
-        let is_serving = exchanges.is_serving(&(..));
+        let is_serving = conversations.is_serving(&(..));
         let must_keep_reading = lanes.all().iter().any(Lane::must_keep_reading);
         let has_unsent_items = lanes.sessions().any(|session| session.outbox().has_accepted());
         let is_clear = !is_serving && !must_keep_reading && !has_unsent_items;
@@ -174,7 +174,7 @@ impl Drain {
             // This stage delays no other peer, so it waits for a stalled one as long as that may lack anything.
             Stage::Backlog if is_stalled => {
                 is_clear
-                    && exchanges.is_idle()
+                    && conversations.is_idle()
                     && lanes.sessions().all(|session| session.lost_with_link() == 0)
             }
             Stage::Quiet | Stage::Announce if is_stalled && is_clear => true,
@@ -184,7 +184,7 @@ impl Drain {
                 self.is_round_done() && is_clear && lanes.sessions().all(Session::is_ready_for_hand_off)
             }
             // An older request has had most of the grace period.
-            Stage::Answer => !exchanges.is_serving(&(cx.pause().first_token..)),
+            Stage::Answer => !conversations.is_serving(&(cx.pause().first_token..)),
         }
     }
 }

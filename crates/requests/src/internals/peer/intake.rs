@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::internals::base::{Loss, Throttle, Warning};
-use crate::internals::calls::Exchanges;
+use crate::internals::calls::Conversations;
 use crate::internals::context::Context;
 use crate::internals::lanes::Lanes;
 use crate::internals::recv::{Arrival, Content};
@@ -14,7 +14,7 @@ use crate::internals::wire::{self, Class, Item, Kind, Malformed, Tag};
 /// The parts of a peer that an arriving item changes.
 pub(super) struct Recipient<'a> {
     pub(super) lanes: &'a mut Lanes,
-    pub(super) exchanges: &'a mut Exchanges,
+    pub(super) conversations: &'a mut Conversations,
     pub(super) denial_log: &'a mut Throttle,
     /// Whether the sender is in the roster.
     pub(super) is_member: bool,
@@ -123,7 +123,7 @@ impl<'a> Intake<'a> {
             if self.is_packed && item.tag != Tag::Reply {
                 item.payload = Bytes::copy_from_slice(&item.payload); // A stream's window does not cover the pack.
             }
-            return self.to.exchanges.handle_item(self.lane, item, self.to.lanes, cx, self.now);
+            return self.to.conversations.handle_item(self.lane, item, self.to.lanes, cx, self.now);
         }
 
         let mut content = Content::Message;
@@ -133,10 +133,10 @@ impl<'a> Intake<'a> {
                 || cx.inbox().is_closed()
                 || cx.phase().refuses_requests()
             {
-                return Exchanges::refuse_on_arrival(self.lane, &item, self.to.lanes, cx);
+                return Conversations::refuse_on_arrival(self.lane, &item, self.to.lanes, cx);
             }
             let token = cx.new_token(peer);
-            let mode = self.to.exchanges.open_request(token, self.lane, self.class, &item, self.now);
+            let mode = self.to.conversations.open_request(token, self.lane, self.class, &item, self.now);
             content = Content::Request(token, mode);
         } else if cx.inbox().is_closed() {
             return;

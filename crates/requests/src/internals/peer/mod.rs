@@ -20,7 +20,7 @@ use replink_frame::{GenericHeader, ReplicaId};
 use replink_transport::mesh::{DownReason, LinkId};
 
 use super::base::{Loss, Phase, Stage, Throttle, Usage, Warning};
-use super::calls::Exchanges;
+use super::calls::Conversations;
 use super::context::Context;
 use super::lanes::{Lane, Lanes};
 use super::send::Pacer;
@@ -34,7 +34,7 @@ use parked::{InboxEnd, Parked};
 #[derive(Debug)]
 pub(crate) struct Peer {
     lanes: Lanes,
-    exchanges: Exchanges,
+    conversations: Conversations,
     drain: Drain,
     parked: Parked,
     pacer: Pacer,
@@ -50,7 +50,7 @@ impl Peer {
     pub(crate) fn new(id: ReplicaId) -> Self {
         Self {
             lanes: Lanes::new(id),
-            exchanges: Exchanges::default(),
+            conversations: Conversations::default(),
             drain: Drain::default(),
             parked: Parked::default(),
             pacer: Pacer::default(),
@@ -77,8 +77,8 @@ impl Peer {
 
     /// Borrows the requests together with the lanes on which they send.
     #[inline]
-    pub(crate) fn exchanges_mut(&mut self) -> (&mut Exchanges, &mut Lanes) {
-        (&mut self.exchanges, &mut self.lanes)
+    pub(crate) fn conversations_mut(&mut self) -> (&mut Conversations, &mut Lanes) {
+        (&mut self.conversations, &mut self.lanes)
     }
 
     #[inline]
@@ -130,7 +130,7 @@ impl Peer {
             cx.warn(self.id(), Warning::Lost { loss, suppressed });
         }
         // Ending a request may queue a notice for the peer. Do it first, so that the restart discards those notices too.
-        self.exchanges.end_all(lane, ErrorKind::PeerDown, &mut self.lanes, cx);
+        self.conversations.end_all(lane, ErrorKind::PeerDown, &mut self.lanes, cx);
         let discarded = self.lanes.session_mut(lane).map_or(0, |session| session.restart(cx));
         self.report_reconnect(discarded, cx);
     }
@@ -190,7 +190,7 @@ impl Peer {
         self.discard_session(*session, reason, cx);
         let is_stopping = matches!(cx.phase(), Phase::Exporting | Phase::Closing | Phase::Stopped);
         let error = if is_stopping { ErrorKind::Stopped } else { ErrorKind::PeerDown };
-        self.exchanges.end_all(index, error, &mut self.lanes, cx);
+        self.conversations.end_all(index, error, &mut self.lanes, cx);
 
         // The application sees only the main lane go down. The end of another shows as a reconnect, if it lost anything.
         let has_peer_left = matches!(reason, Some(DownReason::Left(_)));
@@ -301,7 +301,7 @@ impl Peer {
     fn poll_settled(&mut self, lane: u16, cx: &Context) -> bool {
         cx.phase() == Phase::Running // Any item may end a drain.
             && self.is_member()
-            && !self.exchanges.reacts_to_replies()
+            && !self.conversations.reacts_to_replies()
             && self.lanes.get_mut(lane).is_some_and(Lane::poll_settled)
     }
 
@@ -319,10 +319,10 @@ impl Peer {
         match lane.handle_status(status, now)? {
             Continuity::Unchanged if has_unreported_end && is_peers_main => self.report_reconnect(0, cx),
             Continuity::Unchanged => {}
-            Continuity::HandedOff => self.exchanges.handle_hand_off(index, &mut self.lanes, cx),
+            Continuity::HandedOff => self.conversations.handle_hand_off(index, &mut self.lanes, cx),
             // Unsent items are kept. The peer has already reported its loss, and would not report a second one.
             Continuity::Restarted { unconfirmed } => {
-                self.exchanges.end_all(index, ErrorKind::PeerDown, &mut self.lanes, cx);
+                self.conversations.end_all(index, ErrorKind::PeerDown, &mut self.lanes, cx);
                 self.report_reconnect(unconfirmed, cx);
             }
         }
@@ -349,7 +349,7 @@ impl Peer {
         let recipient = Recipient {
             is_member: self.drain.is_member(),
             lanes: &mut self.lanes,
-            exchanges: &mut self.exchanges,
+            conversations: &mut self.conversations,
             denial_log: &mut self.denial_log,
         };
         Intake::new(recipient, lane, class, now)
@@ -369,7 +369,7 @@ impl Peer {
 
     /// Runs the timers, admits waiting senders, and passes frames to the links.
     pub(crate) fn flush(&mut self, cx: &mut Context, now: Instant) {
-        self.exchanges.handle_timeout(&mut self.lanes, cx, now);
+        self.conversations.handle_timeout(&mut self.lanes, cx, now);
         self.parked.handle_timeout(self.id(), cx, now);
         self.flush_lanes(cx, now);
         if self.is_draining(cx) {
@@ -383,7 +383,7 @@ impl Peer {
     #[cold]
     fn advance_drain(&mut self, cx: &mut Context, now: Instant) {
         self.lanes.sessions_mut().for_each(Session::confirm_written);
-        self.drain.advance(&mut self.lanes, &self.exchanges, cx, now);
+        self.drain.advance(&mut self.lanes, &self.conversations, cx, now);
         let waits_until_idle =
             !self.is_member() || matches!(cx.phase(), Phase::Confirming(_) | Phase::Closing);
         let is_drained = waits_until_idle && self.poll_drained();
@@ -409,7 +409,7 @@ impl Peer {
                 // The lanes may have spent credit, and a pause accepts only what the rest of it covers (M-55).
                 self.drain.limit_queues(&mut self.lanes, cx, now);
             }
-            if !self.exchanges.admit_waiters(&mut self.lanes, cx, now) {
+            if !self.conversations.admit_waiters(&mut self.lanes, cx, now) {
                 break;
             }
         }
@@ -429,7 +429,7 @@ impl Peer {
         while let Some(call) =
             lane.session_mut().and_then(|session| session.outbox_mut().pop_windowed_by_parts())
         {
-            self.exchanges.window_by_parts(call);
+            self.conversations.window_by_parts(call);
         }
         flushed
     }
@@ -439,7 +439,7 @@ impl Peer {
     fn handle_unsendable(&mut self, position: usize, mut loss: Loss, cx: &mut Context, now: Instant) {
         let index = self.lanes.all()[position].index();
         // The error of an oversized request reports its loss, so the session can continue without it.
-        while self.exchanges.fail_oversized_call(index, &mut self.lanes, cx) {
+        while self.conversations.fail_oversized_call(index, &mut self.lanes, cx) {
             match self.flush_lane(position, cx, now) {
                 Ok(()) => return,
                 Err(next) => loss = next,
@@ -474,7 +474,7 @@ impl Peer {
 
     /// Returns whether the pause need not stay in `stage` for this peer.
     pub(crate) fn has_finished(&self, stage: Stage, cx: &Context, now: Instant) -> bool {
-        self.drain.has_finished(stage, &self.lanes, &self.exchanges, cx, now)
+        self.drain.has_finished(stage, &self.lanes, &self.conversations, cx, now)
     }
 
     /// Forgets what earlier drains have lost.
@@ -484,7 +484,7 @@ impl Peer {
 
     /// Returns whether no request is in flight in either direction, and the links have taken every item.
     fn is_idle(&self) -> bool {
-        self.exchanges.is_idle() && self.lanes.all().iter().all(Lane::is_idle)
+        self.conversations.is_idle() && self.lanes.all().iter().all(Lane::is_idle)
     }
 
     /// Returns whether the peer is idle and has received everything. Use it only once nothing new is accepted.
@@ -503,7 +503,7 @@ impl Peer {
 
     pub(crate) fn usage(&self) -> Usage {
         let mut usage = Usage::default();
-        self.exchanges.add_usage(&mut usage);
+        self.conversations.add_usage(&mut usage);
         for lane in self.lanes.all() {
             lane.add_usage(&mut usage);
         }
@@ -512,6 +512,6 @@ impl Peer {
 
     pub(crate) fn check_invariants(&self, cx: &Context) {
         self.lanes.all().iter().for_each(Lane::check_invariants);
-        self.exchanges.check_invariants(cx);
+        self.conversations.check_invariants(cx);
     }
 }

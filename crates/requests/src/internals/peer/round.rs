@@ -5,7 +5,7 @@
 //! accepting items.
 
 use crate::internals::base::{Phase, Stage, Token};
-use crate::internals::calls::Exchanges;
+use crate::internals::calls::Conversations;
 use crate::internals::context::Context;
 use crate::internals::lanes::Lanes;
 use crate::internals::session::Session;
@@ -39,7 +39,7 @@ impl Round {
     }
 
     /// Takes the steps that are due. A flush must follow, because a step may ask for a pong.
-    pub(super) fn advance(&mut self, lanes: &mut Lanes, exchanges: &Exchanges, cx: &Context) {
+    pub(super) fn advance(&mut self, lanes: &mut Lanes, conversations: &Conversations, cx: &Context) {
         loop {
             *self = match *self {
                 Self::Pong if lanes.sessions().all(Session::has_pong) => {
@@ -49,7 +49,7 @@ impl Round {
                 Self::Pieces if !lanes.sessions().any(|session| session.reassembly().is_marked()) => {
                     Self::Requests(cx.next_token())
                 }
-                Self::Requests(end) if !awaits_requests(end, exchanges, cx) => {
+                Self::Requests(end) if !awaits_requests(end, conversations, cx) => {
                     lanes.sessions_mut().for_each(|session| session.outbox_mut().mark());
                     Self::Queues
                 }
@@ -65,16 +65,17 @@ impl Round {
 }
 
 /// Returns whether the round must wait for a request with a lower token than `end`.
-fn awaits_requests(end: Token, exchanges: &Exchanges, cx: &Context) -> bool {
+fn awaits_requests(end: Token, conversations: &Conversations, cx: &Context) -> bool {
     let awaits_calls = match cx.phase() {
-        Phase::Pausing(Stage::Backlog) => exchanges.has_call_before(cx.pause().first_token),
+        Phase::Pausing(Stage::Backlog) => conversations.has_call_before(cx.pause().first_token),
         // The peer holds its requests back now, and its reply to a new call may depend on one: a leader commits a
         // forwarded write by appending it here. Only a new stream is worth that risk, because it cannot end in a hurry.
         Phase::Pausing(Stage::Quiet) => {
-            exchanges.has_call_before(cx.pause().first_token) || exchanges.has_streaming_call_before(end)
+            conversations.has_call_before(cx.pause().first_token)
+                || conversations.has_streaming_call_before(end)
         }
-        Phase::Pausing(_) => exchanges.has_accepted_call_before(end),
-        _ => exchanges.has_call_before(end),
+        Phase::Pausing(_) => conversations.has_accepted_call_before(end),
+        _ => conversations.has_call_before(end),
     };
-    awaits_calls || exchanges.is_serving(&(..end))
+    awaits_calls || conversations.is_serving(&(..end))
 }

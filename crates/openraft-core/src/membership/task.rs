@@ -1,6 +1,6 @@
-//! [`RosterDriver`]: the task that makes the cluster's roster follow one group's membership, and handles joiners.
+//! [`RosterTask`]: the task that makes the cluster's roster follow one group's membership, and handles joiners.
 //!
-//! The driver passes the latest and the committed membership to `Cluster::follow_log`. The cluster links with the nodes
+//! The task passes the latest and the committed membership to `Cluster::follow_log`. The cluster links with the nodes
 //! of both, and shows the committed one to its peers. That is how a replica learns of new members and of its own removal.
 //!
 //! The rules for joiners are in [`admission`].
@@ -19,7 +19,7 @@ use super::members::{Membership, linkable};
 use crate::router::Router;
 use crate::shutdown::shut_down_removed;
 
-/// The number of joiners that may wait for the driver. Any further joiner has to retry.
+/// The number of joiners that may wait for the task. Any further joiner has to retry.
 const WAITING_JOINS_MAX: usize = 16;
 
 /// What a server that must work with peers from before the adapter adds to the membership in its log.
@@ -47,7 +47,7 @@ impl Overrides {
 }
 
 /// Drives the roster of one cluster.
-pub struct RosterDriver<R: LocalRaft> {
+pub struct RosterTask<R: LocalRaft> {
     raft: R,
     router: Router,
     joins: mpsc::Receiver<JoinRequest>,
@@ -73,11 +73,11 @@ struct RosterSource<Id> {
 /// Yields a joiner's request once Raft has added the node. If that fails, it drops the request, so the joiner retries.
 type PendingJoin = BoxFuture<'static, Option<JoinRequest>>;
 
-impl<R: LocalRaft> RosterDriver<R> {
-    /// Creates the driver, which takes the joiners from now on. An earlier driver ends.
+impl<R: LocalRaft> RosterTask<R> {
+    /// Creates the task, which takes the joiners from now on. An earlier task ends.
     pub fn new(raft: R, router: Router, group: u64, overrides: Option<watch::Receiver<Overrides>>) -> Self {
         let (sender, joins) = mpsc::channel(WAITING_JOINS_MAX);
-        router.set_roster_driver(group, sender);
+        router.set_roster_task(group, sender);
         // Entries may arrive before the task first runs.
         router.history_state().set_replaying(true);
         let catch_up = CatchUp::new(&raft, router.take_refilling(group));

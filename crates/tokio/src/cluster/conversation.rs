@@ -1,4 +1,4 @@
-//! [`Exchange`]: the ownership of a request or a stream.
+//! [`Conversation`]: the ownership of a request or a stream.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use super::Codec;
 use super::shared::Shared;
 
 /// A request or a stream in the layer. Dropping it cancels the request, or closes the stream.
-pub(super) struct Exchange {
+pub(super) struct Conversation {
     pub(super) shared: Arc<Shared>,
     pub(super) token: Token,
     is_closed: bool,
 }
 
-impl Exchange {
+impl Conversation {
     pub(super) fn new(shared: Arc<Shared>, token: Token) -> Self {
         Self { shared, token, is_closed: false }
     }
@@ -40,7 +40,7 @@ impl Exchange {
     }
 }
 
-impl Drop for Exchange {
+impl Drop for Conversation {
     #[inline]
     fn drop(&mut self) {
         self.close();

@@ -455,10 +455,13 @@ fn large_bodies_are_sent_without_copying() {
 
 #[test]
 #[ignore = "slow: .ci/run full runs it"]
-fn nodes_that_send_and_receive_allocate_nothing() {
+fn nodes_that_send_and_receive_allocate_nothing_per_frame() {
+    /// The allocations of one ping: for its timer, for its buffer, and for the frames that queue up behind it.
+    const PER_PING_MAX: usize = 16;
+
     for (shards, body_len) in [(1, 0), (1, 700), (2, 700), (1, 60_000), (1, 255 * 1024), (1, 1_000_000)] {
         let fixture = ClusterFixture::new(2, "");
-        // Make heartbeats rare, so that only data frames are counted.
+        // Make heartbeats rare. Each end still pings once a second while a frame is partly received (C-2).
         let heartbeats = "heartbeat_interval = \"1h\"\nheartbeat_timeout = \"2h\"";
         let link = format!("{FAST_RECONNECT}{heartbeats}\n");
         let mut replicas = start_all(&fixture, AUTH, &link, shards);
@@ -489,15 +492,17 @@ fn nodes_that_send_and_receive_allocate_nothing() {
         };
         (0..60).for_each(|_| round(50)); // warm up the queues, buffers and rings
         let before: Vec<_> = handles.iter().map(|handle| handle.stats().links[0]).collect();
+        let start = Instant::now();
         let counted = counted(|| (0..rounds).for_each(|_| round(50)));
-        let what = format!("{counted:?}: {shards} shards, bodies of {body_len} bytes");
-        if body_len <= 60_000 {
-            assert_eq!(counted, AllocationStats::default(), "{what}");
-        } else {
-            // While the socket is slow, queued headers accumulate and occasionally need another chunk. The
-            // bodies need no allocation.
-            assert!(counted.largest <= 64 * 1024 && counted.allocations <= rounds / 2, "{what}");
-        }
+        // A ping can be slightly early, and one can be in flight at the start.
+        let pings_max = handles.len() * (usize::try_from(start.elapsed().as_millis() / 900).unwrap() + 2);
+        // While the socket is slow, queued headers accumulate and occasionally need another chunk. The bodies need
+        // no allocation.
+        let chunks_max = if body_len <= 60_000 { 0 } else { rounds / 2 };
+        assert!(
+            counted.largest <= 64 * 1024 && counted.allocations <= pings_max * PER_PING_MAX + chunks_max,
+            "{counted:?}: {shards} shards, bodies of {body_len} bytes"
+        );
         for (before, handle) in before.iter().zip(&handles) {
             let after = handle.stats().links[0];
             let (sent, writes) = (
@@ -505,9 +510,12 @@ fn nodes_that_send_and_receive_allocate_nothing() {
                 after.sent.writes - before.sent.writes,
             );
             let reads = after.received.reads - before.received.reads;
-            assert_eq!(
-                (sent, after.received.frames - before.received.frames),
-                (50 * rounds as u64, 50 * rounds as u64)
+            // Each ping adds a frame in both directions, because the peer answers it.
+            let expected = 50 * rounds as u64..=(50 * rounds + pings_max) as u64;
+            let received = after.received.frames - before.received.frames;
+            assert!(
+                expected.contains(&sent) && expected.contains(&received),
+                "{sent} sent, {received} received"
             );
             if body_len <= 1000 {
                 // A sender writes immediately if no other thread is writing, and one read can return many

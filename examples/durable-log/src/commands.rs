@@ -16,7 +16,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::history::{check_stamp, stamp};
-use crate::{Node, Raft, Result, load_config};
+use crate::network::load_config;
+use crate::{CONFIG_FILE, Node, Raft, Result};
 
 /// How long a command may take. A leader without a majority would wait forever.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +51,7 @@ async fn outcome(name: &str, command: impl Future<Output = Result<String>>) -> S
 }
 
 fn reload(node: &Node) -> Result<String> {
-    node.cluster.reload(load_config()?)?;
+    node.cluster.reload(load_config(CONFIG_FILE)?)?;
     Ok("the reload is done".to_owned())
 }
 

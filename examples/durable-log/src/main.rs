@@ -13,7 +13,7 @@ use std::io::Cursor;
 
 use replink_openraft_09::{Group, Replica};
 use replink_tokio::transport::config::Address;
-use replink_tokio::{Cluster, Config, Join};
+use replink_tokio::{Cluster, Join};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
@@ -21,6 +21,7 @@ use tracing_subscriber::prelude::*;
 use crate::files::Files;
 use crate::history::History;
 
+const CONFIG_FILE: &str = "cluster.toml";
 const USAGE: &str = "usage: durable-log ID [--found | OWN_ADDRESS MEMBER_ADDRESS]";
 
 openraft::declare_raft_types!(pub(crate) Types: D = String, R = usize, NodeId = u64, Node = Replica);
@@ -61,7 +62,7 @@ async fn main() {
 async fn run() -> Result {
     let (id, first_start) = parse_arguments()?;
     let files = Files::open(format!("node-{id}").into()).await?;
-    let node = network::start(id, load_config()?, files, first_start).await?;
+    let node = network::start(id, network::load_config(CONFIG_FILE)?, files, first_start).await?;
     let raft = node.raft.wait(None);
     tokio::select! {
         result = execute_input(&node) => result,
@@ -80,13 +81,6 @@ fn parse_arguments() -> Result<(u64, FirstStart)> {
         _ => return Err(USAGE.into()),
     };
     Ok((id.parse().map_err(|_| USAGE)?, first_start))
-}
-
-fn load_config() -> Result<Config> {
-    // A joiner gets the roster from the leader, so its file needs none.
-    let mut config = Config::loader().optional_nodes().load("cluster.toml")?;
-    network::limit_reconnect_delay(&mut config.link);
-    Ok(config)
 }
 
 async fn execute_input(node: &Node) -> Result {

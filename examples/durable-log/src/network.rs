@@ -1,6 +1,7 @@
 //! Connects openraft to replink.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
@@ -94,9 +95,17 @@ fn settings() -> openraft::Config {
     }
 }
 
+/// Reads the configuration for a start or a reload.
+pub(crate) fn load_config(path: impl AsRef<Path>) -> Result<Config> {
+    // A joiner gets the roster from the leader, so its file needs none.
+    let mut config = Config::loader().optional_nodes().load(path)?;
+    limit_reconnect_delay(&mut config.link);
+    Ok(config)
+}
+
 /// Lowers `reconnect_max` if it is not below the election timeout, as with its default. A follower whose link keeps
 /// failing would otherwise campaign while it waits for the next dial.
-pub(crate) fn limit_reconnect_delay(link: &mut LinkConfig) {
+fn limit_reconnect_delay(link: &mut LinkConfig) {
     let election_timeout = Duration::from_millis(settings().election_timeout_min);
     if link.reconnect_max >= election_timeout {
         link.reconnect_max = election_timeout / 2;
@@ -109,12 +118,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_redialed_within_the_election_timeout() {
-        let mut slow = LinkConfig::default();
-        slow.reconnect_min = Duration::from_secs(5);
-        slow.reconnect_max = Duration::from_secs(5);
-        for mut link in [LinkConfig::default(), slow] {
-            limit_reconnect_delay(&mut link);
+    fn the_loaded_reconnect_delay_is_below_the_election_timeout() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.toml");
+        for link in ["", "link = { reconnect_min = '5s', reconnect_max = '5s' }"] {
+            std::fs::write(&path, format!("[cluster]\nname = 'lines'\nauth.enabled = false\n{link}"))
+                .unwrap();
+            let link = load_config(&path).unwrap().link;
             assert!(link.reconnect_max < Duration::from_millis(settings().election_timeout_min));
             assert!(link.reconnect_min <= link.reconnect_max);
         }

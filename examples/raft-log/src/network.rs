@@ -69,15 +69,25 @@ async fn handle_forwarded_lines(node: Node, mut others: mpsc::Receiver<Received>
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+
+    use replink_tokio::transport::handshake::Secret;
+
     use super::*;
 
-    #[test]
-    fn a_link_is_redialed_within_the_election_timeout() {
-        let mut slow = LinkConfig::default();
-        slow.reconnect_min = Duration::from_secs(5);
-        slow.reconnect_max = Duration::from_secs(5);
-        for mut link in [LinkConfig::default(), slow] {
-            limit_reconnect_delay(&mut link);
+    #[tokio::test]
+    async fn a_node_runs_with_a_reconnect_delay_below_the_election_timeout() {
+        let (slot, too_long) = (ReplicaId(0), Duration::from_secs(5));
+        // A node alone dials nobody, so its address in the roster is never used.
+        let alone = || {
+            Config::builder("lines")
+                .node(slot, SocketAddr::from((Ipv4Addr::LOCALHOST, 7400)))
+                .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+                .shared_secret(Secret::new(b"only this test uses the following key".to_vec()).unwrap())
+        };
+        for builder in [alone(), alone().reconnect_min(too_long).reconnect_max(too_long)] {
+            let node = start(slot, builder.build().unwrap()).await.unwrap();
+            let link = node.cluster.handle().unwrap().config().link;
             assert!(link.reconnect_max < Duration::from_millis(settings().election_timeout_min));
             assert!(link.reconnect_min <= link.reconnect_max);
         }

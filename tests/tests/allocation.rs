@@ -494,7 +494,8 @@ fn nodes_that_send_and_receive_allocate_nothing_per_frame() {
         let before: Vec<_> = handles.iter().map(|handle| handle.stats().links[0]).collect();
         let start = Instant::now();
         let counted = counted(|| (0..rounds).for_each(|_| round(50)));
-        // A ping can be slightly early, and one can be in flight at the start.
+        // Each node pings at most every 900 ms, because it may send a ping slightly before it is due. Two more cover the
+        // rounding, and a ping that was already in flight when the count began.
         let pings_max = handles.len() * (usize::try_from(start.elapsed().as_millis() / 900).unwrap() + 2);
         // While the socket is slow, queued headers accumulate and occasionally need another chunk. The bodies need
         // no allocation.

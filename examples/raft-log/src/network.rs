@@ -78,7 +78,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_runs_with_a_reconnect_delay_below_the_election_timeout() {
         let (slot, too_long) = (ReplicaId(0), Duration::from_secs(5));
-        // A node alone dials nobody, so its address in the roster is never used.
+        // The roster needs an address with a port. Nothing connects to port 7400, because the node has no peers and listens
+        // on a port that the OS chooses.
         let alone = || {
             Config::builder("lines")
                 .node(slot, SocketAddr::from((Ipv4Addr::LOCALHOST, 7400)))

@@ -74,7 +74,7 @@ struct RosterSource<Id> {
 type PendingJoin = BoxFuture<'static, Option<JoinRequest>>;
 
 impl<R: LocalRaft> RosterTask<R> {
-    /// Creates the task, which takes the joiners from now on. An earlier task ends.
+    /// Creates the task. The router passes all later requests to join to it, and an earlier roster task ends.
     pub fn new(raft: R, router: Router, group: u64, overrides: Option<watch::Receiver<Overrides>>) -> Self {
         let (sender, joins) = mpsc::channel(WAITING_JOINS_MAX);
         router.set_roster_task(group, sender);

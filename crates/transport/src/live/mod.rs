@@ -1,7 +1,7 @@
 //! The rules of an established link, without I/O: pings, pongs, silence, vanished hosts, goodbyes, retired keys and renewal.
 //!
-//! `blocking::keep_alive`, `replink-tokio` and `replink-compio` apply them through a [`LiveLink`], and so can a link on
-//! another runtime. A node has timers of its own, because it also decides between rival links. It calls the same functions
+//! `blocking::keep_alive`, `replink-tokio` and `replink-compio` apply them through a [`LiveLink`], and so can your own code
+//! for another runtime. A node has timers of its own, because it also decides between rival links. It calls the same functions
 //! for the time between pings, the limit of a close, and a vanished host.
 
 pub(crate) mod ack_timeout;

@@ -1,8 +1,9 @@
-//! Tests of the inbound and outbound codecs and of sealed records, without a node.
+//! Tests of the inbound and outbound codecs, of sealed records and of `LiveLink`, without a node.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod frame_memory;
 mod inbound;
+mod live_deadlines;
 mod outbound;
 mod own_memory;
 mod sealed;

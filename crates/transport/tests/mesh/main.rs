@@ -2,6 +2,7 @@
 
 mod admission;
 mod behaviour;
+mod deadlines;
 mod harness;
 mod liveness;
 mod migration;

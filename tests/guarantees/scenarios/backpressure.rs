@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_lite::future::{or, poll_once};
 use replink_transport::OwnedFrame;
 
-use crate::support::frames::{BULK, assorted, frame, frames, number};
+use crate::support::frames::{BULK, assorted, frame, frames, is_complete, number};
 use crate::support::peer::{Habits, Peer};
 use crate::support::settings::{Settings, TIGHT};
 use crate::support::stage::Stage;
@@ -42,8 +42,12 @@ async fn fill(stage: &Stage, sender: &Rc<dyn Sender>) -> Vec<OwnedFrame> {
     }
 }
 
-fn has_single(peer: &Peer) -> bool {
-    peer.seen().frames.iter().any(|frame| number(frame) == SINGLE)
+/// Returns the numbers of the frames at `peer` that belong to no stream. Fails if the stream around them has a gap.
+fn singles_at(peer: &Peer) -> Vec<u32> {
+    let (singles, stream): (Vec<_>, Vec<_>) =
+        peer.seen().frames.iter().map(number).partition(|&number| number >= SINGLE);
+    assert!(stream.iter().copied().eq((0..).take(stream.len())), "the stream has a gap: {stream:?}");
+    singles
 }
 
 pub(crate) async fn a_full_queue_refuses_a_frame_and_later_takes_more(stage: &Stage) {
@@ -108,7 +112,9 @@ pub(crate) async fn a_waiting_send_gets_its_turn_beside_a_stream(stage: &Stage) 
         }
         let starved = overtaking.iter().filter(|&&count| count > OVERTAKING_MAX).count();
         assert!(starved <= 1, "so many frames went ahead of each send of {len} bytes: {overtaking:?}");
-        stage.until("the peer has the frame", || has_single(&peer)).await;
+        stage
+            .until_delivered("the peer has the frames", || singles_at(&peer).len() == overtaking.len())
+            .await;
     }
 }
 
@@ -132,7 +138,7 @@ pub(crate) async fn a_task_that_never_waits_cannot_take_the_room_of_a_waiting_se
         }
         stage.sleep(Duration::from_millis(1)).await;
     }
-    stage.until("the peer has the frame", || has_single(&peer)).await;
+    stage.until_delivered("the peer has the frame", || singles_at(&peer) == [SINGLE]).await;
 }
 
 pub(crate) async fn waiting_sends_are_served_in_order_of_arrival(stage: &Stage) {
@@ -147,9 +153,8 @@ pub(crate) async fn waiting_sends_are_served_in_order_of_arrival(stage: &Stage) 
         stage.pause(30).await;
     }
     peer.adopt(SLOW);
-    let arrived =
-        || peer.seen().frames.iter().map(number).filter(|&number| number >= SINGLE).collect::<Vec<_>>();
-    stage.until("the peer has the frames that waited", || arrived().len() == singles.len()).await;
+    let arrived = || singles_at(&peer);
+    stage.until_delivered("the peer has the frames that waited", || arrived().len() == singles.len()).await;
     if !arrived().is_sorted() {
         // A pause of the machine can change the order in which threads arrive.
         replink_tests::timeouts::timed_out(format_args!("the order is {:?}", arrived()));
@@ -188,7 +193,12 @@ pub(crate) async fn a_dropped_send_has_queued_nothing_and_frees_its_room(stage: 
     stage.pause(20).await;
     waiting.truncate(6);
     peer.adopt(Habits::HEALTHY);
-    stage.until("the queue has drained", || peer.seen().frames.len() >= expected.len()).await;
+    let has_drained = || {
+        let mut arrived = peer.seen().frames;
+        arrived.truncate(expected.len());
+        is_complete(&arrived, &expected)
+    };
+    stage.until_delivered("the queue has drained", has_drained).await;
     drop(waiting);
 
     behind.await.unwrap();

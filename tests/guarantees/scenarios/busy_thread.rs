@@ -5,14 +5,14 @@ use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use futures_lite::future::or;
+use futures_lite::future::{or, zip};
 use replink_tests::timeouts::timed_out;
 
 use crate::support::frames::{frame, frames};
 use crate::support::peer::{Act, Habits, Peer};
 use crate::support::settings::Settings;
 use crate::support::stage::Stage;
-use crate::support::traffic::{Inbox, Stream};
+use crate::support::traffic::{Inbox, Stream, expect_at};
 use crate::ways::{Link, Refusal};
 
 /// The number of links that share the thread.
@@ -67,7 +67,8 @@ pub(crate) async fn tasks_that_compute_between_sends_keep_their_links(stage: &St
     for (stream, inbox, peer) in running {
         inbox.assert_open();
         assert_heard(stage, &peer);
-        stream.stop().await;
+        let sent = stream.stop().await;
+        expect_at(stage, &peer, &frames(sent, 64)).await;
     }
 }
 
@@ -105,7 +106,12 @@ pub(crate) async fn a_backlog_of_frames_lets_the_threads_timers_run(stage: &Stag
         };
         running.push((Inbox::start_working(stage, link.receiver, work), peer));
     }
-    tick(stage, BACKLOG * u32::try_from(LINKS).unwrap(), move || handled.get()).await;
+    let receiving = async {
+        for (inbox, _) in &running {
+            inbox.expect(stage, &frames(BACKLOG, 0)).await;
+        }
+    };
+    zip(tick(stage, BACKLOG * u32::try_from(LINKS).unwrap(), move || handled.get()), receiving).await;
 }
 
 pub(crate) async fn sends_that_always_find_room_let_the_threads_timers_run(stage: &Stage) {

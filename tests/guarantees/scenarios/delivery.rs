@@ -8,7 +8,7 @@ use replink_transport::frame::{Flags, GoodbyeReason, Version};
 use replink_transport::handshake::Authentication;
 use replink_transport::{Bytes, Command, OwnedFrame};
 
-use crate::support::frames::{BULK, assert_same, assorted, frame, frames, number};
+use crate::support::frames::{BULK, assert_same, assorted, frame, frames, is_complete, number};
 use crate::support::peer::{Act, Habits};
 use crate::support::settings::{Settings, TIGHT};
 use crate::support::stage::Stage;
@@ -54,12 +54,12 @@ pub(crate) async fn several_senders_and_the_pings_never_mix_their_bytes(stage: &
     for task in (0..SENDERS).map(start).collect::<Vec<_>>() {
         task.await.unwrap();
     }
-    stage.until("the peer has all frames", || peer.seen().frames.len() >= (SENDERS * FRAMES) as usize).await;
-    for sender in 0..SENDERS {
+    let has_all_of = |sender| {
         let mut arrived = peer.seen().frames;
         arrived.retain(|frame| number(frame) % SENDERS == sender);
-        assert_same(&arrived, &frames_of(sender).collect::<Vec<_>>());
-    }
+        is_complete(&arrived, &frames_of(sender).collect::<Vec<_>>())
+    };
+    stage.until_delivered("the peer has all frames", || (0..SENDERS).all(has_all_of)).await;
 }
 
 pub(crate) async fn an_invalid_frame_is_refused_and_the_link_stays_up(stage: &Stage) {
@@ -127,13 +127,15 @@ pub(crate) async fn a_dropped_receive_loses_nothing(stage: &Stage) {
             peer.act(Act::Drip { frame, len: 20_000, pause: Duration::from_millis(1) });
         }
         let mut arrived = Vec::new();
-        while arrived.len() < expected.len() {
-            match poll_once(link.receiver.receive()).await {
-                Some(frame) => arrived.push(frame.unwrap()),
-                None => stage.sleep(Duration::from_millis(1)).await,
+        let receiving = async {
+            while !is_complete(&arrived, &expected) {
+                match poll_once(link.receiver.receive()).await {
+                    Some(frame) => arrived.push(frame.unwrap()),
+                    None => stage.sleep(Duration::from_millis(1)).await,
+                }
             }
-        }
-        assert_same(&arrived, &expected);
+        };
+        stage.delivery(receiving).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::poll_once;
 use replink_tests::timeouts::timed_out;
 
-use crate::support::frames::{BULK, frame, frames};
+use crate::support::frames::{BULK, assert_same, frame, frames};
 use crate::support::peer::{Act, Habits};
 use crate::support::settings::{Settings, TIGHT};
 use crate::support::stage::Stage;
@@ -122,7 +122,8 @@ pub(crate) async fn a_link_pings_every_second_while_a_frame_waits_to_be_taken(st
     for heartbeats in [NO_HEARTBEATS, RARE_HEARTBEATS] {
         let (mut link, peer) = stage.link(&Settings::link(heartbeats), Habits::MUTE).await;
         peer.send_all(&frames(2, 100));
-        link.receiver.receive().await.unwrap();
+        let first = stage.delivery(link.receiver.receive()).await.unwrap();
+        assert_same(&[first], &[frame(0, 100)]);
         links.push((link, peer));
     }
     stage.until("every link has pinged twice", || links.iter().all(|(_, peer)| peer.seen().pings >= 2)).await;
@@ -146,8 +147,9 @@ pub(crate) async fn a_pause_between_two_receives_does_not_blame_the_peer(stage: 
         stage.link(&settings.and_link("receive_buffer_size = '16KiB'"), Habits::HEALTHY).await;
     peer.act(Act::Send(frame(0, 10)));
     peer.act(Act::Burst(frames(100, 1000)));
-    if link.receiver.receive().await.is_err() {
-        timed_out("the link has ended before its first frame");
+    match stage.delivery(link.receiver.receive()).await {
+        Err(End::Silent) => timed_out("the server has called a healthy peer silent"),
+        first => assert_same(&[first.unwrap()], &[frame(0, 10)]),
     }
     stage.pause(800).await;
     let inbox = Inbox::start(stage, link.receiver);

@@ -35,6 +35,13 @@ pub(crate) fn number(frame: &OwnedFrame) -> u32 {
     frame.header.view.get()
 }
 
+/// Returns whether all of `expected` has arrived. Fails as soon as `found` is not its beginning.
+#[track_caller]
+pub(crate) fn is_complete(found: &[OwnedFrame], expected: &[OwnedFrame]) -> bool {
+    assert_same(found, &expected[..found.len().min(expected.len())]);
+    found.len() == expected.len()
+}
+
 /// Compares frames, without printing their bodies.
 #[track_caller]
 pub(crate) fn assert_same(found: &[OwnedFrame], expected: &[OwnedFrame]) {

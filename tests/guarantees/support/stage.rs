@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
 use futures_util::FutureExt;
@@ -23,6 +23,9 @@ const RUN_TIME_MAX: u32 = 14_000;
 
 /// The time limit of a run that waits for the fixed times of TCP.
 const SLOW_RUN_TIME_MAX: Duration = Duration::from_secs(90);
+
+/// How long after the time limit of its run a frame still counts as late, and not as lost.
+const LATENESS_MAX: Duration = Duration::from_secs(45);
 
 /// The pause between two checks of a condition.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -77,7 +80,8 @@ impl Needs {
         for &role in roles {
             eprintln!("role: {role:?}, scale: {scale}");
             way.block_on(async |runtime| {
-                let stage = Stage { runtime, role, scale, sites: RefCell::default() };
+                let stage =
+                    Stage { runtime, role, scale, deliveries: Cell::new(0), sites: RefCell::default() };
                 let limit = if matches!(self, Self::OwnNetwork) {
                     SLOW_RUN_TIME_MAX
                 } else {
@@ -85,6 +89,7 @@ impl Needs {
                 };
                 let expiry = async {
                     stage.runtime.sleep(limit).await;
+                    stage.rule_out_loss().await;
                     timed_out(format_args!(
                         "the scenario took {limit:?}, and last waited until {}",
                         AWAITED.get()
@@ -101,6 +106,8 @@ pub(crate) struct Stage {
     runtime: Rc<dyn Runtime>,
     role: Role,
     scale: u32,
+    /// The number of calls of [`Stage::delivery`] in progress.
+    deliveries: Cell<u32>,
     /// The servers run until the scenario is over.
     sites: RefCell<Vec<Rc<Site>>>,
 }
@@ -144,6 +151,29 @@ impl Stage {
     pub(crate) async fn until(&self, what: &'static str, mut is_done: impl FnMut() -> bool) {
         AWAITED.set(what);
         while !is_done() {
+            self.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Like [`Stage::until`], for a condition that waits for frames. See [`Stage::delivery`].
+    pub(crate) async fn until_delivered(&self, what: &'static str, is_done: impl FnMut() -> bool) {
+        self.delivery(self.until(what, is_done)).await;
+    }
+
+    /// Runs `wait`, which ends once some frames have arrived. If they never do, the test fails and is not repeated.
+    pub(crate) async fn delivery<T>(&self, wait: impl Future<Output = T>) -> T {
+        self.deliveries.update(|count| count + 1);
+        let result = wait.await;
+        self.deliveries.update(|count| count - 1);
+        result
+    }
+
+    /// Waits for the frames that the scenario still expects. No later frame reveals the loss of the last one, so only its
+    /// arrival shows that it was merely late.
+    async fn rule_out_loss(&self) {
+        let deadline = Instant::now() + LATENESS_MAX;
+        while self.deliveries.get() > 0 {
+            assert!(Instant::now() < deadline, "a frame is lost: waited in vain until {}", AWAITED.get());
             self.sleep(CHECK_INTERVAL).await;
         }
     }

@@ -11,7 +11,7 @@ use futures_util::future::LocalBoxFuture;
 use replink_tests::timeouts::timed_out;
 use replink_transport::OwnedFrame;
 
-use super::frames::{BULK, assert_same, frame};
+use super::frames::{BULK, assert_same, frame, is_complete};
 use super::peer::{Act, Peer};
 use super::stage::Stage;
 use crate::ways::{End, Receiver, Refusal, Sender};
@@ -77,12 +77,11 @@ impl Inbox {
 
     /// Waits until `expected` has arrived, and nothing else.
     pub(crate) async fn expect(&self, stage: &Stage, expected: &[OwnedFrame]) {
-        let has_all = || self.frames.borrow().len() >= expected.len();
-        stage.until("the server has the peer's frames", || has_all() || self.has_ended()).await;
+        let has_all = || is_complete(&self.frames.borrow(), expected);
+        stage.until_delivered("the server has the peer's frames", || has_all() || self.has_ended()).await;
         if !has_all() {
             self.assert_open();
         }
-        assert_same(&self.frames(), expected);
     }
 
     /// Checks that one more frame gets through in each direction.
@@ -94,7 +93,7 @@ impl Inbox {
             self.assert_open();
             self.frames.borrow().last() == Some(&last) && peer.seen().frames.last() == Some(&last)
         };
-        stage.until("a frame has crossed in each direction", has_crossed).await;
+        stage.until_delivered("a frame has crossed in each direction", has_crossed).await;
         assert_eq!(sent, Ok(()));
     }
 }
@@ -103,9 +102,9 @@ impl Inbox {
 pub(crate) async fn expect_at(stage: &Stage, peer: &Peer, expected: &[OwnedFrame]) {
     let is_done = || {
         let seen = peer.seen();
-        seen.frames.len() >= expected.len() || seen.has_ended
+        is_complete(&seen.frames, expected) || seen.has_ended
     };
-    stage.until("the peer has the server's frames", is_done).await;
+    stage.until_delivered("the peer has the server's frames", is_done).await;
     assert_same(&peer.seen().frames, expected);
 }
 

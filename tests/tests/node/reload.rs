@@ -41,6 +41,13 @@ fn reload_with(fixture: &ClusterFixture, replicas: &mut [Replica], (auth, link):
     }
 }
 
+/// Fails if the frames from `peer` are not numbered from 0 on. Call this before a timeout can make the test repeat.
+#[track_caller]
+fn assert_no_gap(replica: &Replica, peer: u8) {
+    let views = views(replica, peer);
+    assert!(views.iter().copied().eq((0..).take(views.len())), "{views:?}");
+}
+
 #[test]
 fn two_step_key_rotation_loses_no_accepted_frame() {
     with_watchdog(|| {
@@ -137,6 +144,7 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
         // The old link is cut off if its reader makes no progress for `leave_max`.
         let mut rounds = Rounds::default();
         let mut expect_no_timeout = |replicas: &[Replica]| {
+            assert_no_gap(&replicas[1], 0);
             rounds.begin();
             rounds.expect_shorter_than(leave_max * 3 / 4);
             expect_no_link_timeout(replicas);
@@ -158,11 +166,14 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
             }
         }
         assert!(views(&replicas[1], 0).len() < LARGE as usize, "the queue drained too early");
+        // One more frame turns the loss of the last ones into a gap.
+        racing(renewal_deadline, "the renewal", || {
+            replicas[0].handle().send(ReplicaId(1), &prepare(sent, 0), Bytes::new()).unwrap();
+        });
         poll_until(&mut replicas, "all frames have arrived", |all| {
             expect_no_timeout(all);
-            views(&all[1], 0).len() == sent as usize
+            views(&all[1], 0).len() >= sent as usize
         });
-        assert!(views(&replicas[1], 0).into_iter().eq(0..sent));
         let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
         poll_until(&mut replicas, "all renewals are reported", |all| {
             expect_no_timeout(all);
@@ -210,11 +221,16 @@ fn successive_renewals_are_reported_in_order() {
                 }
             }
         }
+        assert_no_gap(&replicas[1], 0);
         if views(&replicas[1], 0).len() == LARGE as usize {
             timed_out("the renewals took longer than the draining of the queue");
         }
         let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
-        poll_until(&mut replicas, "all renewals are reported", |all| all.iter().all(|one| renewed(one) == 4));
+        poll_until(&mut replicas, "all renewals are reported", |all| {
+            expect_no_link_timeout(all);
+            assert_eq!(all.iter().flat_map(Replica::downs).next(), None);
+            all.iter().all(|one| renewed(one) == 4)
+        });
         assert!(views(&replicas[1], 0).into_iter().eq(0..LARGE));
         for (replica, peer) in [(&replicas[0], 1), (&replicas[1], 0)] {
             let links = replica.ups().filter(|up| up.peer.replica.0 == peer).map(|up| up.link);

@@ -9,8 +9,8 @@ use replink_tests::watchdog::with_watchdog;
 use crate::cluster::{Cluster, OLD_KEY, REPLICAS, Server, Tuning, wait_until};
 use crate::node::RunningNode;
 
-/// Rotates the key, with a node in place of replica `node`. Returns all that the replicas have printed if something was lost.
-fn rotate(tuning: Tuning<'_>, node: Option<u8>) -> Result<(), String> {
+/// Rotates the key, with a node in place of replica `node`. Fails if an entry or a link is lost.
+fn rotate(tuning: Tuning<'_>, node: Option<u8>) {
     let cluster = Cluster::new(tuning, [OLD_KEY; 3]);
     let others = REPLICAS.into_iter().filter(|&replica| Some(replica) != node);
     let servers: Vec<_> = others.map(|replica| cluster.start(replica)).collect();
@@ -27,6 +27,7 @@ fn rotate(tuning: Tuning<'_>, node: Option<u8>) -> Result<(), String> {
     let mut arguments = vec!["rotate", "--own-key=cluster.nodes", "--new-key=new.key"];
     arguments.extend(options.iter().map(String::as_str));
     let rotated = cluster.replink(&arguments);
+    expect_no_silence(&cluster);
     assert!(rotated.status.success(), "{rotated:?}");
     let ended = |replica| cluster.sum(replica, "replink_links_ended_total{");
     for replica in REPLICAS {
@@ -34,14 +35,25 @@ fn rotate(tuning: Tuning<'_>, node: Option<u8>) -> Result<(), String> {
         wait_until("both older links of a replica have closed", || closed() >= 2);
     }
     let ended = REPLICAS.map(ended);
+    expect_no_silence(&cluster);
 
     servers.iter().for_each(Server::stop);
     node.iter().for_each(RunningNode::stop);
     let printed: Vec<_> =
         servers.into_iter().map(Server::finish).chain(node.map(RunningNode::finish)).collect();
     let printed = printed.join("\n");
-    let is_whole = printed.matches(", with 0 gaps").count() == 6 && ended == [0; 3];
-    if is_whole { Ok(()) } else { Err(format!("links that ended without a renewal: {ended:?}\n{printed}")) }
+    assert_eq!(ended, [0; 3], "links have ended without a renewal\n{printed}");
+    assert_eq!(printed.matches(", with 0 gaps").count(), 6, "{printed}");
+}
+
+/// Calls [`timed_out`] if a replica has found its peer silent, as happens when the machine pauses that peer.
+fn expect_no_silence(cluster: &Cluster) {
+    for page in REPLICAS.map(|replica| cluster.page(replica)) {
+        let mut ends = page.lines().filter(|line| line.starts_with("replink_links_ended_total{"));
+        if let Some(line) = ends.find(|line| line.contains("reason=\"silent\"") && !line.ends_with(" 0")) {
+            timed_out(line);
+        }
+    }
 }
 
 /// Each queue takes one and a half times `heartbeat_timeout` to drain, and so does each older link.
@@ -50,8 +62,7 @@ fn rotate_with_a_long_backlog(scale: u32, polling: bool, node: Option<u8>) {
         let timeout = 2 * scale;
         let link = format!("send_queue_frames = 300\nheartbeat_timeout = \"{timeout}s\"");
         let tuning = Tuning { polling, store_millis: 10 * u64::from(scale), link: &link };
-        // A machine that pauses a replica for that long ends its links, and nothing else tells the two apart.
-        rotate(tuning, node).unwrap_or_else(|printed| timed_out(printed));
+        rotate(tuning, node);
     });
 }
 
@@ -63,7 +74,7 @@ macro_rules! rotations {
             #[test]
             fn a_rotation_loses_and_reorders_nothing() {
                 let tuning = Tuning { polling: $polling, ..Tuning::default() };
-                with_watchdog(move || rotate(tuning, $node).unwrap_or_else(|printed| panic!("{printed}")));
+                with_watchdog(move || rotate(tuning, $node));
             }
 
             #[test]

@@ -13,7 +13,7 @@ use replink_tests::skip::skipped;
 use replink_tests::{rules, snapshot};
 use serde_json::Value;
 
-use crate::released_api::{self, Listings};
+use crate::released_api::{self, Listings, RequiredItem};
 
 /// Auto traits that nearly every type has and that callers do not rely on.
 const OMITTED: [&str; 4] = [
@@ -60,6 +60,7 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
     document(&target, ["--manifest-path", STABLE_ADAPTER]);
 
     let mut listings = Listings::new();
+    let mut required = Vec::new();
     for package in all_published().into_iter().filter(Published::is_library) {
         let name = &package.name;
         let json = Path::new(&target).join(format!("doc/{}.json", name.replace('-', "_")));
@@ -67,13 +68,39 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
         let lines = api.items().map(|item| format!("{item}\n"));
         let lines = lines.filter(|line| !OMITTED.iter().any(|omitted| line.contains(omitted)));
         let listing: String = lines.collect();
-        check_rules(name, &serde_json::from_slice(&fs::read(json).unwrap()).unwrap());
+        let documentation = serde_json::from_slice(&fs::read(json).unwrap()).unwrap();
+        check_rules(name, &documentation);
+        required.extend(required_items(name, &documentation));
         listings.insert(package.name, listing);
     }
     for (name, listing) in released_api::without_internals(&listings) {
         snapshot::check(&format!("public-api/{name}.txt"), &listing);
     }
-    released_api::check(&listings);
+    assert!(!required.is_empty(), "found no required item of a trait; has rustdoc's format changed?");
+    released_api::check(&listings, &required);
+}
+
+/// Returns the items of the package's traits that have no default. A listing does not show which those are.
+fn required_items(package: &str, documentation: &Value) -> Vec<RequiredItem> {
+    let index = documentation["index"].as_object().unwrap();
+    let name = |item: &Value| item["name"].as_str().unwrap().to_owned();
+    let is_required = |item: &&Value| {
+        item["inner"]["function"]["has_body"] == false
+            || item.pointer("/inner/assoc_type/type").is_some_and(Value::is_null)
+            || item.pointer("/inner/assoc_const/value").is_some_and(Value::is_null)
+    };
+    let mut required = Vec::new();
+    for owner in index.values().filter(|item| item["crate_id"] == 0) {
+        let Some(ids) = owner["inner"]["trait"]["items"].as_array() else { continue };
+        for item in ids.iter().filter_map(|id| index.get(&id.to_string())).filter(is_required) {
+            required.push(RequiredItem {
+                package: package.to_owned(),
+                trait_name: name(owner),
+                name: name(item),
+            });
+        }
+    }
+    required
 }
 
 /// Checks that every protocol rule cited in public documentation is a link to the rule.

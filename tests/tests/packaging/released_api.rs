@@ -64,11 +64,39 @@ fn is_auto_trait_of_hidden_type(line: &str) -> bool {
 /// The listing of each package, by the package's name.
 pub(crate) type Listings = BTreeMap<String, String>;
 
+/// A method, type or constant that every implementation of one of today's traits must define.
+pub(crate) struct RequiredItem {
+    pub(crate) package: String,
+    pub(crate) trait_name: String,
+    pub(crate) name: String,
+}
+
+impl RequiredItem {
+    /// Returns whether `released` has the trait, but not this item.
+    fn is_new_since(&self, released: &Listings) -> bool {
+        let Some(listing) = released.get(&self.package) else { return false };
+        let declares = |prefix: &str, name: &str| {
+            let lines = listing.lines().filter(|line| line.contains(prefix));
+            let mut declared = lines.filter_map(|line| own_paths(line).next());
+            declared.any(|path| !is_internal(path) && without_modules(path).trim_end_matches(':') == name)
+        };
+        declares(" trait ", &self.trait_name)
+            && !declares("pub ", &format!("{}::{}", self.trait_name, self.name))
+    }
+}
+
 /// Panics if `current` breaks a program written against one of the [`releases`].
-pub(crate) fn check(current: &Listings) {
+pub(crate) fn check(current: &Listings, required: &[RequiredItem]) {
     let mut found = Vec::new();
     for release in releases() {
-        let breaks = all_breaks(&released_listings(release), current);
+        let released = released_listings(release);
+        let mut breaks = all_breaks(&released, current);
+        for item in required.iter().filter(|item| item.is_new_since(&released)) {
+            breaks.push(format!(
+                "{}: added without a default: {}::{}",
+                item.package, item.trait_name, item.name
+            ));
+        }
         found.extend(breaks.iter().map(|line| format!("{release}: {line}")));
     }
     assert!(found.is_empty(), "the released API is broken:\n{}", found.join("\n"));
@@ -516,4 +544,22 @@ fn a_type_may_move_into_a_module_if_its_old_path_stays() {
     let moved = released.replace("x::", "x::tables::");
     assert_eq!(breaks_between(&[released], &[&format!("{moved}pub struct replink_x::Table\n")]), [""; 0]);
     assert_eq!(breaks_between(&[released], &[&moved]), ["x: no longer exported: replink_x::Table"]);
+}
+
+#[test]
+fn only_a_new_trait_may_require_a_new_item() {
+    let listing = "\
+pub trait replink_x::driver::Driver: core::marker::Send
+pub type replink_x::driver::Driver::Socket: core::marker::Send
+pub fn replink_x::driver::Driver::wait_until(&self)
+";
+    let released = Listings::from([("x".to_owned(), listing.to_owned())]);
+    let is_new = |trait_name: &str, name: &str| {
+        let item = RequiredItem { package: "x".into(), trait_name: trait_name.into(), name: name.into() };
+        item.is_new_since(&released)
+    };
+    assert!(is_new("Driver", "wait"));
+    assert!(!is_new("Driver", "wait_until"));
+    assert!(!is_new("Driver", "Socket"));
+    assert!(!is_new("Poller", "wait"));
 }

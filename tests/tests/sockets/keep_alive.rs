@@ -37,3 +37,44 @@ fn receiving_does_not_wait_for_a_write_that_is_stuck() {
         assert!(matches!(sending.join().unwrap(), Err(SendFailure::Io(_))));
     });
 }
+
+/// Returns how often the calling thread has gone to sleep.
+#[cfg(target_os = "linux")]
+fn sleeps() -> Option<usize> {
+    let status = std::fs::read_to_string("/proc/thread-self/status").ok()?;
+    status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?.trim().parse().ok()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_finished_send_wakes_only_the_next_of_the_waiting_threads() {
+    const THREADS: usize = 48;
+    const FRAMES: usize = 20;
+    if sleeps().is_none() {
+        return replink_tests::skip::skipped("/proc does not count a thread's context switches");
+    }
+    with_watchdog(|| {
+        let (sender, _receiver, _peer_sender, mut peer_receiver) = open("heartbeat_interval = \"0s\"");
+        let started = std::sync::Barrier::new(THREADS + 1);
+        // Together these frames fill the socket, so the threads must wait for each other.
+        let (header, body) = plain(32 << 10, 5);
+        let send_and_count_sleeps = || {
+            started.wait();
+            for _ in 0..FRAMES {
+                sender.send(&header, body.clone()).unwrap();
+            }
+            sleeps().unwrap()
+        };
+        let total: usize = thread::scope(|scope| {
+            let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(send_and_count_sleeps)).collect();
+            started.wait();
+            for _ in 0..THREADS * FRAMES {
+                replink_tests::links::receive(&mut peer_receiver).unwrap();
+            }
+            threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+        });
+        // A send waits once for its turn, and sometimes for a lock or the socket.
+        let for_each_frame = total / (THREADS * FRAMES);
+        assert!(for_each_frame < 6, "{for_each_frame} sleeps for each frame");
+    });
+}

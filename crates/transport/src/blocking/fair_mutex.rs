@@ -1,21 +1,25 @@
 //! [`FairMutex`], which threads get in the order in which they have asked for it.
 
+use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
+/// The number of threads that can wait before an unlock wakes more than one of them.
+const CONDVARS: usize = 128;
+
 /// A mutex without starvation. With that of `std`, a thread that unlocks and locks again usually beats all waiting ones.
-#[derive(Debug)]
 pub(super) struct FairMutex<T> {
     tickets: Mutex<Tickets>,
-    served: Condvar,
+    /// A thread waits on the one that [belongs to its ticket](Self::condvar).
+    served: [Condvar; CONDVARS],
     /// Only the thread whose ticket is being served locks this.
     value: Mutex<T>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Tickets {
-    issued: u64,
-    serving: u64,
+    issued: usize,
+    serving: usize,
 }
 
 pub(super) struct FairGuard<'a, T> {
@@ -29,25 +33,43 @@ struct Turn<'a, T>(&'a FairMutex<T>);
 
 impl<T> FairMutex<T> {
     pub(super) fn new(value: T) -> Self {
-        Self { tickets: Mutex::default(), served: Condvar::new(), value: Mutex::new(value) }
+        Self {
+            tickets: Mutex::default(),
+            served: [const { Condvar::new() }; CONDVARS],
+            value: Mutex::new(value),
+        }
     }
 
     pub(super) fn lock(&self) -> FairGuard<'_, T> {
         let mut tickets = lock(&self.tickets);
         let ticket = tickets.issued;
-        tickets.issued += 1;
-        drop(self.served.wait_while(tickets, |tickets| tickets.serving != ticket));
+        tickets.issued = ticket.wrapping_add(1);
+        drop(self.condvar(ticket).wait_while(tickets, |tickets| tickets.serving != ticket));
         FairGuard { value: lock(&self.value), _turn: Turn(self) }
+    }
+
+    fn condvar(&self, ticket: usize) -> &Condvar {
+        &self.served[ticket % CONDVARS]
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for FairMutex<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.value.fmt(f)
     }
 }
 
 impl<T> Drop for Turn<'_, T> {
     fn drop(&mut self) {
         let mut tickets = lock(&self.0.tickets);
-        tickets.serving += 1;
+        let next = tickets.serving.wrapping_add(1);
+        tickets.serving = next;
+        let is_awaited = next != tickets.issued;
+        // Unlock first, or the woken thread would at once sleep again on this lock.
+        drop(tickets);
         // Notifying costs a system call, even if no thread waits.
-        if tickets.serving < tickets.issued {
-            self.0.served.notify_all();
+        if is_awaited {
+            self.0.condvar(next).notify_all();
         }
     }
 }

@@ -5,7 +5,9 @@
 //! the links, whose peers would hear nothing.
 //!
 //! Yielding does not help, because compio runs up to 61 ready tasks before it polls its driver. Only a timer shows that it
-//! has done so: a timer fires in that poll, and never merely because its time has come. We call such a poll a *turn*.
+//! has done so: a timer fires in that poll, and never merely because its time has come. But the `io_uring` driver leaves
+//! out its ring if a job of the blocking pool has finished, so there an operation must have completed too. We call a poll that
+//! does both a *turn*.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -14,7 +16,8 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use compio::runtime::Runtime;
+use compio::driver::op::{Interest, PollOnce};
+use compio::runtime::{Runtime, spawn, submit};
 use compio::time::{sleep, sleep_until};
 
 /// How long the callers of one link may keep the thread. A server's timer can be late by this much for each busy task.
@@ -32,7 +35,7 @@ pub(crate) struct Turns {
 
 struct Slice {
     end: Instant,
-    /// Fires in the first turn after `end`. It wakes no task.
+    /// Fires in the first poll after `end`, or later if the slice has seen no I/O. It wakes no task.
     timer: Pin<Box<dyn Future<Output = ()>>>,
 }
 
@@ -88,7 +91,12 @@ impl Slice {
     fn start() -> Option<Self> {
         Runtime::try_current()?;
         let end = Instant::now() + SLICE;
-        let mut slice = Self { end, timer: Box::pin(sleep_until(end)) };
+        let io = next_io();
+        let timer = Box::pin(async move {
+            sleep_until(end).await;
+            io.await;
+        });
+        let mut slice = Self { end, timer };
         // The first poll registers the timer.
         (!slice.has_fired()).then_some(slice)
     }
@@ -99,11 +107,32 @@ impl Slice {
     }
 }
 
-/// Waits until the runtime has polled its driver, and no longer. Outside a runtime, it returns at once.
+/// Waits until the runtime has had a turn, and no longer. Outside a runtime, it returns at once.
 pub(crate) async fn next_turn() {
     if Runtime::try_current().is_none() {
         return;
     }
+    let io = next_io();
+    next_poll().await;
+    io.await;
+}
+
+/// Returns a future that is ready once the driver has entered its ring after this call, or at once if it has no ring.
+fn next_io() -> impl Future<Output = ()> {
+    let has_ring = Runtime::with_current(|runtime| runtime.driver_type().is_iouring());
+    // compio has no empty operation. `ABS` is never a valid descriptor, so the kernel completes this one at once, with an error.
+    let probe = async { drop(submit(PollOnce::new(rustix::fs::ABS, Interest::Writable)).await) };
+    // An operation keeps the ring open, and a sender may outlive its runtime. A task ends with the runtime.
+    let task = has_ring.then(|| spawn(probe));
+    async move {
+        if let Some(task) = task {
+            let _ = task.await;
+        }
+    }
+}
+
+/// Waits until the runtime has polled its driver.
+async fn next_poll() {
     // compio does not register a timer whose time has passed already. Such a timer is ready at once, and shows nothing.
     let mut delay = Duration::from_micros(1);
     loop {

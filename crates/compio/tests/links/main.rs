@@ -12,3 +12,4 @@ mod safeguards;
 mod shard;
 mod support;
 mod tls;
+mod turns;

@@ -1,0 +1,50 @@
+//! Busy callers beside jobs of compio's blocking pool. `tests/guarantees` covers busy callers on every kind of link.
+
+use std::thread;
+use std::time::Duration;
+
+use compio::runtime::{spawn, spawn_blocking};
+use compio::time::sleep;
+
+use crate::support::{on_each_driver, pair_by_hand, send, sized};
+
+/// Longer than a link's slice, and than an empty job takes.
+const COMPUTING: Duration = Duration::from_millis(10);
+
+/// Far more rounds than a read needs, but too few to fill the send queue, which would make the sender wait.
+const ROUNDS: u32 = 40;
+
+/// A job finishes in each round of the sender, which makes the `io_uring` driver skip its ring in the next poll.
+fn check_that_a_frame_arrives(sender_sleeps: bool) {
+    on_each_driver(async move |_| {
+        let (mut link, mut peer, _peer_receiver) = pair_by_hand("heartbeat_interval = \"0s\"").await;
+        let sender = link.sender();
+        let receiving = spawn(async move { (link.receive().await, link) });
+        for round in 0..ROUNDS {
+            if round == ROUNDS / 4 {
+                peer.send(&sized(0, 1).header, sized(0, 1).body).unwrap();
+            }
+            spawn_blocking(|| ()).detach();
+            // The job starts in a task of its own, so the computing must come in a later one.
+            spawn(async { thread::sleep(COMPUTING) }).detach();
+            if sender_sleeps {
+                sleep(COMPUTING / 2).await;
+            } else {
+                thread::sleep(COMPUTING / 2);
+            }
+            send(&sender, sized(round, 1)).await;
+        }
+        assert!(receiving.is_finished(), "the link has read nothing in {ROUNDS} rounds");
+        assert!(receiving.await.unwrap().0.unwrap() == sized(0, 1));
+    });
+}
+
+#[test]
+fn a_link_reads_while_its_sender_computes_and_jobs_keep_finishing() {
+    check_that_a_frame_arrives(false);
+}
+
+#[test]
+fn a_link_reads_while_its_sender_waits_only_for_timers_and_jobs_keep_finishing() {
+    check_that_a_frame_arrives(true);
+}

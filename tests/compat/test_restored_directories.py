@@ -1,5 +1,6 @@
 """The directories that the store's `restore` and `replace` write keep their meaning in an upgrade and a rollback."""
 
+import shutil
 from pathlib import Path
 
 from support import CURRENT, FIXTURES, for_each_release, free_addresses, run
@@ -7,10 +8,12 @@ from test_store import STORED, StoreTest
 
 
 class RestoredTest(StoreTest):
+    ARCHIVE = "b1f8b373/restored.tar.gz"
+
     def setUp(self) -> None:
         """Unpacks a result of `restore`, and the configuration that it was made for."""
         super().setUp()
-        run("tar", "-xzf", FIXTURES / "b1f8b373/restored.tar.gz", "-C", self.directory).check_returncode()
+        run("tar", "-xzf", FIXTURES / self.ARCHIVE, "-C", self.directory).check_returncode()
         self.config = self.directory / "store.toml"
         self.restored = self.directory / "restored/replica-0"
         self.data = self.directory / "store-0"
@@ -36,6 +39,50 @@ class Fixture(RestoredTest):
     def test_a_restored_directory_is_put_in_place(self) -> None:
         self.succeeds(CURRENT, *self.replace)
         self.assert_serves(CURRENT, STORED)
+
+
+class MoveTest(RestoredTest):
+    """The result of a move has the file `origin`. The archive also has the data directory that it was made from."""
+
+    ARCHIVE = "67d1485f/moved.tar.gz"
+
+    def check_source_is_replaced(self, build: Path) -> None:
+        self.succeeds(build, *self.replace)
+        self.assertTrue((self.data / "origin").exists())
+        self.assert_serves(build, STORED)
+
+    def check_later_write_is_kept(self, build: Path) -> None:
+        [http] = free_addresses(1)
+        running = self.store(build, self.config, 0, http)
+        self.put(http, "later", b"value")
+        running.kill()
+        refused = run(build / "replicated-kv", *self.replace)
+        self.assertNotEqual(refused.returncode, 0)
+        self.assertIn("acknowledged writes", refused.stderr)
+        self.assert_serves(build, STORED | {"later": b"value"})
+
+
+class MoveFixture(MoveTest):
+    def test_a_move_replaces_its_source(self) -> None:
+        self.check_source_is_replaced(CURRENT)
+
+    def test_a_move_does_not_replace_a_later_write(self) -> None:
+        self.check_later_write_is_kept(CURRENT)
+
+
+@for_each_release("origins")
+class TodaysMove(MoveTest):
+    def setUp(self) -> None:
+        super().setUp()
+        shutil.rmtree(self.restored.parent)
+        directories = ["--from", self.data, "--to", self.restored.parent]
+        self.succeeds(CURRENT, "restore", "--require-majority", "--config", self.config, *directories)
+
+    def test_the_released_store_replaces_the_source(self) -> None:
+        self.check_source_is_replaced(self.RELEASE)
+
+    def test_the_released_store_does_not_replace_a_later_write(self) -> None:
+        self.check_later_write_is_kept(self.RELEASE)
 
 
 @for_each_release("replace")

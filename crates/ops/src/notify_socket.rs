@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
 
+use replink_transport::internals::start_thread;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{SendFlags, send};
 
@@ -60,7 +60,7 @@ impl NotifySocket {
         backlog.push(notification);
         if !backlog.has_thread {
             let socket = Arc::clone(self);
-            match thread::Builder::new().name("notify".to_owned()).spawn(move || socket.drain()) {
+            match start_thread("notify", move || socket.drain()) {
                 Ok(_) => backlog.has_thread = true,
                 // The next notification tries again.
                 Err(error) => tracing::warn!("can't start a thread to notify the service manager: {error}"),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, io, process, thread};
 
+use replink_transport::internals::start_thread;
 use replink_transport::node::Handle;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -117,7 +118,7 @@ impl Systemd {
         }
         let (systemd, handle) = (self.clone(), handle.clone());
         let feed = move || systemd.feed_watchdog(interval, &handle);
-        thread::Builder::new().name("watchdog".to_owned()).spawn(feed).map(drop)
+        start_thread("watchdog", feed).map(drop)
     }
 
     fn feed_watchdog(&self, interval: Duration, handle: &Handle) {

@@ -44,6 +44,14 @@ pub use crate::driver::system_calls::send as send_without_blocking;
 #[cfg(feature = "node")]
 pub use crate::driver::busy_poll::BusyPoll;
 
+// For `replink-ops` and `replink-tokio`.
+#[cfg(any(feature = "node", feature = "blocking"))]
+pub use crate::sys::start_thread;
+
+// For `replink-ops`.
+#[cfg(feature = "node")]
+pub use crate::sys::{SignalHandler, signal_handler};
+
 // For `replink rotate` and the file watcher of `replink-ops`.
 #[cfg(feature = "node")]
 pub use crate::config::mounts::is_mount_point;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
+use replink_transport::internals::start_thread;
 use replink_transport::security::is_public;
 use tokio::sync::oneshot;
 
@@ -103,7 +104,7 @@ impl MetricsServer {
         let pages = Arc::new(NodePages { monitor: monitor.clone(), registry });
         let (stop, stopped) = oneshot::channel();
         let serve = move || server.serve(pages, stopped);
-        let thread = thread::Builder::new().name("metrics".to_owned()).spawn(serve)?;
+        let thread = start_thread("metrics", serve)?;
         Ok(RunningServer { address, running: Some((stop, thread)) })
     }
 }

@@ -1,9 +1,10 @@
 //! [`Executor`]: where a cluster's task runs.
 
+use std::io;
 use std::time::Duration;
-use std::{io, thread};
 
 use futures_core::future::BoxFuture;
+use replink_transport::internals::start_thread;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
@@ -24,7 +25,7 @@ impl Executor {
 
     pub(super) async fn thread() -> io::Result<Self> {
         let ((task_sender, task), (started_sender, started)) = (oneshot::channel(), oneshot::channel());
-        thread::Builder::new().name("replink-cluster".to_owned()).spawn(move || {
+        start_thread("replink-cluster", move || {
             match Builder::new_current_thread().enable_io().enable_time().build() {
                 Ok(runtime) => {
                     let _ = started_sender.send(Ok(Self::Thread(task_sender)));

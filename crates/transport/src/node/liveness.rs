@@ -349,6 +349,7 @@ pub(super) fn spawn_keepalive(node: Weak<impl Heartbeats>, busy_max: Duration) -
             thread::sleep(regular.sleep(interval, now).min(stand_ins.sleep(stand_in_interval, now)));
         }
     })
+    .map(drop)
 }
 
 /// The schedule of one kind of the keepalive thread's pings. An interval of zero means that there are none.

@@ -5,6 +5,8 @@
 mod environment;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub(crate) mod ring;
+#[cfg(feature = "node")]
+mod signal;
 #[cfg(feature = "sockets")]
 mod socket;
 #[cfg(any(feature = "node", feature = "blocking"))]
@@ -15,6 +17,8 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 #[cfg(all(feature = "config", target_os = "linux"))]
 pub(crate) use environment::take_variable;
+#[cfg(feature = "node")]
+pub use signal::{SignalHandler, signal_handler};
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub(crate) use socket::peer_name;
 #[cfg(all(feature = "node", target_os = "linux"))]
@@ -22,7 +26,7 @@ pub(crate) use socket::unacknowledged_bytes;
 #[cfg(feature = "sockets")]
 pub(crate) use socket::{set_receive_buffer_size, unacknowledged_for};
 #[cfg(any(feature = "node", feature = "blocking"))]
-pub(crate) use thread::start_thread;
+pub use thread::start_thread;
 
 /// Borrows the descriptor of a `Poll`, which mio exposes only as a raw number.
 #[cfg(feature = "node")]

@@ -1,19 +1,32 @@
 //! Spawns background threads that receive no signals.
 
+use std::io;
 use std::mem::MaybeUninit;
-use std::{io, thread};
+use std::thread::{self, JoinHandle};
 
-/// Spawns a detached thread with all signals blocked.
+/// The signals that concern the thread which causes them. If they were blocked, a fault would end the process without the
+/// application's crash report, and a profiler would miss the thread.
+const OWN_SIGNALS: [libc::c_int; 7] =
+    [libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGPROF, libc::SIGSEGV, libc::SIGSYS, libc::SIGTRAP];
+
+/// Spawns a thread that blocks all signals, apart from those that it causes itself. Every thread of the libraries starts here.
 ///
 /// The application may block signals in its own threads in order to read them from a `signalfd`. A library
 /// thread that left them unblocked would receive them instead.
-pub(crate) fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+///
+/// # Errors
+///
+/// Fails if the thread cannot be started.
+pub fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     let mut all = MaybeUninit::uninit();
     let mut before = MaybeUninit::uninit();
     // SAFETY: both pointers refer to storage for a `sigset_t`. `sigfillset` initializes `all` before
-    // `pthread_sigmask` reads it, and `before` is only written.
+    // the other calls read it, and `before` is only written.
     let failed = unsafe {
         libc::sigfillset(all.as_mut_ptr());
+        for signal in OWN_SIGNALS {
+            libc::sigdelset(all.as_mut_ptr(), signal);
+        }
         libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr())
     };
     if failed != 0 {
@@ -23,7 +36,7 @@ pub(crate) fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> 
     let started = thread::Builder::new().name(name.to_owned()).spawn(work);
     // SAFETY: the successful `pthread_sigmask` call above initialized `before`.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), std::ptr::null_mut()) };
-    started.map(drop)
+    started
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -48,7 +61,9 @@ mod tests {
             let (sender, receiver) = mpsc::channel();
             start_thread("test", move || sender.send(blocked()).unwrap()).unwrap();
             let terminate = 1 << (libc::SIGTERM - 1);
-            assert_eq!((receiver.recv().unwrap() & terminate, before & terminate), (terminate, 0));
+            let mask = receiver.recv().unwrap();
+            assert_eq!(mask & (1 << (libc::SIGSEGV - 1)), 0);
+            assert_eq!((mask & terminate, before & terminate), (terminate, 0));
             assert_eq!(blocked(), before);
         });
     }

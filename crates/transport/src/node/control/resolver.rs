@@ -52,7 +52,7 @@ pub(in crate::node) fn threaded_resolver(
         if locked.threads < threads_max {
             let (queue, look_up) = (Arc::clone(&queue), Arc::clone(&look_up));
             match start_thread("replink-dns", move || run_lookups(&queue, &*look_up)) {
-                Ok(()) => locked.threads += 1,
+                Ok(_) => locked.threads += 1,
                 Err(error) if locked.threads == 0 => return Err(error),
                 Err(_) => {} // A running thread will get to it.
             }

@@ -289,11 +289,16 @@ fn queue(frames: u64, bytes: Option<u64>) -> String {
     }
 }
 
-/// Describes the last failed attempt, and marks it as past if `link` has come up since.
+/// Describes the last failed attempt, and marks it as past if `link` has come up or ended since.
 fn refusal(failure: &Failure, link: &Link) -> String {
-    let past = if link.up_for.is_some_and(|up_for| up_for <= failure.ago) { "earlier: " } else { "" };
+    let has_come_up = link.up_for.is_some_and(|up_for| up_for <= failure.ago);
+    let past = if has_come_up || has_ended_since(link, failure) { "earlier: " } else { "" };
     let by = failure.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
     format!("{past}{}{by}, {}", failure.reason, ago(failure.ago))
+}
+
+fn has_ended_since(link: &Link, failure: &Failure) -> bool {
+    link.last_down.as_ref().is_some_and(|down| down.ago < failure.ago)
 }
 
 /// Explains why a link is down, with a hint where one is known.
@@ -303,8 +308,7 @@ fn problem(link: &Link, last_refusal: Option<&Failure>) -> String {
         .as_ref()
         .map(|down| format!("the last one went down {}: {}", ago(down.ago), explain(&down.reason)));
     // A failed attempt from before the last link is out of date.
-    let after = |refused: &&Failure| last_down.as_ref().is_none_or(|down| refused.ago <= down.ago);
-    let refused = last_refusal.filter(after).map(|refused| {
+    let refused = last_refusal.filter(|refused| !has_ended_since(link, refused)).map(|refused| {
         let who = match refused.by.as_deref() {
             Some("us") => "this replica rejects it",
             Some(_) => "it rejects this replica",

@@ -420,3 +420,24 @@ fn a_failure_from_before_the_link_is_marked_as_past() {
         assert!(shown.ends_with(expected), "{shown}");
     }
 }
+
+/// Returns the status of replica 0, whose page has these `samples`.
+fn status_of(samples: String, options: &[&str]) -> String {
+    let metrics = answering(move |stream| {
+        write!(stream, "HTTP/1.1 200 OK\r\n\r\nreplink_build_info{{replica=\"0\"}} 1\n{samples}\n")
+    });
+    finish(status(metrics).args(options)).stdout
+}
+
+#[test]
+fn a_failure_from_before_a_link_that_has_ended_is_marked_as_past() {
+    for (down_for, expected) in [(10, "  earlier: refused, 12s ago"), (20, "  refused, 12s ago")] {
+        let samples = format!(
+            r#"replink_peer_up{{peer="1",lane="0"}} 0
+            replink_peer_last_down_seconds{{peer="1",lane="0",reason="ended"}} {down_for}
+            replink_peer_last_refusal_seconds{{peer="1",reason="refused"}} 12"#
+        );
+        let shown = status_of(samples, &[]);
+        assert!(shown.ends_with(expected), "{shown}");
+    }
+}

@@ -13,7 +13,7 @@ use crate::address::MetricsUrl;
 use crate::configuration;
 use crate::output::Text;
 
-/// Fails if others could guess the key in `key_file`, unless it may be a passphrase or the rotation to it has begun.
+/// Fails if others could guess the key in `key_file`, unless it may be a passphrase or a replica already offers it.
 pub(super) fn check(key_file: &Path, files: &[ConfigFile], urls: &[MetricsUrl]) -> Result<(), Text> {
     let Some(file) = files.first() else { return Ok(()) };
     let Some(kind) = file.key_warnings.iter().find_map(placeholder) else { return Ok(()) };
@@ -33,7 +33,9 @@ pub(super) fn check(key_file: &Path, files: &[ConfigFile], urls: &[MetricsUrl]) 
         "it has probably overwritten a key in use, so do not reload or restart any replica, and restore this file from a \
          backup or another machine"
     } else {
-        return Ok(()); // An earlier run has edited a file, and was interrupted before the reload.
+        // An earlier run has edited a file, but the key may have been a good one then.
+        "the configuration already names it, but no replica has loaded it, so replace its content with a good key before \
+         any replica reloads or restarts, or pass --allow-insecure-key to use this one"
     };
     Err(Text::line(format_args!(
         "{}: its content looks like {kind}, which others could see or guess; {remedy}",

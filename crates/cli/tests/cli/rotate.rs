@@ -370,7 +370,7 @@ fn a_rotation_to_an_insecure_key_needs_a_flag() {
 }
 
 #[test]
-fn a_rotation_to_an_insecure_key_resumes_once_it_has_begun() {
+fn a_rotation_to_an_insecure_key_needs_its_flag_until_a_replica_has_loaded_the_key() {
     // The first run was interrupted before the reload, or after it.
     for loaded in ["shared_secret_file = \"cluster.key\"", OFFERS_NEW] {
         let cluster = Cluster::of(free_addresses(1));
@@ -379,8 +379,12 @@ fn a_rotation_to_an_insecure_key_resumes_once_it_has_begun() {
         let metrics = free_addresses(1)[0].to_string();
         let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
         cluster.write_config(OFFERS_NEW, LINK);
-        let rotated = finish(&mut rotation(&cluster.config(), &cluster.path("new.key"), &metrics));
-        assert_code(&rotated, 0, "done: the new key is the only one");
+        let mut command = rotation(&cluster.config(), &cluster.path("new.key"), &metrics);
+        if loaded != OFFERS_NEW {
+            assert_code(&finish(&mut command), 1, "--allow-insecure-key");
+            command.arg("--allow-insecure-key");
+        }
+        assert_code(&finish(&mut command), 0, "done: the new key is the only one");
     }
 }
 
@@ -548,7 +552,7 @@ fn invalid_rotation_is_reported_and_changes_nothing() {
 }
 
 /// Returns a rotation of the one-replica cluster in `config` to `key`.
-fn rotation(config: &Path, key: &Path, metrics: &str) -> Command {
+pub(crate) fn rotation(config: &Path, key: &Path, metrics: &str) -> Command {
     let mut command = replink();
     command.arg("rotate").arg("--config").arg(config).arg("--new-key").arg(key).args(["--metrics", metrics]);
     command

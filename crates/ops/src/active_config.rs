@@ -13,10 +13,7 @@ use crate::health::Criteria;
 /// The parts of the active configuration that the metrics need.
 #[derive(Clone, Debug)]
 pub(crate) struct ActiveConfig {
-    /// The absolute path of the file that SIGHUP reloads, if there is one.
-    pub(crate) file: Option<PathBuf>,
-    /// The identity of the process that reloads `file`.
-    pub(crate) identity: Option<String>,
+    pub(crate) reloader: Option<ReloaderInfo>,
     /// The result of [`configuration_hash`].
     pub(crate) hash: String,
     pub(crate) criteria: Criteria,
@@ -26,6 +23,18 @@ pub(crate) struct ActiveConfig {
     pub(crate) has_failed_reload: bool,
     /// When the configuration was loaded, as the time since the Unix epoch.
     pub(crate) since: Duration,
+}
+
+/// What `replink rotate` needs to know of a running reloader.
+#[derive(Clone, Debug)]
+pub(crate) struct ReloaderInfo {
+    /// The absolute path of the file that it reloads.
+    pub(crate) file: PathBuf,
+    /// The identity of this process.
+    pub(crate) identity: Option<String>,
+    pub(crate) is_watching: bool,
+    /// Whether SIGHUP reloads the file, and is not known to do anything else.
+    pub(crate) invites_sighup: bool,
 }
 
 /// Hashes the effective configuration, so that operators can compare replicas.

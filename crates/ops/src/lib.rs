@@ -11,13 +11,15 @@
 //! | [`disable_core_dumps`] | | Keeps the keys out of core dumps. |
 //! | `Monitor::register` | `prometheus` | Adds the metrics to a `prometheus-client` registry. |
 //! | `MetricsServer` | `http` | Serves `/metrics`, `/healthz` and `/readyz`. |
-//! | `Reloader` | `reload` | Reloads on SIGHUP, or when the configuration or a key file changes. |
+//! | `Reloader` | `reload` | Reloads when the configuration or a key file changes, or on SIGHUP. |
 //! | `Systemd` | `systemd` | Reports the service's state and feeds the watchdog. |
 //!
 //! All features are on by default. The README has a complete program.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod active_config;
+#[cfg(feature = "prometheus")]
+mod constant_labels;
 mod core_dumps;
 mod exposition;
 mod family;
@@ -36,6 +38,8 @@ mod process;
 mod prometheus;
 #[cfg(feature = "reload")]
 mod reload;
+#[cfg(feature = "reload")]
+mod sighup;
 mod source;
 #[cfg(feature = "systemd")]
 mod systemd;
@@ -50,7 +54,7 @@ pub use http::{InvalidListenAddress, MetricsServer, RunningServer, parse_listen_
 pub use monitor::Monitor;
 pub use observer::{Observer, status_name};
 #[cfg(target_os = "linux")]
-pub use process::{reloads_on_sighup, reloads_on_sighup_by_identity};
+pub use process::{has_identity, reloads_on_sighup, reloads_on_sighup_by_identity};
 /// The version of `prometheus-client` that [`Monitor::register`] works with.
 #[cfg(feature = "prometheus")]
 pub use prometheus_client;

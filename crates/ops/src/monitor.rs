@@ -1,8 +1,7 @@
 //! [`Monitor`], which gathers a node's metrics.
 
 use std::fmt;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use replink_transport::EndpointHandle;
@@ -10,7 +9,7 @@ use replink_transport::node::{Event, Handle};
 use replink_transport::own_links::internals::failures;
 use replink_transport::security::SecurityWarning;
 
-use crate::active_config::{ActiveConfig, configuration_hash};
+use crate::active_config::{ActiveConfig, ReloaderInfo, configuration_hash};
 use crate::exposition::Snapshot;
 use crate::health::Criteria;
 use crate::process::Usage;
@@ -22,6 +21,9 @@ type CountFn = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The embedder's own condition for readiness.
 type ReadinessFn = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+/// Describes a running reloader.
+pub(crate) type ReloaderFn = dyn Fn() -> ReloaderInfo + Send + Sync;
 
 /// The metrics of one node or endpoint, under the names that `replink status`, `replink rotate` and the shipped alert
 /// rules expect.
@@ -62,10 +64,15 @@ struct Reloads {
     has_last_failed: bool,
     /// When the last reload succeeded, or else when the monitor was created.
     loaded_at: SystemTime,
-    /// The file that SIGHUP reloads. `None` unless a reloader handles that signal.
-    sighup_file: Option<PathBuf>,
-    /// The identity of this process, while there is a `sighup_file`.
-    identity: Option<String>,
+    reloaders: Vec<Weak<ReloaderFn>>,
+}
+
+impl Reloads {
+    /// Describes the running reloader. Of several, this takes the one that suits `replink rotate` best.
+    fn reloader(&self) -> Option<ReloaderInfo> {
+        let running = self.reloaders.iter().filter_map(Weak::upgrade).map(|describe| describe());
+        running.max_by_key(|reloader| (reloader.is_watching, reloader.invites_sighup))
+    }
 }
 
 impl Monitor {
@@ -88,8 +95,7 @@ impl Monitor {
             failed: 0,
             has_last_failed: false,
             loaded_at: SystemTime::now(),
-            sighup_file: None,
-            identity: None,
+            reloaders: Vec::new(),
         };
         Self {
             source,
@@ -172,24 +178,33 @@ impl Monitor {
     }
 
     /// Takes a snapshot and calls `visitor` with each metric family, including those without samples.
+    ///
+    /// Your library must drop each series that a visit no longer has. Otherwise it keeps showing a retired key, and
+    /// `replink rotate` never sees its last step succeed.
     pub fn visit(&self, visitor: impl FnMut(&Family)) {
         self.families().iter().for_each(visitor);
     }
 
     /// Adds all metrics to `registry`, which then reads them at each scrape.
     ///
-    /// The registry must have no prefix, or the CLI and the alert rules will not find them.
+    /// The registry must have no prefix, or the CLI and the alert rules will not find them. Each of its constant labels is added
+    /// to the series that have no label of that name.
     #[cfg(feature = "prometheus")]
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
-        registry.register_collector(Box::new(self.clone()));
+        match crate::constant_labels::split_off(registry) {
+            Some((bare, constants)) => {
+                bare.register_collector(Box::new(WithConstants { monitor: self.clone(), constants }))
+            }
+            None => registry.register_collector(Box::new(self.clone())),
+        }
     }
 
-    /// Sets the file in `replink_reload_info`, which invites `replink rotate` to send SIGHUP.
+    /// Shows a reloader in the metrics, until its `description` is dropped.
     #[cfg(feature = "reload")]
-    pub(crate) fn set_sighup_file(&self, file: Option<PathBuf>) {
-        let identity = file.as_ref().and_then(|_| crate::process::own_identity());
-        let mut reloads = self.reloads();
-        (reloads.sighup_file, reloads.identity) = (file, identity);
+    pub(crate) fn add_reloader(&self, description: &Arc<ReloaderFn>) {
+        let reloaders = &mut self.reloads().reloaders;
+        reloaders.retain(|reloader| reloader.strong_count() > 0);
+        reloaders.push(Arc::downgrade(description));
     }
 
     /// Returns the result of `/readyz`.
@@ -222,8 +237,7 @@ impl Monitor {
             has_node: self.source.node().is_some(),
             is_ready: self.ready().is_ok(),
             active: ActiveConfig {
-                file: reloads.sighup_file,
-                identity: reloads.identity,
+                reloader: reloads.reloader(),
                 hash: configuration_hash(&config),
                 criteria: Criteria::new(&config, replica),
                 reloads: (reloads.succeeded, reloads.failed),
@@ -244,6 +258,14 @@ impl Monitor {
     fn reloads(&self) -> MutexGuard<'_, Reloads> {
         self.reloads.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// A monitor that adds the constant labels of the server's registry itself.
+#[cfg(feature = "prometheus")]
+#[derive(Debug)]
+pub(crate) struct WithConstants {
+    pub(crate) monitor: Monitor,
+    pub(crate) constants: Vec<crate::constant_labels::Label>,
 }
 
 impl fmt::Debug for Monitor {

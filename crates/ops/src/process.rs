@@ -25,6 +25,13 @@ pub fn reloads_on_sighup_by_identity(pid: i32, identity: &str) -> bool {
     identity_of(&process).is_some_and(|found| found == identity) && handles_sighup(&process)
 }
 
+/// For `replink rotate`: returns whether process `pid` on this machine has `identity`. It may change in any release.
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub fn has_identity(pid: i32, identity: &str) -> bool {
+    procfs::process::Process::new(pid).is_ok_and(|process| identity_of(&process).as_deref() == Some(identity))
+}
+
 /// Like [`reloads_on_sighup_by_identity`], for a page without `replink_process_info`. `start_time` is its
 /// `process_start_time_seconds`, which no longer matches once the system clock has been stepped.
 #[cfg(target_os = "linux")]

@@ -7,15 +7,28 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use replink_transport::node::Histogram;
 
+use crate::constant_labels::Label;
+use crate::monitor::WithConstants;
 use crate::{Family, Kind, Monitor, Sample, Value};
 
 impl Collector for Monitor {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        encode(&self.families(), &mut encoder)
+        encode(&self.families(), &[], &mut encoder)
     }
 }
 
-pub(crate) fn encode(families: &[Family], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+impl Collector for WithConstants {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        encode(&self.monitor.families(), &self.constants, &mut encoder)
+    }
+}
+
+/// Writes `families`. Each series also gets those of the `constants` whose names it does not use itself.
+pub(crate) fn encode(
+    families: &[Family],
+    constants: &[Label],
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
     for Family { name, help, kind, samples } in families {
         let (name, metric_type) = match kind {
             // The encoder appends the suffix itself.
@@ -25,10 +38,16 @@ pub(crate) fn encode(families: &[Family], encoder: &mut DescriptorEncoder<'_>) -
         };
         let mut metric = encoder.encode_descriptor(name, help, None, metric_type)?;
         for Sample { labels, value } in samples {
+            let own = labels.iter().map(|(name, value)| (*name, value.as_str()));
+            let is_used = |name: &str| {
+                own.clone().any(|(used, _)| used == name) || (*kind == Kind::Histogram && name == "le")
+            };
+            let constants = constants.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+            let labels: Vec<_> = constants.filter(|(name, _)| !is_used(name)).chain(own.clone()).collect();
             if labels.is_empty() {
                 encode_value(&mut metric, *kind, value)?;
             } else {
-                encode_value(&mut metric.encode_family(labels)?, *kind, value)?;
+                encode_value(&mut metric.encode_family(&labels)?, *kind, value)?;
             }
         }
     }

@@ -30,7 +30,7 @@ use replink_transport::frame::{KeyId, ReplicaId};
 use replink_transport::internals::is_mount_point;
 
 use self::config_file::{ConfigFile, Stage};
-use self::replica::{Blocker, Replica};
+use self::replica::{Blocker, Replica, Trigger};
 use self::roster::{METRICS_HINT, Roster};
 use crate::address::MetricsUrl;
 use crate::arguments::RotateOptions;
@@ -85,6 +85,8 @@ struct Member {
     url: MetricsUrl,
     /// The index of its configuration in `Rotation::files`, or `None` if no file could be matched to it.
     file: Option<usize>,
+    /// Whether it reloads whenever its file changes.
+    is_watching: bool,
     /// Set from the edit of a file that it may read until its metrics show the new stage.
     pending: Option<PendingReload>,
 }
@@ -95,8 +97,9 @@ struct PendingReload {
     stage: Stage,
     /// The replica's count of failed reloads before the edit. A higher count means that it refused the step.
     failed_before: u64,
-    /// Whether this command sent SIGHUP. If not, the operator must reload or restart the replica.
-    is_signalled: bool,
+    /// Whether this command has caused the reload, by SIGHUP or by editing a watched file. If not,
+    /// the operator must reload or restart the replica.
+    is_triggered: bool,
 }
 
 /// The condition that [`Rotation::wait_for`] waits for.
@@ -204,7 +207,8 @@ impl Rotation {
                 file.add_reader(path);
             }
         }
-        self.members.push(Member { id, url, file: index, pending: None });
+        let is_watching = replica.trigger() == Trigger::FileChange;
+        self.members.push(Member { id, url, file: index, is_watching, pending: None });
         Ok(())
     }
 
@@ -271,7 +275,7 @@ impl Rotation {
             }
         }
         for (member, failed_before) in behind {
-            self.members[member].pending = Some(PendingReload { stage, failed_before, is_signalled: false });
+            self.members[member].pending = Some(PendingReload { stage, failed_before, is_triggered: false });
         }
         files.into_iter().try_for_each(|file| self.edit(file, stage))
     }
@@ -293,28 +297,45 @@ impl Rotation {
         // Scrape before the edit: a replica that watches its file could refuse it immediately.
         let replica = Replica::scrape(&self.members[member].url)?;
         let id = replica.id;
+        let is_watching = self.members[member].is_watching;
+        self.expect_reloads_by_watchers(file, stage)?;
         self.edit(file, stage)?;
         if replica.has_loaded(stage, self.new) {
             self.print(format!("  replica {id}: already up to date"));
             return Ok(());
         }
-        let pending = PendingReload { stage, failed_before: replica.failed_reloads(), is_signalled: false };
-        self.members[member].pending = Some(pending);
-        if self.files[file].is_credential {
+        let pending = PendingReload { stage, failed_before: replica.failed_reloads(), is_triggered: false };
+        let pending = *self.members[member].pending.get_or_insert(pending);
+        // Step 2 names no new credential, so a replica that watches its file loads it without a restart.
+        if self.files[file].is_credential && !(is_watching && stage == Stage::New) {
             if stage < Stage::New {
                 // The file already names the new credential, so the replica would not start without it.
                 let setting = self.files[file].credential_setting();
                 self.print(format!("  replica {id}: if its unit lists each key, first add: {setting}"));
             }
             self.print(format!("  replica {id}: restart it now; it receives its keys only at startup"));
-        } else if let Err(error) = replica.reload() {
+        } else if let Err(advice) = replica.reload(&self.files[file]) {
             // The other replicas can proceed. The end of the step waits for this one.
-            let path = self.files[file].path.display();
-            self.print(format!("  replica {id}: {error}. Make it reload {path}, by SIGHUP or a restart"));
+            self.print(format!("  replica {id}: {advice}"));
         } else {
-            self.members[member].pending = Some(PendingReload { is_signalled: true, ..pending });
-            self.wait_for(member, stage, Until::Loaded, RELOAD_TIMEOUT)?;
+            self.members[member].pending = Some(PendingReload { is_triggered: true, ..pending });
+            // The server decides how often it looks at its file.
+            let timeout = if is_watching { self.wait.max(RELOAD_TIMEOUT) } else { RELOAD_TIMEOUT };
+            self.wait_for(member, stage, Until::Loaded, timeout)?;
             self.print(format!("  replica {id}: reloaded"));
+        }
+        Ok(())
+    }
+
+    /// Notes the failed reloads of the replicas that watch `file`. They all see its edit, and may refuse it before their turn.
+    fn expect_reloads_by_watchers(&mut self, file: usize, stage: Stage) -> Result<(), Blocker> {
+        for member in self.members.iter_mut().filter(|member| member.is_watching && member.file == Some(file))
+        {
+            let replica = Replica::scrape(&member.url)?;
+            if !replica.has_loaded(stage, self.new) {
+                let failed_before = replica.failed_reloads();
+                member.pending.get_or_insert(PendingReload { stage, failed_before, is_triggered: false });
+            }
         }
         Ok(())
     }
@@ -370,8 +391,9 @@ impl Rotation {
             return Ok(replica.link_blocker(stage, self.new).filter(|_| until == Until::Linked));
         }
         let member = &self.members[member];
-        if member.pending.is_none_or(|pending| replica.failed_reloads() <= pending.failed_before) {
-            let missing = || Blocker::new(replica.describe_missing(stage), self.load_hint(member));
+        if !self.has_refused(member, &replica) {
+            let missing =
+                || Blocker::new(replica.describe_missing(stage), self.load_hint(member, &replica, stage));
             // That is no reason to stop at once: a run with this key may be about to start on its machine.
             return Ok(Some(replica.other_rotation(&self.files, self.new).unwrap_or_else(missing)));
         }
@@ -388,6 +410,14 @@ impl Rotation {
         Err(Blocker::new(problem, hint))
     }
 
+    /// Returns whether the replica has refused the step that is in its file.
+    fn has_refused(&self, member: &Member, replica: &Replica) -> bool {
+        let Some(pending) = member.pending else { return false };
+        // Such a replica tries the file at once, but it gets the new credential only with its restart.
+        let must_fail = member.is_watching && pending.stage < Stage::New && self.needs_restart(member);
+        replica.failed_reloads() > pending.failed_before && !must_fail
+    }
+
     /// Returns whether the keys of `member` are systemd credentials, which a reload does not renew. A replica whose
     /// file is unknown is assumed to be set up like the files that this run has.
     fn needs_restart(&self, member: &Member) -> bool {
@@ -398,17 +428,25 @@ impl Rotation {
     }
 
     /// Tells the operator how to make `member` load the current step.
-    fn load_hint(&self, member: &Member) -> &'static str {
-        match (member.file, self.needs_restart(member)) {
-            (Some(_), true) => "Restart it, because systemd passes credentials only at startup.",
+    fn load_hint(&self, member: &Member, replica: &Replica, stage: Stage) -> String {
+        let needs_restart = self.needs_restart(member) && !(member.is_watching && stage == Stage::New);
+        match (member.file, needs_restart) {
+            (Some(_), true) => "Restart it, because systemd passes credentials only at startup.".to_owned(),
             (None, true) => {
                 "Run this command on its machine too, or edit its configuration and restart it, because systemd \
-                 passes credentials only at startup."
+                 passes credentials only at startup.".to_owned()
             }
-            (_, false) => {
-                "Run this command on its machine too, or edit its configuration and reload it (SIGHUP or a restart). \
-                 If its configuration is mounted as a single file, it cannot see the edit: restart its container, \
-                 and mount the directory instead."
+(_, false) => {
+let remedy = match replica.trigger() {
+Trigger::FileChange if member.file.is_some() => "It watches its file. If it does not load the edit soon, its log may have the reason.",
+Trigger::FileChange => "Run this command on its machine too, or edit its configuration, which it watches.",
+Trigger::Sighup => "Run this command on its machine too, or edit its configuration and reload it (SIGHUP or a restart).",
+Trigger::Unknown => "Run this command on its machine too, or edit its configuration. Then reload it in its own way, or restart it.",
+};
+                format!(
+                    "{remedy} If its configuration is mounted as a single file, it cannot see the edit: restart its \
+                     container, and mount the directory instead."
+                )
             }
         }
     }
@@ -416,14 +454,14 @@ impl Rotation {
     /// Undoes the last step in the possible files of each replica that failed to load it, so that the replica
     /// can still be restarted. Returns one message per file.
     ///
-    /// A replica has failed if it refused the file, ignored SIGHUP, or is no longer reachable. The file of a
+    /// A replica has failed if it refused the file, ignored its trigger, or is no longer reachable. The file of a
     /// replica that is only waiting for the operator stays as it is.
     fn restore_refused_files(&mut self) -> Vec<Text> {
         let has_failed = |member: &&Member| {
             let Some(pending) = member.pending else { return false };
             let Ok(replica) = Replica::scrape(&member.url) else { return true };
             !replica.has_loaded(pending.stage, self.new)
-                && (pending.is_signalled || replica.failed_reloads() > pending.failed_before)
+                && (pending.is_triggered || self.has_refused(member, &replica))
         };
         let refused: BTreeSet<_> =
             self.members.iter().filter(has_failed).flat_map(|member| self.possible_files(member)).collect();
@@ -439,15 +477,15 @@ impl Rotation {
         // Bring the file's replicas back in line with it.
         for member in self.members.iter().filter(|member| member.file == Some(file)) {
             let Ok(replica) = Replica::scrape(&member.url) else { continue };
-            // A replica that was signalled and did not refuse may load the step late, or under other key IDs.
+            // A replica that was triggered and did not refuse may load the step late, or under other key IDs.
             let may_have_loaded = member.pending.is_some_and(|pending| {
-                pending.is_signalled && replica.failed_reloads() <= pending.failed_before
+                pending.is_triggered && replica.failed_reloads() <= pending.failed_before
             });
             let is_ahead = replica.stage(self.new) > self.files[file].stage();
             if (is_ahead || may_have_loaded) && !self.files[file].is_credential {
                 // A replica that cannot be signalled accepts both keys or the new one, and its links keep
                 // working.
-                let _ = replica.reload();
+                let _ = replica.reload(&self.files[file]);
             }
         }
         Text::line(format_args!("{} {outcome}", self.files[file].path.display()))

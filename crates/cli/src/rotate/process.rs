@@ -12,6 +12,14 @@ pub(super) struct Process {
 
 #[cfg(target_os = "linux")]
 impl Process {
+    /// Returns whether the process that `metrics` describe runs on this machine.
+    pub(super) fn is_local(metrics: &ReplicaMetrics) -> bool {
+        match (metrics.pid, &metrics.identity) {
+            (Some(pid), Some(identity)) => replink_ops::has_identity(pid, identity),
+            _ => Self::find(metrics).is_some(),
+        }
+    }
+
     /// Returns the process that `metrics` describe, if it runs on this machine and reloads on SIGHUP.
     pub(super) fn find(metrics: &ReplicaMetrics) -> Option<Self> {
         use rustix::process::{Pid, PidfdFlags, pidfd_open};
@@ -35,6 +43,10 @@ impl Process {
 /// Without /proc a process cannot be verified, so the operator reloads the replica by hand.
 #[cfg(not(target_os = "linux"))]
 impl Process {
+    pub(super) fn is_local(_metrics: &ReplicaMetrics) -> bool {
+        false
+    }
+
     pub(super) fn find(_metrics: &ReplicaMetrics) -> Option<Self> {
         None
     }

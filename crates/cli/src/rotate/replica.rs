@@ -1,7 +1,7 @@
 //! A running replica as a rotation sees it: its keys and links, read from its metrics.
 
+use std::fmt::Display;
 use std::fs;
-use std::io;
 use std::path::Path;
 
 use replink_transport::frame::{KeyId, ReplicaId};
@@ -27,6 +27,16 @@ impl Blocker {
     pub(super) fn new(problem: impl AsRef<str>, hint: impl AsRef<str>) -> Self {
         Self { problem: Text::line(problem.as_ref()), hint: Text::line(hint.as_ref()) }
     }
+}
+
+/// What makes a replica reload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    /// It watches its file. It gets no signal even if it invites one, because it cannot see all handlers of its server.
+    FileChange,
+    Sighup,
+    /// Only the operator knows.
+    Unknown,
 }
 
 /// The state of a replica at the time of one scrape.
@@ -156,17 +166,37 @@ impl Replica {
     pub(super) fn path_to(&self, file: &ConfigFile) -> Option<&Path> {
         let path = self.metrics.config_path.as_deref()?;
         let is_same = fs::canonicalize(path).ok()? == fs::canonicalize(&file.path).ok()?;
-        (is_same && self.process().is_some()).then_some(path)
+        (is_same && Process::is_local(&self.metrics)).then_some(path)
     }
 
-    /// Sends SIGHUP to the replica. Fails unless it runs on this machine and reloads on that signal.
-    pub(super) fn reload(&self) -> io::Result<()> {
-        self.process()
-            .ok_or_else(|| io::Error::other("not a local process that reloads on SIGHUP"))?
-            .send_sighup()
+    pub(super) fn trigger(&self) -> Trigger {
+        if self.metrics.watches_config == Some(true) {
+            Trigger::FileChange
+        } else if self.metrics.invites_sighup {
+            Trigger::Sighup
+        } else {
+            Trigger::Unknown
+        }
     }
 
-    fn process(&self) -> Option<Process> {
-        Process::find(&self.metrics)
+    /// Has the replica reload `file`, which was edited. The error tells the operator what to do instead.
+    pub(super) fn reload(&self, file: &ConfigFile) -> Result<(), String> {
+        let path = file.path.display();
+        match self.trigger() {
+            Trigger::FileChange if self.path_to(file).is_some() => Ok(()),
+            Trigger::FileChange => {
+                Err(format!("it reloads by itself. If {path} is a copy, replace its own file with it"))
+            }
+            Trigger::Sighup => {
+                let advise = |problem: &dyn Display| {
+                    format!("{problem}. Make it reload {path}, by SIGHUP or a restart")
+                };
+                let process = Process::find(&self.metrics).ok_or_else(|| advise(&"not a local process"))?;
+                process.send_sighup().map_err(|error| advise(&error))
+            }
+            Trigger::Unknown => Err(format!(
+                "it gets no signal, because SIGHUP could stop it. Make it reload {path} in its own way, or restart it"
+            )),
+        }
     }
 }

@@ -62,8 +62,12 @@ pub(crate) struct ReplicaMetrics {
     pub(crate) identity: Option<String>,
     /// The start of the process, in seconds since the Unix epoch.
     pub(crate) start_time: Option<f64>,
-    /// The file that the process reloads on SIGHUP.
+    /// The file that the process reloads.
     pub(crate) config_path: Option<PathBuf>,
+    /// Whether it reloads that file whenever it changes.
+    pub(crate) watches_config: Option<bool>,
+    /// Whether it reloads that file on SIGHUP, and knows of no other use for that signal.
+    pub(crate) invites_sighup: bool,
 }
 
 /// The state of a replica that takes part in introductions.
@@ -138,6 +142,11 @@ pub(crate) struct Key {
 }
 
 impl ReplicaMetrics {
+    fn set_process(&mut self, sample: &Sample<'_>) {
+        self.pid = sample.parsed("pid");
+        self.config_path = sample.parsed("config");
+    }
+
     /// Returns the IDs of the keys that the replica offers: one, or with pair secrets one for each peer.
     pub(crate) fn keys_offered(&self) -> Vec<&str> {
         self.keys.iter().filter(|key| key.is_offered == Some(true)).map(|key| key.id.as_str()).collect()
@@ -189,7 +198,12 @@ impl Collector {
                 metrics.findings.extend(label(sample, "kind"));
             }
             "replink_reload_info" => {
-                (metrics.pid, metrics.config_path) = (sample.parsed("pid"), sample.parsed("config"));
+                metrics.set_process(sample);
+                metrics.invites_sighup = true;
+            }
+            "replink_config_watched" => {
+                metrics.set_process(sample);
+                metrics.watches_config = boolean(value);
             }
             "replink_key_links" => {
                 if metrics.keys.len() == KEYS_MAX {

@@ -35,6 +35,7 @@ mod readme;
 mod rotate;
 #[cfg(target_os = "linux")]
 mod rotate_joined;
+mod rotate_watching;
 mod rotation;
 #[cfg(target_os = "linux")]
 mod secrets;

@@ -14,7 +14,7 @@ use replink_transport::node::{LinkStats, NodeStats, RejectedBy};
 use replink_transport::own_links::internals::failures::{Failures, LOSS_WINDOW, status_name};
 use replink_transport::security::SecurityWarning;
 
-use crate::active_config::ActiveConfig;
+use crate::active_config::{ActiveConfig, ReloaderInfo};
 use crate::family::{Family, Labels, Page, single, single_if};
 use crate::process;
 
@@ -94,13 +94,7 @@ impl Snapshot {
             "When the active configuration was loaded.",
             single(active.since.as_secs_f64()),
         );
-        let file = active.file.as_ref().map(|file| {
-            let pid = std::process::id().to_string();
-            (vec![("pid", pid), ("config", file.to_string_lossy().into_owned())], 1_u64)
-        });
-        page.gauge("replink_reload_info", "The process ID, and the file that it reloads on SIGHUP.", file);
-        let identity = active.identity.clone().map(|identity| (vec![("identity", identity)], 1_u64));
-        page.gauge("replink_process_info", "Tells this process from others with the same ID.", identity);
+        reloader(page, active.reloader.as_ref());
         let (ok, failed) = active.reloads;
         let reloads = [("ok", ok), ("failed", failed)];
         page.counter(
@@ -312,6 +306,32 @@ impl Snapshot {
             single_if(self.has_node, stats.accept_errors),
         );
     }
+}
+
+fn reloader(page: &mut Page, reloader: Option<&ReloaderInfo>) {
+    let labels = |reloader: &ReloaderInfo| {
+        vec![
+            ("pid", std::process::id().to_string()),
+            ("config", reloader.file.to_string_lossy().into_owned()),
+        ]
+    };
+    // Up to 0.1.5, `replink rotate` signals any process that has this series. So the other reloaders need a second metric.
+    page.gauge(
+        "replink_reload_info",
+        "The process ID, and the file that it reloads on SIGHUP.",
+        reloader.filter(|reloader| reloader.invites_sighup).map(|reloader| (labels(reloader), 1_u64)),
+    );
+    page.gauge(
+        "replink_config_watched",
+        "1 if the process reloads this file whenever it changes.",
+        reloader.map(|reloader| (labels(reloader), u32::from(reloader.is_watching))),
+    );
+    let identity = reloader.and_then(|reloader| reloader.identity.clone());
+    page.gauge(
+        "replink_process_info",
+        "Tells this process from others with the same ID.",
+        identity.map(|identity| (vec![("identity", identity)], 1_u64)),
+    );
 }
 
 fn keys(page: &mut Page, stats: &NodeStats) {

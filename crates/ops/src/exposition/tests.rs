@@ -18,7 +18,7 @@ use crate::health::Criteria;
 
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
-        crate::prometheus::encode(&self.families(), &mut encoder)
+        crate::prometheus::encode(&self.families(), &[], &mut encoder)
     }
 }
 
@@ -90,8 +90,12 @@ fn snapshot(stats: NodeStats) -> Snapshot {
         failures: failures(began),
         now: began + Duration::from_millis(2500),
         active: ActiveConfig {
-            file: Some("/etc/replink/a \"b\".toml".into()),
-            identity: Some("fedcba9876543210".to_owned()),
+            reloader: Some(ReloaderInfo {
+                file: "/etc/replink/a \"b\".toml".into(),
+                identity: Some("fedcba9876543210".to_owned()),
+                is_watching: true,
+                invites_sighup: true,
+            }),
             hash: "0123456789abcdef".to_owned(),
             criteria: Criteria { heartbeat_timeout: Duration::from_secs(5), is_voter: true },
             reloads: (4, 2),
@@ -111,6 +115,7 @@ fn every_statistic_appears_exactly_once() {
     let reload = format!(r#"replink_reload_info{{pid="{pid}",config="/etc/replink/a \"b\".toml"}} 1"#);
     for line in [
         reload.as_str(),
+        &reload.replace("reload_info", "config_watched"),
         "replink_process_info{identity=\"fedcba9876543210\"} 1",
         concat!("replink_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\",replica=\"1\"} 1"),
         "replink_links 1",

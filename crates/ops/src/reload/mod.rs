@@ -6,12 +6,12 @@ mod watch;
 use std::error::Error;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
-use std::{fmt, io, thread};
+use std::{fmt, io};
 
 use replink_transport::config::Origin;
-use replink_transport::internals::is_mount_point;
+use replink_transport::internals::{is_mount_point, start_thread};
 use replink_transport::node::Handle;
 
 use self::trigger::{Requests, Trigger, Wake};
@@ -19,7 +19,9 @@ use self::watch::{Files, Watcher};
 use crate::Monitor;
 #[cfg(feature = "systemd")]
 use crate::Systemd;
-use crate::process::SIGHUP_THREAD;
+use crate::active_config::ReloaderInfo;
+use crate::monitor::ReloaderFn;
+use crate::process::{SIGHUP_THREAD, own_identity};
 use crate::text::printable_line;
 
 /// The default interval between two checks of the files.
@@ -39,7 +41,8 @@ type FailureHandler = Box<dyn FnMut(&str) + Send>;
 /// Decides when to reload, and reports the results to the metrics, the log and systemd.
 ///
 /// The caller supplies the function that loads and applies the configuration. It runs on the reloader's own
-/// thread, so it may block, and a hanging file system or resolver holds up nothing else.
+/// thread, so it may block, and a hanging file system or resolver holds up nothing else. That thread blocks signals, and
+/// a child process that it starts inherits its mask.
 ///
 /// Create the reloader before loading the configuration for the first time. A SIGHUP or a file change during
 /// startup then causes a reload after [`Self::start`].
@@ -51,7 +54,7 @@ type FailureHandler = Box<dyn FnMut(&str) + Send>;
 /// # use replink_transport::config::{Config, NodeConfig};
 /// # fn roster_from_log() -> Vec<NodeConfig> { Vec::new() }
 /// # fn run(monitor: &Monitor) -> std::io::Result<()> {
-/// let reloader = Reloader::new().on_sighup()?.on_file_change().start(monitor, |handle| {
+/// let reloader = Reloader::new().on_file_change().start(monitor, |handle| {
 ///     let config = Config::load("cluster.toml")?.with_nodes(roster_from_log())?;
 ///     Ok(handle.reload(config)?)
 /// })?;
@@ -86,10 +89,17 @@ impl Reloader {
         }
     }
 
-    /// Also reloads on SIGHUP, and lets `replink rotate` send that signal.
+    /// Also reloads on SIGHUP. `replink rotate` sends that signal, unless the reloader [watches its
+    /// file](Self::on_file_change).
     ///
-    /// The handler is installed at once, and SIGHUP never again terminates the process. The application's own
-    /// signal handlers, such as tokio's, keep working.
+    /// **Do not call this if SIGHUP stops your server**, as it does with the feature `termination` of the crate `ctrlc`.
+    /// Your own handlers still run, so a rotation could stop every replica.
+    ///
+    /// If the server blocks the signal, or has another handler, the reloader logs a warning, and `replink rotate` sends
+    /// nothing. That is checked at the start and at each scrape. But handlers that are chained through `signal-hook`, as
+    /// tokio's are, cannot be seen, and they hide one that was installed before them.
+    ///
+    /// The handler is installed at once, and the signal's default action never again ends the process.
     ///
     /// # Errors
     ///
@@ -102,6 +112,7 @@ impl Reloader {
 
     /// Also reloads when the configuration file, or a key file that it names, is written or replaced. This
     /// includes the swap of a symbolic link anywhere in its path, which is how Kubernetes updates a volume.
+    /// `replink rotate` then only edits the file, and sends no signal.
     ///
     /// The reload waits until the files have stayed the same for one [interval](Self::with_poll_interval). A
     /// writer that may pause for longer should rename the finished file into place.
@@ -194,7 +205,7 @@ impl Reloader {
         }
         let (trigger, requests) = self.channel.map_or_else(trigger::pair, Ok)?;
         let is_from_settings = config.origins.values().any(|origin| *origin == Origin::Settings);
-        if trigger.handles_sighup() && file.is_none() && is_from_settings {
+        if (self.is_watching || trigger.sighup().is_some()) && file.is_none() && is_from_settings {
             tracing::warn!(
                 "replink rotate cannot reload this server, because its configuration file is unknown; build the \
                  cluster settings with ConfigLoader::build_for_file"
@@ -209,19 +220,35 @@ impl Reloader {
             reporter: self.reporter,
             failure: None,
         };
-        let name = if trigger.handles_sighup() { SIGHUP_THREAD } else { "reload" };
+        let name = if trigger.sighup().is_some() { SIGHUP_THREAD } else { "reload" };
         let (running, is_running) = mpsc::channel::<()>();
-        thread::Builder::new().name(name.to_owned()).spawn(move || {
+        start_thread(name, move || {
             drop(running);
             worker.run(requests);
         })?;
         // A thread sets its own name. `replink rotate` looks for that name once the metrics show the file.
         let _ = is_running.recv();
-        if trigger.handles_sighup() {
-            monitor.set_sighup_file(file);
+        if let Some(sighup) = trigger.sighup() {
+            sighup.check();
         }
-        Ok(RunningReloader { trigger, monitor: monitor.clone() })
+        let description = file.map(|file| describe(file, self.is_watching, &trigger));
+        if let Some(description) = &description {
+            monitor.add_reloader(description);
+        }
+        Ok(RunningReloader { _description: description, trigger })
     }
+}
+
+/// Returns the function that describes a reloader at each scrape. The server can install a signal handler at any time.
+fn describe(file: PathBuf, is_watching: bool, trigger: &Trigger) -> Arc<ReloaderFn> {
+    let identity = own_identity();
+    let sighup = trigger.sighup().cloned();
+    Arc::new(move || ReloaderInfo {
+        file: file.clone(),
+        identity: identity.clone(),
+        is_watching,
+        invites_sighup: sighup.as_ref().is_some_and(|sighup| sighup.check()),
+    })
 }
 
 impl Default for Reloader {
@@ -238,11 +265,11 @@ impl fmt::Debug for Reloader {
 
 /// A started [`Reloader`]. Dropping it ends the thread, without waiting for reloads that were already
 /// requested.
-#[derive(Debug)]
 #[must_use = "reloading stops when this is dropped"]
 pub struct RunningReloader {
+    /// The metrics show the reloader for as long as this exists.
+    _description: Option<Arc<ReloaderFn>>,
     trigger: Trigger,
-    monitor: Monitor,
 }
 
 impl RunningReloader {
@@ -252,11 +279,9 @@ impl RunningReloader {
     }
 }
 
-impl Drop for RunningReloader {
-    fn drop(&mut self) {
-        if self.trigger.handles_sighup() {
-            self.monitor.set_sighup_file(None);
-        }
+impl fmt::Debug for RunningReloader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunningReloader").field("trigger", &self.trigger).finish_non_exhaustive()
     }
 }
 

@@ -3,11 +3,10 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::Duration;
 
-use signal_hook::SigId;
-use signal_hook::consts::SIGHUP;
-use signal_hook::low_level::{pipe, unregister};
+use crate::sighup::Sighup;
 
 /// Creates a connected [`Trigger`] and [`Requests`].
 pub(super) fn pair() -> io::Result<(Trigger, Requests)> {
@@ -20,20 +19,20 @@ pub(super) fn pair() -> io::Result<(Trigger, Requests)> {
 #[derive(Debug)]
 pub(super) struct Trigger {
     socket: UnixStream,
-    sighup: Option<SigId>,
+    sighup: Option<Arc<Sighup>>,
 }
 
 impl Trigger {
     /// Turns every SIGHUP into a request. Other handlers of the signal keep running.
     pub(super) fn connect_sighup(&mut self) -> io::Result<()> {
         if self.sighup.is_none() {
-            self.sighup = Some(pipe::register(SIGHUP, self.socket.try_clone()?)?);
+            self.sighup = Some(Arc::new(Sighup::register(self.socket.try_clone()?)?));
         }
         Ok(())
     }
 
-    pub(super) fn handles_sighup(&self) -> bool {
-        self.sighup.is_some()
+    pub(super) fn sighup(&self) -> Option<&Arc<Sighup>> {
+        self.sighup.as_ref()
     }
 
     pub(super) fn request(&self) {
@@ -44,7 +43,7 @@ impl Trigger {
 
 impl Drop for Trigger {
     fn drop(&mut self) {
-        self.sighup.map(unregister);
+        self.sighup = None; // The handler must not write to a socket that is shut down.
         let _ = self.socket.shutdown(Shutdown::Write);
     }
 }

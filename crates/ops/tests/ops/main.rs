@@ -4,3 +4,5 @@
 mod metrics;
 mod reload;
 mod server;
+mod signals;
+mod sys;

@@ -49,6 +49,27 @@ fn registry_reads_current_values_beside_the_application_s_own() {
     wait_until("the handshake is counted", || has("replink_handshake_seconds_bucket{le=\"+Inf\"} 1"));
 }
 
+/// Prometheus drops a whole page if one series has a label twice.
+#[test]
+fn constant_label_of_the_registry_yields_to_a_label_of_the_same_name() {
+    let cluster = Cluster::new(1);
+    let server = cluster.start(0);
+    let constants = [("replica", "a\\\",\n}"), ("le", "x")].map(|(name, value)| (name.into(), value.into()));
+    let mut registry = Registry::with_labels(constants.into_iter());
+    server.monitor.register(&mut registry);
+    registry.register("orders", "Orders taken", Counter::<u64>::default());
+    let mut page = String::new();
+    text::encode(&mut page, &registry).unwrap();
+    for line in [
+        r#"orders_total{replica="a\\\",\n}",le="x"} 0"#,
+        r#"replink_links{replica="a\\\",\n}",le="x"} 0"#,
+        r#"replink_handshake_seconds_count{replica="a\\\",\n}"} 0"#,
+        concat!(r#"replink_build_info{le="x",version=""#, env!("CARGO_PKG_VERSION"), r#"",replica="0"} 1"#),
+    ] {
+        assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");
+    }
+}
+
 #[test]
 fn visitor_sees_each_family_once_with_values_of_its_kind() {
     let cluster = Cluster::new(1);

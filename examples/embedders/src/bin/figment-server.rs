@@ -37,6 +37,7 @@ fn load(file: &Path) -> Result<(Settings, Config), Failure> {
 async fn main() -> Result<(), Failure> {
     let file = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: figment-server FILE")?);
     let systemd = Systemd::from_environment();
+    // Leave out `on_sighup` if your server has another use for that signal.
     let reloader = Reloader::new().on_sighup()?.on_file_change().with_systemd(&systemd);
     let (settings, config) = load(&file)?;
     let replica = config.replica_id.ok_or("set cluster.replica_id or ORDERS_CLUSTER__REPLICA_ID")?;

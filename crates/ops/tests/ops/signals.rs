@@ -1,0 +1,86 @@
+//! The server owns its signals. Handlers belong to a process, so each test runs in one of its own.
+#![cfg(target_os = "linux")]
+
+use std::fs;
+use std::sync::Arc;
+
+use replink_ops::{MetricsServer, Reloader};
+use replink_tests::alone::alone;
+use replink_tests::shard_threads::wait_until;
+
+use crate::server::Cluster;
+use crate::sys::{block_sighup, handle_sighup, ignore_sighup};
+
+fn chain_sighup() {
+    signal_hook::flag::register(libc::SIGHUP, Arc::default()).unwrap();
+}
+
+/// Returns whether the metrics invite SIGHUP, for a server that takes these steps `before` and `after` it starts a reloader.
+fn invites_sighup(before: &[fn()], after: &[fn()]) -> bool {
+    let cluster = Cluster::new(1);
+    let server = cluster.start(0);
+    for step in before {
+        step();
+    }
+    let _reloader = Reloader::new().on_sighup().unwrap().start(&server.monitor, |_| Ok(())).unwrap();
+    for step in after {
+        step();
+    }
+    server.sample("replink_reload_info", &[]).is_some()
+}
+
+#[test]
+fn sighup_is_invited_beside_chained_handlers() {
+    alone(None, || assert!(invites_sighup(&[chain_sighup], &[chain_sighup])));
+}
+
+#[test]
+fn sighup_is_invited_if_it_was_ignored() {
+    alone(None, || assert!(invites_sighup(&[ignore_sighup], &[])));
+}
+
+#[test]
+fn sighup_is_not_invited_beside_an_earlier_handler() {
+    alone(None, || {
+        assert!(!invites_sighup(&[handle_sighup], &[]));
+        assert!(!invites_sighup(&[], &[]), "the handler still runs under a second reloader");
+    });
+}
+
+#[test]
+fn sighup_is_not_invited_beside_a_later_handler() {
+    alone(None, || assert!(!invites_sighup(&[], &[handle_sighup])));
+}
+
+#[test]
+fn sighup_is_not_invited_if_a_handler_has_replaced_the_chain() {
+    alone(None, || assert!(!invites_sighup(&[chain_sighup, handle_sighup], &[])));
+}
+
+#[test]
+fn sighup_is_not_invited_if_it_is_blocked() {
+    alone(None, || assert!(!invites_sighup(&[block_sighup], &[])));
+}
+
+/// Returns the signals that the thread with this `name` blocks.
+fn blocked_by(name: &str) -> Option<u64> {
+    let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
+    let mut statuses = threads.filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
+    let status = statuses.find(|status| status.starts_with(&format!("Name:\t{name}\n")))?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigBlk:\t")).unwrap();
+    Some(u64::from_str_radix(mask, 16).unwrap())
+}
+
+#[test]
+fn background_threads_leave_sigterm_to_the_server() {
+    alone(None, || {
+        let cluster = Cluster::new(1);
+        let server = cluster.start(0);
+        let _reloader = Reloader::new().start(&server.monitor, |_| Ok(())).unwrap();
+        let _metrics = MetricsServer::bind("127.0.0.1:0").unwrap().start(&server.monitor).unwrap();
+        for name in ["reload", "metrics"] {
+            wait_until("the thread has its name", || blocked_by(name).is_some());
+            assert_ne!(blocked_by(name).unwrap() & (1 << (libc::SIGTERM - 1)), 0, "{name}");
+        }
+    });
+}

@@ -4,7 +4,6 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +11,22 @@ use std::time::Duration;
 use compio::net::TcpStream;
 use compio::runtime::{JoinHandle, spawn};
 use compio::time::{sleep, timeout};
+use replink_compio::transport::config::Address;
 use replink_compio::transport::frame::GoodbyeReason;
 use replink_compio::transport::memory::{OwnBuffer, OwnMemory};
 use replink_compio::transport::{Config, OwnedFrame, ReplicaId, incarnation};
 use replink_compio::{AsyncLink, AsyncSender, DetachedLink, LinkEndpoint};
 use replink_ops::{MetricsServer, Monitor, Reloader, RunningReloader, RunningServer};
 
+use crate::Failure;
 use crate::message::Message;
-use crate::{Failure, settings};
+use crate::settings::{self, Node};
 
 /// How long a message waits before it looks for a newer link again.
 const RESEND_DELAY: Duration = Duration::from_millis(2);
+
+/// How often the server looks for a change of the roster.
+const ROSTER_INTERVAL: Duration = Duration::from_millis(100);
 
 impl OwnBuffer for Message {
     fn truncate(&mut self, len: usize) {
@@ -44,17 +48,43 @@ impl Bus {
         Ok(Self { endpoint: endpoint.with_memory(memory.clone()).with_renewal(), memory })
     }
 
-    /// Serves the metrics, and reloads `file` on SIGHUP, until the results are dropped.
+    /// Serves the metrics, and lets `reloader` reload `file`, until the results are dropped.
     pub(crate) fn operate(
         &self,
         reloader: Reloader,
         file: PathBuf,
-        metrics: SocketAddr,
+        own: Node,
     ) -> Result<(RunningReloader, RunningServer), Failure> {
         let monitor = Monitor::for_endpoint(self.endpoint.handle());
         let endpoint = self.endpoint.clone();
-        let reload = move || Ok(endpoint.reload(&settings::load(&file)?.cluster)?);
-        Ok((reloader.start_for_endpoint(&monitor, reload)?, MetricsServer::bind(metrics)?.start(&monitor)?))
+        let reload = move || {
+            let settings = settings::load(&file)?;
+            if !settings.nodes.contains(&own) {
+                return Err("this replica's own entry in the roster has changed; restart it".into());
+            }
+            Ok(endpoint.reload(&settings.cluster)?)
+        };
+        let reloader = reloader.start_for_endpoint(&monitor, reload)?;
+        Ok((reloader, MetricsServer::bind(own.metrics_address())?.start(&monitor)?))
+    }
+
+    /// Returns the other replicas in the roster of the last reload.
+    pub(crate) fn peers(&self) -> Vec<ReplicaId> {
+        let handle = self.endpoint.handle();
+        handle.config().nodes.iter().map(|node| node.id).filter(|&id| id != handle.replica()).collect()
+    }
+
+    /// Starts a task for each peer that the roster has or gains, and cancels it when a reload removes that peer.
+    pub(crate) async fn for_each_peer(self, start: impl Fn(ReplicaId) -> JoinHandle<()>) {
+        let mut tasks = HashMap::new();
+        loop {
+            let peers = self.peers();
+            tasks.retain(|peer, _| peers.contains(peer));
+            for peer in peers {
+                tasks.entry(peer).or_insert_with(|| start(peer));
+            }
+            sleep(ROSTER_INTERVAL).await;
+        }
     }
 
     /// Authenticates an accepted socket. The link can then go to any thread. A probe yields none.
@@ -64,8 +94,13 @@ impl Bus {
     }
 
     /// Dials `peer` once its link has ended or is due for renewal. Call this in a loop, with a pause.
-    pub(crate) async fn dial(&self, peer: ReplicaId, address: SocketAddr) -> Result<DetachedLink, Failure> {
+    pub(crate) async fn dial(&self, peer: ReplicaId) -> Result<DetachedLink, Failure> {
         self.endpoint.link_needed(peer).await;
+        // A reload may have moved the peer during the wait.
+        let config = self.endpoint.handle().config();
+        let Some(&Address::Ip(address)) = config.node(peer).map(|node| &node.address) else {
+            return Err("the peer has left the roster".into());
+        };
         let link = self.endpoint.dial(peer, [address]).await?;
         Ok(link.detach().await.map_err(io::Error::from)?)
     }

@@ -56,14 +56,13 @@ impl Replication {
         replica: ReplicaId,
         is_stopping: Arc<AtomicBool>,
     ) -> Self {
-        let peers = settings.nodes.iter().filter(|node| node.id() != replica);
         Self {
             bus,
             links: Links::default(),
             replica,
             cluster: settings.cluster.cluster.0,
             settings: settings.server,
-            peers: RefCell::new(peers.map(|node| (node.id(), Progress::default())).collect()),
+            peers: RefCell::default(),
             is_stopping,
         }
     }
@@ -83,11 +82,12 @@ impl Replication {
 
     /// Streams to all peers until the replica stops.
     pub(crate) async fn run(self: Rc<Self>) -> Result<(), Failure> {
-        for &peer in self.peers.borrow().keys() {
-            let this = Rc::clone(&self);
-            spawn(async move { report(this.replica, this.stream_to(peer).await) }).detach();
-        }
-        let is_done = || self.peers.borrow().values().all(|peer| peer.has_stopped && peer.has_acknowledged);
+        let this = Rc::clone(&self);
+        let _streaming = spawn(self.bus.clone().for_each_peer(move |peer| {
+            let this = Rc::clone(&this);
+            spawn(async move { report(this.replica, this.stream_to(peer).await) })
+        }));
+        let is_done = || self.bus.peers().into_iter().all(|peer| self.is_done_with(peer));
         wait_until(|| is_done() || self.is_stopping.load(Ordering::Relaxed)).await;
         let stopped = timeout(STOP_TIMEOUT, wait_until(is_done)).await;
         self.links.close(CLOSE_GRACE).await;
@@ -138,11 +138,15 @@ impl Replication {
         Ok(())
     }
 
-    /// A peer that a reload has added has no progress, because this server reads its roster only at the start.
+    fn is_done_with(&self, peer: ReplicaId) -> bool {
+        self.peers
+            .borrow()
+            .get(&peer)
+            .is_some_and(|progress| progress.has_stopped && progress.has_acknowledged)
+    }
+
     fn update(&self, peer: ReplicaId, change: impl FnOnce(&mut Progress)) {
-        if let Some(progress) = self.peers.borrow_mut().get_mut(&peer) {
-            change(progress);
-        }
+        change(self.peers.borrow_mut().entry(peer).or_default());
     }
 }
 

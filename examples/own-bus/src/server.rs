@@ -1,6 +1,6 @@
 //! One replica's two threads. The first accepts and dials, and passes each link to the second, which replicates.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,22 +24,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs `replica` until `is_stopping` is set, or it has sent all of its entries.
 pub(crate) fn run(file: PathBuf, replica: ReplicaId, is_stopping: Arc<AtomicBool>) -> Result<(), Failure> {
-    // This comes first, so that a SIGHUP during startup does not end the process.
-    let reloader = Reloader::new().on_sighup()?;
+    // This comes first, so that it notices a change during startup. Leave out `on_sighup` if your server has another use
+    // for that signal.
+    let reloader = Reloader::new().on_file_change().on_sighup()?;
     let settings = settings::load(&file)?;
     let own = settings.nodes.iter().find(|node| node.id() == replica).ok_or("the file lacks this replica")?;
     let bus = Bus::new(&settings.cluster, replica)?;
-    let _operations = bus.operate(reloader, file, own.metrics_address())?;
+    let _operations = bus.operate(reloader, file, *own)?;
 
     let listener = TcpListener::bind(own.replica_address())?;
-    // The replica with the lower id dials.
-    let dialed = settings.nodes.iter().filter(|node| node.id() > replica);
-    let dialed: Vec<_> = dialed.map(|node| (node.id(), node.replica_address())).collect();
     let (to_worker, new_links) = flume::unbounded();
     let connector = Connector { bus: bus.clone(), replica, to_worker };
     let uses_polling = settings.server.polling;
     thread::Builder::new().name("connector".to_owned()).spawn(move || {
-        let connecting = || runtime(uses_polling)?.block_on(connector.run(listener, dialed));
+        let connecting = || runtime(uses_polling)?.block_on(connector.run(listener));
         report(replica, connecting());
     })?;
 
@@ -66,10 +64,10 @@ struct Connector {
 }
 
 impl Connector {
-    async fn run(self, listener: TcpListener, dialed: Vec<(ReplicaId, SocketAddr)>) -> Result<(), Failure> {
-        for (peer, address) in dialed {
-            spawn(self.clone().keep_dialing(peer, address)).detach();
-        }
+    async fn run(self, listener: TcpListener) -> Result<(), Failure> {
+        let dialer = self.clone();
+        let _dialing =
+            spawn(self.bus.clone().for_each_peer(move |peer| spawn(dialer.clone().keep_dialing(peer))));
         let listener = compio::net::TcpListener::from_std(listener)?;
         loop {
             let Ok((socket, _from)) = listener.accept().await else {
@@ -83,9 +81,10 @@ impl Connector {
         }
     }
 
-    async fn keep_dialing(self, peer: ReplicaId, address: SocketAddr) {
-        while !self.to_worker.is_disconnected() {
-            self.pass_on(self.bus.dial(peer, address).await.map(Some));
+    async fn keep_dialing(self, peer: ReplicaId) {
+        // The replica with the lower id dials.
+        while self.replica < peer && !self.to_worker.is_disconnected() {
+            self.pass_on(self.bus.dial(peer).await.map(Some));
             sleep(RETRY_DELAY).await;
         }
     }

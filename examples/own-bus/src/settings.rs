@@ -39,14 +39,14 @@ struct Cluster {
     nodes: Vec<Node>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Node {
     replica_id: u8,
     ip: IpAddr,
     ports: Ports,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
 struct Ports {
     replica: u16,
     metrics: u16,

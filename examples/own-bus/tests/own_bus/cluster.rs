@@ -53,6 +53,8 @@ impl Default for Tuning<'_> {
 
 pub(crate) struct Cluster {
     directory: TempDir,
+    /// The program that [`Cluster::start`] runs.
+    pub(crate) program: &'static str,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) metrics: Vec<SocketAddr>,
 }
@@ -62,7 +64,8 @@ impl Cluster {
     pub(crate) fn new(tuning: Tuning<'_>, auth: [&str; 3]) -> Self {
         let mut addresses = free_addresses(6);
         let metrics = addresses.split_off(3);
-        let cluster = Self { directory: tempfile::tempdir().unwrap(), addresses, metrics };
+        let program = env!("CARGO_BIN_EXE_own-bus");
+        let cluster = Self { directory: tempfile::tempdir().unwrap(), program, addresses, metrics };
         for name in ["old.key", "new.key"] {
             cluster.write(name, &cluster.replink(&["keygen"]).stdout);
         }
@@ -96,7 +99,7 @@ impl Cluster {
     pub(crate) fn start(&self, replica: u8) -> Server {
         let output = self.path(&format!("{replica}.out"));
         let log = File::create(&output).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_own-bus"));
+        let mut command = Command::new(self.program);
         command
             .arg(self.path(&format!("{replica}.toml")))
             .arg(replica.to_string())

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod node;
+mod roster;
 mod rotation;
 mod status;
 

@@ -1,5 +1,5 @@
 //! `replink rotate` against three replicas that stream numbered entries as fast as their peers take them.
-#![cfg(target_os = "linux")] // Elsewhere, the command cannot signal a replica.
+#![cfg(target_os = "linux")] // Elsewhere, the command cannot find a replica's process.
 
 use std::time::Duration;
 
@@ -11,11 +11,14 @@ use crate::node::RunningNode;
 
 /// Rotates the key, with a node in place of replica `node`. Fails if an entry or a link is lost.
 fn rotate(tuning: Tuning<'_>, node: Option<u8>) {
-    let cluster = Cluster::new(tuning, [OLD_KEY; 3]);
+    rotate_cluster(&Cluster::new(tuning, [OLD_KEY; 3]), tuning, node);
+}
+
+fn rotate_cluster(cluster: &Cluster, tuning: Tuning<'_>, node: Option<u8>) {
     let others = REPLICAS.into_iter().filter(|&replica| Some(replica) != node);
     let servers: Vec<_> = others.map(|replica| cluster.start(replica)).collect();
     let store_time = Duration::from_millis(tuning.store_millis);
-    let node = node.map(|replica| RunningNode::start(&cluster, replica, store_time));
+    let node = node.map(|replica| RunningNode::start(cluster, replica, store_time));
     cluster.wait_for_links();
     for replica in REPLICAS {
         wait_until("a replica has a backlog", || cluster.sum(replica, "replink_link_queue_frames{") > 0);
@@ -63,6 +66,15 @@ fn rotate_with_a_long_backlog(scale: u32, polling: bool, node: Option<u8>) {
         let link = format!("send_queue_frames = 300\nheartbeat_timeout = \"{timeout}s\"");
         let tuning = Tuning { polling, store_millis: 10 * u64::from(scale), link: &link };
         rotate(tuning, node);
+    });
+}
+
+#[test]
+fn servers_that_stop_on_sighup_keep_running_and_lose_nothing() {
+    with_watchdog(|| {
+        let mut cluster = Cluster::new(Tuning::default(), [OLD_KEY; 3]);
+        cluster.program = env!("CARGO_BIN_EXE_own-bus-stops-on-sighup");
+        rotate_cluster(&cluster, Tuning::default(), None);
     });
 }
 

@@ -87,6 +87,9 @@ impl HandshakeFields {
     }
 }
 
+/// The length of the predecessor's tag, at the start of `reserved_frame`.
+const TAG_LEN: usize = 32;
+
 /// The fields that may be nonzero in a given frame.
 #[expect(clippy::struct_excessive_bools, reason = "one row of the table in section 2")]
 struct UsedFields {
@@ -96,6 +99,7 @@ struct UsedFields {
     flags: bool,
     retry_after: bool,
     ephemeral: bool,
+    tag: bool,
 }
 
 /// Runs the checks of H-11 that need only the frame, in order: command, size, version, unused bytes.
@@ -125,11 +129,12 @@ fn check(
     };
     let release = offset_of!(GenericHeader, release);
     let v2 = version == Version::V2;
+    let tag_len = if v2 && used.tag { TAG_LEN } else { 0 };
     let unused = header
         .first_nonzero(0, 32)
         .or_else(|| header.first_nonzero(offset_of!(GenericHeader, view), release))
         .or_else(|| if v2 { None } else { header.first_nonzero(release, release + 4) })
-        .or_else(|| header.first_nonzero(RESERVED_FRAME_OFFSET, RESERVED_COMMAND_OFFSET))
+        .or_else(|| header.first_nonzero(RESERVED_FRAME_OFFSET + tag_len, RESERVED_COMMAND_OFFSET))
         .or_else(|| field(0, 32, used.nonce))
         .or_else(|| field(32, 32, used.mac))
         .or_else(|| field(64, 1, used.status))
@@ -259,6 +264,7 @@ handshake_frame! {
         flags: true,
         retry_after: false,
         ephemeral: fields.flags().contains(Flags::EPHEMERAL),
+        tag: false,
     }
 }
 
@@ -276,21 +282,42 @@ handshake_frame! {
             // D-8: a status from a newer protocol version may also carry a retry delay.
             retry_after: fields.status.carries_retry() || fields.status.name().is_none(),
             ephemeral: ok && fields.flags().contains(Flags::EPHEMERAL),
+            tag: ok && fields.flags().contains(Flags::RENEWAL),
         }
     }
 }
 
 handshake_frame! {
     /// The dialer's last frame, with the MAC that authenticates it.
-    Finish, Command::REPLICA_FINISH, |_| UsedFields {
+    Finish, Command::REPLICA_FINISH, |fields| UsedFields {
         nonce: false,
         mac: true,
         status: false,
         flags: true,
         retry_after: false,
         ephemeral: false,
+        tag: fields.flags().contains(Flags::RENEWAL),
     }
 }
+
+macro_rules! predecessor_tag {
+    ($($name:ident)*) => {$(
+        impl $name {
+            /// Returns the tag of the link that the sender would continue ([R-1](crate::protocol#r-1)). It is zero without
+            /// [`Flags::RENEWAL`].
+            pub fn predecessor_tag(&self) -> [u8; TAG_LEN] {
+                core::array::from_fn(|index| self.0.reserved_frame[index])
+            }
+
+            /// Sets that tag.
+            pub fn set_predecessor_tag(&mut self, tag: [u8; TAG_LEN]) {
+                self.0.reserved_frame[..TAG_LEN].copy_from_slice(&tag);
+            }
+        }
+    )*};
+}
+
+predecessor_tag!(Challenge Finish);
 
 #[cfg(test)]
 mod tests {

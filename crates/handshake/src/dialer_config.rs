@@ -5,7 +5,7 @@ use core::ops::RangeInclusive;
 
 use replink_frame::{ReplicaId, Version};
 
-use crate::{FlagPolicy, KeyRing, Local};
+use crate::{FlagPolicy, KeyRing, Local, NewestLink};
 
 /// The settings of a [`Dialer`](crate::Dialer).
 ///
@@ -61,12 +61,14 @@ pub struct DialTarget {
     /// The index among the ring's keys for this peer. 0 is the offered key. After an `unknown_key` reject,
     /// the dialer tries the next index ([K-2](crate::protocol#k-2)).
     pub key_index: usize,
+    /// `None` if this end does not renew its links.
+    pub(crate) newest: Option<NewestLink>,
 }
 
 impl DialTarget {
     /// Targets lane 0 of `peer` with the offered key.
     pub fn new(peer: ReplicaId) -> Self {
-        Self { peer, lane: 0, key_index: 0 }
+        Self { peer, lane: 0, key_index: 0, newest: None }
     }
 
     /// Sets the lane.
@@ -77,6 +79,12 @@ impl DialTarget {
     /// Sets the key index.
     pub fn key_index(self, key_index: usize) -> Self {
         Self { key_index, ..self }
+    }
+
+    /// Offers to continue the `newest` link of the lane. The caller must then follow [R-2](crate::protocol#r-2) and
+    /// [R-3](crate::protocol#r-3). A node and `replink-compio` call this themselves.
+    pub fn renewing(self, newest: NewestLink) -> Self {
+        Self { newest: Some(newest), ..self }
     }
 }
 

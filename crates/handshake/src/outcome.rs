@@ -3,7 +3,7 @@
 use core::fmt;
 
 use crate::agreement::Agreement;
-use crate::{Peer, Session};
+use crate::{LinkName, Peer, Session};
 
 /// A link `L` whose peer has shown that it holds the cluster's key.
 ///
@@ -15,6 +15,7 @@ use crate::{Peer, Session};
 pub struct Authenticated<L> {
     link: L,
     session: LazySession,
+    predecessor: Option<LinkName>,
 }
 
 /// A session whose keys may not be computed yet.
@@ -27,7 +28,16 @@ pub(crate) enum LazySession {
 
 impl<L> Authenticated<L> {
     pub(crate) fn new(link: L, session: impl Into<LazySession>) -> Self {
-        Self { link, session: session.into() }
+        Self { link, session: session.into(), predecessor: None }
+    }
+
+    pub(crate) fn continuing(self, predecessor: Option<LinkName>) -> Self {
+        Self { predecessor, ..self }
+    }
+
+    /// Returns the link that both ends have named, if this one is a named renewal ([R-2](crate::protocol#r-2)).
+    pub fn predecessor(&self) -> Option<LinkName> {
+        self.predecessor
     }
 
     /// Returns the peer and the negotiated parameters.

@@ -10,7 +10,7 @@ use crate::hash::keyed_secret;
 use crate::key_bytes::{KeyBytes, with_stack_wipe};
 use crate::late_reject::LateRejectVerifier;
 use crate::peer::{Peer, Side};
-use crate::{ExportedKey, Local, PeerReject, RecordOpener, RecordSealer};
+use crate::{ExportedKey, LinkName, Local, PeerReject, RecordOpener, RecordSealer};
 
 /// The state that each end holds after the handshake: the peer and, in version 2, the session key
 /// ([K-4](crate::protocol#k-4)) from which all subkeys are derived ([K-5](crate::protocol#k-5)).
@@ -318,6 +318,15 @@ impl SendingControl {
     /// Returns the cluster id that every frame must carry ([F-3](crate::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.cluster
+    }
+
+    /// Returns the name of the link whose other half is `receiving`, or `None` in version 1.
+    pub fn link_name(&self, receiving: &ReceivingControl) -> Option<LinkName> {
+        let dialers_key = match self.peer.side {
+            Side::Dialer => self.signer.as_ref()?.key(),
+            Side::Acceptor => receiving.opener.as_ref()?.key(),
+        };
+        Some(LinkName::derive(dialers_key))
     }
 
     /// Builds a `LinkPing`. Returns the counter that the pong will echo, and the frame. Returns `None` on a

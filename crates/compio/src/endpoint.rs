@@ -19,7 +19,7 @@ use replink_transport::handshake::{Authenticated, Availability, DialTarget, Peer
 use replink_transport::memory::FrameMemory;
 use replink_transport::mesh::PROBE_LANE;
 use replink_transport::node::ReloadError;
-use replink_transport::own_links::internals::{LinkRecord, Registry, handle_of};
+use replink_transport::own_links::internals::{NewLink, Registry, handle_of};
 use replink_transport::{Config, EndpointHandle, ReplicaId, connecting, fresh};
 
 use crate::admission::{Admission, SharedGate};
@@ -92,6 +92,9 @@ impl LinkEndpoint {
     ///    delivers nothing before that, even if it is on another thread. If the older one is dead, it ends after
     ///    `heartbeat_timeout`.
     ///
+    /// The older link drains for as long as it makes progress. If it loses frames, the newer one fails too, at both ends
+    /// ([R-3](crate::transport::protocol#r-3)). Only the dialer's `link_max_age` counts.
+    ///
     /// Links of version 1, and those without a key, have no goodbye and are not renewed.
     ///
     /// Without this call, a link on a retired key simply closes. A peer may still renew its link. So if a newer link has the same
@@ -118,7 +121,7 @@ impl LinkEndpoint {
 
     /// Replaces the configuration, for all clones of this endpoint. It may be called on any thread.
     ///
-    /// Within a second, each link that the new configuration would not accept closes gracefully
+    /// Each link that the new configuration would not accept closes gracefully
     /// ([C-4](crate::transport::protocol#c-4)): with `key_retired` if its key is gone and it is not
     /// [renewed](Self::with_renewal), and with `operator` if its peer
     /// is. The other links take over the new heartbeat. Limits and socket options apply only to new links. A handshake in
@@ -137,6 +140,7 @@ impl LinkEndpoint {
             self.settings.set(settings);
             self.registry.set_config(config);
         });
+        self.registry.notify_links();
         Ok(())
     }
 
@@ -217,7 +221,7 @@ impl LinkEndpoint {
         mut wrap: impl AsyncFnMut(TcpStream) -> io::Result<Duplex>,
     ) -> Result<AsyncLink, DialFailure> {
         let addresses = addresses.into_iter().collect();
-        self.establish(peer, async |settings, deadline| {
+        self.establish(peer, async |peer, settings, deadline| {
             let mut dialing = Dialing::new(&settings.endpoint, peer, addresses, deadline, Instant::now());
             loop {
                 drive(&mut dialing).await;
@@ -251,7 +255,7 @@ impl LinkEndpoint {
     ) -> Result<AsyncLink, DialFailure> {
         let stream = stream.into();
         let peer = peer.into();
-        self.establish(peer, async |settings, deadline| {
+        self.establish(peer, async |peer, settings, deadline| {
             if let Some(socket) = stream.socket() {
                 settings.configure(socket).map_err(before_hello)?;
             }
@@ -274,7 +278,7 @@ impl LinkEndpoint {
         wrap: impl AsyncFnOnce(TcpStream) -> io::Result<Duplex>,
     ) -> Result<AsyncLink, DialFailure> {
         let peer = peer.into();
-        self.establish(peer, async |settings, deadline| {
+        self.establish(peer, async |peer, settings, deadline| {
             settings.configure(&socket).map_err(before_hello)?;
             let stream = wrap_until(deadline, socket, wrap).await?;
             initiate_until(deadline, stream, peer, settings).await
@@ -286,16 +290,28 @@ impl LinkEndpoint {
     async fn establish(
         &self,
         peer: DialTarget,
-        handshake: impl AsyncFnOnce(&Settings, Instant) -> Result<Authenticated<Duplex>, DialFailure>,
+        handshake: impl AsyncFnOnce(DialTarget, &Settings, Instant) -> Result<Authenticated<Duplex>, DialFailure>,
     ) -> Result<AsyncLink, DialFailure> {
         let began = Instant::now();
         let settings = self.settings.get();
-        let dialed = handshake(&settings, began + settings.terms.handshake_timeout).await;
+        let target =
+            if self.renews { peer.renewing(self.registry.newest_link(peer.peer, peer.lane)) } else { peer };
+        // A removed replica may still accept this one, and would get a link from each attempt (C-4).
+        let dialed = if self.registry.is_member(peer.peer) {
+            handshake(target, &settings, began + settings.terms.handshake_timeout).await
+        } else {
+            Err(DialFailure::Outdated(Status::NOT_ALLOWED))
+        };
         let present = self.settings.get();
         let failure = match dialed {
-            Ok(link) => match self.refusal_of_dialed(link.peer(), &present) {
-                None => return Ok(self.open(link, &present, began)),
-                Some(status) => DialFailure::Outdated(status),
+            Ok(link) => match self.registry.check_dialed(
+                link.peer(),
+                link.predecessor(),
+                self.renews,
+                &present.endpoint,
+            ) {
+                Ok(()) => return Ok(self.open(link, &present, began)),
+                Err(failure) => failure,
             },
             Err(failure) => failure,
         };
@@ -303,13 +319,6 @@ impl LinkEndpoint {
         // A dial can fail without waiting for anything, and a loop of those must not keep the thread.
         next_turn().await;
         Err(failure)
-    }
-
-    /// Applies a reload during the handshake to a dialed link (C-4).
-    fn refusal_of_dialed(&self, peer: &Peer, present: &Settings) -> Option<Status> {
-        // The acceptor has already begun to close the older link, so dropping its replacement would lose frames.
-        let is_renewal = self.renews && self.registry.would_renew(peer);
-        present.endpoint.refusal(peer).filter(|_| !is_renewal)
     }
 
     /// Runs an acceptor's `handshake`, which gets the time at which it began, and records the outcome.
@@ -358,14 +367,18 @@ impl LinkEndpoint {
         drive(&mut accepting).await;
         if let Want::Answer = accepting.want() {
             let availability = admission.as_ref().map_or(Availability::Open, Admission::availability);
+            if self.renews {
+                self.registry.offer_renewal(&mut accepting);
+            }
             accepting.answer(availability, fresh()?, Instant::now());
             drive(&mut accepting).await;
         }
         let present = self.settings.get();
         let authenticated = match accepting.finish_under(&present.endpoint, Instant::now()) {
-            // The dialer keeps its later link, so this one must not replace that (D-15).
+            // The two ends would disagree on which link this one replaces (D-15, R-2).
             Accepted::Proved(verified)
-                if self.renews && self.registry.is_overtaken(verified.peer(), began) =>
+                if self.renews
+                    && self.registry.is_overtaken(verified.peer(), verified.predecessor(), began) =>
             {
                 let refused = verified.refuse(Status::DUPLICATE_REPLICA, 0);
                 return Err(reject(Leaving::new(refused, deadline, Instant::now())).await);
@@ -386,14 +399,18 @@ impl LinkEndpoint {
         let peer = link.peer();
         let is_weaker = settings.endpoint.missing_protection(peer, link.link().is_inside_tls()).is_some();
         self.registry.count_handshake(peer, began, is_weaker);
-        let register =
-            || LinkRecord::new(&self.registry, peer, link.link().peer_address(), began, self.renews);
+        let registration = NewLink {
+            address: link.link().peer_address(),
+            began,
+            renews: self.renews,
+            predecessor: link.predecessor(),
+        };
         let setup = Setup {
             endpoint: &settings.endpoint,
             settings: self.settings.clone(),
             memory: self.memory.clone(),
-            renews: self.renews && !is_probe(peer),
-            registration: (!is_probe(peer)).then(register),
+            registry: &self.registry,
+            registration: (!is_probe(peer)).then_some(registration),
         };
         AsyncLink::open(link, setup)
     }

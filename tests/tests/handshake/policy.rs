@@ -228,7 +228,7 @@ fn links_are_sealed_and_forward_secret_by_default() {
         });
         for replica in &replicas {
             let up = replica.ups().next().unwrap();
-            assert_eq!(up.peer.flags, Flags::SEALED | Flags::EPHEMERAL);
+            assert_eq!(up.peer.flags, Flags::SEALED | Flags::EPHEMERAL | Flags::RENEWAL);
             assert_eq!(replica.warnings().count(), 0);
         }
     });

@@ -61,7 +61,7 @@ impl Parts {
     /// Frees a link that has ended.
     pub(super) fn finish(self, end: &LinkEnd) {
         if let Some(record) = self.record {
-            record.end(end, &self.rules, &self.outbound);
+            record.end(end, &self.rules);
         }
     }
 }
@@ -145,10 +145,13 @@ impl Engine {
     }
 
     fn tick(&mut self, now: Instant) {
+        if let Some(record) = &self.record {
+            record.begin_update();
+        }
         let settings = self.settings.get();
         self.rules.reload(&settings.endpoint, settings.endpoint.heartbeat(), now);
         if let Some(record) = &self.record {
-            record.update(&mut self.rules, now);
+            record.update(&mut self.rules, &settings.endpoint, self.stream.connection(), now);
         }
         let traffic = self.take_traffic();
         if traffic.written_bytes > 0 {
@@ -163,6 +166,9 @@ impl Engine {
         // The link ends only once the caller has taken its frames. Senders must not wait for that.
         if self.mode == Mode::FrameWaits && close_at.is_some_and(|at| at <= now) && self.can_write() {
             self.rules.handle_write_error(io::ErrorKind::TimedOut, now);
+        }
+        if self.mode == Mode::FrameWaits && self.rules.has_ended() {
+            self.mode = Mode::TaskReads; // That frame must not be delivered, and the connection must close now.
         }
         self.report(traffic);
         // Senders learn of a close, and the wakers of flushes that have given up are freed.
@@ -182,7 +188,7 @@ impl Engine {
         }
     }
 
-    /// Returns whether the link has been replaced, or has changed its state, since the last tick.
+    /// Returns whether the link has had a notice from its endpoint, or has changed its state, since the last tick.
     fn is_record_behind(&self) -> bool {
         self.record.as_ref().is_some_and(|record| record.is_behind(&self.rules))
     }

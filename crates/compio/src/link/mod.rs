@@ -25,7 +25,7 @@ use replink_transport::frame::{ClusterId, GoodbyeReason};
 use replink_transport::handshake::{Authenticated, Peer};
 use replink_transport::live::{LinkEnd, LiveLink};
 use replink_transport::memory::FrameMemory;
-use replink_transport::own_links::internals::{Delivery, LinkRecord};
+use replink_transport::own_links::internals::{LinkRecord, NewLink, Registry};
 use replink_transport::{Admitted, Endpoint, OwnedFrame, SendCause};
 use thiserror::Error;
 
@@ -63,14 +63,14 @@ pub(crate) struct Setup<'a> {
     /// The link follows their reloads.
     pub(crate) settings: Current,
     pub(crate) memory: Option<Arc<dyn FrameMemory>>,
-    pub(crate) renews: bool,
+    pub(crate) registry: &'a Arc<Registry>,
     /// `None` for a probe.
-    pub(crate) registration: Option<(LinkRecord, Delivery)>,
+    pub(crate) registration: Option<NewLink>,
 }
 
 impl AsyncLink {
     pub(crate) fn open(link: Authenticated<Duplex>, setup: Setup<'_>) -> Self {
-        let Setup { endpoint, settings, memory, renews, registration } = setup;
+        let Setup { endpoint, settings, memory, registry, registration } = setup;
         let peer = *link.peer();
         let (stream, session) = link.into_parts();
         for warning in endpoint.warnings(&peer, stream.is_inside_tls()) {
@@ -84,11 +84,16 @@ impl AsyncLink {
             inbound = inbound.with_memory(memory);
         }
         let mut rules = LiveLink::new(&peer, endpoint.heartbeat(), Instant::now());
-        if renews {
+        if registration.is_some_and(|link| link.renews) {
             rules = rules.with_renewal();
         }
-        let (record, delivery) = registration.unzip();
-        let parts = Parts { rules, outbound: Outbound::new(sending, limits), settings, record };
+        let outbound = Outbound::new(sending, limits);
+        let (record, delivery) =
+            registration.map(|link| LinkRecord::new(registry, link, &inbound, &outbound)).unzip();
+        if let Some(record) = &record {
+            record.start(&mut rules, endpoint);
+        }
+        let parts = Parts { rules, outbound, settings, record };
         Self {
             shared: Shared::start(Engine::new(stream, parts), inbound),
             peer,
@@ -107,10 +112,11 @@ impl AsyncLink {
         self.cluster
     }
 
-    /// Returns whether this link has replaced an older one to the same process, on an endpoint
+    /// Returns whether this link continues an older one without a gap, on an endpoint
     /// [with renewal](crate::LinkEndpoint::with_renewal).
     ///
-    /// If so, receive the older link to its end: this link delivers no frame before that. If not, the older link has failed, or
+    /// If so, receive the older link to its end: this link delivers no frame before that, and fails if that link does
+    /// ([R-3](crate::transport::protocol#r-3)). If not, frames may have been lost in both directions: a link has failed, or
     /// the peer has restarted or cannot renew. Any older link to it on this lane should then be dropped.
     pub fn is_renewal(&self) -> bool {
         self.receiving.is_renewal()

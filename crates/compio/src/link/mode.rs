@@ -9,6 +9,7 @@
 //!            │ the task finds a frame                 │
 //!            └────────────────────────► FrameWaits ───┘
 //!
+//!   FrameWaits   ──► TaskReads   the link is aborted
 //!   any of these ──► Detaching   `detach` is called
 //!   any mode     ──► Abandoned   the `AsyncLink` is dropped
 //! ```

@@ -58,8 +58,21 @@ impl Receiving {
             return Err(self.take_end().await);
         };
         poll_fn(|context| delivery.poll_turn(context)).await;
+        if self.fail_with_older_link() {
+            return Err(self.take_end().await);
+        }
         self.phase = Phase::Open;
         Ok(())
+    }
+
+    /// Returns whether a link that this one has renewed has lost frames, and makes that this link's end.
+    ///
+    /// The link's task closes the connection. But it may not have run yet, or may already have finished.
+    fn fail_with_older_link(&mut self) -> bool {
+        let Some(end) = self.delivery.as_ref().and_then(Delivery::older_failure) else { return false };
+        self.phase = Phase::Failed;
+        self.end = Some(Box::new(end));
+        true
     }
 
     /// Stops waiting for older links, because this link's frames will be discarded.
@@ -86,6 +99,7 @@ impl Receiving {
     pub(super) async fn take_end(&mut self) -> LinkEnd {
         if let (Phase::EndedWell, Some(delivery)) = (self.phase, &self.delivery) {
             poll_fn(|context| delivery.poll_older_written(context)).await;
+            self.fail_with_older_link();
         }
         self.delivery = None;
         self.end.take().map_or(LinkEnd::Over, |end| *end)

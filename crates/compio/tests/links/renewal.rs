@@ -107,7 +107,7 @@ fn a_link_is_renewed_whichever_end_retires_its_key() {
 }
 
 #[test]
-fn a_link_is_renewed_at_the_age_limit_of_either_end() {
+fn a_link_is_renewed_at_the_age_limit_of_its_dialer() {
     on_each_driver(async |_| {
         let aging = format!("{PATIENT}link_max_age = \"300ms\"\nreconnect_max = \"100ms\"");
         let age = async |link: [&str; 2]| {
@@ -125,7 +125,7 @@ fn a_link_is_renewed_at_the_age_limit_of_either_end() {
             drop(older);
             wait_until(|| !pair.acceptor.handle().stats().links_renewed.is_empty()).await;
         };
-        Box::pin(zip(age([&aging, PATIENT]), age([PATIENT, &aging]))).await;
+        Box::pin(zip(age([&aging, PATIENT]), age([&aging, &aging]))).await;
     });
 }
 
@@ -261,7 +261,7 @@ fn a_dead_older_link_holds_its_replacement_back_only_for_the_timeout() {
         let (end, frame) = zip(older.receive(), newer.receive()).await;
         assert!(matches!(end, Err(LinkEnd::Unanswered(_))), "{end:?}");
         assert!(frame.unwrap() == numbered(1));
-        assert_eq!(acceptor.handle().stats().links_ended, [(ReplicaId(0), "superseded", 1)]);
+        assert_eq!(acceptor.handle().stats().links_ended, [(ReplicaId(0), "timed_out", 1)]);
     });
 }
 

@@ -400,6 +400,9 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
             let written = ready!(self.poll_write_once(&mut context))?;
             let before = self.outbound.queued_frames();
             self.outbound.advance(written);
+            if self.rules.refusal().is_some() {
+                self.rules.handle_send_progress(now());
+            }
             let whole = before - self.outbound.queued_frames();
             self.unflushed = Some(self.unflushed.unwrap_or(0) + whole);
         };

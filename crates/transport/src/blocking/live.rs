@@ -206,8 +206,12 @@ impl Shared {
     }
 
     fn write_all(&self, writer: &mut Sender) -> io::Result<()> {
+        let mut has_written = false;
         loop {
             let mut rules = lock(&self.rules);
+            if has_written && rules.refusal().is_some() {
+                rules.handle_send_progress(Instant::now());
+            }
             let output = rules.output(writer.outbound_mut());
             let is_late = rules.close_deadline().is_some_and(|until| until <= Instant::now());
             let refusal = rules.refusal();
@@ -222,7 +226,11 @@ impl Shared {
                 }
                 (_, false, Some(SendCause::Failed(kind))) => return Err(kind.into()),
                 (_, false, _) if is_late => return Err(io::ErrorKind::TimedOut.into()),
-                (_, false, _) => writer.write_once()?,
+                (_, false, _) => {
+                    let queued = writer.outbound_mut().queued_bytes();
+                    writer.write_once()?;
+                    has_written = writer.outbound_mut().queued_bytes() < queued;
+                }
             }
         }
     }

@@ -26,7 +26,8 @@ pub enum LinkEnd {
     /// The peer violated the protocol, or sent a late reject.
     #[error(transparent)]
     Violation(#[from] InboundError),
-    /// The connection failed.
+    /// The connection failed. That includes a close for a new key that has left frames unsent, and a renewal whose older link
+    /// has failed ([R-3](crate::protocol#r-3)).
     #[error("connection failed: {0}")]
     Io(#[from] io::Error),
     /// The peer was pinged, but stayed silent for `heartbeat_timeout`.
@@ -37,7 +38,8 @@ pub enum LinkEnd {
         .0.as_secs_f64()
     )]
     Silent(Duration),
-    /// This end began to close, and the peer's goodbye did not arrive within `heartbeat_timeout`.
+    /// This end began to close, and the peer's goodbye did not arrive in time: within `heartbeat_timeout`, unless
+    /// [D-14](crate::protocol#d-14) allows more.
     #[error("peer did not answer our goodbye within {0:?}")]
     Unanswered(Duration),
     /// An earlier call already returned the reason.
@@ -50,9 +52,7 @@ impl LinkEnd {
     ///
     /// After a goodbye such as `frame_too_large`, the peer has discarded a frame of this end and all that followed it.
     pub fn is_graceful(&self) -> bool {
-        const FAULTS: [GoodbyeReason; 3] =
-            [GoodbyeReason::FRAME_TOO_LARGE, GoodbyeReason::PROTOCOL_VIOLATION, GoodbyeReason::NOT_PERMITTED];
-        matches!(self, Self::Left(reason) if !FAULTS.contains(reason))
+        matches!(self, Self::Left(reason) if !reports_fault(*reason))
     }
 
     /// Returns the reason of the goodbye that the peer is owed before the link closes
@@ -71,6 +71,14 @@ impl LinkEnd {
             | Self::Over => None,
         }
     }
+}
+
+/// Returns whether the sender of `goodbye` has discarded frames because of a fault (C-3).
+pub(crate) fn reports_fault(goodbye: GoodbyeReason) -> bool {
+    matches!(
+        goodbye,
+        GoodbyeReason::FRAME_TOO_LARGE | GoodbyeReason::PROTOCOL_VIOLATION | GoodbyeReason::NOT_PERMITTED
+    )
 }
 
 /// Returns the goodbye reason for a peer that caused `error` (C-3). Returns `None` after a late reject,

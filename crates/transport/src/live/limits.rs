@@ -16,11 +16,3 @@ pub const PINGS_IN_FLIGHT_MAX: usize = 16;
 
 /// The period over which links with a retired key are renewed, so that they do not all reconnect at once.
 pub const RETIRE_SPREAD: Duration = Duration::from_secs(2);
-
-/// The longest that a link may spend closing once the settings no longer accept it, even if it still carries
-/// traffic.
-pub(crate) const RETIRED_CLOSE_MAX: Duration = Duration::from_secs(60);
-
-/// The longest that an acceptor waits for the replacement that its goodbye asked for, even if the old link
-/// still carries traffic.
-pub(crate) const REPLACEMENT_REQUEST_MAX: Duration = Duration::from_secs(60);

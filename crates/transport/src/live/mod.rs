@@ -5,6 +5,8 @@
 //! for the time between pings, the limit of a close, and a vanished host.
 
 pub(crate) mod ack_timeout;
+pub(crate) mod chain;
+pub(crate) mod drain;
 mod end;
 pub(crate) mod limits;
 pub(crate) mod pulse;
@@ -23,13 +25,15 @@ use crate::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX};
 use crate::unapplied::AgeWarning;
 use crate::{Endpoint, Heartbeat, SendCause};
 use ack_timeout::AckTimeout;
+use chain::Tie;
+use drain::{ACKNOWLEDGED_CHECK_INTERVAL, Drain, Progress, Replacement, is_for_key};
 use limits::PINGS_IN_FLIGHT_MAX;
 use pulse::Pulse;
-use renewal::Renewal;
+use renewal::{Renewal, has_goodbye, is_renewable};
 use round_trip::RoundTrips;
 
 pub use end::LinkEnd;
-pub(crate) use end::owed_for;
+pub(crate) use end::{owed_for, reports_fault};
 
 /// The number of frames between two checks for a due ping. Reading the clock costs about a tenth as much as a
 /// small frame.
@@ -37,10 +41,6 @@ const PING_CHECK_FRAMES: u8 = 4;
 
 /// The most pongs that wait for [`LiveLink::output`]. A peer could send pings without reading the pongs.
 const OWED_PONGS_MAX: usize = 4 * PINGS_IN_FLIGHT_MAX;
-
-/// How long a replaced link waits for its stream to accept more, once the peer has said goodbye. The peer then sends no sign
-/// of life, and a socket reports a slow reader's progress only in large steps (D-14).
-const DRAIN_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Decides when one end of a link pings, what it answers, when its peer is dead, and how it closes.
 ///
@@ -72,11 +72,15 @@ pub struct LiveLink {
     age_warning: AgeWarning,
     /// `None` unless the link is to be renewed.
     renewal: Option<Renewal>,
+    drain: Drain,
+    unsent: Unsent,
     round_trips: RoundTrips,
     receiving: ReceiveState,
     sending: SendState,
     /// The reason in this end's goodbye, if this end began the close.
     own_goodbye: Option<GoodbyeReason>,
+    /// The reason in the peer's goodbye, once that has arrived.
+    peer_goodbye: Option<GoodbyeReason>,
     /// Since when a ping is due.
     owed_ping: Option<Instant>,
     /// The counters of the pings to answer.
@@ -102,6 +106,7 @@ pub(crate) struct Observations {
     pub(crate) round_trip: Option<round_trip::RoundTrip>,
     /// The reason in this end's goodbye, if this end began the close.
     pub(crate) own_goodbye: Option<GoodbyeReason>,
+    pub(crate) peer_goodbye: Option<GoodbyeReason>,
 }
 
 /// What the caller's receiving side must do next.
@@ -169,6 +174,15 @@ enum SendState {
     },
 }
 
+/// Where frames may be that would be lost if the link ended now.
+#[derive(Debug)]
+struct Unsent {
+    /// Set until the `Outbound` holds nothing but the goodbye.
+    in_queue: bool,
+    /// Set from the link's replacement until the peer's host has acknowledged the last frame, if the caller can see that.
+    in_socket: bool,
+}
+
 /// The extra time that a closing link gets, once, if its caller was not receiving when the deadline passed. The peer may
 /// have answered in time, and its last frames and its goodbye are then waiting.
 #[derive(Clone, Copy, Debug)]
@@ -191,8 +205,11 @@ impl LiveLink {
             receiving: ReceiveState::Open,
             sending: SendState::Open,
             renewal: None,
+            drain: Drain::new(),
+            unsent: Unsent { in_queue: true, in_socket: false },
             round_trips: RoundTrips::default(),
             own_goodbye: None,
+            peer_goodbye: None,
             owed_ping: None,
             owed_pongs: VecDeque::new(),
             grace: Grace::Unused { attended_at: None },
@@ -210,7 +227,7 @@ impl LiveLink {
         self
     }
 
-    /// Makes the link wait for a replacement when its key is retired, and ask for one at `link_max_age`
+    /// Makes the link wait for a replacement when its key is retired, and a dialer ask for one at `link_max_age`
     /// ([D-13](crate::protocol#d-13)). This has no effect in version 1 or without authentication.
     ///
     /// The caller must then call [`LiveLink::reload`] once at the start, dial when [`LiveLink::wants_replacement`], and report
@@ -226,10 +243,10 @@ impl LiveLink {
     #[inline]
     pub fn input(&mut self, inbound: &mut Inbound, clock: impl Fn() -> Instant) -> Input {
         while let ReceiveState::Open = self.receiving {
-            let is_late = self.close_deadline().is_some() && self.is_close_late(clock());
+            let is_late = self.refusal().is_some() && self.is_close_late(clock());
             // After a write error the deadline only stops reading. Buffered frames, which may end with the peer's
             // goodbye, are still delivered.
-            if is_late && self.write_error().is_none() {
+            if is_late && (self.write_error().is_none() || self.is_cut_off(clock())) {
                 self.time_out(clock());
                 break;
             }
@@ -274,6 +291,7 @@ impl LiveLink {
             (ReceiveState::Ended(end), _) => Input::End(mem::replace(end, LinkEnd::Over)),
             (ReceiveState::Lingering { discard_max: 1.., .. }, _) => Input::Discard,
             (_, SendState::Open | SendState::Leaving { .. }) => Input::Wait,
+            (_, SendState::Finished { .. }) if self.unsent.in_socket => Input::Wait,
             _ => {
                 self.stop_lingering(now);
                 self.input_after_last_frame(now)
@@ -313,7 +331,11 @@ impl LiveLink {
         self.backlog_timer_at = None;
         let has_heard = inbound.take_liveness() | mem::take(&mut self.has_backlog);
         if has_heard && matches!(self.receiving, ReceiveState::Open) {
-            self.extend_close(now);
+            self.extend_close(Progress::Steady, now);
+        }
+        if matches!(self.sending, SendState::Finished { .. }) {
+            // The long wait for a slow reader is over, and only the end of the stream may be missing.
+            self.shorten_close(now);
         }
         match (&self.receiving, self.close_deadline()) {
             (ReceiveState::Ended(_), _) => {}
@@ -321,7 +343,9 @@ impl LiveLink {
             (ReceiveState::Lingering { .. }, None) => {
                 return self.handle_timer(now).or(self.close_deadline());
             }
-            (&ReceiveState::Lingering { until, .. }, _) if now < until => return Some(until),
+            (&ReceiveState::Lingering { until, .. }, _) if now < self.drain.limit(until) => {
+                return Some(self.drain.limit(until));
+            }
             (ReceiveState::Lingering { .. }, _) => self.stop_lingering(now),
             (ReceiveState::Open, Some(until)) => {
                 let until = self.deadline_with_grace(until, now);
@@ -352,21 +376,31 @@ impl LiveLink {
     /// A link whose frames are not taken pings at least once a second ([C-2](crate::protocol#c-2)). That can begin at any
     /// time, so call this again within [`ARRIVING_INTERVAL`](crate::mesh::ARRIVING_INTERVAL), whatever it returns.
     pub fn handle_timer(&mut self, now: Instant) -> Option<Instant> {
-        let SendState::Open = self.sending else {
-            self.extend_close_for_backlog(now);
-            return None;
-        };
+        let SendState::Open = self.sending else { return self.handle_timer_in_close(now) };
         self.age_warning.handle_timer(&self.peer, now);
         if self.pulse.take_ping(now) {
             self.owed_ping = Some(now);
         }
         let Some(renewal) = &mut self.renewal else { return self.pulse.ping_at() };
         let leave_max = self.pulse.leave_max();
-        if let Some(reason) = renewal.poll_goodbye(leave_max, now) {
+        let cutoff = self.drain.cutoff();
+        let overdue = cutoff.filter(|&at| at <= now).map(|_| GoodbyeReason::KEY_RETIRED);
+        if let Some(reason) = renewal.poll_goodbye(leave_max, now).or(overdue) {
             self.leave(reason, now);
             return None;
         }
-        [self.pulse.ping_at(), renewal.next_timer(leave_max)].into_iter().flatten().min()
+        [self.pulse.ping_at(), renewal.next_timer(leave_max), cutoff].into_iter().flatten().min()
+    }
+
+    #[cold]
+    fn handle_timer_in_close(&mut self, now: Instant) -> Option<Instant> {
+        self.extend_close_for_backlog(now);
+        // The application may not be receiving, and must not keep such a link open by that.
+        if self.is_cut_off(now) && matches!(self.receiving, ReceiveState::Open) {
+            self.time_out(now);
+        }
+        let awaits_host = self.unsent.in_socket && matches!(self.sending, SendState::Finished { .. });
+        awaits_host.then(|| now + ACKNOWLEDGED_CHECK_INTERVAL)
     }
 
     /// Fails the writes of a link without heartbeats if the peer's host has vanished, which then ends the link. On a TCP
@@ -416,10 +450,11 @@ impl LiveLink {
         {
             self.round_trips.handle_sent(counter, due_at);
         }
-        if let SendState::Leaving { goodbye, .. } = &mut self.sending
-            && let Some(reason) = goodbye.take()
-        {
-            outbound.goodbye(reason);
+        if let SendState::Leaving { goodbye, .. } = &mut self.sending {
+            if let Some(reason) = goodbye.take() {
+                outbound.goodbye(reason);
+            }
+            self.unsent.in_queue = outbound.queued_frames() > usize::from(has_goodbye(&self.peer));
         }
         self.queued_at_control = outbound.ever_queued();
     }
@@ -428,6 +463,7 @@ impl LiveLink {
     pub fn handle_finished(&mut self) {
         if let SendState::Leaving { until, .. } = self.sending {
             self.sending = SendState::Finished { until };
+            self.unsent.in_queue = false;
         }
     }
 
@@ -440,14 +476,29 @@ impl LiveLink {
 
     /// Begins a graceful close ([C-3](crate::protocol#c-3)), unless one has begun. The goodbye follows all queued
     /// frames, and the peer's frames keep arriving until its own.
+    ///
+    /// A close with `key_retired` or `superseded` lasts while it makes progress, for up to a minute if the link has no
+    /// replacement ([D-14](crate::protocol#d-14)). A further call with `shutdown` cuts that minute short.
     pub fn leave(&mut self, reason: GoodbyeReason, now: Instant) {
-        let SendState::Open = self.sending else { return };
         let deadline = now + self.pulse.leave_max();
-        self.sending = SendState::Leaving { goodbye: Some(reason), until: deadline };
+        let SendState::Open = self.sending else {
+            if reason == GoodbyeReason::SHUTDOWN && self.drain.is_extensible() && !self.is_replaced() {
+                self.drain.hurry();
+                self.shorten_close(now);
+            }
+            return;
+        };
+        self.begin_close(reason, now);
         match &mut self.receiving {
             ReceiveState::Lingering { until, .. } => *until = deadline,
             ReceiveState::Open | ReceiveState::Ended(_) => self.own_goodbye = Some(reason),
         }
+        self.handle_send_progress(now);
+    }
+
+    fn begin_close(&mut self, reason: GoodbyeReason, now: Instant) {
+        self.sending = SendState::Leaving { goodbye: Some(reason), until: now + self.pulse.leave_max() };
+        self.drain.handle_goodbye(reason, &self.peer, now);
     }
 
     /// Applies a new configuration: its `heartbeat`, and its verdict on the link ([C-4](crate::protocol#c-4)).
@@ -460,9 +511,11 @@ impl LiveLink {
         if heartbeat != self.pulse.heartbeat() {
             self.pulse = Pulse::new(heartbeat, self.peer.version, now);
         }
+        self.apply_standing(endpoint, now);
         let mut reason = endpoint.standing(&self.peer).close_reason(&self.peer);
         if let Some(renewal) = &mut self.renewal {
             let age = endpoint.unapplied().and_then(|settings| settings.renewal_age());
+            let age = age.filter(|_| is_renewable(&self.peer));
             renewal.reconfigure(reason.is_some(), age.map(|age| self.age_warning.up_since() + age), now);
             reason.take_if(|reason| *reason == GoodbyeReason::KEY_RETIRED);
             self.age_warning.follow(None);
@@ -474,6 +527,11 @@ impl LiveLink {
         }
     }
 
+    /// Starts or stops the limits of a link that `endpoint` refuses, as if that had been loaded at `since`.
+    pub(crate) fn apply_standing(&mut self, endpoint: &Endpoint, since: Instant) {
+        self.drain.set_standing(endpoint.standing(&self.peer), &self.peer, self.pulse.leave_max(), since);
+    }
+
     /// Returns whether this end should dial a replacement for a link [with renewal](LiveLink::with_renewal).
     #[inline]
     pub fn wants_replacement(&self) -> bool {
@@ -482,13 +540,56 @@ impl LiveLink {
 
     /// Records that a newer link to the same process is up on the same lane, and closes this one with `superseded`.
     ///
-    /// [With renewal](LiveLink::with_renewal), that close lasts as long as it makes progress ([D-14](crate::protocol#d-14)).
+    /// [With renewal](LiveLink::with_renewal), that close lasts as long as it makes progress, but at most for a minute
+    /// after its key was retired ([D-14](crate::protocol#d-14)).
     pub fn handle_replacement(&mut self, now: Instant) {
         if let Some(renewal) = &mut self.renewal {
             renewal.handle_replacement();
+            self.set_replacement(Replacement { tie: Tie::Assumed, is_accepted: true }, now);
         }
         self.leave(GoodbyeReason::SUPERSEDED, now);
-        self.extend_close(now);
+        self.handle_send_progress(now);
+    }
+
+    /// Records which link is up on the lane of this replaced one.
+    pub(crate) fn set_replacement(&mut self, replacement: Replacement, now: Instant) {
+        self.drain.set_replacement(replacement, now);
+    }
+
+    /// Takes what the socket of a replaced link knows of the peer's host. Call it before each [`LiveLink::handle_timer`].
+    #[cfg(feature = "node")]
+    pub(crate) fn handle_acknowledgements(
+        &mut self,
+        unacknowledged_bytes: u64,
+        unacknowledged_for: Option<Duration>,
+        now: Instant,
+    ) {
+        let is_written = matches!(self.sending, SendState::Finished { .. });
+        self.unsent.in_socket =
+            self.drain.is_continued() && (!is_written || drain::holds_frames(unacknowledged_bytes));
+        // Before its goodbye the peer must be heard, because its host answers even if the process hangs.
+        if !self.unsent.in_socket || self.peer_goodbye.is_none() {
+            return;
+        }
+        if drain::is_host_answering(unacknowledged_for, self.pulse.leave_max()) {
+            self.extend_close(Progress::Steady, now);
+        } else {
+            self.shorten_close(now);
+        }
+    }
+
+    /// Ends the link at once, with `end`.
+    #[cfg(feature = "node")]
+    pub(crate) fn abort(&mut self, end: LinkEnd, now: Instant) {
+        if !self.has_ended() {
+            self.end(end, now);
+        }
+    }
+
+    /// Returns whether frames that the link has accepted may never reach the peer.
+    pub(crate) fn has_dropped_frames(&self) -> bool {
+        let has_stopped = self.write_error().is_some() || self.has_ended();
+        has_stopped && (self.unsent.in_queue || self.unsent.in_socket)
     }
 
     /// Records that a link which this one has replaced is still closing.
@@ -499,12 +600,10 @@ impl LiveLink {
         }
     }
 
-    /// Records that the stream has accepted bytes lately. A replaced link needs this about once a second.
+    /// Records that the stream has accepted bytes lately. A closing link needs this after each write, or about once a second.
     pub fn handle_send_progress(&mut self, now: Instant) {
-        // Before its goodbye the peer must be heard, because its host accepts bytes even if the process hangs.
-        if matches!(self.receiving, ReceiveState::Lingering { .. }) {
-            self.extend_close(now);
-        }
+        let only_writes = self.peer_goodbye.is_some() && matches!(self.sending, SendState::Leaving { .. });
+        self.extend_close(if only_writes { Progress::Written } else { Progress::Steady }, now);
     }
 
     /// Returns the peer's goodbye, if the link has been replaced and has only its own queue left to write.
@@ -540,7 +639,7 @@ impl LiveLink {
             SendState::Open => None,
             SendState::Leaving { until, .. }
             | SendState::Finished { until }
-            | SendState::Failed { until, .. } => Some(until),
+            | SendState::Failed { until, .. } => Some(self.drain.limit(until)),
         }
     }
 
@@ -556,6 +655,7 @@ impl LiveLink {
             heard_at: self.pulse.heard_at(),
             round_trip: self.round_trips.estimate(),
             own_goodbye: self.own_goodbye,
+            peer_goodbye: self.peer_goodbye,
         }
     }
 
@@ -577,6 +677,7 @@ impl LiveLink {
     }
 
     fn handle_goodbye(&mut self, reason: GoodbyeReason, now: Instant) {
+        self.peer_goodbye = Some(reason);
         let end = LinkEnd::Left(reason);
         let leave_max = self.pulse.leave_max();
         if let (SendState::Open, Some(renewal)) = (self.sending, &mut self.renewal)
@@ -588,44 +689,59 @@ impl LiveLink {
         // One deadline covers the whole close, whichever end began it (C-3).
         let until = self.close_deadline().unwrap_or(now + leave_max);
         self.linger(end, reason, until, now);
-        self.extend_close(now);
+        self.handle_send_progress(now);
     }
 
     /// Answers the peer's last frame with a goodbye for `reason`. The link ends with `end`, by `until`.
     fn linger(&mut self, end: LinkEnd, reason: GoodbyeReason, until: Instant, now: Instant) {
         if let SendState::Open = self.sending {
-            self.sending = SendState::Leaving { goodbye: Some(reason), until: now + self.pulse.leave_max() };
+            self.begin_close(reason, now);
         }
         self.receiving = ReceiveState::Lingering { end, until, discard_max: LINGER_BYTES_MAX };
     }
 
-    /// Restarts the time limit of a close that has made progress at `now`, if the link's renewal allows that (D-14).
+    /// Restarts the time limit of a close that has made `progress` at `now`, as far as D-14 allows.
     #[inline]
-    fn extend_close(&mut self, now: Instant) {
-        let (Some(renewal), SendState::Leaving { until, .. } | SendState::Finished { until }) =
-            (&self.renewal, &mut self.sending)
-        else {
-            return;
-        };
-        let allowance = match &self.receiving {
-            ReceiveState::Open => self.pulse.leave_max(),
-            ReceiveState::Lingering { end, .. } if end.is_graceful() => DRAIN_STALL_MAX,
+    fn extend_close(&mut self, progress: Progress, now: Instant) {
+        let (SendState::Leaving { until, .. } | SendState::Finished { until }) = self.sending else { return };
+        match &self.receiving {
+            ReceiveState::Open => {}
+            ReceiveState::Lingering { end, .. } if end.is_graceful() => {}
             ReceiveState::Lingering { .. } | ReceiveState::Ended(_) => return,
-        };
-        let Some(extended) = renewal.extension(now + allowance).filter(|extended| extended > until) else {
-            return;
-        };
-        *until = extended;
-        if let ReceiveState::Lingering { until, .. } = &mut self.receiving {
-            *until = extended;
         }
-        self.grace = Grace::Unused { attended_at: Some(now) };
+        let Some(extended) = self.drain.extension(progress, self.pulse.leave_max(), now) else { return };
+        self.move_close_deadline(|until| until.max(extended));
+        if extended > until {
+            self.grace = Grace::Unused { attended_at: Some(now) };
+        }
+    }
+
+    /// Gives the close at most its ordinary time from `now`, unless it makes further progress.
+    #[cold]
+    fn shorten_close(&mut self, now: Instant) {
+        let deadline = now + self.pulse.leave_max();
+        self.move_close_deadline(|until| until.min(deadline));
+    }
+
+    fn move_close_deadline(&mut self, change: impl Fn(Instant) -> Instant) {
+        if let SendState::Leaving { until, .. } | SendState::Finished { until } = &mut self.sending {
+            *until = change(*until);
+        }
+        if let ReceiveState::Lingering { until, .. } = &mut self.receiving {
+            *until = change(*until);
+        }
+    }
+
+    /// Returns whether the settings have refused the link for so long that it must deliver nothing more (D-14).
+    #[cold]
+    fn is_cut_off(&self, now: Instant) -> bool {
+        self.drain.cutoff().is_some_and(|at| at <= now)
     }
 
     /// Counts frames that wait for the application as progress, because that delay is not the peer's.
     fn extend_close_for_backlog(&mut self, now: Instant) {
         if self.has_backlog && matches!(self.receiving, ReceiveState::Open) {
-            self.extend_close(now);
+            self.extend_close(Progress::Steady, now);
         }
     }
 
@@ -639,7 +755,15 @@ impl LiveLink {
     fn stop_lingering(&mut self, now: Instant) {
         if let ReceiveState::Lingering { end, .. } = &mut self.receiving {
             let end = mem::replace(end, LinkEnd::Over);
+            let mut goodbyes = self.own_goodbye.into_iter().chain(self.peer_goodbye);
+            let promises_backlog = end.is_graceful() && goodbyes.any(is_for_key);
+            let kind = self.write_error().unwrap_or(io::ErrorKind::TimedOut);
             self.end(end, now);
+            // After a graceful end, the application would go on with its next frame on another link (D-14).
+            if promises_backlog && self.has_dropped_frames() {
+                let problem = format!("the link has closed before its last frames were sent: {kind}");
+                self.receiving = ReceiveState::Ended(io::Error::new(kind, problem).into());
+            }
         }
     }
 
@@ -653,14 +777,14 @@ impl LiveLink {
     #[cold]
     fn deadline_with_grace(&mut self, until: Instant, now: Instant) -> Instant {
         match self.grace {
-            Grace::Until(grace_until) => return grace_until,
+            Grace::Until(grace_until) => return self.drain.limit(grace_until),
             Grace::Unused { .. } if now < until => self.grace = Grace::Unused { attended_at: Some(now) },
             Grace::Unused { attended_at: Some(at) } if now <= at + LINGER_TIME_MAX => {
                 self.grace = Grace::Until(until);
             }
             Grace::Unused { .. } => {
                 self.grace = Grace::Until(now + LINGER_TIME_MAX);
-                return now + LINGER_TIME_MAX;
+                return self.drain.limit(now + LINGER_TIME_MAX);
             }
         }
         until

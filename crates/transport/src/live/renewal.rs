@@ -1,4 +1,4 @@
-//! [`Renewal`]: when a link without a node needs a replacement, and how long it may take to close once it has one.
+//! [`Renewal`]: when a link without a node needs a replacement, and how long it waits for one.
 //!
 //! To *renew* a link is to open a *replacement* to the same process on the same lane, and then to close the old link with
 //! the goodbye `superseded`. Only the dialer can open a link. The acceptor asks for one with the goodbye `key_retired`.
@@ -6,32 +6,35 @@
 //! ```text
 //!            the peer's goodbye promises or asks for a replacement
 //!  Unreplaced ─────────────────────────────────────────────────► Awaited
-//!     │  │                                                          │
-//!     │  │ an acceptor's link is too old                            │
-//!     │  └─────────────────────────────► Requested ──┐              │
-//!     │                                              ▼              │
+//!     │                                                             │
 //!     └──────────────────────────────────────────► Replaced ◄───────┘
 //!                      the replacement is up
 //! ```
 //!
-//! The rules are C-4, D-13 and D-14 in `docs/internals/protocol.md`. A node's `mesh` has the same limits.
+//! The rules are C-4 and D-13 in `docs/internals/protocol.md`. A node's `mesh` calls the functions here, and spreads its own
+//! timers over its many links.
 
 use std::time::{Duration, Instant};
 
 use replink_frame::{GoodbyeReason, Version};
 use replink_handshake::{Authentication, Peer, Side};
 
-use super::limits::{LEAVE_MAX, REPLACEMENT_REQUEST_MAX, RETIRE_SPREAD, RETIRED_CLOSE_MAX};
+use super::limits::{LEAVE_MAX, RETIRE_SPREAD};
 
 /// How long an acceptor leaves a renewal to the dialer, which may have the same settings, and leaves no gap. A node that
 /// dials takes up to [`RETIRE_SPREAD`] to begin.
 const DIALERS_HEAD_START: Duration = RETIRE_SPREAD.saturating_mul(2);
 
-/// Whether a link with `peer` can be closed gracefully. Version 1 has no goodbye (H-13). An unauthenticated
-/// link is always closed immediately, so that it cannot delay an authenticated one or use up its capacity
-/// (H-12).
+/// Whether a link with `peer` marks its last frame with a goodbye. Version 1 and unauthenticated links do not (H-12, H-13).
 pub(crate) fn has_goodbye(peer: &Peer) -> bool {
     peer.version == Version::V2 && peer.authentication != Authentication::Disabled
+}
+
+/// Whether this end can renew a link with `peer`. Only the dialer can (H-1), and only if a goodbye marks the end of the old link.
+///
+/// So only such an end applies `link_max_age`. An acceptor could merely close a healthy link, and hope for another.
+pub(crate) fn is_renewable(peer: &Peer) -> bool {
+    peer.side == Side::Dialer && has_goodbye(peer)
 }
 
 /// Returns the time limit for renewing a link with a retired key. It is at least [`LEAVE_MAX`], because the heartbeat
@@ -71,10 +74,6 @@ enum State {
         goodbye: GoodbyeReason,
         until: Instant,
     },
-    /// This end's goodbye asks for a replacement. Progress extends the close at most `until` then.
-    Requested {
-        until: Instant,
-    },
     Replaced,
 }
 
@@ -112,7 +111,7 @@ impl Renewal {
             && match self.state {
                 State::Unreplaced => self.retired_since.is_some() || self.is_too_old,
                 State::Awaited { goodbye, .. } => goodbye == GoodbyeReason::KEY_RETIRED,
-                State::Requested { .. } | State::Replaced => false,
+                State::Replaced => false,
             }
     }
 
@@ -151,9 +150,6 @@ impl Renewal {
             let has_none = self.side == Side::Dialer;
             return Some(if has_none { GoodbyeReason::KEY_RETIRED } else { goodbye });
         }
-        if self.retired_since.is_none() {
-            self.state = State::Requested { until: now + REPLACEMENT_REQUEST_MAX };
-        }
         Some(GoodbyeReason::KEY_RETIRED)
     }
 
@@ -163,30 +159,15 @@ impl Renewal {
         [too_old_at, self.goodbye_at(leave_max)].into_iter().flatten().min()
     }
 
-    /// Returns when an open link closes without a replacement.
+    /// Returns when an open link closes without a replacement. One that is merely old stays up.
     fn goodbye_at(&self, leave_max: Duration) -> Option<Instant> {
         match (self.state, self.side) {
             (State::Awaited { until, .. }, _) => Some(until),
-            // A link that is merely old stays up if no replacement can be dialed.
             (State::Unreplaced, Side::Dialer) => {
                 self.retired_since.map(|since| since + RETIRE_SPREAD + renew_max(leave_max))
             }
-            (State::Unreplaced, Side::Acceptor) => {
-                let since = [self.retired_since, self.too_old_at].into_iter().flatten().min()?;
-                Some(since + DIALERS_HEAD_START)
-            }
-            (State::Requested { .. } | State::Replaced, _) => None,
+            (State::Unreplaced, Side::Acceptor) => self.retired_since.map(|since| since + DIALERS_HEAD_START),
+            (State::Replaced, _) => None,
         }
-    }
-
-    /// Returns how far a closing link that has made progress may postpone its deadline towards `wanted`, if at all (D-14).
-    pub(super) fn extension(&self, wanted: Instant) -> Option<Instant> {
-        let allowed = match self.state {
-            State::Replaced => wanted,
-            State::Requested { until } => wanted.min(until),
-            State::Unreplaced | State::Awaited { .. } => return None,
-        };
-        // The holder of a leaked key must not keep the link open forever.
-        Some(self.retired_since.map_or(allowed, |since| allowed.min(since + RETIRED_CLOSE_MAX)))
     }
 }

@@ -38,7 +38,7 @@ pub enum Action {
         link: LinkId,
     },
     /// Close a link gracefully: send the queued frames, then a `LinkGoodbye`, then nothing more
-    /// ([C-3](crate::protocol#c-3)).
+    /// ([C-3](crate::protocol#c-3)). A version 1 link has no goodbye, and only shuts down its sending direction.
     ///
     /// Keep delivering incoming frames until [`Action::Down`]. The mesh emits it when the caller reports the
     /// peer's goodbye or the end of the stream, or right away if nothing more may be delivered. Report

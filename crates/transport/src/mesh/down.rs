@@ -49,6 +49,12 @@ pub enum Loss {
     /// This end could not serve the link: the socket could not be registered for polling, or the owning shard
     /// is gone or missed the hand-off deadline. The log says which. The peer is not at fault.
     Unserved,
+    /// The link was closing for a new key or a newer link, and ran out of time with frames still on their way
+    /// ([D-14](crate::protocol#d-14)).
+    Unfinished,
+    /// This link has renewed an older one, which has since lost frames. It was aborted so that both ends learn of the gap
+    /// ([R-3](crate::protocol#r-3)).
+    OlderLinkFailed,
 }
 
 impl Loss {
@@ -81,9 +87,9 @@ impl DownReason {
             Self::Left(GoodbyeReason::NOT_PERMITTED) | Self::Denied(_) => "not_permitted",
             Self::Left(_) | Self::Ended(_) => "left",
             Self::Superseded => "superseded",
-            Self::Lost(Loss::Ended | Loss::Unserved) => "ended",
+            Self::Lost(Loss::Ended | Loss::Unserved | Loss::OlderLinkFailed) => "ended",
             Self::Lost(Loss::Reset) => "reset",
-            Self::Lost(Loss::TimedOut) => "timed_out",
+            Self::Lost(Loss::TimedOut | Loss::Unfinished) => "timed_out",
             Self::Lost(Loss::Silent(_)) => "silent",
             Self::Lost(Loss::Violation(error)) => match error {
                 InboundError::Record(_) => "broken_record",
@@ -167,6 +173,8 @@ impl fmt::Display for Loss {
                 "this replica could not serve the connection: the socket could not be registered for polling, or a \
                  shard is gone; see this replica's log",
             ),
+            Self::Unfinished => f.write_str("the link was closing, and ran out of time before its last frames had arrived"),
+            Self::OlderLinkFailed => f.write_str("the link that this one has renewed failed before its last frames had arrived"),
             Self::Reset => f.write_str(
                 "the connection was reset: the peer's process was killed, its machine restarted, or a middlebox \
                  dropped the connection",
@@ -210,6 +218,8 @@ mod tests {
             (DownReason::Superseded, "superseded"),
             (DownReason::Lost(Loss::Ended), "ended"),
             (DownReason::Lost(Loss::Unserved), "ended"),
+            (DownReason::Lost(Loss::OlderLinkFailed), "ended"),
+            (DownReason::Lost(Loss::Unfinished), "timed_out"),
             (DownReason::Lost(Loss::Reset), "reset"),
             (DownReason::Lost(Loss::TimedOut), "timed_out"),
             (DownReason::Lost(Loss::Silent(Duration::ZERO)), "silent"),

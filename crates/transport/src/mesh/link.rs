@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use replink_frame::{GoodbyeReason, ReplicaId};
-use replink_handshake::{Peer, Side};
+use replink_handshake::Peer;
 
 use super::close::{GracefulClose, down_reason, has_goodbye};
 use super::liveness::{Liveness, OtherProcesses};
@@ -34,6 +34,7 @@ use super::pings::Pings;
 use super::redial::Jitter;
 use super::renewal::{Renewal, RenewalStep};
 use super::{DownReason, Loss, MeshSettings};
+use crate::live::drain::{Drain, Progress, is_for_key};
 use crate::live::renewal::replacement_wait;
 use crate::live::round_trip::{RoundTrip, RoundTrips};
 
@@ -44,6 +45,11 @@ pub(super) struct MeshLink {
     /// When the handshake began, or the link was imported.
     began: Instant,
     phase: LinkPhase,
+    pub(super) drain: Drain,
+    /// Whether the peer's goodbye has arrived, and so all of its frames.
+    pub(super) has_peer_goodbye: bool,
+    /// Whether the link is closing, and had frames left to send when the caller last said.
+    pub(super) has_unsent_frames: bool,
     liveness: Liveness,
     pings: Pings,
     round_trips: RoundTrips,
@@ -131,7 +137,13 @@ impl MeshLink {
         now: Instant,
         jitter: &mut Jitter,
     ) -> Self {
+        let mut drain = Drain::new();
+        // If a reload during the handshake has retired the link, its time must not count from after that reload.
+        drain.set_standing(settings.link_standing(&peer), &peer, settings.leave_max(), began);
         Self {
+            drain,
+            has_peer_goodbye: false,
+            has_unsent_frames: false,
             peer,
             address,
             began,
@@ -194,14 +206,30 @@ impl MeshLink {
 
     /// Records that this end has queued its goodbye on a link that was up.
     pub(super) fn begin_close(&mut self, goodbye: GoodbyeReason, settings: &MeshSettings, now: Instant) {
-        debug_assert!(self.is_up() && self.has_goodbye());
-        let mut close = GracefulClose::new(goodbye, now + settings.leave_max());
-        let is_retired = settings.close_reason(&self.peer).is_some();
-        close.set_retired(is_retired, now);
-        if goodbye == GoodbyeReason::KEY_RETIRED && self.peer.side == Side::Acceptor && !is_retired {
-            close.request_replacement(now);
+        debug_assert!(self.is_up());
+        self.drain.handle_goodbye(goodbye, &self.peer, now);
+        self.phase = LinkPhase::Closing(GracefulClose::new(goodbye, now + settings.leave_max()));
+    }
+
+    /// Whether each direction has carried all of its frames. Otherwise the link *fails* if its connection ends now.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.is_up() && self.has_peer_goodbye && !self.has_unsent_frames
+    }
+
+    /// Returns the reason to report if the connection ends now because of `failure`.
+    ///
+    /// A link that closes for a shutdown or a removal is reported as such, however that close ends. A close for a key promises
+    /// that the frames arrive, so it must not look graceful if they have not (D-14).
+    fn reason_for(&self, failure: DownReason) -> DownReason {
+        // Version 1 has no goodbye, so the end of the stream is its answer (H-13).
+        let is_plain_close =
+            !self.has_goodbye() && !self.has_unsent_frames && failure == DownReason::Lost(Loss::Ended);
+        match self.sent_goodbye() {
+            Some(goodbye) if !is_for_key(goodbye) || self.is_complete() || is_plain_close => {
+                down_reason(goodbye)
+            }
+            _ => failure,
         }
-        self.phase = LinkPhase::Closing(close);
     }
 
     /// Records a goodbye from the peer after which a replacement is expected, and starts the wait for it.
@@ -229,15 +257,17 @@ impl MeshLink {
     /// Records that the connection has ended, for `reason`. Returns the reason to take the link down with, or
     /// `None` if the link is kept until its replacement arrives.
     pub(super) fn handle_disconnect(&mut self, reason: DownReason) -> Option<DownReason> {
+        let is_complete = self.is_complete();
         match mem::replace(&mut self.phase, LinkPhase::Finished) {
-            LinkPhase::AwaitingReplacement(LocalEnd::Closed(close) | LocalEnd::Disconnected(close)) => {
+            LinkPhase::AwaitingReplacement(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
+                if is_complete =>
+            {
                 self.phase = LinkPhase::AwaitingReplacement(LocalEnd::Disconnected(close));
                 None
             }
             other => {
                 self.phase = other;
-                let left = self.unanswered_goodbye().map(DownReason::Left);
-                Some(self.sent_goodbye().map(down_reason).or(left).unwrap_or(reason))
+                Some(self.reason_for(reason))
             }
         }
     }
@@ -256,15 +286,12 @@ impl MeshLink {
         is_first
     }
 
-    /// Restarts the close deadline if the link made progress at `at` while the dialer has yet to answer this
-    /// end's request for a replacement. That goodbye is behind all queued frames, so it may take long to
-    /// arrive.
-    pub(super) fn extend_request(&mut self, settings: &MeshSettings, at: Instant) {
-        if let LinkPhase::Closing(close) = &mut self.phase
-            && close.is_extensible()
-            && !close.has_replacement()
+    /// Restarts the deadline of a close that made progress at `at`, as far as D-14 allows.
+    pub(super) fn handle_progress(&mut self, settings: &MeshSettings, at: Instant) {
+        if let Some(close) = self.phase.close_mut()
+            && let Some(until) = self.drain.extension(Progress::Steady, settings.leave_max(), at)
         {
-            close.extend(at + settings.leave_max());
+            close.extend(until);
         }
     }
 
@@ -281,16 +308,21 @@ impl MeshLink {
             }
             // Silence still counts: a peer that hangs must not hold up the lane while its host acknowledges
             // data. A replacement's frames are held until this link ends (C-3).
-            LinkPhase::Closing(close) if close.is_extensible() => [Some(close.deadline()), silent_at, None],
+            LinkPhase::Closing(close) if self.drain.is_extensible() => {
+                [Some(close.deadline()), silent_at, None]
+            }
             other => [other.close().map(GracefulClose::deadline), None, None],
         };
-        timers.into_iter().flatten().min()
+        timers.into_iter().flatten().chain(self.drain.cutoff()).min()
     }
 
     /// Returns what to do about the most important timer that has expired.
     pub(super) fn poll_timeout(&mut self, settings: &MeshSettings, now: Instant) -> Option<LinkTimeout> {
         let is_due = self.due(settings).is_some_and(|due| due <= now);
         match &mut self.phase {
+            LinkPhase::Up(_) if self.drain.cutoff().is_some_and(|at| at <= now) => {
+                Some(LinkTimeout::Goodbye(GoodbyeReason::KEY_RETIRED))
+            }
             LinkPhase::Up(renewal) => match renewal.poll_step(&self.peer, settings, now) {
                 Some(RenewalStep::Dial) => Some(LinkTimeout::Renew),
                 Some(RenewalStep::Close) => Some(LinkTimeout::Goodbye(GoodbyeReason::KEY_RETIRED)),
@@ -305,9 +337,11 @@ impl MeshLink {
             LinkPhase::AwaitingReplacement(LocalEnd::Disconnected(close)) => {
                 is_due.then(|| LinkTimeout::Down(down_reason(close.goodbye())))
             }
-            LinkPhase::Closing(close)
-            | LinkPhase::AwaitingReplacement(LocalEnd::Closed(close))
-            | LinkPhase::Down(close) => is_due.then(|| LinkTimeout::Abort(down_reason(close.goodbye()))),
+            LinkPhase::Closing(_)
+            | LinkPhase::AwaitingReplacement(LocalEnd::Closed(_))
+            | LinkPhase::Down(_) => {
+                is_due.then(|| LinkTimeout::Abort(self.reason_for(DownReason::Lost(Loss::Unfinished))))
+            }
             LinkPhase::Finished => None,
         }
     }
@@ -321,9 +355,8 @@ impl MeshLink {
         jitter: &mut Jitter,
     ) {
         self.liveness.apply_shorter_timeout(before, settings, now);
-        if let Some(close) = self.phase.close_mut() {
-            close.set_retired(settings.close_reason(&self.peer).is_some(), now);
-        } else if let Some(renewal) = self.phase.renewal_mut() {
+        self.drain.set_standing(settings.link_standing(&self.peer), &self.peer, settings.leave_max(), now);
+        if let Some(renewal) = self.phase.renewal_mut() {
             if !before.pings(&self.peer) && settings.pings(&self.peer) {
                 self.liveness.reset_silence(now);
             }

@@ -28,6 +28,7 @@
 //! A *closing* link ("leaving" in the protocol) sends nothing new but may still deliver frames. Its lane is
 //! free for a *replacement*, a newer link of the same peer and lane. To *renew* a link is to establish its
 //! replacement first and close the old link afterwards, so that no frame is lost.
+//! A closing link may take longer than `heartbeat_timeout` to deliver its backlog ([D-14](crate::protocol#d-14)).
 //!
 //! A report about an unknown link is ignored, because the caller may have queued it before it saw the action
 //! that removed the link.
@@ -50,6 +51,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use replink_frame::{Command, Flags, GoodbyeReason, KeyId, ReplicaId, Status, Version};
+#[cfg(feature = "node")]
+use replink_handshake::LinkName;
 use replink_handshake::{Authentication, DialError, Peer, Side};
 
 pub use crate::live::limits::{ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX, RETIRE_SPREAD};
@@ -64,6 +67,9 @@ pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 #[cfg(feature = "node")]
 pub(crate) use warnings::Warned;
 
+use crate::live::chain::{Chain, Names, Tie};
+use crate::live::drain::{Replacement, is_for_key};
+use crate::live::reports_fault;
 use close::down_reason;
 use link::{LinkTimeout, MeshLink};
 use liveness::OtherProcesses;
@@ -112,6 +118,8 @@ pub struct Mesh {
     /// The dial schedule of each peer and lane that this replica dials (H-1).
     redials: BTreeMap<(ReplicaId, u16), Redial>,
     links: BTreeMap<LinkId, MeshLink>,
+    /// Which links continue which, by peer and lane. A link that was handed off stays in its chain, and may fail with it.
+    chains: BTreeMap<(ReplicaId, u16), Chain<LinkId>>,
     lanes: LaneMonitor,
     warnings: PeerWarnings,
     actions: VecDeque<Action>,
@@ -134,6 +142,7 @@ impl Mesh {
             settings,
             redials: BTreeMap::new(),
             links: BTreeMap::new(),
+            chains: BTreeMap::new(),
             lanes: LaneMonitor::default(),
             warnings: PeerWarnings::default(),
             actions: VecDeque::new(),
@@ -308,11 +317,7 @@ impl Mesh {
         {
             return refuse(Status::DUPLICATE_REPLICA);
         }
-        // Each closing link holds a descriptor and a send queue. Without a limit, a peer that keeps
-        // reconnecting and never answers a goodbye could exhaust both.
-        let lane_key = (peer.replica, peer.lane);
-        let closing = self.links.values().filter(|link| !link.is_up() && link.lane_key() == lane_key);
-        if closing.count() >= CLOSING_LINKS_MAX {
+        if self.is_lane_full(peer.replica, peer.lane) {
             return Verdict::Refuse { status: Status::BUSY, retry_after_ms: DRAINING_RETRY_MS };
         }
         self.admitted_began = Some(began);
@@ -320,6 +325,25 @@ impl Mesh {
             Some(&old) => Verdict::Supersede { old },
             None => Verdict::Admit,
         }
+    }
+
+    /// Returns whether a lane has so many closing links that it takes no further link.
+    ///
+    /// Each holds a descriptor and a send queue. Without a limit, a peer that keeps reconnecting and never answers a goodbye
+    /// could exhaust both.
+    pub(crate) fn is_lane_full(&self, peer: ReplicaId, lane: u16) -> bool {
+        let links = self.chain(peer, lane).into_iter().flat_map(Chain::ids);
+        links.filter(|&id| self.is_leaving(id)).count() >= CLOSING_LINKS_MAX
+    }
+
+    /// Returns the chain of a lane that has had a link.
+    pub(crate) fn chain(&self, peer: ReplicaId, lane: u16) -> Option<&Chain<LinkId>> {
+        self.chains.get(&(peer, lane))
+    }
+
+    /// Returns whether a link that `id` continues is still closing.
+    pub(crate) fn has_older_link(&self, id: LinkId, peer: &Peer) -> bool {
+        self.chain(peer.replica, peer.lane).is_some_and(|chain| chain.before(id).next().is_some())
     }
 
     /// Returns whether `peer` is unauthenticated while its replica has an authenticated link (H-12).
@@ -368,14 +392,21 @@ impl Mesh {
         self.up_links().filter(|(_, link)| is_replaced(link)).map(|(id, _)| id).collect()
     }
 
-    /// Returns whether a reload during its handshake has ruled out a link that this end has dialed (C-4).
-    ///
-    /// A renewal is never ruled out. The acceptor has already begun to close the old link, so dropping the new one would
-    /// lose frames. [`Mesh::handle_established`] renews it again instead.
+    /// Returns whether a handshake with `peer` has named a link that has failed or been replaced since.
     #[cfg(feature = "node")]
-    pub(crate) fn rules_out_dialed(&self, peer: &Peer) -> bool {
-        let is_renewal = self.links.values().any(|link| link.lane_key() == (peer.replica, peer.lane));
-        !is_renewal && self.settings.standing(peer).refusal(peer).is_some()
+    pub(crate) fn is_stale(&self, peer: &Peer, predecessor: Option<LinkName>) -> bool {
+        self.chain(peer.replica, peer.lane).is_some_and(|chain| chain.is_stale(predecessor))
+    }
+
+    /// Returns whether something during its handshake has ruled out a link that this end has dialed (C-4, R-2).
+    ///
+    /// If the chain excuses a link that the settings refuse, [`Mesh::handle_established`] renews it again.
+    #[cfg(feature = "node")]
+    pub(crate) fn rules_out_dialed(&self, peer: &Peer, predecessor: Option<LinkName>) -> bool {
+        let standing = self.settings.link_standing(peer);
+        let chain = self.chain(peer.replica, peer.lane);
+        let is_excused = chain.is_some_and(|chain| chain.excuses(peer, predecessor, standing));
+        self.is_stale(peer, predecessor) || (standing.refusal(peer).is_some() && !is_excused)
     }
 
     /// Reports that an [`Action::Dial`] produced no link. `error` is the handshake error, if the attempt got
@@ -420,6 +451,19 @@ impl Mesh {
         now: Instant,
         random: u64,
     ) {
+        self.add_link(link, peer, Names::default(), address, now, random);
+    }
+
+    /// Like [`Mesh::handle_established`], for a caller whose handshakes name their predecessors.
+    pub(crate) fn add_link(
+        &mut self,
+        link: LinkId,
+        peer: &Peer,
+        names: Names,
+        address: SocketAddr,
+        now: Instant,
+        random: u64,
+    ) {
         debug_assert!(!self.links.contains_key(&link), "{link} was already established");
         let mut jitter = Jitter::new(random);
         let (replica, lane) = (peer.replica, peer.lane);
@@ -442,22 +486,19 @@ impl Mesh {
             }
             return;
         }
-        // Do not drain the links of a dead process: the new link's frames would be held behind them.
-        let others = self.links.iter().filter(|(_, link)| is_other_process(link, peer));
-        for old in others.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.begin_close(old, GoodbyeReason::SUPERSEDED, Some(DownReason::Superseded), now, &mut jitter);
-            self.emit_closed(old, now, &mut jitter); // for a link that was already closing
-        }
+        self.end_displaced_links(peer, now, &mut jitter);
         let has_goodbye = |id: &LinkId| self.links.get(id).is_some_and(MeshLink::has_goodbye);
         let (superseded, ended): (Vec<_>, Vec<_>) =
             self.superseded_by(peer).into_iter().partition(has_goodbye);
         for old in ended {
             self.watch_for_clones(old, peer, address, now);
-            self.close_gracefully(old, GoodbyeReason::SUPERSEDED, now, &mut jitter); // H-13: closes immediately
+            // Such a peer renews no link, so it has lost this one (H-13).
+            self.abort(old, DownReason::Superseded, now, &mut jitter);
         }
         let reason =
             if self.stopping { Some(GoodbyeReason::SHUTDOWN) } else { self.settings.close_reason(peer) };
         self.links.insert(link, MeshLink::new(*peer, address, began, &self.settings, now, &mut jitter));
+        self.chains.entry((replica, lane)).or_default().add(link, peer, names);
         self.actions.push_back(Action::Up { link, peer: *peer, address });
         let warning = self.warnings.check_protection(peer.replica, address, self.settings.lacks(peer));
         self.actions.extend(warning.map(Action::Warn));
@@ -468,7 +509,7 @@ impl Mesh {
         if let Some(redial) = self.redials.get_mut(&(replica, lane)) {
             redial.up(link);
         }
-        self.assign_replacement(link, peer, now);
+        self.assign_replacement(link, peer, now, &mut jitter);
         let renews = !superseded.is_empty();
         // Close the old links only after the `Up`, so that the embedder always has a link to send on.
         for old in superseded {
@@ -476,9 +517,10 @@ impl Mesh {
             let peer_finished = self.links.get(&old).is_some_and(MeshLink::awaits_replacement);
             self.begin_close(old, GoodbyeReason::SUPERSEDED, None, now, &mut jitter);
             if peer_finished {
-                self.emit_renewed(old, link, now); // the old link has nothing left to deliver
+                self.emit_replaced(old, link, now, &mut jitter); // the old link has nothing left to deliver
             }
         }
+        self.update_drains((replica, lane), now);
         // A reload during the handshake applies to this link too.
         let began_before = |reload: Option<Instant>| reload.is_some_and(|reload| began <= reload);
         let mut renewal = self.links.get_mut(&link).and_then(MeshLink::renewal_mut);
@@ -500,6 +542,24 @@ impl Mesh {
             (None, _) => self.handle_peer_reachable(replica, now),
         }
         self.check_invariants();
+    }
+
+    /// Ends the links that must not hold up a new link with `peer`.
+    fn end_displaced_links(&mut self, peer: &Peer, now: Instant, jitter: &mut Jitter) {
+        // Do not drain the links of a dead process: the new link's frames would be held behind them.
+        let others = self.links.iter().filter(|(_, link)| is_other_process(link, peer));
+        for old in others.map(|(&id, _)| id).collect::<Vec<_>>() {
+            self.begin_close(old, GoodbyeReason::SUPERSEDED, Some(DownReason::Superseded), now, jitter);
+            self.emit_closed(old, now, jitter); // for a link that was already closing
+            self.hurry(old);
+        }
+        // Anyone may hold a link without a key, so it sends its queue only until its replica has another link (H-12).
+        let unauthenticated = self.links.iter().filter(|(_, link)| {
+            link.peer().replica == peer.replica && is_unauthenticated(link.peer()) && !link.is_up()
+        });
+        for old in unauthenticated.map(|(&id, _)| id).collect::<Vec<_>>() {
+            self.abort(old, DownReason::Superseded, now, jitter);
+        }
     }
 
     /// Reports that `places` are now the only known addresses of `peer`.
@@ -534,14 +594,30 @@ impl Mesh {
     pub fn handle_activity(&mut self, link: LinkId, now: Instant) {
         if let Some(state) = self.links.get_mut(&link) {
             state.handle_heard(now);
-            self.extend_close_deadline(link, now);
+            state.handle_progress(&self.settings, now);
         }
     }
 
     /// Reports that a link's send queue is still draining: the peer's machine acknowledges data or advertises
     /// a full window. Call it for [closing](Mesh::is_leaving) links before [`Mesh::handle_timeout`].
     pub fn handle_send_progress(&mut self, link: LinkId, now: Instant) {
-        self.extend_close_deadline(link, now);
+        if let Some(link) = self.links.get_mut(&link) {
+            link.handle_progress(&self.settings, now);
+        }
+    }
+
+    /// Reports whether a closing link has frames left to send. Call it before [`Mesh::handle_timeout`] and [`Mesh::handle_closed`].
+    #[cfg(feature = "node")]
+    pub(crate) fn handle_unsent(&mut self, link: LinkId, has_unsent_frames: bool) {
+        if let Some(link) = self.links.get_mut(&link) {
+            link.has_unsent_frames = has_unsent_frames;
+        }
+    }
+
+    /// Returns whether the frames in the socket of `link` count as unsent until the peer's host has acknowledged them (D-14).
+    #[cfg(feature = "node")]
+    pub(crate) fn awaits_acknowledgements(&self, link: LinkId) -> bool {
+        self.links.get(&link).is_some_and(|link| link.has_peer_goodbye && link.drain.is_continued())
     }
 
     /// Reports whether a frame is partly received on a link. While it is, the peer is pinged at least
@@ -583,7 +659,16 @@ impl Mesh {
     pub fn handle_goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
         let Some(state) = self.links.get_mut(&link) else { return };
         state.handle_heard(now);
+        state.has_peer_goodbye = true;
         let mut jitter = Jitter::new(random);
+        if reports_fault(reason) {
+            // The peer has discarded frames of this end, so the link cannot count as renewed.
+            if state.sent_goodbye().is_some_and(is_for_key) {
+                self.emit_down(link, DownReason::Left(reason), now, &mut jitter);
+            }
+            self.fail(link, now, &mut jitter);
+        }
+        let Some(state) = self.links.get_mut(&link) else { return };
         let (side, stayed_up) = (state.peer().side, state.has_stayed_up(&self.settings, now));
         let Some(renewal) = state.renewal_mut() else {
             return self.finish_close(link, reason, now, &mut jitter);
@@ -615,9 +700,10 @@ impl Mesh {
         let (peer, address) = (*state.peer(), state.address());
         match reason.owed() {
             _ if !state.is_up() => self.emit_down(link, reason, now, &mut jitter), // one goodbye is enough
-            Some(owed) => self.begin_close(link, owed, Some(reason), now, &mut jitter),
-            None => self.abort(link, reason, now, &mut jitter),
+            Some(owed) if state.has_goodbye() => self.begin_close(link, owed, Some(reason), now, &mut jitter),
+            _ => self.abort(link, reason, now, &mut jitter),
         }
+        self.fail(link, now, &mut jitter);
         self.handle_peer_fault(&peer, address, reason, now, &mut jitter);
     }
 
@@ -628,8 +714,7 @@ impl Mesh {
         let (peer, address, was_up) = (*state.peer(), state.address(), state.is_up());
         let Some(reason) = state.handle_disconnect(reason) else { return };
         let mut jitter = Jitter::new(random);
-        self.emit_down(link, reason, now, &mut jitter);
-        self.remove_link(link, now);
+        self.end_connection(link, reason, now, &mut jitter);
         if was_up {
             self.handle_peer_fault(&peer, address, reason, now, &mut jitter);
         }
@@ -741,6 +826,9 @@ impl Mesh {
         for id in removed {
             self.close_gracefully(id, GoodbyeReason::OPERATOR, now, &mut jitter);
         }
+        for lane_key in self.chains.keys().copied().collect::<Vec<_>>() {
+            self.update_drains(lane_key, now);
+        }
         self.lanes.reconfigure(&self.settings);
         self.update_all_lane_counts(now);
     }
@@ -765,13 +853,20 @@ impl Mesh {
     /// Closes all links with `shutdown`, and stops dialing and admitting peers. The shutdown is complete when
     /// [`Mesh::is_finished`] returns true.
     pub fn shutdown(&mut self, now: Instant) {
-        self.stopping = true;
-        self.redials.clear();
+        self.begin_stopping();
         let up: Vec<LinkId> = self.up_links().map(|(id, _)| id).collect();
         for id in up {
             self.close_gracefully(id, GoodbyeReason::SHUTDOWN, now, &mut Jitter::new(0));
         }
         self.stop_awaiting_replacements(now, &mut Jitter::new(0));
+    }
+
+    fn begin_stopping(&mut self) {
+        self.stopping = true;
+        self.redials.clear();
+        for link in self.links.values_mut() {
+            link.drain.hurry();
+        }
     }
 
     /// Hands all links off to another process, without a goodbye, and stops dialing and admitting peers.
@@ -781,8 +876,7 @@ impl Mesh {
     /// Links that the current settings no longer accept are closed instead, because the other process has the
     /// same settings and would refuse them. So are the links of learned members, which it does not know.
     pub fn hand_over(&mut self, now: Instant) -> usize {
-        self.stopping = true;
-        self.redials.clear();
+        self.begin_stopping();
         let close_reason = |peer: &Peer| {
             let is_learned = self.settings.learned.contains(&peer.replica);
             self.settings.close_reason(peer).or(is_learned.then_some(GoodbyeReason::SHUTDOWN))
@@ -803,7 +897,12 @@ impl Mesh {
             }
             handed_off += 1;
             self.actions.push_back(Action::HandOver { link: id });
-            self.emit_down(id, DownReason::HandedOver, now, &mut Jitter::new(0));
+            // The link stays in its chain, because an older link may still fail.
+            if let Some(link) = self.links.remove(&id) {
+                let (peer, lane) = link.lane_key();
+                self.actions.push_back(Action::Down { link: id, peer, lane, reason: DownReason::HandedOver });
+                self.update_lane_count(peer, now);
+            }
         }
         // The new process reads no frames until this one has finished, so the exported links are silent in
         // the meantime. Closing links must therefore end before the peers time out the exported ones.
@@ -846,11 +945,10 @@ impl Mesh {
         jitter: &mut Jitter,
     ) {
         let Some(link) = self.links.get(&id).filter(|link| link.is_up()) else { return };
-        let peer = link.peer().replica;
-        if !link.has_goodbye() {
-            // Without control frames, the only way to close is to drop the connection (H-13).
-            return self.abort(id, down.unwrap_or(down_reason(reason)), now, jitter);
-        }
+        let (peer, lane) = link.lane_key();
+        // Once links need a key, one without it only sends its queue. Anyone could be injecting frames into it (H-12).
+        let is_untrusted = is_unauthenticated(link.peer()) && reason == GoodbyeReason::KEY_RETIRED;
+        let down = down.or(is_untrusted.then(|| down_reason(reason)));
         self.actions.push_back(Action::Goodbye { link: id, reason });
         // The lane is free from here on, so its next link can come up while this one drains.
         self.schedule_redial(id, now, jitter);
@@ -863,6 +961,7 @@ impl Mesh {
         if reason == GoodbyeReason::KEY_RETIRED {
             self.expedite_redial(id, now); // The peer is still there, so there is no reason to back off.
         }
+        self.update_drains((peer, lane), now);
         self.update_lane_count(peer, now);
     }
 
@@ -880,7 +979,7 @@ impl Mesh {
         // waiting for one.
         let expects_replacement = !close.has_replacement() && !self.stopping;
         match (dialer_reason, self.link(replica, lane)) {
-            (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_renewed(id, by, now),
+            (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_replaced(id, by, now, jitter),
             (GoodbyeReason::SUPERSEDED, None) if expects_replacement => {
                 self.await_replacement(id, reason, now);
             }
@@ -894,32 +993,41 @@ impl Mesh {
         }
     }
 
-    /// Restarts the close deadline of a link that made progress at `at`, provided that its replacement is up,
-    /// which shows that the peer is alive (D-14). Only the newest closing link of a lane is extended, so that
-    /// a peer cannot accumulate them. See also [`MeshLink::extend_request`].
-    fn extend_close_deadline(&mut self, id: LinkId, at: Instant) {
-        if self.stopping {
-            return; // at shutdown all links close at once, which would make the scan below quadratic
+    /// Tells the closing links of a lane which link is up on it, because their time limits depend on that (D-14).
+    fn update_drains(&mut self, lane_key: (ReplicaId, u16), now: Instant) {
+        let Some(chain) = self.chains.get(&lane_key) else { return };
+        let up = chain.ids().filter(|id| self.links.get(id).is_some_and(MeshLink::is_up)).last();
+        let is_accepted = up.is_some_and(|up| self.settings.close_reason(self.links[&up].peer()).is_none());
+        for id in chain.ids().filter(|&id| Some(id) != up) {
+            let replacement =
+                up.map_or(Replacement::NONE, |up| Replacement { tie: chain.tie(id, up), is_accepted });
+            if let Some(link) = self.links.get_mut(&id) {
+                link.drain.set_replacement(replacement, now);
+            }
         }
-        let Some(link) = self.links.get_mut(&id) else { return };
-        link.extend_request(&self.settings, at);
-        // For the same reason, skip the scan for links without a replacement.
-        if !link.close_mut().is_some_and(|close| close.has_replacement()) {
-            return;
+    }
+
+    /// Keeps progress from extending the close of a link.
+    fn hurry(&mut self, id: LinkId) {
+        if let Some(link) = self.links.get_mut(&id) {
+            link.drain.hurry();
         }
-        let lane_key = link.lane_key();
-        let mut newer = self.links.range(id..).skip(1).map(|(_, link)| link);
-        let is_newest = !newer.any(|link| !link.is_up() && link.lane_key() == lane_key);
-        if !is_newest || self.link(lane_key.0, lane_key.1).is_none() {
-            return;
-        }
-        if let Some(close) = self.links.get_mut(&id).and_then(MeshLink::close_mut) {
-            close.extend(at + self.settings.leave_max());
+    }
+
+    /// Records that a link has lost frames, and aborts the links that continue it, so that both ends learn of the gap.
+    fn fail(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
+        self.hurry(id);
+        let Some(link) = self.links.get(&id) else { return };
+        let Some(chain) = self.chains.get_mut(&link.lane_key()) else { return };
+        for later in chain.fail(id, link.has_peer_goodbye) {
+            self.actions.push_back(Action::Close { link: later });
+            self.emit_down(later, DownReason::Lost(Loss::OlderLinkFailed), now, jitter);
+            self.remove_link(later, now);
         }
     }
 
     /// Makes the new link `next` the replacement of all closing links on its lane.
-    fn assign_replacement(&mut self, next: LinkId, peer: &Peer, now: Instant) {
+    fn assign_replacement(&mut self, next: LinkId, peer: &Peer, now: Instant, jitter: &mut Jitter) {
         let lane_key = (peer.replica, peer.lane);
         let mut awaited = Vec::new();
         for (&id, link) in self.links.iter_mut().filter(|(_, link)| link.lane_key() == lane_key) {
@@ -929,13 +1037,18 @@ impl Mesh {
             }
         }
         for id in awaited {
-            self.emit_renewed(id, next, now);
+            self.emit_replaced(id, next, now, jitter);
         }
     }
 
-    /// Emits `Renewed` for a fully delivered link, unless its end has already been emitted.
-    fn emit_renewed(&mut self, id: LinkId, by: LinkId, now: Instant) {
+    /// Emits the end of a fully delivered link whose lane has gone to link `by`, unless it has already been emitted.
+    fn emit_replaced(&mut self, id: LinkId, by: LinkId, now: Instant, jitter: &mut Jitter) {
         debug_assert!(self.links.get(&by).is_some_and(MeshLink::is_up), "the replacement of {id} is not up");
+        let chain = self.links.get(&id).and_then(|link| self.chains.get(&link.lane_key()));
+        if chain.is_none_or(|chain| chain.tie(id, by) == Tie::None) {
+            // The dialer may have sent frames on a link in between, which never came up here.
+            return self.emit_closed(id, now, jitter);
+        }
         self.end_link(id, now, |peer, lane| Action::Renewed { link: id, peer, lane, by });
     }
 
@@ -996,9 +1109,10 @@ impl Mesh {
         }
         for (id, link) in &self.links {
             assert!(!link.is_finished(), "{id} has finished but was not removed");
+            let chain = self.chains.get(&link.lane_key());
             assert!(
-                link.is_up() || link.has_goodbye(),
-                "{id} is closing gracefully but cannot send a goodbye"
+                chain.is_some_and(|chain| chain.ids().any(|member| member == *id)),
+                "{id} is not in its chain"
             );
         }
         let mut unauthenticated = BTreeMap::new();
@@ -1038,7 +1152,11 @@ impl Mesh {
     }
 
     fn handle_link_timeout(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
+        let has_older_link = self.links.get(&id).is_some_and(|link| self.has_older_link(id, link.peer()));
         let Some(link) = self.links.get_mut(&id) else { return };
+        if let Some(renewal) = link.renewal_mut().filter(|_| has_older_link) {
+            renewal.handle_older_link(now);
+        }
         match link.poll_timeout(&self.settings, now) {
             Some(LinkTimeout::Ping) => self.actions.push_back(Action::Ping { link: id }),
             Some(LinkTimeout::Renew) => _ = self.renew(id, now),
@@ -1093,6 +1211,14 @@ impl Mesh {
     /// Closes a link's connection immediately, takes the link down and removes it.
     fn abort(&mut self, id: LinkId, reason: DownReason, now: Instant, jitter: &mut Jitter) {
         self.actions.push_back(Action::Close { link: id });
+        self.end_connection(id, reason, now, jitter);
+    }
+
+    /// Takes down and removes a link whose connection is over.
+    fn end_connection(&mut self, id: LinkId, reason: DownReason, now: Instant, jitter: &mut Jitter) {
+        if self.links.get(&id).is_some_and(|link| !link.is_complete()) {
+            self.fail(id, now, jitter);
+        }
         self.emit_down(id, reason, now, jitter);
         self.remove_link(id, now);
     }
@@ -1100,6 +1226,10 @@ impl Mesh {
     /// Removes a link whose end has been emitted.
     fn remove_link(&mut self, id: LinkId, now: Instant) {
         if let Some(link) = self.links.remove(&id) {
+            if let Some(chain) = self.chains.get_mut(&link.lane_key()) {
+                chain.remove(id);
+            }
+            self.update_drains(link.lane_key(), now);
             self.update_lane_count(link.peer().replica, now);
         }
     }

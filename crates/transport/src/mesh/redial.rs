@@ -152,6 +152,8 @@ impl VerifiedRefusal {
             DialError::Direction { .. } | DialError::NoSuchKey { .. } | DialError::NotInVersion1 => {
                 Some(Self { retry_after: Duration::ZERO })
             }
+            // The acceptor only needs a moment to read the last Finish.
+            DialError::UnconfirmedLink => None,
             // Detected after the challenge's MAC was verified (D-10).
             _ if error.is_proved() => Some(Self { retry_after: Duration::ZERO }),
             _ => None,

@@ -24,13 +24,17 @@
 
 use std::time::{Duration, Instant};
 
-use replink_frame::{Flags, GoodbyeReason, Version};
+use replink_frame::{Flags, GoodbyeReason};
 use replink_handshake::{Peer, Side};
 
 use super::close::has_goodbye;
 use super::limits::LANES_WAIT_MAX;
 use super::redial::Jitter;
 use super::{MeshSettings, RETIRE_SPREAD};
+use crate::live::renewal::is_renewable;
+
+/// How often a link that is too old checks whether the link before it has finished.
+const OLDER_LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The renewal state and timers of one link.
 pub(super) struct Renewal {
@@ -182,6 +186,14 @@ impl Renewal {
     /// Returns the earliest deadline.
     pub(super) fn due(&self) -> Option<Instant> {
         self.timers.earliest()
+    }
+
+    /// Puts off a renewal for age, because the link before this one is still closing (D-14). Otherwise a slow peer would collect
+    /// links, each with a full queue.
+    pub(super) fn handle_older_link(&mut self, now: Instant) {
+        if self.timers.is_expired(Timer::MaxAge, now) {
+            self.timers.set(Timer::MaxAge, now + OLDER_LINK_CHECK_INTERVAL);
+        }
     }
 
     /// Returns what the mesh must do about the timers that have expired at `now`.
@@ -367,12 +379,6 @@ impl Renewal {
         self.retired_since = None;
         self.timers.stop(Timer::Retired);
     }
-}
-
-/// Whether this end can renew a link with `peer`. Only the dialer can (H-1), and only in version 2, because
-/// version 1 has no goodbye to mark the end of the old link (H-13).
-fn is_renewable(peer: &Peer) -> bool {
-    peer.side == Side::Dialer && peer.version == Version::V2
 }
 
 /// Returns the deadline of [`Timer::MaxAge`] for a link that came up at `up_since`, or `None` if this end

@@ -180,12 +180,14 @@ impl MeshSettings {
         self.members.contains_key(&peer) && lane < self.lanes
     }
 
+    /// Like [`Self::standing`], but a link on a removed lane counts as one with a removed peer.
+    pub(super) fn link_standing(&self, peer: &Peer) -> Standing {
+        Standing { is_member: self.has_place(peer.replica, peer.lane), ..self.standing(peer) }
+    }
+
     /// Returns the reason to close a link with `peer`, or `None` if these settings accept it.
     pub(super) fn close_reason(&self, peer: &Peer) -> Option<GoodbyeReason> {
-        if peer.lane >= self.lanes {
-            return Some(GoodbyeReason::OPERATOR);
-        }
-        self.standing(peer).close_reason(peer)
+        self.link_standing(peer).close_reason(peer)
     }
 }
 

@@ -51,8 +51,8 @@ pub enum Event<'a> {
     /// [`Event::Down`].
     ///
     /// All of the peer's frames on the old link have been delivered. The new link is already up, and its
-    /// frames follow. Frames queued on the old link are still written; [`Warning::Undelivered`] reports any
-    /// that are not.
+    /// frames follow. Frames queued on the old link are still written. If any of them is lost, the new link goes
+    /// down ([R-3](crate::protocol#r-3)), and [`Warning::Undelivered`] counts those that had not been written.
     Renewed {
         /// The old link.
         link: LinkId,

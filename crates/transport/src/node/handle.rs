@@ -282,10 +282,18 @@ impl<S: Socket> Handle<S> {
             }
         };
         // Under this lock each link is either routed or in the totals, never both or neither.
-        let (links, ended): (Vec<_>, _) = {
-            let ended = self.shared.counters.ended();
-            (self.shared.routes.all().iter().map(link_stats).collect(), *ended)
-        };
+        let totals = self.shared.counters.ended();
+        let links: Vec<_> = self.shared.routes.all().iter().map(link_stats).collect();
+        let mut ended = *totals;
+        let mut closing_links = Vec::new();
+        for (link, mut tally) in self.shared.closing.all() {
+            // The items that wait in the message layer go to the link that is up.
+            let stats =
+                LinkStats { sent: link.outbound.stats(), waits_for_credit: false, ..link_stats(&link) };
+            ended.add(stats.received, stats.sent, &mut tally);
+            closing_links.push(stats);
+        }
+        drop(totals);
         NodeStats {
             keys: super::stats::key_stats(&self.shared.settings.current().config, &links),
             links,
@@ -295,6 +303,7 @@ impl<S: Socket> Handle<S> {
             membership: self.membership_stats(),
             ..self.shared.counters.snapshot()
         }
+        .with_closing_links(closing_links)
     }
 
     /// Returns how many links that are up were authenticated with `key`.
@@ -309,7 +318,7 @@ impl<S: Socket> Handle<S> {
     pub fn security_status(&self) -> SecurityStatus {
         let mut status =
             SecurityStatus::of(&self.shared.settings.current().config, Some(self.shared.replica));
-        status.add_keys(&self.stats().keys);
+        status.add_keys(&self.stats().keys_in_use());
         status
     }
 

@@ -152,12 +152,6 @@ impl<S: Socket> SharedLink<S> {
         self.id() == link || self.predecessors.get().is_some_and(|ids| ids.contains(&link))
     }
 
-    /// Returns whether frames are queued, and the peer's host has acknowledged data within `silence_max`.
-    pub(super) fn is_sending(&self, silence_max: Duration) -> bool {
-        !self.outbound.is_empty()
-            && self.socket().unacknowledged_for().is_none_or(|silence| silence < silence_max)
-    }
-
     /// Sends a ping. Returns whether one was sent. Its pong will show that the peer was alive at `now` (C-1).
     pub(super) fn ping(&self, now: Instant) -> bool {
         // Holding the lock keeps the counters in order, and keeps control from seeing the pong before the

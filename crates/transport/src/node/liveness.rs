@@ -50,6 +50,8 @@ pub(super) struct ShardClock {
     polled_at: AtomicU64,
     /// The start of the long gap before the last poll, or `polled_at` if there was no such gap.
     away_since: AtomicU64,
+    /// Until when the shard counts as having a backlog, because a poll has run out of time with frames left.
+    backlog_until: AtomicU64,
 }
 
 /// A shard's wait in its driver, from [`ShardClock::begin_wait`] to [`ShardClock::end_wait`].
@@ -97,6 +99,15 @@ impl ShardClock {
         self.polled_at.store(polled_at, Ordering::Relaxed);
         self.away_since.store(away_since, Ordering::Relaxed);
         self.waiting.store(false, Ordering::Relaxed);
+    }
+
+    /// Records that a poll has run out of time. The peers' pings wait behind the frames that are left (C-2).
+    pub(super) fn record_backlog(&self, now: u64) {
+        self.backlog_until.store(now + as_nanos(ARRIVING_INTERVAL), Ordering::Relaxed);
+    }
+
+    pub(super) fn has_backlog(&self, now: u64) -> bool {
+        now < self.backlog_until.load(Ordering::Relaxed)
     }
 
     /// Returns when the shard last checked for input, or `None` while it waits in its driver.
@@ -312,6 +323,8 @@ pub(super) trait Heartbeats: Send + Sync + 'static {
     fn interval(&self) -> Option<Duration>;
     /// Returns how long `shard` has gone without polling, or `None` while it waits in its driver.
     fn busy_for(&self, shard: usize, now: Instant) -> Option<Duration>;
+    /// Returns whether a poll of `shard` has lately run out of time with frames left.
+    fn has_backlog(&self, shard: usize, now: Instant) -> bool;
     /// Returns whether `shard` has been left to an outer event loop, which polls it as soon as input arrives.
     fn waits_in_outer_loop(&self, shard: usize) -> bool;
     /// Sends a ping on every link that is up, and whose owning shard `is_due`.
@@ -341,8 +354,10 @@ pub(super) fn spawn_keepalive(node: Weak<impl Heartbeats>, busy_max: Duration) -
             let stand_in_interval =
                 if pings_faster_when_stuck(interval) { ARRIVING_INTERVAL } else { Duration::ZERO };
             if stand_ins.take_due(stand_in_interval, now) {
-                let is_stuck =
-                    |owner| is_busy(owner, ARRIVING_INTERVAL / 2) && !node.waits_in_outer_loop(owner);
+                let is_stuck = |owner| {
+                    node.has_backlog(owner, now)
+                        || (is_busy(owner, ARRIVING_INTERVAL / 2) && !node.waits_in_outer_loop(owner))
+                };
                 node.ping_links(is_stuck, now);
             }
             drop(node); // Do not keep the node alive while sleeping.

@@ -27,8 +27,11 @@ use crate::security::KeyStats;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeStats {
-    /// The links that are up.
+    /// The links that are up. The size of each one's send queue includes the queues of the closing links on its lane.
     pub links: Vec<LinkStats>,
+    /// The links that accept no more frames, and still send or deliver their backlog, as after a renewal. Their traffic
+    /// is already in `ended`, and `keys` does not count them.
+    pub closing_links: Vec<LinkStats>,
     /// The configured keys, with the offered one first. With pairwise secrets, the keys of all pairs.
     pub keys: Vec<KeyStats>,
     /// Incoming connections that have not authenticated yet.
@@ -145,6 +148,30 @@ impl ShardStats {
 }
 
 impl NodeStats {
+    /// Sets the closing links, and adds their queues to those of their lanes.
+    pub(crate) fn with_closing_links(mut self, closing_links: Vec<LinkStats>) -> Self {
+        for closing in &closing_links {
+            let lane = PeerLane::from(&closing.peer);
+            if let Some(link) = self.links.iter_mut().find(|link| PeerLane::from(&link.peer) == lane) {
+                link.sent.queued_frames += closing.sent.queued_frames;
+                link.sent.queued_bytes += closing.sent.queued_bytes;
+            }
+        }
+        Self { closing_links, ..self }
+    }
+
+    /// Returns `keys`, with the closing links counted too. Those may use a key that is no longer configured.
+    pub(crate) fn keys_in_use(&self) -> Vec<KeyStats> {
+        let mut keys = self.keys.clone();
+        for key in self.closing_links.iter().filter_map(|link| link.peer.authentication.key_id()) {
+            match keys.iter_mut().find(|known| known.key == key) {
+                Some(known) => known.links += 1,
+                None => keys.push(KeyStats { key, offered: false, links: 1 }),
+            }
+        }
+        keys
+    }
+
     /// Returns how many of the links that are up are sealed (section 5 of the protocol).
     pub fn sealed_links(&self) -> usize {
         self.links.iter().filter(|link| link.peer.flags.contains(Flags::SEALED)).count()

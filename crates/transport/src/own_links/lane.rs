@@ -7,14 +7,16 @@ use std::time::Instant;
 
 use replink_handshake::Peer;
 
-use crate::live::renewal::has_goodbye;
+use crate::live::chain::{Chain, Tie, is_same_process};
 use crate::mesh::LinkId;
 use crate::node::LinkStats;
 
 #[derive(Default)]
 pub(super) struct Lane {
-    /// The oldest is first. A link stays until it has ended, and the server has taken its last frame.
+    /// The oldest is first. A link stays until it has ended, and the server has learned of that.
     pub(super) links: Vec<Entry>,
+    /// Those of `links` that take part in renewals.
+    pub(super) chain: Chain<LinkId>,
     /// When the peer last showed liveness, on any link.
     pub(super) heard_at: Option<Instant>,
 }
@@ -25,17 +27,30 @@ pub(super) struct Entry {
     pub(super) began: Instant,
     pub(super) up_since: Instant,
     pub(super) phase: Phase,
-    /// Whether the link takes part in renewals.
-    pub(super) renews: bool,
-    /// Whether the server may still receive frames from the link.
-    pub(super) is_delivering: bool,
-    /// Set when a replacement is up. The link's task reads it without a lock.
-    pub(super) is_replaced: Arc<AtomicBool>,
+    pub(super) delivery: DeliveryPhase,
+    pub(super) notices: Arc<Notices>,
     /// Wakes the link's task.
     pub(super) task: Option<Waker>,
 }
 
-/// What a link has last reported of itself.
+/// What other threads have to tell a link. Its task reads these without a lock.
+#[derive(Default, Debug)]
+pub(super) struct Notices {
+    /// A newer link to the same process has come up.
+    pub(super) is_replaced: AtomicBool,
+    /// That link continues this one.
+    pub(super) is_renewed: AtomicBool,
+    /// A link that this one continues has lost frames (R-3).
+    pub(super) has_older_failed: AtomicBool,
+    /// One of the above or the configuration has changed since the task last looked.
+    pub(super) are_new: AtomicBool,
+}
+
+/// What a link has last reported of itself. It may skip phases.
+///
+/// ```text
+/// Open ◄──► Due ──► Closing ──► Written ──► Ended
+/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
     Open,
@@ -49,22 +64,36 @@ pub(super) enum Phase {
     Ended,
 }
 
+/// How far the server has got with receiving a link.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DeliveryPhase {
+    /// It may still take frames.
+    Frames,
+    /// It has taken the last frame. How the link ends still depends on the links that it has renewed.
+    End,
+    /// It has taken the end too, or has given the link up.
+    Dropped,
+}
+
 impl Entry {
-    /// Returns whether a link with `peer` would be a renewal of this one. Both must be able to say goodbye, to the same process.
-    fn is_renewed_by(&self, peer: &Peer) -> bool {
-        self.renews
-            && has_goodbye(&self.stats.peer)
-            && has_goodbye(peer)
-            && self.stats.peer.incarnation == peer.incarnation
+    /// Makes the link's task read its notices, once the caller has woken it.
+    pub(super) fn notify(&self) -> Option<Waker> {
+        self.notices.are_new.store(true, Ordering::Release);
+        self.task.clone()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.phase, Phase::Open | Phase::Due)
     }
 }
 
 impl Lane {
     /// Returns the link on which the server sends: the newest that accepts frames.
     pub(super) fn current(&self) -> Option<&Entry> {
-        self.links.iter().rev().find(|link| {
-            matches!(link.phase, Phase::Open | Phase::Due) && !link.is_replaced.load(Ordering::Relaxed)
-        })
+        self.links
+            .iter()
+            .rev()
+            .find(|link| link.is_open() && !link.notices.is_replaced.load(Ordering::Relaxed))
     }
 
     pub(super) fn needs_link(&self) -> bool {
@@ -75,28 +104,47 @@ impl Lane {
         self.links.iter_mut().find(|link| link.stats.link == id)
     }
 
-    /// Returns the links that a new link with `peer` renews.
-    pub(super) fn renewed_by<'a>(&'a self, peer: &'a Peer) -> impl Iterator<Item = &'a Entry> {
-        self.links.iter().filter(|link| link.is_renewed_by(peer))
+    fn entries(&self, ids: impl IntoIterator<Item = LinkId>) -> impl Iterator<Item = &Entry> {
+        ids.into_iter().filter_map(|id| self.links.iter().find(|link| link.stats.link == id))
+    }
+
+    /// Returns the links that a new link with `peer` replaces, whether or not it continues them.
+    pub(super) fn replaced_by<'a>(&'a self, peer: &'a Peer) -> impl Iterator<Item = &'a Entry> {
+        self.entries(self.chain.ids()).filter(|link| is_same_process(&link.stats.peer, peer))
     }
 
     /// Returns the links that `id` has renewed, and that have not finished.
-    pub(super) fn before<'a>(&'a self, id: LinkId, peer: &'a Peer) -> impl Iterator<Item = &'a Entry> {
-        self.renewed_by(peer).filter(move |link| link.stats.link.0 < id.0)
+    pub(super) fn before(&self, id: LinkId) -> impl Iterator<Item = &Entry> {
+        self.entries(self.chain.before(id))
     }
 
-    /// Returns whether `id` is the newest link of its process, and one that it has renewed still writes.
-    pub(super) fn writes_before_newest(&self, id: LinkId, peer: &Peer) -> bool {
-        self.renewed_by(peer).all(|link| link.stats.link.0 <= id.0)
-            && self.before(id, peer).any(|link| !matches!(link.phase, Phase::Written | Phase::Ended))
+    /// Returns whether no link has renewed `id`, and one that it has renewed still writes.
+    pub(super) fn writes_before_newest(&self, id: LinkId) -> bool {
+        self.chain.ids().all(|other| other <= id || self.chain.tie(id, other) == Tie::None)
+            && self.before(id).any(|link| !matches!(link.phase, Phase::Written | Phase::Ended))
     }
 
     /// Returns whether a link that `id` has renewed may still deliver a frame (C-3).
-    pub(super) fn holds_back(&self, id: LinkId, peer: &Peer) -> bool {
-        self.before(id, peer).any(|link| link.is_delivering)
+    pub(super) fn holds_back(&self, id: LinkId) -> bool {
+        self.before(id).any(|link| link.delivery == DeliveryPhase::Frames)
+    }
+
+    /// Records that a link has lost frames. Returns the tasks of the links that fail with it (R-3).
+    pub(super) fn fail(&mut self, id: LinkId, has_peer_goodbye: bool) -> Vec<Waker> {
+        let later = self.chain.fail(id, has_peer_goodbye);
+        let abort = |link: &Entry| {
+            link.notices.has_older_failed.store(true, Ordering::Release);
+            link.notify()
+        };
+        self.entries(later).filter_map(abort).collect()
     }
 
     pub(super) fn remove_finished(&mut self) {
-        self.links.retain(|link| link.phase != Phase::Ended || link.is_delivering);
+        for finished in self
+            .links
+            .extract_if(.., |link| link.phase == Phase::Ended && link.delivery == DeliveryPhase::Dropped)
+        {
+            self.chain.remove(finished.stats.link);
+        }
     }
 }

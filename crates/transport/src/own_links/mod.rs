@@ -24,7 +24,7 @@ use registry::Registry;
 
 /// For `replink-compio` and `replink-ops`. It may change in any release.
 pub mod internals {
-    pub use super::record::{Delivery, LinkRecord, Traffic};
+    pub use super::record::{Delivery, LinkRecord, NewLink, Traffic};
     pub use super::registry::Registry;
 
     /// Returns the handle that shows `registry`.
@@ -64,7 +64,7 @@ impl EndpointHandle {
     /// Returns a snapshot of the links, handshakes and keys. A link's counters may be a second old.
     ///
     /// - `peers` has every peer of the roster: on each lane that has had a link or a dial, or else on lane 0.
-    /// - `links` has the newest link of each lane that still accepts frames. The traffic of the others counts as `ended`.
+    /// - `links` has the newest link of each lane that still accepts frames. The others are in `closing_links`.
     /// - `shards`, `membership` and `accept_errors` are empty, and so are each link's `shard` and `waits_for_credit`.
     pub fn stats(&self) -> NodeStats {
         self.0.stats()
@@ -73,7 +73,7 @@ impl EndpointHandle {
     /// Returns the security warnings for the configuration in force, and for the keys that its links use.
     pub fn security_status(&self) -> SecurityStatus {
         let mut status = SecurityStatus::of(&self.0.config(), Some(self.replica()));
-        status.add_keys(&self.stats().keys);
+        status.add_keys(&self.stats().keys_in_use());
         status
     }
 }

@@ -2,20 +2,28 @@
 //!
 //! They can end in either order. The [`LinkRecord`] lasts as long as the connection, and the [`Delivery`] until the server
 //! has taken the link's last frame.
+//!
+//! A server *renews* its links if its endpoint has opted in to that. A new link then *replaces* the older ones to the same process,
+//! which close. It is a *renewal* only if it also continues their frames without a gap, as the lane's `Chain` decides.
 
+use std::io;
 use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use replink_handshake::Peer;
+use replink_handshake::{LinkName, Peer};
 
-use super::lane::Phase;
-use super::registry::{Registry, add_link};
+use super::lane::{DeliveryPhase, Notices, Phase};
+use super::registry::{Added, Registry, add_link};
+use crate::live::chain::Names;
+use crate::live::drain::{Replacement, is_for_key};
+use crate::live::renewal::has_goodbye;
 use crate::live::{LinkEnd, LiveLink};
 use crate::mesh::{DownReason, LinkId, Loss};
-use crate::{InboundError, Outbound};
+use crate::{Endpoint, Inbound, InboundError, Outbound, sys};
 
 /// What a link has done since its last report.
 #[derive(Clone, Copy, Default, Debug)]
@@ -35,13 +43,28 @@ pub struct Traffic {
     pub backpressure: u64,
 }
 
+/// What the registry needs of a link's handshake.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "only replink's own crates see it")]
+pub struct NewLink {
+    /// The peer's address.
+    pub address: SocketAddr,
+    /// When the handshake began.
+    pub began: Instant,
+    /// Whether the server renews its links.
+    pub renews: bool,
+    /// The link that both ends have named.
+    pub predecessor: Option<LinkName>,
+}
+
 /// One link's entry in the registry. Dropping it without [`LinkRecord::end`] counts the link as lost.
 #[derive(Debug)]
 pub struct LinkRecord {
     registry: Arc<Registry>,
     peer: Peer,
     id: LinkId,
-    is_replaced: Arc<AtomicBool>,
+    began: Instant,
+    notices: Arc<Notices>,
     /// The phase that this link last reported to the registry.
     phase: Phase,
 }
@@ -53,84 +76,111 @@ pub struct Delivery {
     registry: Arc<Registry>,
     peer: Peer,
     id: LinkId,
+    notices: Arc<Notices>,
     is_renewal: bool,
 }
 
 impl LinkRecord {
-    /// Adds a link whose handshake `began` then. If the server `renews` its links, this one replaces the older ones of the
-    /// same process.
+    /// Adds the link that has these codecs.
     pub fn new(
         registry: &Arc<Registry>,
-        peer: &Peer,
-        address: SocketAddr,
-        began: Instant,
-        renews: bool,
+        link: NewLink,
+        inbound: &Inbound,
+        outbound: &Outbound,
     ) -> (Self, Delivery) {
-        let added = registry.add(peer, address, began, renews);
-        let record = Self {
-            registry: Arc::clone(registry),
-            peer: *peer,
-            id: added.id,
-            is_replaced: added.is_replaced,
-            phase: Phase::Open,
-        };
-        (
-            record,
-            Delivery {
-                registry: Arc::clone(registry),
-                peer: *peer,
-                id: added.id,
-                is_renewal: added.is_renewal,
-            },
-        )
+        let peer = *inbound.peer();
+        let names = link.renews.then(|| Names::new(inbound, outbound, link.predecessor));
+        let Added { id, notices, is_renewal } = registry.add(&peer, link.address, link.began, names);
+        let delivery =
+            Delivery { registry: Arc::clone(registry), peer, id, notices: Arc::clone(&notices), is_renewal };
+        let record =
+            Self { registry: Arc::clone(registry), peer, id, began: link.began, notices, phase: Phase::Open };
+        (record, delivery)
     }
 
-    /// Returns whether the registry and `rules` have news for each other. The link should then [report](Self::report) soon.
+    /// Applies a reload during the handshake to a new link. If `endpoint` refuses it, its time must not count from after that reload.
+    pub fn start(&self, live: &mut LiveLink, endpoint: &Endpoint) {
+        live.apply_standing(endpoint, self.began);
+    }
+
+    /// Returns whether the link has changed its phase or has new notices. It should then [update](Self::update) and
+    /// [report](Self::report) soon.
     #[inline]
-    pub fn is_behind(&self, rules: &LiveLink) -> bool {
-        self.phase != phase_of(rules) || self.has_news(rules)
+    pub fn is_behind(&self, live: &LiveLink) -> bool {
+        self.phase != phase_of(live) || self.notices.are_new.load(Ordering::Acquire)
     }
 
-    /// Returns whether a replacement is up, even if the link's rules have not heard of it yet.
+    /// Returns whether a replacement is up, even if the link has not been updated since.
     #[inline]
     pub fn is_replaced(&self) -> bool {
-        self.is_replaced.load(Ordering::Acquire)
+        self.notices.is_replaced.load(Ordering::Acquire)
     }
 
-    #[inline]
-    fn has_news(&self, rules: &LiveLink) -> bool {
-        self.is_replaced() && !rules.is_replaced()
+    /// Marks the notices as read. Call it before reading the settings for [`update`](Self::update), so that no reload is missed.
+    pub fn begin_update(&self) {
+        self.notices.are_new.swap(false, Ordering::AcqRel);
     }
 
-    /// Tells `rules` if their link has been replaced, or if one that it has replaced is still closing.
-    pub fn update(&self, rules: &mut LiveLink, now: Instant) {
-        if self.has_news(rules) {
-            rules.handle_replacement(now);
+    /// Tells the link what has become of the other links of its lane, under the present `endpoint`.
+    pub fn update(
+        &self,
+        live: &mut LiveLink,
+        endpoint: &Endpoint,
+        socket: Option<BorrowedFd<'_>>,
+        now: Instant,
+    ) {
+        if let Some(end) = older_failure(&self.notices) {
+            return live.abort(end, now);
         }
-        if self.registry.lock().lane(&self.peer).before(self.id, &self.peer).next().is_some() {
-            rules.handle_older_link(now);
-        }
-    }
-
-    /// Reports the link's state. `task` is woken when the link is replaced.
-    pub fn report(&mut self, rules: &LiveLink, outbound: &Outbound, traffic: Traffic, task: &Waker) {
-        self.report_traffic(rules, outbound, traffic, task);
-        let phase = phase_of(rules);
-        if self.phase != phase {
-            self.set_phase(phase);
-        }
-        if self.has_news(rules) {
-            task.wake_by_ref(); // The replacement came up before the registry had this waker.
-        }
-    }
-
-    fn report_traffic(&self, rules: &LiveLink, outbound: &Outbound, traffic: Traffic, task: &Waker) {
-        let counters = &self.registry.counters;
-        counters.backpressure.fetch_add(traffic.backpressure, Ordering::Relaxed);
-        let seen = rules.observations();
         let mut state = self.registry.lock();
         let lane = state.lane(&self.peer);
-        // Frames are a sign of life too, and the rules look for others only once the server has taken all frames.
+        if lane.before(self.id).next().is_some() {
+            live.handle_older_link(now);
+        }
+        if !self.is_replaced() {
+            return;
+        }
+        let replacement = lane.current().map_or(Replacement::NONE, |current| Replacement {
+            tie: lane.chain.tie(self.id, current.stats.link),
+            is_accepted: endpoint.refusal(&current.stats.peer).is_none(),
+        });
+        drop(state);
+        if !live.is_replaced() {
+            live.handle_replacement(now);
+        }
+        live.set_replacement(replacement, now);
+        if let Some(socket) = socket {
+            live.handle_acknowledgements(
+                sys::unacknowledged_bytes(&socket),
+                sys::unacknowledged_for(&socket),
+                now,
+            );
+        }
+    }
+
+    /// Reports the link's state. `task` is woken when the link has new notices.
+    pub fn report(&mut self, live: &LiveLink, outbound: &Outbound, traffic: Traffic, task: &Waker) {
+        self.report_traffic(live, outbound, traffic, task);
+        let phase = phase_of(live);
+        if self.phase != phase {
+            // A newer link that waits for this one's writes must not take their failure for their end.
+            if live.has_dropped_frames() {
+                self.fail(live.observations().peer_goodbye.is_some());
+            }
+            self.set_phase(phase);
+        }
+        if self.notices.are_new.load(Ordering::Acquire) {
+            task.wake_by_ref(); // They may have come before the registry had this waker.
+        }
+    }
+
+    fn report_traffic(&self, live: &LiveLink, outbound: &Outbound, traffic: Traffic, task: &Waker) {
+        let counters = &self.registry.counters;
+        counters.backpressure.fetch_add(traffic.backpressure, Ordering::Relaxed);
+        let seen = live.observations();
+        let mut state = self.registry.lock();
+        let lane = state.lane(&self.peer);
+        // A `LiveLink` notes signs of life only while it waits for input, so during a backlog the frames must count.
         lane.heard_at =
             lane.heard_at.max(if traffic.frames > 0 { Some(Instant::now()) } else { seen.heard_at });
         let Some(entry) = lane.entry(self.id) else { return };
@@ -151,24 +201,31 @@ impl LinkRecord {
     }
 
     /// Records how the link has ended.
-    pub fn end(mut self, end: &LinkEnd, rules: &LiveLink, outbound: &Outbound) {
-        let is_replaced = self.is_replaced();
-        if is_replaced && end.is_graceful() && outbound.is_empty() {
+    pub fn end(mut self, end: &LinkEnd, live: &LiveLink) {
+        let has_failed = !end.is_graceful() || live.has_dropped_frames();
+        if has_failed {
+            self.fail(live.observations().peer_goodbye.is_some());
+        }
+        if self.notices.has_older_failed.load(Ordering::Acquire) {
+            self.registry.record_down(&self.peer, DownReason::Lost(Loss::OlderLinkFailed));
+        } else if !self.is_replaced() {
+            self.registry.record_down(&self.peer, down_reason(end, live, &self.peer));
+        } else if has_failed {
+            // The server may have stopped receiving this link at the peer's goodbye, and would never see the cause.
+            tracing::warn!(peer = %self.peer.replica, lane = self.peer.lane, "a replaced link has failed: {end}");
+            self.registry.record_down(&self.peer, down_reason(end, live, &self.peer));
+        } else if self.notices.is_renewed.load(Ordering::Acquire) {
             self.registry.counters.renewed.count(self.peer.replica);
-        } else if is_replaced {
-            if !outbound.is_empty() {
-                tracing::warn!(
-                    peer = %self.peer.replica,
-                    lane = self.peer.lane,
-                    "a replaced link has ended with up to {} frames unsent: {end}",
-                    outbound.queued_frames()
-                );
-            }
-            self.registry.count_down(&self.peer, DownReason::Superseded);
         } else {
-            self.registry.count_down(&self.peer, down_reason(end, rules));
+            self.registry.record_down(&self.peer, DownReason::Superseded);
         }
         self.set_phase(Phase::Ended);
+    }
+
+    /// Aborts the links that continue this one, so that both ends learn of the gap.
+    fn fail(&self, has_peer_goodbye: bool) {
+        let tasks = self.registry.lock().lane(&self.peer).fail(self.id, has_peer_goodbye);
+        tasks.into_iter().for_each(Waker::wake);
     }
 
     fn set_phase(&mut self, phase: Phase) {
@@ -188,32 +245,38 @@ impl LinkRecord {
 impl Drop for LinkRecord {
     fn drop(&mut self) {
         if self.phase != Phase::Ended {
-            self.registry.count_down(&self.peer, DownReason::Lost(Loss::Unserved));
+            self.fail(false);
+            self.registry.record_down(&self.peer, DownReason::Lost(Loss::Unserved));
             self.set_phase(Phase::Ended);
         }
     }
 }
 
 impl Delivery {
-    /// Returns whether the link has replaced an older one of the same process.
+    /// Returns whether the link continues an older one.
     pub fn is_renewal(&self) -> bool {
         self.is_renewal
+    }
+
+    /// Returns how the link ends if one of those older links has lost frames. It must then deliver nothing more.
+    pub fn older_failure(&self) -> Option<LinkEnd> {
+        older_failure(&self.notices)
     }
 
     /// Is ready once those older links have delivered all of their frames.
     pub fn poll_turn(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.registry.lock();
-        if !state.lane(&self.peer).holds_back(self.id, &self.peer) {
+        if !state.lane(&self.peer).holds_back(self.id) {
             return Poll::Ready(());
         }
         state.watch(context.waker());
         Poll::Pending
     }
 
-    /// Is ready once those older links have nothing left to write, or a newer link has come up that waits for that instead.
+    /// Is ready once those older links have nothing left to write. Only the newest link waits for that.
     pub fn poll_older_written(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.registry.lock();
-        if !state.lane(&self.peer).writes_before_newest(self.id, &self.peer) {
+        if !state.lane(&self.peer).writes_before_newest(self.id) {
             return Poll::Ready(());
         }
         state.watch(context.waker());
@@ -222,9 +285,13 @@ impl Delivery {
 
     /// Lets newer links deliver their frames.
     pub fn finish(&self) {
+        self.set_phase(DeliveryPhase::End);
+    }
+
+    fn set_phase(&self, phase: DeliveryPhase) {
         self.registry.change_lane(&self.peer, |state| {
             if let Some(entry) = state.lane(&self.peer).entry(self.id) {
-                entry.is_delivering = false;
+                entry.delivery = phase;
             }
         });
     }
@@ -232,15 +299,20 @@ impl Delivery {
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        self.finish();
+        self.set_phase(DeliveryPhase::Dropped);
     }
 }
 
+fn older_failure(notices: &Notices) -> Option<LinkEnd> {
+    let end = || io::Error::new(io::ErrorKind::ConnectionAborted, Loss::OlderLinkFailed.to_string()).into();
+    notices.has_older_failed.load(Ordering::Acquire).then(end)
+}
+
 #[inline]
-fn phase_of(rules: &LiveLink) -> Phase {
-    if rules.refusal().is_some() {
-        if rules.has_output() { Phase::Closing } else { Phase::Written }
-    } else if rules.wants_replacement() {
+fn phase_of(live: &LiveLink) -> Phase {
+    if live.refusal().is_some() {
+        if live.has_output() { Phase::Closing } else { Phase::Written }
+    } else if live.wants_replacement() {
         Phase::Due
     } else {
         Phase::Open
@@ -248,8 +320,10 @@ fn phase_of(rules: &LiveLink) -> Phase {
 }
 
 /// Returns the reason that a node would give for `end`.
-fn down_reason(end: &LinkEnd, rules: &LiveLink) -> DownReason {
-    match (end, rules.observations().own_goodbye) {
+fn down_reason(end: &LinkEnd, live: &LiveLink, peer: &Peer) -> DownReason {
+    // A close for a key promises that the frames arrive, so it must not look graceful if they have not (D-14).
+    let is_answered = end.is_graceful() || (matches!(end, LinkEnd::Closed) && !has_goodbye(peer));
+    match (end, live.observations().own_goodbye.filter(|&goodbye| is_answered || !is_for_key(goodbye))) {
         (LinkEnd::Violation(InboundError::LateReject(reject)), _) => DownReason::Rejected(*reject),
         (LinkEnd::Violation(error), _) => DownReason::Lost(Loss::Violation(*error)),
         (LinkEnd::Left(reason), _) if !end.is_graceful() => DownReason::Left(*reason),
@@ -257,8 +331,7 @@ fn down_reason(end: &LinkEnd, rules: &LiveLink) -> DownReason {
         (LinkEnd::Left(reason), None) => DownReason::Left(*reason),
         (LinkEnd::Silent(silence), None) => DownReason::Lost(Loss::Silent(*silence)),
         (LinkEnd::Io(error), None) => DownReason::Lost(Loss::of(error.kind())),
-        (LinkEnd::Closed | LinkEnd::Truncated | LinkEnd::Unanswered(_) | LinkEnd::Over, None) => {
-            DownReason::Lost(Loss::Ended)
-        }
+        (LinkEnd::Unanswered(_), None) => DownReason::Lost(Loss::Unfinished),
+        (LinkEnd::Closed | LinkEnd::Truncated | LinkEnd::Over, None) => DownReason::Lost(Loss::Ended),
     }
 }

@@ -2,23 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::mem;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use replink_frame::{ReplicaId, Status};
-use replink_handshake::{DialError, DialTarget, Peer};
+use replink_handshake::{DialError, DialTarget, LinkName, NewestLink, Peer};
 
-use super::lane::{Entry, Lane, Phase};
-use crate::exchange::{AcceptFailure, DialFailure};
+use super::lane::{DeliveryPhase, Entry, Lane, Notices, Phase};
+use crate::exchange::{AcceptFailure, Accepting, DialFailure, Step, StreamError};
+use crate::live::chain::Names;
 use crate::mesh::{DownReason, LinkId, Loss, PROBE_LANE};
 use crate::node::failures::Failures;
 use crate::node::stats::{Counters, add_written, key_stats};
 use crate::node::{EndedStats, LinkStats, PeerStats, RejectedBy};
-use crate::{Config, InboundError, NodeStats};
+use crate::{Config, Endpoint, InboundError, NodeStats};
 
 /// The state that all clones of an endpoint and all of its links share.
 pub struct Registry {
@@ -98,6 +100,13 @@ impl Registry {
         state.lanes.retain(|&(peer, _), lane| config.node(peer).is_some() || !lane.links.is_empty());
     }
 
+    /// Makes every link apply a reload at once, because the time limits of a link that it refuses count from then (D-14).
+    pub fn notify_links(&self) {
+        let tasks: Vec<_> =
+            self.lock().lanes.values().flat_map(|lane| &lane.links).filter_map(Entry::notify).collect();
+        tasks.into_iter().for_each(Waker::wake);
+    }
+
     // Handshakes.
 
     /// Counts a connection that the server has accepted.
@@ -175,54 +184,107 @@ impl Registry {
         Poll::Pending
     }
 
-    /// Returns whether a new link with `peer` would renew one that has not ended.
-    pub fn would_renew(&self, peer: &Peer) -> bool {
-        self.any_renewed_by(peer, |link| link.phase != Phase::Ended)
+    /// Returns whether `peer` is on the roster.
+    pub fn is_member(&self, peer: ReplicaId) -> bool {
+        self.lock().config.node(peer).is_some()
     }
 
-    /// Returns whether the same process has a link on this lane from a handshake that began later
-    /// ([D-15](crate::protocol#d-15)).
-    pub fn is_overtaken(&self, peer: &Peer, began: Instant) -> bool {
-        self.any_renewed_by(peer, |link| link.began > began && matches!(link.phase, Phase::Open | Phase::Due))
-    }
-
-    fn any_renewed_by(&self, peer: &Peer, predicate: impl FnMut(&Entry) -> bool) -> bool {
+    /// Returns the link that a handshake with `peer` on `lane` offers to continue ([R-2](crate::protocol#r-2)).
+    pub fn newest_link(&self, peer: ReplicaId, lane: u16) -> NewestLink {
         let state = self.lock();
-        state.lanes.get(&(peer.replica, peer.lane)).is_some_and(|lane| lane.renewed_by(peer).any(predicate))
+        let Some(lane) = state.lanes.get(&(peer, lane)) else { return NewestLink::None };
+        lane.chain.newest_link(|id| {
+            lane.current().is_some_and(|link| link.stats.link == id && link.stats.received.bytes == 0)
+        })
+    }
+
+    /// Makes the answer to a Hello offer to continue the newest link of its lane.
+    pub fn offer_renewal<L>(&self, accepting: &mut Accepting<L>) {
+        if let Some((peer, lane)) = accepting.renewal_target() {
+            accepting.offer_renewal(self.newest_link(peer, lane));
+        }
+    }
+
+    /// Checks a dialed link against what has happened during its handshake. The server `renews` its links, or does not.
+    ///
+    /// # Errors
+    ///
+    /// Fails if its `predecessor` is gone ([R-2](crate::protocol#r-2)), or the `present` endpoint rules it out ([C-4](crate::protocol#c-4)).
+    pub fn check_dialed(
+        &self,
+        peer: &Peer,
+        predecessor: Option<LinkName>,
+        renews: bool,
+        present: &Endpoint,
+    ) -> Result<(), DialFailure> {
+        let state = self.lock();
+        let chain = state.lanes.get(&(peer.replica, peer.lane)).filter(|_| renews).map(|lane| &lane.chain);
+        let standing = present.standing(peer);
+        let is_excused = chain.is_some_and(|chain| chain.excuses(peer, predecessor, standing));
+        if let Some(status) = standing.refusal(peer).filter(|_| !is_excused) {
+            return Err(DialFailure::Outdated(status));
+        }
+        if chain.is_some_and(|chain| chain.is_stale(predecessor)) {
+            let problem = "the link that this one was to renew has failed or been replaced meanwhile";
+            let source = io::Error::new(io::ErrorKind::ConnectionAborted, problem);
+            return Err(StreamError::Io { step: Step::Finish, source }.into());
+        }
+        Ok(())
+    }
+
+    /// Returns whether an accepted handshake has finished too late: the same process has a link on this lane from one that
+    /// began later ([D-15](crate::protocol#d-15)), or its `predecessor` is gone ([R-2](crate::protocol#r-2)).
+    pub fn is_overtaken(&self, peer: &Peer, predecessor: Option<LinkName>, began: Instant) -> bool {
+        self.lock().lanes.get(&(peer.replica, peer.lane)).is_some_and(|lane| {
+            lane.chain.is_stale(predecessor)
+                || lane.replaced_by(peer).any(|link| link.began > began && link.is_open())
+        })
     }
 
     // Links.
 
-    /// Adds a link. If the server `renews` its links, the older ones of the same process learn that they are replaced.
-    pub(super) fn add(&self, peer: &Peer, address: SocketAddr, began: Instant, renews: bool) -> Added {
+    /// Adds a link. It has `names` if the server renews its links, and then replaces the older ones of the same process.
+    pub(super) fn add(
+        &self,
+        peer: &Peer,
+        address: SocketAddr,
+        began: Instant,
+        names: Option<Names>,
+    ) -> Added {
         let now = Instant::now();
         let mut state = self.lock();
         let id = LinkId(state.next_id);
         state.next_id += 1;
         let lane = state.lane(peer);
         let mut tasks = Vec::new();
-        let mut is_renewal = false;
-        for older in lane.renewed_by(peer).filter(|_| renews) {
-            is_renewal = true;
-            older.is_replaced.store(true, Ordering::Release);
-            tasks.extend(older.task.clone());
+        let notices = Arc::<Notices>::default();
+        if let Some(names) = names {
+            // Another thread may have seen the predecessor fail since the handshake was checked.
+            notices.has_older_failed.store(lane.chain.is_stale(names.predecessor), Ordering::Release);
+            lane.chain.add(id, peer, names);
+            for older in lane.before(id) {
+                older.notices.is_renewed.store(true, Ordering::Release);
+            }
+            for older in lane.replaced_by(peer) {
+                older.notices.is_replaced.store(true, Ordering::Release);
+                tasks.extend(older.notify());
+            }
         }
-        let is_replaced = Arc::default();
+        let is_renewal = lane.before(id).next().is_some();
         lane.heard_at = Some(now);
         lane.links.push(Entry {
             stats: LinkStats::new(id, *peer, address, 0),
             began,
             up_since: now,
             phase: Phase::Open,
-            renews,
-            is_delivering: true,
-            is_replaced: Arc::clone(&is_replaced),
+            delivery: DeliveryPhase::Frames,
+            notices: Arc::clone(&notices),
             task: None,
         });
         tasks.append(&mut state.watchers);
         drop(state);
         tasks.into_iter().for_each(Waker::wake);
-        Added { id, is_replaced, is_renewal }
+        Added { id, notices, is_renewal }
     }
 
     /// Changes the lane of `peer`, and wakes the tasks that wait for such a change.
@@ -236,7 +298,7 @@ impl Registry {
     }
 
     /// Counts a link that has ended without a renewal.
-    pub(super) fn count_down(&self, peer: &Peer, reason: DownReason) {
+    pub(super) fn record_down(&self, peer: &Peer, reason: DownReason) {
         self.counters.downs.count((peer.replica, reason.name()));
         self.lock().failures.record_down(peer.replica, peer.lane, reason, Instant::now());
         match reason {
@@ -265,16 +327,16 @@ impl Registry {
         let state = self.lock();
         let now = Instant::now();
         let mut links = Vec::new();
+        let mut closing_links = Vec::new();
         let mut ended = state.ended;
         for lane in state.lanes.values() {
             let current = lane.current().map(|link| link.stats.link);
             for link in lane.links.iter().filter(|link| link.phase != Phase::Ended) {
+                let stats = LinkStats { up_for: now.saturating_duration_since(link.up_since), ..link.stats };
                 if current == Some(link.stats.link) {
-                    links.push(LinkStats {
-                        up_for: now.saturating_duration_since(link.up_since),
-                        ..link.stats
-                    });
+                    links.push(stats);
                 } else {
+                    closing_links.push(stats);
                     add_link(&mut ended, &link.stats);
                 }
             }
@@ -286,6 +348,7 @@ impl Registry {
             peers: state.peers(self.replica, now),
             ..self.counters.snapshot()
         }
+        .with_closing_links(closing_links)
     }
 
     pub(super) fn failures(&self) -> Failures {
@@ -309,8 +372,8 @@ impl fmt::Debug for Registry {
 /// A link that [`Registry::add`] has added.
 pub(super) struct Added {
     pub(super) id: LinkId,
-    pub(super) is_replaced: Arc<AtomicBool>,
-    /// Whether it has replaced a link of the same process.
+    pub(super) notices: Arc<Notices>,
+    /// Whether it continues a link that has not finished.
     pub(super) is_renewal: bool,
 }
 

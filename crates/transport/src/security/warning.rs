@@ -264,8 +264,8 @@ impl fmt::Display for SecurityWarning {
                 let were = if *links == 1 { "link was" } else { "links were" };
                 write!(
                     f,
-                    "{links} {were} made with key {key}, which is accepted but not offered; removing the \
-                     key reconnects the links that use it"
+                    "{links} {were} made with key {key}, which is not the offered one; removing the \
+                     key renews the links that use it, and each old link ends once its frames have arrived"
                 )
             }
         }

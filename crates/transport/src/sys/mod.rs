@@ -21,7 +21,7 @@ pub(crate) use environment::take_variable;
 pub use signal::{SignalHandler, signal_handler};
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub(crate) use socket::peer_name;
-#[cfg(all(feature = "node", target_os = "linux"))]
+#[cfg(feature = "node")]
 pub(crate) use socket::unacknowledged_bytes;
 #[cfg(feature = "sockets")]
 pub(crate) use socket::{set_receive_buffer_size, unacknowledged_for};

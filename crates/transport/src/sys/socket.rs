@@ -19,12 +19,18 @@ use socket2::{SockAddr, SockAddrStorage};
 /// A zero window alone is not silence, because a live host answers every probe.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(crate) fn unacknowledged_for(stream: &impl AsFd) -> Option<Duration> {
+    /// The kernel's state for a connection that has ended.
+    const TCP_CLOSE: u8 = 7;
+
     let info = tcp_info(stream)?;
     // Data in flight is retransmitted, so only an ACK after the last transmission answers it. With a zero
     // window, retransmissions can be two minutes apart, and a valid ACK can be that old.
     let outstanding = info.tcpi_unacked > 0 && info.tcpi_last_ack_recv > info.tcpi_last_data_sent;
     // One lost probe is not silence either, because the next may not be sent for two minutes.
-    if !outstanding && info.tcpi_probes < 2 {
+    let is_probing = info.tcpi_probes >= 2;
+    // A reset discards the bytes that were waiting, and they are never acknowledged.
+    let is_reset = info.tcpi_state == TCP_CLOSE && unacknowledged_bytes(stream) > 0;
+    if !outstanding && !is_probing && !is_reset {
         return None;
     }
     let silent = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
@@ -51,12 +57,17 @@ fn tcp_info(stream: &impl AsFd) -> Option<libc::tcp_info> {
 }
 
 /// Returns the written bytes that the peer's host has not acknowledged, or 0 if the system cannot tell.
-#[cfg(all(feature = "node", target_os = "linux"))]
-pub(crate) fn unacknowledged_bytes(stream: &TcpStream) -> u64 {
+#[cfg(any(target_os = "linux", target_os = "android"))]
+pub(crate) fn unacknowledged_bytes(stream: &impl AsFd) -> u64 {
     let mut bytes: libc::c_int = 0;
     // SAFETY: `TIOCOUTQ`, which is `SIOCOUTQ` on a socket, writes one `int`. `bytes` outlives the call.
-    let got = unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    let got = unsafe { libc::ioctl(stream.as_fd().as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
     if got == 0 { u64::try_from(bytes).unwrap_or(0) } else { 0 }
+}
+
+#[cfg(all(feature = "node", not(any(target_os = "linux", target_os = "android"))))]
+pub(crate) fn unacknowledged_bytes(_: &impl AsFd) -> u64 {
+    0
 }
 
 /// Sets `SO_RCVBUF`, and lets a socket that is already connected advertise a window of that size.

@@ -177,7 +177,7 @@ fn the_same_process_supersedes_its_old_link() {
     harness.mesh.handle_activity(new, harness.now);
     let actions = harness.wait_ms(10).into_iter().map(|(_, action)| action);
     let actions: Vec<_> = actions.filter(|action| *action != Action::Ping { link: new }).collect();
-    assert_eq!(actions, [Action::Close { link: old }, down(old, 0, DownReason::Superseded)]);
+    assert_eq!(actions, [Action::Close { link: old }, down(old, 0, DownReason::Lost(Loss::Unfinished))]);
     harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
     assert_eq!(harness.actions(), [], "Down is emitted only once");
 }
@@ -888,13 +888,15 @@ fn a_migrating_mesh_prefers_authenticated_links() {
         }
         assert_eq!(harness.mesh.links().map(|(link, _)| link).collect::<Vec<_>>(), [link]);
     }
-    // When the migration ends, unauthenticated links are closed.
+    // When the migration ends, an unauthenticated link delivers nothing more. It sends its queue until its replica has another link.
     let mut harness = Harness::new(1, migrating.clone());
     harness.actions();
     let (open, _) = harness.establish(&unauthenticated, 1);
     harness.mesh.reconfigure(changed(migrating, |settings| settings.migrating = false), harness.now, 0);
-    let closed = harness.wait_ms(3000).into_iter().any(|(_, action)| action == Action::Close { link: open });
-    assert!(closed);
+    let actions: Vec<_> = harness.wait_ms(3000).into_iter().map(|(_, action)| action).collect();
+    let reason = GoodbyeReason::KEY_RETIRED;
+    assert_eq!(actions, [Action::Goodbye { link: open, reason }, down(open, 0, DownReason::Ended(reason))]);
+    assert_eq!(harness.establish(&peer(0, Side::Acceptor), 1).1[0], Action::Close { link: open });
     let refused = Verdict::Refuse { status: Status::UNKNOWN_KEY, retry_after_ms: 0 };
     assert_eq!(
         harness.mesh.handle_candidate(&unauthenticated, address(1), harness.now, harness.now),

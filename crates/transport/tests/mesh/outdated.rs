@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replink_transport::frame::{GoodbyeReason, ReplicaId, Version};
 use replink_transport::handshake::{Authentication, Side};
-use replink_transport::mesh::{Action, DownReason, LinkId, MeshSettings, RETIRE_SPREAD, Verdict};
+use replink_transport::mesh::{Action, DownReason, LinkId, Loss, MeshSettings, RETIRE_SPREAD, Verdict};
 
 use crate::harness::{Harness, OTHER_KEY, address, changed, peer, settings};
 
@@ -151,7 +151,7 @@ fn a_request_behind_a_long_queue_gets_a_minute() {
     assert_eq!(sends_until_closed(&mut harness, link), Some(settings(2).heartbeat_timeout));
 
     let (mut harness, link) = requesting(no_heartbeats());
-    let reason = DownReason::Ended(GoodbyeReason::KEY_RETIRED);
+    let reason = DownReason::Lost(Loss::Unfinished);
     let down = Action::Down { link, peer: ReplicaId(0), lane: 0, reason };
     assert_eq!(
         wait(&mut harness, no_heartbeats().leave_max()),
@@ -170,5 +170,9 @@ fn a_retired_key_takes_precedence_over_a_request() {
     harness.mesh.reconfigure(retired, harness.now, u64::MAX);
     assert_eq!(wait(&mut harness, RETIRE_SPREAD + SECOND), []);
     assert_eq!(wait(&mut harness, SECOND), [request(link)]);
-    assert_eq!(sends_until_closed(&mut harness, link), Some(no_heartbeats().leave_max()));
+    assert_eq!(
+        sends_until_closed(&mut harness, link),
+        MINUTE.checked_sub(2 * RETIRE_SPREAD),
+        "the minute counts from the reload"
+    );
 }

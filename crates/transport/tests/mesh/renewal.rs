@@ -184,17 +184,29 @@ fn a_closing_link_that_makes_progress_gets_more_time() {
     harness.mesh.shutdown(harness.now);
     assert!(sends_for(&mut harness, old, leave_max), "a shutdown extends no deadline");
 
-    // Only the newest closing link is extended, so a peer cannot accumulate them.
+    // A second renewal, as in a rollback, does not cut the first link short.
     let (mut harness, old) = replaced(no_heartbeats());
     let (third, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    assert!(sends_for(&mut harness, old, leave_max));
-    let second = LinkId(third.0 - 1);
-    assert!(!sends_for(&mut harness, second, leave_max / 2));
+    harness.mesh.handle_goodbye(LinkId(third.0 - 1), GoodbyeReason::SUPERSEDED, harness.now, 0);
+    assert!(!sends_for(&mut harness, old, leave_max * 20));
 
     // Without a successor, nothing shows that the peer is alive.
     let (mut harness, old) = replaced(no_heartbeats());
     harness.mesh.handle_closed(LinkId(old.0 + 1), DownReason::Lost(Loss::Ended), harness.now, 0);
-    assert!(sends_for(&mut harness, old, leave_max));
+    assert!(!sends_for(&mut harness, old, Duration::from_secs(59)));
+    assert!(sends_for(&mut harness, old, Duration::from_secs(1)));
+}
+
+#[test]
+fn a_link_is_not_renewed_for_its_age_while_an_older_one_closes() {
+    let age = Duration::from_secs(3);
+    let (mut harness, old) = replaced(changed(no_heartbeats(), |settings| settings.link_max_age = age));
+    for _ in 0..10 {
+        harness.mesh.handle_send_progress(old, harness.now);
+        assert_eq!(harness.wait(age), []);
+    }
+    harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+    assert!(matches!(harness.wait_ms(200)[..], [(_, Action::Dial { .. })]));
 }
 
 /// D-14: the holder of a leaked key cannot hold up the replica's new link for longer by continuing to send.

@@ -288,6 +288,11 @@ impl Inbound {
         }
     }
 
+    #[cfg(feature = "node")]
+    pub(crate) fn control(&self) -> &ReceivingControl {
+        &self.receiving
+    }
+
     /// Puts back a control frame that was taken, so that the link's next owner receives it.
     #[cfg(feature = "node")]
     pub(crate) fn find_again(&mut self, control: ControlMessage) {

@@ -287,6 +287,11 @@ impl Outbound {
         }
     }
 
+    #[cfg(feature = "node")]
+    pub(crate) fn control(&self) -> &SendingControl {
+        &self.sending
+    }
+
     fn can_queue_control(&self) -> bool {
         self.queued_frames() < (self.limits.queue_frames as usize).saturating_add(CONTROL_FRAMES_MAX)
     }

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{ReplicaId, Status};
-use replink_handshake::{Authenticated, ChannelBinding, DialTarget, Peer, Rejection, Verified};
+use replink_handshake::{
+    Authenticated, Availability, ChannelBinding, DialTarget, LinkName, NewestLink, Peer, Rejection, Verified,
+};
 
 use crate::Endpoint;
 use crate::driver::{Driver, Registration, Socket, Token};
@@ -44,6 +46,8 @@ pub(super) enum Outcome<S> {
     Dialed(Authenticated<S>, Connection),
     /// A dial has failed. `address` is the last one tried.
     DialFailed { target: PeerLane, address: Option<SocketAddr>, failure: DialFailure },
+    /// A Hello in the name of `target` offers to continue a link. Call [`Handshakes::answer_renewal`] at once.
+    RenewalOffered { token: Token, target: PeerLane },
     /// An incoming peer has authenticated. Pass it to [`Handshakes::admit`] or [`Candidate::reject`].
     Verified(Candidate<S>),
     /// An incoming peer has named itself, and this node allows it to skip authentication (H-12).
@@ -87,6 +91,10 @@ pub(super) struct Candidate<S> {
 impl<S> Candidate<S> {
     pub(super) fn peer(&self) -> &Peer {
         self.verified.peer()
+    }
+
+    pub(super) fn predecessor(&self) -> Option<LinkName> {
+        self.verified.predecessor()
     }
 
     /// Prepares a late reject (H-9).
@@ -202,13 +210,14 @@ impl<S: Socket> Handshakes<S> {
     pub(super) fn dial(
         &mut self,
         target: PeerLane,
+        newest: NewestLink,
         addresses: Vec<SocketAddr>,
         timeout: Duration,
         endpoint: &Endpoint,
         driver: &mut impl Driver<Socket = S>,
     ) -> Option<Outcome<S>> {
         let (now, token) = (driver.now(), self.next_token());
-        let target = DialTarget::new(target.peer).lane(target.lane);
+        let target = DialTarget::new(target.peer).lane(target.lane).renewing(newest);
         let stage = Stage::Dialing(Dialing::new(endpoint, target, addresses, now + timeout, now));
         self.advance(token, Handshake { stage, registration: None, began: now }, endpoint, driver)
     }
@@ -241,6 +250,51 @@ impl<S: Socket> Handshakes<S> {
         }
         let stage = Stage::Accepting { exchange, slot, address };
         Ok(self.advance(token, Handshake { stage, registration, began }, endpoint, driver))
+    }
+
+    /// Answers an [`Outcome::RenewalOffered`] with the `newest` link of its lane, unless the `lane` or the gate takes no link.
+    pub(super) fn answer_renewal(
+        &mut self,
+        token: Token,
+        newest: NewestLink,
+        lane: Availability,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let mut handshake = self.remove(token)?;
+        if let Stage::Accepting { exchange, .. } = &mut handshake.stage {
+            exchange.offer_renewal(newest);
+        }
+        self.answer(token, handshake, lane, endpoint, driver)
+    }
+
+    /// Answers the Hello of an incoming handshake.
+    fn answer(
+        &mut self,
+        token: Token,
+        mut handshake: Handshake<S>,
+        lane: Availability,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let Stage::Accepting { mut exchange, slot, address } = handshake.stage else {
+            unreachable!("only an acceptor gets a Hello")
+        };
+        let fresh = match driver.fresh() {
+            Ok(fresh) => fresh,
+            Err(error) => {
+                self.gate.release(slot);
+                return Some(Outcome::AcceptFailed { address, failure: error.into() });
+            }
+        };
+        let now = driver.now();
+        let availability = match self.gate.availability(&slot, now) {
+            Availability::Open => lane,
+            refusal => refusal,
+        };
+        exchange.answer(availability, fresh, now);
+        handshake.stage = Stage::Accepting { exchange, slot, address };
+        self.advance(token, handshake, endpoint, driver)
     }
 
     /// Completes a candidate's handshake and frees its gate slot.
@@ -493,18 +547,14 @@ impl<S: Socket> Handshakes<S> {
                     }
                 }
                 Want::Answer => {
-                    let Stage::Accepting { mut exchange, slot, address } = handshake.stage else {
+                    let Stage::Accepting { exchange, .. } = &handshake.stage else {
                         return Some(Outcome::Introduction(self.await_reply(token, handshake)));
                     };
-                    let now = driver.now();
-                    match driver.fresh() {
-                        Ok(fresh) => exchange.answer(self.gate.availability(&slot, now), fresh, now),
-                        Err(error) => {
-                            self.gate.release(slot);
-                            return Some(Outcome::AcceptFailed { address, failure: error.into() });
-                        }
-                    }
-                    handshake.stage = Stage::Accepting { exchange, slot, address };
+                    let Some((peer, lane)) = exchange.renewal_target() else {
+                        return self.answer(token, handshake, Availability::Open, endpoint, driver);
+                    };
+                    self.insert(token, handshake);
+                    return Some(Outcome::RenewalOffered { token, target: PeerLane { peer, lane } });
                 }
                 Want::Done => return self.finish(token, handshake),
             }

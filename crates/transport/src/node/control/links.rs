@@ -124,6 +124,11 @@ impl<S: Socket> LinkTable<S> {
         self.order.has_capacity(peer.into(), peer.authentication != Authentication::Disabled)
     }
 
+    /// Returns whether another authenticated link may come up on `target`.
+    pub(super) fn has_capacity_on(&self, target: PeerLane) -> bool {
+        self.order.has_capacity(target, true)
+    }
+
     /// Adds a link that has come up. Returns whether it may deliver at once.
     pub(super) fn insert(&mut self, link: &Arc<SharedLink<S>>) -> bool {
         let entry = LinkEntry {

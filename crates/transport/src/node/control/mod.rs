@@ -39,8 +39,9 @@ mod parked;
 pub(super) mod resolver;
 mod run_state;
 mod scheduled_mesh;
+mod written;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::mem;
 use std::net::SocketAddr;
@@ -49,7 +50,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use replink_frame::{Flags, Status};
-use replink_handshake::{Authenticated, Authentication, Peer, Side};
+use replink_handshake::{Authenticated, Authentication, Availability, LinkName, NewestLink, Peer, Side};
 
 use self::parked::ParkedLinks;
 use super::Placement;
@@ -65,6 +66,8 @@ use super::shared::Shared;
 use crate::driver::{Completion, Driver, Socket, Token};
 use crate::exchange::{AcceptFailure, DialFailure};
 use crate::gate::Terms;
+use crate::live::chain::Names;
+use crate::live::drain::{holds_frames, is_host_answering};
 use crate::live::pulse::pings_faster_when_stuck;
 use crate::membership::internals::{CallError, Contact, Reply};
 use crate::mesh::{
@@ -79,6 +82,7 @@ use listener::Listener;
 use resolver::{AddressBook, Resolver};
 use run_state::RunState;
 use scheduled_mesh::{CachedTimeout, ScheduledMesh};
+use written::WrittenLinks;
 
 /// The `retry_after_ms` sent to a replica that has too many links, probes or introductions.
 const BUSY_RETRY_MS: u32 = 250;
@@ -104,6 +108,9 @@ pub(super) struct Control<D: Driver> {
     listener: Listener<D>,
     handshakes: Handshakes<D::Socket>,
     links: LinkTable<D::Socket>,
+    written: WrittenLinks,
+    /// The links that have gone to a successor while an older link was closing. They are shut down if that link fails.
+    exported: BTreeMap<LinkId, Arc<SharedLink<D::Socket>>>,
     departures: Departures,
     introductions: Introductions<D::Socket>,
     addresses: AddressBook,
@@ -168,6 +175,8 @@ impl<D: Driver> Control<D> {
             mesh: ScheduledMesh::new(Mesh::new(shared.replica, settings.mesh.clone(), driver.now())),
             handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
             links: LinkTable::new(),
+            written: WrittenLinks::default(),
+            exported: BTreeMap::new(),
             departures: Departures::default(),
             introductions: Introductions::new(Arc::clone(&shared), &settings),
             addresses,
@@ -242,6 +251,9 @@ impl<D: Driver> Control<D> {
         while let Some(probe) = self.links.poll_expired_probe(now) {
             self.disconnect(probe);
         }
+        for id in self.written.take_due(now) {
+            self.handle_report(id, LinkReport::Disconnected(DownReason::Lost(Loss::Ended)), driver);
+        }
         if self.mesh.next_timeout().is_some_and(|due| due <= now) {
             // The mesh judges silence, so it must first learn what the owners have heard.
             self.sync_all_activity(now);
@@ -297,6 +309,7 @@ impl<D: Driver> Control<D> {
             self.listener.next_timeout(),
             self.handshakes.next_timeout(),
             self.links.next_timeout(),
+            self.written.next_timeout(),
             self.departures.next_timeout(),
             self.introductions.next_timeout().filter(|_| self.state.is_running()),
             self.own_address.as_ref().and_then(OwnAddressWatch::next_timeout),
@@ -357,7 +370,7 @@ impl<D: Driver> Control<D> {
         let Some(mut parked) = self.parked.take() else { return };
         for open in parked.take_members(&self.settings.mesh) {
             let (id, address) = (LinkId(self.handshakes.next_token().0), open.socket.peer_address());
-            self.offer_link(id, open, address, driver);
+            self.offer_link(id, open, None, address, driver);
             self.mesh.handle_imported(id, driver.now(), driver.random());
         }
         if !parked.is_empty() && !self.settings.has_rosters() {
@@ -423,8 +436,33 @@ impl<D: Driver> Control<D> {
         }
         let addresses = self.addresses.addresses(target.peer).to_vec();
         let timeout = self.settings.config.auth.handshake_timeout;
+        let newest = self.newest_link(target);
         if let Some(outcome) =
-            self.handshakes.dial(target, addresses, timeout, &self.settings.endpoint, driver)
+            self.handshakes.dial(target, newest, addresses, timeout, &self.settings.endpoint, driver)
+        {
+            self.handle_outcome(outcome, driver);
+        }
+    }
+
+    /// Returns the link that a handshake on `target` offers to continue.
+    fn newest_link(&self, target: PeerLane) -> NewestLink {
+        let is_unheard = |id| {
+            !self.mesh.is_leaving(id)
+                && self.links.get(id).is_some_and(|link| link.received.stats().bytes == 0)
+        };
+        self.mesh
+            .chain(target.peer, target.lane)
+            .map_or(NewestLink::None, |chain| chain.newest_link(is_unheard))
+    }
+
+    fn answer_renewal(&mut self, token: Token, target: PeerLane, driver: &mut D) {
+        // A full lane must say so now. After its Finish the dialer has given up its old link, and a reject would lose frames (D-14).
+        let is_full = self.mesh.is_lane_full(target.peer, target.lane) || !self.links.has_capacity_on(target);
+        let lane =
+            if is_full { Availability::Busy { retry_after_ms: BUSY_RETRY_MS } } else { Availability::Open };
+        let newest = self.newest_link(target);
+        if let Some(outcome) =
+            self.handshakes.answer_renewal(token, newest, lane, &self.settings.endpoint, driver)
         {
             self.handle_outcome(outcome, driver);
         }
@@ -434,7 +472,9 @@ impl<D: Driver> Control<D> {
     fn handle_outcome(&mut self, outcome: Outcome<D::Socket>, driver: &mut D) {
         let now = driver.now();
         match outcome {
-            Outcome::Dialed(link, connection) if self.mesh.rules_out_dialed(link.peer()) => {
+            Outcome::Dialed(link, connection)
+                if self.mesh.rules_out_dialed(link.peer(), link.predecessor()) =>
+            {
                 if let Some(registration) = connection.registration {
                     driver.release(registration);
                 }
@@ -454,6 +494,11 @@ impl<D: Driver> Control<D> {
                 self.admit_introduction(candidate, driver);
             }
             Outcome::Introduction(introduction) => self.handle_introduction(introduction, driver),
+            Outcome::RenewalOffered { token, target } => self.answer_renewal(token, target, driver),
+            Outcome::Verified(candidate) if self.mesh.is_stale(candidate.peer(), candidate.predecessor()) => {
+                let origin = Origin::Replica(candidate.peer().replica);
+                self.reject(candidate.reject(Status::DUPLICATE_REPLICA, 0, now), origin, driver);
+            }
             Outcome::Verified(candidate) => match self.judge(candidate.peer(), &candidate.connection, now) {
                 Verdict::Refuse { status, retry_after_ms } => {
                     let origin = Origin::Replica(candidate.peer().replica);
@@ -565,13 +610,22 @@ impl<D: Driver> Control<D> {
         }
         self.shared.counters.count_handshake(Status::OK, RejectedBy::Us);
         self.shared.counters.handshake_times.count(driver.now().saturating_duration_since(began));
+        let predecessor = link.predecessor();
         let open = OpenLink::new(link, self.settings.endpoint.outbound_limits());
-        self.offer_link(LinkId(token.0), open, address, driver);
+        self.offer_link(LinkId(token.0), open, predecessor, address, driver);
     }
 
     /// Lets the mesh decide whether a link comes up, and carries out that decision.
-    fn offer_link(&mut self, id: LinkId, open: OpenLink<D::Socket>, address: SocketAddr, driver: &mut D) {
-        self.mesh.handle_established(id, open.peer(), address, driver.now(), driver.random());
+    fn offer_link(
+        &mut self,
+        id: LinkId,
+        open: OpenLink<D::Socket>,
+        predecessor: Option<LinkName>,
+        address: SocketAddr,
+        driver: &mut D,
+    ) {
+        let names = Names::new(&open.inbound, &open.outbound, predecessor);
+        self.mesh.add_link(id, open.peer(), names, address, driver.now(), driver.random());
         self.run_mesh_actions(Some((id, open)), driver);
     }
 
@@ -698,6 +752,9 @@ impl<D: Driver> Control<D> {
                 }
                 self.mesh.handle_fault(id, reason, now, random);
             }
+            LinkReport::Disconnected(DownReason::Lost(Loss::Ended)) if self.has_only_its_socket_left(id) => {
+                self.written.insert(id, now);
+            }
             LinkReport::Disconnected(reason) => {
                 if let Some(link) = self.links.get(id) {
                     if let DownReason::Rejected(reject) = reason {
@@ -713,6 +770,13 @@ impl<D: Driver> Control<D> {
             LinkReport::DownSeen => self.links.handle_down_seen(id),
         }
         self.run_link_commands();
+    }
+
+    /// Returns whether a replaced link has written all of its frames, and the peer's host has yet to acknowledge some.
+    fn has_only_its_socket_left(&self, id: LinkId) -> bool {
+        self.links
+            .get(id)
+            .is_some_and(|link| link.outbound.undelivered() == 0 && has_frames_in_socket(&self.mesh, link))
     }
 
     fn handle_pong(&mut self, id: LinkId, now: Instant) {
@@ -767,6 +831,9 @@ impl<D: Driver> Control<D> {
 
     /// Closes a link's connection at once.
     fn close_link(&mut self, id: LinkId) {
+        if let Some(exported) = self.exported.remove(&id) {
+            exported.socket().shutdown();
+        }
         // The connection may have ended between the mesh's decision and this call.
         if let Some(link) = self.links.get_connected(id) {
             self.disconnect(Arc::clone(link));
@@ -790,6 +857,9 @@ impl<D: Driver> Control<D> {
             return debug_assert!(false, "only connected links are exported, and only in a hand-off");
         };
         let (link, pending) = (Arc::clone(link), PendingLink::for_link(collector, link));
+        if self.mesh.has_older_link(id, link.peer()) {
+            self.exported.insert(id, Arc::clone(&link));
+        }
         self.unroute(id);
         self.shared.mailboxes.send(link.shard(), ShardCommand::Export { link, pending });
         self.links.handle_disconnect(id);
@@ -838,11 +908,7 @@ impl<D: Driver> Control<D> {
                     }
                 }
                 LinkCommand::Finish { link, mut tally, graceful } => {
-                    self.shared.counters.ended().add(
-                        link.received.stats(),
-                        link.outbound.stats(),
-                        &mut tally,
-                    );
+                    self.shared.finish(&link, &mut tally);
                     let frames = link.outbound.undelivered();
                     if graceful && frames > 0 {
                         let PeerLane { peer, lane } = link.peer().into();
@@ -1182,6 +1248,7 @@ impl<D: Driver> Control<D> {
 
     fn stop(&mut self, driver: &mut D) {
         self.state = RunState::Stopped;
+        self.exported.clear(); // The peers would not notice if the successor died.
         self.close_listener(driver);
         self.handshakes.cancel_all();
         self.publish_pending();
@@ -1210,6 +1277,11 @@ impl<D: Driver> Control<D> {
     }
 }
 
+/// Returns whether a link must stay open for the frames in its socket (D-14).
+fn has_frames_in_socket<S: Socket>(mesh: &Mesh, link: &SharedLink<S>) -> bool {
+    mesh.awaits_acknowledgements(link.id()) && holds_frames(link.socket().unacknowledged_bytes())
+}
+
 /// Passes what a link's owner has observed on to the mesh.
 fn sync_activity<S: Socket>(
     mesh: &mut Mesh,
@@ -1220,8 +1292,13 @@ fn sync_activity<S: Socket>(
 ) {
     let id = link.id();
     mesh.handle_activity(id, shared.instant(link.activity.last_heard(shared.nanos(now))));
-    if mesh.is_leaving(id) && link.is_sending(settings.leave_max()) {
-        mesh.handle_send_progress(id, now);
+    if mesh.is_leaving(id) {
+        let in_socket = has_frames_in_socket(mesh, link);
+        mesh.handle_unsent(id, in_socket || link.outbound.undelivered() > 0);
+        let is_sending = in_socket || !link.outbound.is_empty();
+        if is_sending && is_host_answering(link.socket().unacknowledged_for(), settings.leave_max()) {
+            mesh.handle_send_progress(id, now);
+        }
     }
     if pings_faster_when_stuck(settings.heartbeat_interval) {
         mesh.handle_partial_frame(id, link.activity.poll_partial_frame(), now);

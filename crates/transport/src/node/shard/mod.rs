@@ -44,6 +44,7 @@
 //! | A timer | An entry in `compute_timeout`, in `control/mod.rs`. Only shard 0 has timers. |
 
 mod owned_links;
+mod poll_budget;
 #[cfg(all(test, not(loom)))]
 mod tests;
 
@@ -62,6 +63,7 @@ use replink_frame::{Command, GenericHeader};
 use replink_handshake::ControlMessage;
 
 use self::owned_links::{LinkIndex, OwnedLinks};
+use self::poll_budget::PollBudget;
 use super::control::Control;
 use super::event::{Event, LinkUp};
 use super::hand_off::collector::{ExportedLink, PendingLink};
@@ -131,6 +133,7 @@ pub struct Shard<D: Driver = SystemDriver> {
     readable: VecDeque<LinkIndex>,
     /// What remains of [`RECEIVES_PER_POLL`].
     receive_budget: u32,
+    time_budget: PollBudget,
     /// Events other than frames. They are yielded before the next frame.
     events: VecDeque<Event<'static>>,
     after_events: VecDeque<AfterEvents<D::Socket>>,
@@ -175,6 +178,8 @@ enum Decoded {
     Continue,
     /// A frame is ready, but the link is held until an older link of its peer and lane has delivered its last frames.
     Stalled,
+    /// A frame is ready, but is left for the next poll.
+    OutOfTime,
     /// There is nothing more to decode.
     Exhausted,
 }
@@ -194,6 +199,7 @@ impl<D: Driver> Shard<D> {
             links: OwnedLinks::new(),
             readable: VecDeque::new(),
             receive_budget: 0,
+            time_budget: PollBudget::new(),
             events: VecDeque::new(),
             after_events: VecDeque::new(),
             local: VecDeque::new(),
@@ -237,7 +243,8 @@ impl<D: Driver> Shard<D> {
             self.with_control(Control::tick);
             self.handle_messages(); // Control's commands for this shard.
         }
-        self.receive_budget = RECEIVES_PER_POLL; // `Events::next` spends it.
+        self.receive_budget = RECEIVES_PER_POLL; // `Events::next` spends both.
+        self.time_budget = PollBudget::new();
         Ok(Events { shard: self })
     }
 
@@ -654,6 +661,7 @@ impl<D: Driver> Shard<D> {
                 match self.decode(index) {
                     Decoded::Frame => return Some(index),
                     Decoded::Continue => {}
+                    Decoded::OutOfTime => return None,
                     Decoded::Stalled => drop(self.readable.pop_front()),
                     // Decoding may have ended the link, which also removes it from the queue.
                     Decoded::Exhausted if self.readable.front() != Some(&index) => {}
@@ -722,6 +730,12 @@ impl<D: Driver> Shard<D> {
                 {
                     return self.fault(index, DownReason::Denied(command));
                 }
+                if !self
+                    .time_budget
+                    .take_frame(|| self.driver.now().saturating_duration_since(self.polled_at))
+                {
+                    return self.run_out_of_time();
+                }
                 link.shared.received.count_frame();
                 Decoded::Frame
             }
@@ -743,6 +757,12 @@ impl<D: Driver> Shard<D> {
             Ok(None) => Decoded::Exhausted,
             Err(error) => self.handle_decode_error(index, error),
         }
+    }
+
+    #[cold]
+    fn run_out_of_time(&self) -> Decoded {
+        self.shared.clocks[self.index].record_backlog(self.shared.nanos(self.driver.now()));
+        Decoded::OutOfTime
     }
 
     fn handle_control_frame(&mut self, index: LinkIndex) -> Decoded {
@@ -1181,6 +1201,8 @@ pub struct Events<'a, D: Driver = SystemDriver> {
 
 impl<D: Driver> Events<'_, D> {
     /// Returns the next event, or `None` when it is time to poll again.
+    ///
+    /// That is also the case after about 20 ms of frames, so that a backlog does not hold up handshakes and timers.
     #[expect(clippy::should_implement_trait, reason = "`Iterator` cannot lend frames")]
     #[inline]
     pub fn next(&mut self) -> Option<Event<'_>> {

@@ -1,5 +1,6 @@
 //! The state that all shards and handles of a node share.
 
+mod closing;
 pub(super) mod flusher;
 pub(super) mod lifecycle;
 pub(super) mod live_settings;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use replink_frame::{ClusterId, Command, ReplicaId};
 
+use self::closing::ClosingLinks;
 use self::flusher::Flusher;
 use self::lifecycle::Lifecycle;
 use self::live_settings::LiveSettings;
@@ -53,6 +55,7 @@ pub(super) struct Shared<S> {
     memory: Option<Arc<dyn FrameMemory>>,
     pub(super) mailboxes: Arc<Mailboxes<S>>,
     pub(super) routes: Routes<S>,
+    pub(super) closing: ClosingLinks<S>,
     /// One clock per shard.
     pub(super) clocks: Vec<ShardClock>,
     pub(super) counters: Arc<Counters>,
@@ -79,6 +82,7 @@ impl<S: Socket> Shared<S> {
             flusher: Flusher::new(Arc::clone(&mailboxes)),
             memory,
             routes: Routes::new(),
+            closing: ClosingLinks::new(),
             clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
             counters: Arc::default(),
             layer: LayerState::new(mailboxes.shard_count()),
@@ -223,12 +227,20 @@ impl<S: Socket> Shared<S> {
     /// Moves a link's traffic into the totals of ended links, and takes it out of the routes with `unroute`.
     ///
     /// Both happen under one lock, so a statistics snapshot counts the link exactly once.
-    pub(super) fn retire(&self, link: &SharedLink<S>, tally: &mut Tally, unroute: impl FnOnce()) {
+    pub(super) fn retire(&self, link: &Arc<SharedLink<S>>, tally: &mut Tally, unroute: impl FnOnce()) {
         let mut ended = self.counters.ended();
         unroute();
         ended.add(link.received.stats(), link.outbound.stats(), tally);
+        self.closing.insert(link, *tally);
         drop(ended); // A waker may run arbitrary code, including `Handle::stats`.
         link.capacity_waiters.wake();
+    }
+
+    /// Adds the rest of a retired link's traffic to the totals, because its connection has ended.
+    pub(super) fn finish(&self, link: &SharedLink<S>, tally: &mut Tally) {
+        let mut ended = self.counters.ended();
+        ended.add(link.received.stats(), link.outbound.stats(), tally);
+        self.closing.remove(link.id());
     }
 
     /// Ends a link whose shard is being dropped.
@@ -247,6 +259,10 @@ impl<S: Socket> Heartbeats for Shared<S> {
 
     fn busy_for(&self, shard: usize, now: Instant) -> Option<Duration> {
         Some(now.saturating_duration_since(self.instant(self.clocks[shard].busy_since()?)))
+    }
+
+    fn has_backlog(&self, shard: usize, now: Instant) -> bool {
+        self.clocks[shard].has_backlog(self.nanos(now))
     }
 
     fn waits_in_outer_loop(&self, shard: usize) -> bool {

@@ -1,0 +1,189 @@
+//! [`Chain`]: which links of one lane continue which (R-2, R-3).
+//!
+//! A renewal spreads one ordered stream of frames over several links. Each link has one [`Tie`] to the link before it:
+//!
+//! ```text
+//! link 1 ──Named── link 2 ──Named── link 3 ──None── link 4 ──Assumed── link 5
+//! '────────────── one stream ────────────'          '──── another stream ───'
+//! ```
+//!
+//! A node's `Mesh` and an endpoint's `Registry` each keep one chain for every peer and lane.
+
+use replink_frame::Flags;
+use replink_handshake::{LinkName, Peer};
+#[cfg(feature = "node")]
+use replink_handshake::{NewestLink, Side};
+
+use super::renewal::has_goodbye;
+#[cfg(feature = "node")]
+use crate::codec::{Inbound, Outbound};
+#[cfg(feature = "node")]
+use crate::standing::Standing;
+
+/// What shows that a newer link continues the stream of an older one. The weakest is first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Tie {
+    /// Nothing does. Frames may have been lost between the two.
+    None,
+    /// The peer names no links, and both lead to the same process.
+    Assumed,
+    /// Both ends have named the older link in the handshake of the newer.
+    Named,
+}
+
+/// The names that a new link brings to its chain.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Names {
+    /// `None` in version 1.
+    pub(crate) own: Option<LinkName>,
+    /// The link that both ends have named in the handshake.
+    pub(crate) predecessor: Option<LinkName>,
+}
+
+#[cfg(feature = "node")]
+impl Names {
+    pub(crate) fn new(inbound: &Inbound, outbound: &Outbound, predecessor: Option<LinkName>) -> Self {
+        Self { own: outbound.control().link_name(inbound.control()), predecessor }
+    }
+}
+
+/// The links of one peer and lane that have not finished.
+pub(crate) struct Chain<Id> {
+    /// The oldest is first.
+    links: Vec<Member<Id>>,
+    /// The link that the next one may continue, unless it has failed. It stays after a graceful end, because the two ends do
+    /// not see that end at the same moment, and a handshake may be in progress.
+    newest: Option<Member<Id>>,
+}
+
+#[derive(Clone, Copy)]
+struct Member<Id> {
+    id: Id,
+    peer: Peer,
+    name: Option<LinkName>,
+    /// The first link of this one's stream.
+    stream_start: Id,
+    /// The first link from which only named renewals lead to this one.
+    named_start: Id,
+}
+
+impl<Id: Eq> Member<Id> {
+    fn tie(&self, other: &Self) -> Tie {
+        if self.named_start == other.named_start {
+            Tie::Named
+        } else if self.stream_start == other.stream_start {
+            Tie::Assumed
+        } else {
+            Tie::None
+        }
+    }
+}
+
+impl<Id> Default for Chain<Id> {
+    fn default() -> Self {
+        Self { links: Vec::new(), newest: None }
+    }
+}
+
+impl<Id: Copy + Eq> Chain<Id> {
+    /// Returns what a handshake on this lane offers to continue. `is_unheard` says whether a link is open and has received nothing.
+    #[cfg(feature = "node")]
+    pub(crate) fn newest_link(&self, is_unheard: impl FnOnce(Id) -> bool) -> NewestLink {
+        let Some(Member { id, peer, name: Some(name), .. }) = self.newest else { return NewestLink::None };
+        if peer.side == Side::Dialer && is_unheard(id) {
+            NewestLink::Unconfirmed { name, incarnation: peer.incarnation }
+        } else {
+            NewestLink::Named(name)
+        }
+    }
+
+    /// Returns whether a handshake has named a link that has failed or been replaced since. It must yield no link, because the
+    /// peer would take that for a renewal (R-2).
+    pub(crate) fn is_stale(&self, predecessor: Option<LinkName>) -> bool {
+        predecessor.is_some() && predecessor != self.newest.and_then(|newest| newest.name)
+    }
+
+    /// Returns whether to keep a dialed link although a reload during its handshake has ruled it out (C-4).
+    ///
+    /// The acceptor has begun to close the link that this one renews, so dropping this one would lose frames. That excuses only
+    /// a link that is no worse than the one which this end still has.
+    #[cfg(feature = "node")]
+    pub(crate) fn excuses(&self, peer: &Peer, predecessor: Option<LinkName>, standing: Standing) -> bool {
+        let is_no_worse = |older: Member<Id>| {
+            self.member(older.id).is_some() && (peer.flags | Flags::RENEWAL).contains(older.peer.flags)
+        };
+        standing.is_member
+            && self.tie_of_new(peer, predecessor) != Tie::None
+            && self.newest.is_some_and(is_no_worse)
+    }
+
+    fn tie_of_new(&self, peer: &Peer, predecessor: Option<LinkName>) -> Tie {
+        if !self.newest.is_some_and(|newest| is_same_process(&newest.peer, peer)) {
+            Tie::None
+        } else if !peer.flags.contains(Flags::RENEWAL) {
+            Tie::Assumed
+        } else if predecessor.is_some() && !self.is_stale(predecessor) {
+            Tie::Named
+        } else {
+            Tie::None
+        }
+    }
+
+    /// Adds a link that has come up.
+    pub(crate) fn add(&mut self, id: Id, peer: &Peer, names: Names) {
+        let tie = self.tie_of_new(peer, names.predecessor);
+        let tied_by = |at_least| self.newest.filter(|_| tie >= at_least);
+        let member = Member {
+            id,
+            peer: *peer,
+            name: names.own,
+            stream_start: tied_by(Tie::Assumed).map_or(id, |older| older.stream_start),
+            named_start: tied_by(Tie::Named).map_or(id, |older| older.named_start),
+        };
+        self.links.push(member);
+        self.newest = Some(member);
+    }
+
+    /// Removes a link that has finished. The ties between the others stay as they are.
+    pub(crate) fn remove(&mut self, id: Id) {
+        self.links.retain(|link| link.id != id);
+    }
+
+    /// Records that a link has lost frames, and returns the later links that must be aborted with it (R-3).
+    ///
+    /// An assumed renewal may really be a reconnection, which must survive the dead link before it. So it is aborted only
+    /// if the link `has_peer_goodbye`: the application may then have seen a graceful end, and has no other way to learn of the loss.
+    pub(crate) fn fail(&mut self, id: Id, has_peer_goodbye: bool) -> Vec<Id> {
+        let Some(&failed) = self.member(id) else { return Vec::new() };
+        let at_least = if has_peer_goodbye { Tie::Assumed } else { Tie::Named };
+        self.newest.take_if(|newest| failed.tie(newest) >= at_least);
+        let later = self.links.iter().skip_while(|link| link.id != id).skip(1);
+        later.filter(|link| failed.tie(link) >= at_least).map(|link| link.id).collect()
+    }
+
+    /// Returns the weakest tie on the way from one link to another.
+    pub(crate) fn tie(&self, one: Id, other: Id) -> Tie {
+        self.member(one).zip(self.member(other)).map_or(Tie::None, |(one, other)| one.tie(other))
+    }
+
+    /// Returns the links that `id` continues.
+    pub(crate) fn before(&self, id: Id) -> impl Iterator<Item = Id> {
+        self.ids()
+            .take_while(move |&older| older != id)
+            .filter(move |&older| self.tie(older, id) != Tie::None)
+    }
+
+    /// Returns all links, the oldest first.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = Id> {
+        self.links.iter().map(|link| link.id)
+    }
+
+    fn member(&self, id: Id) -> Option<&Member<Id>> {
+        self.links.iter().find(|link| link.id == id)
+    }
+}
+
+/// Returns whether two links with one replica provably lead to the same process.
+pub(crate) fn is_same_process(one: &Peer, other: &Peer) -> bool {
+    has_goodbye(one) && has_goodbye(other) && one.incarnation == other.incarnation
+}

@@ -1,0 +1,210 @@
+//! [`Drain`]: how long a closing link may go on delivering its backlog (C-3, D-14).
+//!
+//! Every close gets `leave_max`, which is `heartbeat_timeout`. Whether [`Progress`] gives it more depends on the settings, and
+//! on the link's *replacement*, the link that is up on its lane:
+//!
+//! | The settings | The replacement | Progress extends the close |
+//! |---|---|---|
+//! | accept the link | continues it | without a limit |
+//! | accept the link | does not, or none is up | for a minute, if the close [is for a key](is_for_key) |
+//! | refuse only its key | vouches for it | without a limit |
+//! | refuse its key, version or flags | does not vouch for it | as if they accepted it, but the link ends a minute after the reload |
+//! | have removed its peer | | not at all, and the link ends `leave_max` after the reload |
+//!
+//! A replacement *vouches* for a link if the peer has proved, under a key that is still accepted, that it holds that very link.
+//! The holder of a leaked key cannot do that.
+
+use std::time::{Duration, Instant};
+
+use replink_frame::{Flags, GoodbyeReason};
+use replink_handshake::Peer;
+
+use super::chain::Tie;
+use crate::standing::Standing;
+
+/// The longest that a link lasts once the settings no longer accept it, unless its replacement vouches for it.
+const RETIRED_MAX: Duration = Duration::from_secs(60);
+
+/// The longest that progress extends a close while no link continues the closing one.
+const UNREPLACED_MAX: Duration = Duration::from_secs(60);
+
+/// How long a stream may take to accept more bytes. A socket reports a slow reader's progress only in large steps.
+const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
+
+/// How often a link that has written everything checks whether the peer's host has acknowledged it.
+pub(crate) const ACKNOWLEDGED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns whether a close with `goodbye` only changes the connection. Both ends are still there, and want the backlog.
+pub(crate) fn is_for_key(goodbye: GoodbyeReason) -> bool {
+    matches!(goodbye, GoodbyeReason::KEY_RETIRED | GoodbyeReason::SUPERSEDED)
+}
+
+/// Returns whether the last `unacknowledged_bytes` of a closing link's socket hold more than its goodbye.
+///
+/// A replaced link stays open while they do. Linux resets a closed socket whose peer takes nothing for a few minutes.
+#[cfg(feature = "node")]
+pub(crate) fn holds_frames(unacknowledged_bytes: u64) -> bool {
+    // The goodbye is one header. Its record, a layer such as TLS and the FIN together add less than another.
+    unacknowledged_bytes >= 2 * replink_frame::HEADER_SIZE as u64
+}
+
+/// Returns whether the peer's host acknowledges data or advertises a zero window, given what `Link::unacknowledged_for` returns.
+#[cfg(feature = "node")]
+pub(crate) fn is_host_answering(unacknowledged_for: Option<Duration>, leave_max: Duration) -> bool {
+    unacknowledged_for.is_none_or(|silence| silence < leave_max)
+}
+
+/// The link that is up on the lane of a closing link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Replacement {
+    pub(crate) tie: Tie,
+    /// Whether the present settings accept it.
+    pub(crate) is_accepted: bool,
+}
+
+impl Replacement {
+    pub(crate) const NONE: Self = Self { tie: Tie::None, is_accepted: false };
+}
+
+/// Evidence that a close is still getting somewhere.
+#[derive(Clone, Copy)]
+pub(crate) enum Progress {
+    /// Evidence that recurs well within `leave_max`: the peer's data or pings, frames that wait for the application, or the
+    /// answers of the peer's host to unsent frames.
+    Steady,
+    /// The stream has accepted bytes after the peer's goodbye, when the peer sends nothing more.
+    Written,
+}
+
+/// What the settings say about a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Acceptance {
+    Accepted,
+    /// They refuse only its key, and that key does not yield its session keys.
+    NeedsVouching,
+    Refused,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Close {
+    /// The link is open, or closes for a reason such as a shutdown.
+    Ordinary,
+    ForKey,
+    /// Nothing extends the close.
+    Hurried,
+}
+
+/// The limits on the close of one link. It exists from the link's start, because they count from the reload.
+#[derive(Debug)]
+pub(crate) struct Drain {
+    acceptance: Acceptance,
+    replacement: Replacement,
+    close: Close,
+    /// Set while the settings refuse the link, and no replacement vouches for it.
+    retired_until: Option<Instant>,
+    /// Set while the peer is not on the roster.
+    removed_until: Option<Instant>,
+    /// Set while the link closes for a key, and no link continues it.
+    unreplaced_until: Option<Instant>,
+}
+
+impl Drain {
+    pub(crate) fn new() -> Self {
+        Self {
+            acceptance: Acceptance::Accepted,
+            replacement: Replacement::NONE,
+            close: Close::Ordinary,
+            retired_until: None,
+            removed_until: None,
+            unreplaced_until: None,
+        }
+    }
+
+    /// Applies the present settings. Repeating them gives the link no more time.
+    pub(crate) fn set_standing(
+        &mut self,
+        standing: Standing,
+        peer: &Peer,
+        leave_max: Duration,
+        now: Instant,
+    ) {
+        let with_key = Standing { is_key_accepted: true, ..standing };
+        self.acceptance = if standing.refusal(peer).is_none() {
+            Acceptance::Accepted
+        } else if with_key.refusal(peer).is_none() && peer.flags.contains(Flags::EPHEMERAL) {
+            Acceptance::NeedsVouching
+        } else {
+            Acceptance::Refused
+        };
+        run_while(&mut self.removed_until, !standing.is_member, now + leave_max);
+        self.update_timers(now);
+    }
+
+    pub(crate) fn set_replacement(&mut self, replacement: Replacement, now: Instant) {
+        self.replacement = replacement;
+        self.update_timers(now);
+    }
+
+    /// Records the reason for which this end closes the link.
+    pub(crate) fn handle_goodbye(&mut self, goodbye: GoodbyeReason, peer: &Peer, now: Instant) {
+        // Anyone may hold a link without a key (H-12).
+        let has_key = peer.authentication.key_id().is_some();
+        if self.close == Close::Ordinary && is_for_key(goodbye) && has_key {
+            self.close = Close::ForKey;
+            self.update_timers(now);
+        }
+    }
+
+    /// Stops all further extensions, because this end is stopping, or wants nothing more from the peer.
+    pub(crate) fn hurry(&mut self) {
+        self.close = Close::Hurried;
+        self.unreplaced_until = None;
+    }
+
+    fn update_timers(&mut self, now: Instant) {
+        let is_retired = match self.acceptance {
+            Acceptance::Accepted => false,
+            Acceptance::NeedsVouching => {
+                !(self.replacement.tie == Tie::Named && self.replacement.is_accepted)
+            }
+            Acceptance::Refused => true,
+        };
+        run_while(&mut self.retired_until, is_retired, now + RETIRED_MAX);
+        let is_unreplaced = self.close == Close::ForKey && !self.is_continued();
+        run_while(&mut self.unreplaced_until, is_unreplaced, now + UNREPLACED_MAX);
+    }
+
+    /// Returns whether the link drains in favour of one that is up.
+    pub(crate) fn is_continued(&self) -> bool {
+        self.replacement.tie != Tie::None && self.close != Close::Hurried
+    }
+
+    /// Returns whether progress can extend the close.
+    pub(crate) fn is_extensible(&self) -> bool {
+        self.is_continued() || self.close == Close::ForKey
+    }
+
+    /// Returns the deadline that `progress` at that time earns the close, if any. The [cutoff](Self::cutoff) still applies.
+    pub(crate) fn extension(&self, progress: Progress, leave_max: Duration, at: Instant) -> Option<Instant> {
+        let earned = match progress {
+            Progress::Steady => at + leave_max,
+            Progress::Written => at + WRITE_STALL_MAX.max(leave_max),
+        };
+        self.is_extensible().then(|| self.unreplaced_until.map_or(earned, |limit| earned.min(limit)))
+    }
+
+    /// Returns when the link must end, whatever it still holds.
+    pub(crate) fn cutoff(&self) -> Option<Instant> {
+        self.retired_until.into_iter().chain(self.removed_until).min()
+    }
+
+    /// Returns `deadline`, or the cutoff if that is earlier.
+    pub(crate) fn limit(&self, deadline: Instant) -> Instant {
+        self.cutoff().map_or(deadline, |cutoff| cutoff.min(deadline))
+    }
+}
+
+/// Starts `timer` with `deadline` when `condition` begins to hold, and stops it when that ends.
+fn run_while(timer: &mut Option<Instant>, condition: bool, deadline: Instant) {
+    *timer = condition.then(|| timer.unwrap_or(deadline));
+}

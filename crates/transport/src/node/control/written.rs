@@ -1,0 +1,33 @@
+//! [`WrittenLinks`]: replaced links whose last frames are still in their sockets.
+
+use std::time::Instant;
+
+use crate::live::drain::ACKNOWLEDGED_CHECK_INTERVAL;
+use crate::mesh::LinkId;
+
+/// The links whose owners have finished with them, and whose ends control keeps from the mesh until the peer's host has
+/// acknowledged their frames (D-14). No operation completes at that moment, so control checks them periodically.
+#[derive(Default)]
+pub(super) struct WrittenLinks {
+    links: Vec<LinkId>,
+    next_check: Option<Instant>,
+}
+
+impl WrittenLinks {
+    pub(super) fn insert(&mut self, link: LinkId, now: Instant) {
+        self.links.push(link);
+        self.next_check.get_or_insert(now + ACKNOWLEDGED_CHECK_INTERVAL);
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.next_check
+    }
+
+    /// Removes and returns all links, if it is time to check them.
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<LinkId> {
+        self.next_check
+            .take_if(|due| *due <= now)
+            .map(|_| std::mem::take(&mut self.links))
+            .unwrap_or_default()
+    }
+}

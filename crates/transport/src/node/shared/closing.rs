@@ -1,0 +1,37 @@
+//! [`ClosingLinks`]: the links that accept no more frames and have not finished, for the statistics.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use crate::driver::Socket;
+use crate::mesh::LinkId;
+use crate::node::link::SharedLink;
+use crate::node::stats::Tally;
+
+/// Each link, with the part of its traffic that is already in the totals. A `Handle` that outlives control must keep no socket open.
+type Table<S> = BTreeMap<LinkId, (Weak<SharedLink<S>>, Tally)>;
+
+/// Change or read it only under the lock of the totals, so that a snapshot counts each frame once.
+pub(in crate::node) struct ClosingLinks<S>(Mutex<Table<S>>);
+
+impl<S: Socket> ClosingLinks<S> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    pub(super) fn insert(&self, link: &Arc<SharedLink<S>>, tally: Tally) {
+        self.lock().insert(link.id(), (Arc::downgrade(link), tally));
+    }
+
+    pub(super) fn remove(&self, id: LinkId) {
+        self.lock().remove(&id);
+    }
+
+    pub(in crate::node) fn all(&self) -> Vec<(Arc<SharedLink<S>>, Tally)> {
+        self.lock().values().filter_map(|(link, tally)| Some((link.upgrade()?, *tally))).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -242,8 +242,8 @@ impl LinkEndpoint {
 
     /// Runs the dialer's side of the handshake on a stream that is already connected to `peer`.
     ///
-    /// This offers only the first key. Trying the others, or none during a migration, takes new connections, so prefer
-    /// [`dial`](Self::dial).
+    /// One connection can offer only one key. If the peer refuses it, connect and call again, on any clone of this endpoint.
+    /// That call [falls back](Dialing::on) as [`dial`](Self::dial) would have, unless a reload comes between.
     ///
     /// # Errors
     ///

@@ -21,9 +21,8 @@ use crate::{FramedLink, StreamEndpoint};
 /// Runs the handshake as the dialer over `stream`, which is connected to `peer`. The replica with the lower
 /// id dials ([H-1](crate::transport::protocol#h-1)). The handshake timeout bounds the whole call.
 ///
-/// This makes only one attempt. Retrying with the next key ([K-2](crate::transport::protocol#k-2)), or
-/// without a key during a migration ([H-12](crate::transport::protocol#h-12)), needs a new connection; use
-/// [`dial`] for that.
+/// One connection can offer only one key. If the peer refuses it, connect and call again with the same `endpoint`: that
+/// call [falls back](Dialing::on) as [`dial`] would have.
 ///
 /// # Errors
 ///

@@ -68,6 +68,7 @@ mod entropy;
 mod heartbeat;
 #[cfg(feature = "sockets")]
 mod link;
+mod offer;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod own_links;

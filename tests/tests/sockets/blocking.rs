@@ -711,3 +711,15 @@ fn the_deprecated_dial_still_runs_the_handshake_on_an_open_link() {
         assert_eq!(accepting.join().unwrap().peer().replica, ReplicaId(0));
     });
 }
+
+#[test]
+fn initiate_offers_the_next_key_after_a_refusal() {
+    let both_keys = "shared_secret = \"another-secret-which-is-as-long-as-it-must-be\"\n\
+                     accept_secrets = [\"a-secret-for-tests-32-bytes-or-more\"]";
+    with_watchdog(|| {
+        let dialer = endpoint(0, both_keys);
+        let acceptor = endpoint(1, AUTH);
+        let has_link = [(); 3].map(|()| shake_hands(&dialer, &acceptor).0.is_ok());
+        assert_eq!(has_link, [false, true, false]);
+    });
+}

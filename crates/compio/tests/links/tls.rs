@@ -105,6 +105,28 @@ fn a_framed_link_inside_tls_echoes_frames() {
     });
 }
 
+#[test]
+fn a_link_inside_tls_is_sealed_if_only_the_acceptor_requires_it() {
+    on_each_driver(async |_| {
+        let fixture = ClusterFixture::new(2, "");
+        let tls = Tls::new();
+        let zero = endpoint(&fixture.config(AUTH, ""), 0);
+        let one = endpoint(&fixture.config(AUTH, "sealed = \"required\""), 1);
+        let dialing = async {
+            let connect = async |socket| tls.connect(socket).await;
+            zero.dial_over(ReplicaId(1), [fixture.address(1)], connect).await.unwrap()
+        };
+        let accepting = async {
+            let accept = async |socket| tls.accept(socket).await;
+            one.accept_over(next_socket(&fixture).await, accept).await.unwrap_err();
+            one.accept_over(next_socket(&fixture).await, accept).await.unwrap().unwrap()
+        };
+        let (dialed, accepted) = Box::pin(zip(dialing, accepting)).await;
+        assert!(dialed.peer().flags.contains(Flags::SEALED));
+        assert!(accepted.peer().flags.contains(Flags::SEALED));
+    });
+}
+
 async fn echo_inside_tls(endpoint: StreamEndpoint, listener: std::net::TcpListener, tls: Tls) {
     if endpoint.endpoint().local().replica == ReplicaId(0) {
         let socket = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

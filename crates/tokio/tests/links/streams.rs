@@ -39,6 +39,17 @@ async fn outcome(
 }
 
 #[test]
+fn initiate_offers_the_next_key_after_a_refusal() {
+    run(|| async {
+        let dialer = endpoint(0, BOTH, SILENT);
+        let acceptor = endpoint(ACCEPTOR, AUTH, SILENT);
+        for has_link in [false, true, false] {
+            assert_eq!(outcome(&dialer, &acceptor).await.0.is_ok(), has_link);
+        }
+    });
+}
+
+#[test]
 #[expect(deprecated, reason = "tests the deprecated functions")]
 fn the_deprecated_names_still_run_the_dialers_handshake() {
     run(|| async {

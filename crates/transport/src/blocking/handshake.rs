@@ -73,8 +73,8 @@ pub(crate) fn connect_until(address: SocketAddr, endpoint: &Endpoint, until: Ins
 
 /// Runs the dialer's side of the handshake on a link that is already connected, before `deadline`.
 ///
-/// This offers only the first key. Trying the others, or none during a migration, takes new connections, so prefer
-/// [`connect`].
+/// One connection can offer only one key. If the peer refuses it, connect and call again with the same `endpoint`: that
+/// call [falls back](Dialing::on) as [`connect`] would have.
 ///
 /// # Errors
 ///

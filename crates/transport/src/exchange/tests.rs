@@ -797,6 +797,93 @@ mod fallback {
     }
 }
 
+mod next_offer {
+    //! What an attempt on an existing connection offers after the one before it was refused.
+
+    use super::*;
+    use replink_handshake::{Authentication, Peer};
+
+    const TLS: ChannelBinding = ChannelBinding::TlsExporter([7; 32]);
+
+    /// Returns the dialer's view of the link, if one has resulted.
+    fn initiate(
+        dialer: &Endpoint,
+        acceptor: &Endpoint,
+        target: DialTarget,
+        binding: ChannelBinding,
+    ) -> Option<Peer> {
+        let now = Instant::now();
+        let mut dialing = Dialing::on(link(1), dialer, target, binding, now + TIMEOUT, fresh(1));
+        let mut accepting = Accepting::new(link(2), acceptor, binding, now + TIMEOUT);
+        feed(&mut accepting, &written(&mut dialing, now), 256, now);
+        accepting.answer(Availability::Open, fresh(2), now);
+        let mut reply = written(&mut accepting, now);
+        if let Accepted::Rejected(mut leaving) = accepting.finish() {
+            reply.extend(written(&mut leaving, now));
+        }
+        feed(&mut dialing, &reply, 256, now);
+        written(&mut dialing, now);
+        dialing.finish().ok().map(|link| *link.peer())
+    }
+
+    /// Returns for each of `targets` in turn whether a dialer with `keys` gets a link.
+    fn outcomes<const N: usize>(keys: &[u8], targets: [DialTarget; N]) -> [bool; N] {
+        let dialer = Endpoint::new(settings(DIALER, keys)).unwrap();
+        targets
+            .map(|target| initiate(&dialer, &endpoint(target.peer.0), target, ChannelBinding::None).is_some())
+    }
+
+    #[test]
+    fn the_keys_are_tried_in_turn_and_then_again_from_the_first() {
+        assert_eq!(outcomes(&[1, 2, KEY], [target(); 6]), [false, false, true, false, false, true]);
+    }
+
+    #[test]
+    fn a_refusal_affects_only_its_own_peer_and_lane() {
+        let targets = [target(), target().lane(1), DialTarget::new(ReplicaId(3)), target()];
+        assert_eq!(outcomes(&[1, KEY], targets), [false, false, false, true]);
+    }
+
+    #[test]
+    fn a_key_that_the_caller_chooses_takes_precedence() {
+        assert_eq!(outcomes(&[1, 2, KEY], [target(), target().key_index(2)]), [false, true]);
+    }
+
+    #[test]
+    fn only_the_next_attempt_of_a_migrating_dialer_goes_without_a_key() {
+        let migrating =
+            |id| Endpoint::new(EndpointSettings { migrating: true, ..settings(id, &[KEY]) }).unwrap();
+        let has_key = |dialer: &Endpoint, acceptor: Endpoint| {
+            let peer = initiate(dialer, &acceptor, target(), ChannelBinding::None)?;
+            Some(peer.authentication != Authentication::Disabled)
+        };
+        let dialer = migrating(DIALER);
+        assert_eq!(has_key(&dialer, disabled(ACCEPTOR)), None);
+        assert_eq!(has_key(&dialer, disabled(ACCEPTOR)), Some(false));
+        assert_eq!(has_key(&dialer, migrating(ACCEPTOR)), Some(true));
+
+        assert_eq!(has_key(&dialer, disabled(ACCEPTOR)), None);
+        drop(dial(&dialer, 1, Instant::now()));
+        assert_eq!(has_key(&dialer, migrating(ACCEPTOR)), Some(true), "a dial came between");
+
+        let strict = endpoint(DIALER);
+        assert_eq!([(); 2].map(|()| has_key(&strict, disabled(ACCEPTOR))), [None; 2]);
+    }
+
+    #[test]
+    fn inside_tls_optional_sealing_is_offered_only_to_an_acceptor_that_requires_it() {
+        let sealed = |keys: &[u8], flags, acceptor| {
+            let dialer = Endpoint::new(EndpointSettings { flags, ..settings(DIALER, keys) }).unwrap();
+            let acceptor = with_flags(ACCEPTOR, acceptor);
+            [(); 3].map(|()| Some(initiate(&dialer, &acceptor, target(), TLS)?.flags.contains(Flags::SEALED)))
+        };
+        assert_eq!(sealed(&[KEY], OPTIONAL, REQUIRED), [None, Some(true), None]);
+        assert_eq!(sealed(&[1, KEY], OPTIONAL, REQUIRED), [None, None, Some(true)]);
+        assert_eq!(sealed(&[KEY], OPTIONAL, OPTIONAL), [Some(false); 3]);
+        assert_eq!(sealed(&[KEY], OFF, REQUIRED), [None; 3]);
+    }
+}
+
 mod acceptor {
     //! How the acceptor handles Hellos, Finishes and broken connections.
 

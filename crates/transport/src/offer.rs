@@ -1,0 +1,46 @@
+//! [`Offer`]: what a dialer changes from one connection to the next, after the peer has refused its Hello.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use replink_frame::ReplicaId;
+use replink_handshake::DialTarget;
+
+/// What the Hello of one connection offers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Offer {
+    /// The key with this index in the ring (K-2).
+    Key(usize),
+    /// The same, and sealing although the connection is inside TLS (S-6).
+    KeyAndSealing(usize),
+    /// No key, during a migration (H-12).
+    NoKey,
+}
+
+/// The offers that refused attempts could not make, because only their callers can open another connection.
+///
+/// Anyone can forge most refusals, so each offer serves only the next attempt for its peer and lane.
+#[derive(Default, Debug)]
+pub(crate) struct NextOffers(Mutex<BTreeMap<(ReplicaId, u16), NextOffer>>);
+
+#[derive(Debug)]
+struct NextOffer {
+    refused: DialTarget,
+    offer: Offer,
+}
+
+impl NextOffers {
+    pub(crate) fn insert(&self, refused: DialTarget, offer: Offer) {
+        self.lock().insert((refused.peer, refused.lane), NextOffer { refused, offer });
+    }
+
+    /// Removes the offer for the peer and lane of `target`. Returns it unless the caller has since chosen another key itself.
+    pub(crate) fn take(&self, target: DialTarget) -> Option<Offer> {
+        let next = self.lock().remove(&(target.peer, target.lane))?;
+        (next.refused.key_index == target.key_index).then_some(next.offer)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(ReplicaId, u16), NextOffer>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -304,6 +304,10 @@ impl LinkEndpoint {
         };
         let present = self.settings.get();
         let failure = match dialed {
+            // Anyone could have sent the refusal that made this end leave its key out (H-12).
+            Ok(link) if self.registry.is_outranked(link.peer()) => {
+                DialFailure::Outdated(Status::DUPLICATE_REPLICA)
+            }
             Ok(link) => match self.registry.check_dialed(
                 link.peer(),
                 link.predecessor(),
@@ -384,6 +388,10 @@ impl LinkEndpoint {
                 return Err(reject(Leaving::new(refused, deadline, Instant::now())).await);
             }
             Accepted::Proved(verified) => verified.admit(),
+            // The server would drop the authenticated link for one that anyone could have opened (H-12).
+            Accepted::Unproved(link) if self.registry.is_outranked(link.peer()) => {
+                return Err(AcceptFailure::Outdated(Status::DUPLICATE_REPLICA));
+            }
             Accepted::Unproved(unauthenticated) => unauthenticated,
             Accepted::Rejected(leaving) => return Err(reject(leaving).await),
             Accepted::Failed(failure) => return Err(failure),

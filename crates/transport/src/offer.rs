@@ -25,19 +25,20 @@ pub(crate) struct NextOffers(Mutex<BTreeMap<(ReplicaId, u16), NextOffer>>);
 
 #[derive(Debug)]
 struct NextOffer {
-    refused: DialTarget,
+    /// The key with which the caller asked to begin.
+    key_index: usize,
     offer: Offer,
 }
 
 impl NextOffers {
     pub(crate) fn insert(&self, refused: DialTarget, offer: Offer) {
-        self.lock().insert((refused.peer, refused.lane), NextOffer { refused, offer });
+        self.lock().insert((refused.peer, refused.lane), NextOffer { key_index: refused.key_index, offer });
     }
 
     /// Removes the offer for the peer and lane of `target`. Returns it unless the caller has since chosen another key itself.
     pub(crate) fn take(&self, target: DialTarget) -> Option<Offer> {
         let next = self.lock().remove(&(target.peer, target.lane))?;
-        (next.refused.key_index == target.key_index).then_some(next.offer)
+        (next.key_index == target.key_index).then_some(next.offer)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(ReplicaId, u16), NextOffer>> {

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use replink_frame::{ReplicaId, Status};
-use replink_handshake::{DialError, DialTarget, LinkName, NewestLink, Peer};
+use replink_handshake::{Authentication, DialError, DialTarget, LinkName, NewestLink, Peer};
 
 use super::lane::{DeliveryPhase, Entry, Lane, Notices, Phase};
 use crate::exchange::{AcceptFailure, Accepting, DialFailure, Step, StreamError};
@@ -239,6 +239,20 @@ impl Registry {
             lane.chain.is_stale(predecessor)
                 || lane.replaced_by(peer).any(|link| link.began > began && link.is_open())
         })
+    }
+
+    /// Returns whether `peer` is unauthenticated while its replica has an authenticated link, even a closing one
+    /// ([H-12](crate::protocol#h-12)).
+    pub fn is_outranked(&self, peer: &Peer) -> bool {
+        let has_key = |peer: &Peer| peer.authentication != Authentication::Disabled;
+        if has_key(peer) {
+            return false;
+        }
+        let state = self.lock();
+        let lanes = state.lanes.range((peer.replica, 0)..=(peer.replica, u16::MAX));
+        lanes
+            .flat_map(|(_, lane)| &lane.links)
+            .any(|link| link.phase != Phase::Ended && has_key(&link.stats.peer))
     }
 
     // Links.

@@ -5,10 +5,11 @@ import os
 from dataclasses import dataclass, field
 
 from blake3 import derive, keyed
-from wire import (EPHEMERAL, REPLICA_CHALLENGE, REPLICA_FINISH, REPLICA_HELLO, Handshake, Header, cluster_id)
+from wire import (EPHEMERAL, RENEWAL, REPLICA_CHALLENGE, REPLICA_FINISH, REPLICA_HELLO, Handshake, Header, cluster_id)
 from x25519 import x25519
 
 DIALER, ACCEPTOR = b"\1", b"\2"
+NO_NAME = NO_TAG = bytes(32)
 
 
 class Rejected(Exception):
@@ -66,10 +67,19 @@ class End:
         return keyed(self.key.mac_keys[1], self.key.app + b" replica-auth v1" + cluster_id(self.cluster)
                      + bytes([dialer, acceptor]) + nonces + self.binding + direction)
 
+    def tag(self, direction, nonce_a, name):
+        """Compute the tag with which one end of a handshake refers to the link `name` (R-1)."""
+        return keyed(self.key.mac_keys[2], self.key.app + b" replica-auth v2 predecessor" + direction + nonce_a + name)
+
     def session(self, hello, challenge, finish, shared):
         """Derive the session key (K-4)."""
         return derive(self.key.app + b" replica-auth v2 session",
                       self.key.mac_keys[2] + hello + challenge + finish + self.binding + shared)
+
+
+def link_name(session):
+    """Derive the name of the link that has this session key (R-1)."""
+    return keyed(keyed(session, b"control dialer->acceptor"), b"link name")
 
 
 def without_mac(frame):
@@ -86,9 +96,13 @@ def assert_equal(one, other, what):
 
 
 class Dialing:
-    """One handshake as the dialer. Send `hello`, then call `finish`, which returns the Finish and sets `session`."""
+    """One handshake as the dialer. Send `hello`, then call `finish`, which returns the Finish and sets `session`.
 
-    def __init__(self, end, acceptor, version=2, flags=0, lane=0, nonce=None, private=None):
+    `name` is that of this end's newest link. `is_named` says afterwards whether the new link continues it (R-2).
+    """
+
+    def __init__(self, end, acceptor, version=2, flags=0, lane=0, nonce=None, private=None, name=None):
+        self.name, self.is_named = name, False
         self.end, self.acceptor, self.version, self.flags = end, acceptor, version, flags
         self.nonce = nonce or os.urandom(32)
         self.private = private or os.urandom(32)
@@ -123,8 +137,11 @@ class Dialing:
         assert_equal(any(fields.ephemeral), bool(fields.flags & EPHEMERAL), "presence of the X25519 share")
         self.selected = fields.flags
         self.challenge = challenge
+        assert_equal(header, header.with_tag(header.tag if fields.flags & RENEWAL else NO_TAG), "unused bytes")
+        self.is_named = self.name is not None and header.tag == self.end.tag(ACCEPTOR, fields.nonce, self.name)
+        tag = self.end.tag(DIALER, fields.nonce, self.name) if self.is_named else NO_TAG
         header = self.end.frame(REPLICA_FINISH, 2, self.handshake.replace(
-            nonce=bytes(32), flags=fields.flags, ephemeral=bytes(32)))
+            nonce=bytes(32), flags=fields.flags, ephemeral=bytes(32))).with_tag(tag)
         finish = with_mac(header, self.end.mac_v2(DIALER, self.hello, challenge, header.pack()))
         shared = x25519(self.private, fields.ephemeral) if fields.flags & EPHEMERAL else bytes(32)
         self.session = self.end.session(self.hello, challenge, finish, shared)
@@ -140,7 +157,8 @@ class Dialing:
 class Accepting:
     """One handshake as the acceptor of `hello`. Send `challenge()`, then pass the Finish to `take` to set `session`."""
 
-    def __init__(self, end, hello, select=0, nonce=None, private=None):
+    def __init__(self, end, hello, select=0, nonce=None, private=None, name=None):
+        self.name, self.is_named = name, False
         self.end, self.hello = end, hello
         self.header = Header.unpack(hello)
         self.fields = self.header.handshake
@@ -156,7 +174,8 @@ class Accepting:
 
     def challenge(self):
         share = x25519(self.private) if self.selected & EPHEMERAL else bytes(32)
-        self.challenge_frame = self._answer(Handshake(flags=self.selected, ephemeral=share))
+        tag = self.end.tag(ACCEPTOR, self.nonce, self.name or NO_NAME) if self.selected & RENEWAL else NO_TAG
+        self.challenge_frame = self._answer(Handshake(flags=self.selected, ephemeral=share), tag)
         return self.challenge_frame
 
     def reject(self, status, retry_after_ms=0, authenticated=True):
@@ -167,10 +186,10 @@ class Accepting:
         header = Header.unpack(answer)
         return header.replace(reserved_command=header.handshake.replace(nonce=bytes(32), mac=bytes(32)).pack()).pack()
 
-    def _answer(self, handshake):
+    def _answer(self, handshake, tag=NO_TAG):
         header = self.end.frame(REPLICA_CHALLENGE, self.version, handshake.replace(
             nonce=self.nonce, version=2, key_id=self.fields.key_id, incarnation=self.end.incarnation,
-            lane=self.fields.lane))
+            lane=self.fields.lane)).with_tag(tag)
         if self.version == 1:
             mac = self.end.mac_v1(ACCEPTOR, self.header.replica, self.end.replica, self.fields.nonce + self.nonce)
         else:
@@ -189,6 +208,9 @@ class Accepting:
             expected = self.fields.replace(mac=self.end.mac_v2(DIALER, self.hello, self.challenge_frame, finish),
                                            nonce=bytes(32), flags=self.selected, ephemeral=bytes(32))
         expected = self.header.replace(command=REPLICA_FINISH, reserved_command=expected.pack())
+        if self.selected & RENEWAL and self.name and header.tag != NO_TAG:
+            expected = expected.with_tag(self.end.tag(DIALER, self.nonce, self.name))
+            self.is_named = True
         assert_equal(header.pack(), expected.pack(), "finish")
         if self.version == 2:
             shared = x25519(self.private, self.fields.ephemeral) if self.selected & EPHEMERAL else bytes(32)

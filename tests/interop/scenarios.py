@@ -3,13 +3,14 @@
 import socket
 
 from blake3 import hash
-from handshake import Accepting, Dialing, End, Key, Rejected, pair_secret, with_mac
+from handshake import ACCEPTOR, DIALER, NO_NAME, Accepting, Dialing, End, Key, Rejected, link_name, pair_secret, with_mac
 from link import Link, flag_fields, read_exactly
 from serve import CLUSTER, SECRET, SERVED
-from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, PREPARE, PREPARE_OK, REPLICA_FINISH,
-                  SEALED, STATUSES, Handshake, Header, cluster_id)
+from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, PREPARE, PREPARE_OK, PROBE_LANE, RENEWAL,
+                  REPLICA_FINISH, SEALED, STATUSES, Handshake, Header, cluster_id)
 
 BOTH = EPHEMERAL | SEALED
+SUPERSEDED, KEY_RETIRED = 1, 2
 OFF = 'sealed = "off"\nforward_secrecy = "off"'
 
 
@@ -36,9 +37,9 @@ def dials(serve, dialing, **expected):
     return link
 
 
-def accepts(serve, end, select=0, version=2, **expected):
+def accepts(serve, end, select=0, version=2, name=None, **expected):
     sock = serve.accept()
-    accepting = Accepting(end, read_exactly(sock, HEADER_BYTES), select)
+    accepting = Accepting(end, read_exactly(sock, HEADER_BYTES), select, name=name)
     assert accepting.version == version
     sock.sendall(accepting.challenge())
     accepting.take(read_exactly(sock, HEADER_BYTES))
@@ -78,7 +79,7 @@ def policies(start):
     with start(link=OFF) as serve:
         dials(serve, Dialing(client(), SERVED, flags=BOTH), **flag_fields(0))
         accepting = accepts(serve, client(2), select=BOTH, **flag_fields(0)).handshake
-        assert accepting.fields.flags == 0
+        assert accepting.fields.flags == RENEWAL
     with start(link='sealed = "required"') as serve:
         refused(serve, Dialing(client(), SERVED, flags=EPHEMERAL), "policy_mismatch")
         # D-12: as the dialer, the server sees the mismatch in the challenge and rejects it.
@@ -316,6 +317,59 @@ def lanes(start):
         check_traffic(dialed[1])
 
 
+def named_renewal_as_the_dialer(start):
+    """R-1, R-2: the server's Challenge names its newest link, and the Finish may name only that link."""
+    flags = BOTH | RENEWAL
+
+    def names(dialing, name):
+        challenge = Header.unpack(dialing.challenge)
+        return challenge.tag == dialing.end.tag(ACCEPTOR, challenge.handshake.nonce, name)
+
+    with start() as serve:
+        end = client()
+        link = dials(serve, Dialing(end, SERVED, flags=flags))
+        assert link.handshake.selected == flags and names(link.handshake, NO_NAME)
+        for _ in range(2):
+            old = link
+            link = serve.dial(Dialing(end, SERVED, flags=flags, name=link_name(old.handshake.session)))
+            assert link.handshake.is_named
+            old.leave(SUPERSEDED)
+            serve.event("renewed", peer=0)
+            check_traffic(link)
+        # The server refuses its own tag, and the tag of a link that has been replaced.
+        for direction, named in ((ACCEPTOR, link), (DIALER, old)):
+            dialing = Dialing(end, SERVED, flags=flags)
+            with serve.connect() as sock:
+                sock.sendall(dialing.hello)
+                finish = Header.unpack(dialing.finish(read_exactly(sock, HEADER_BYTES)))
+                nonce = Header.unpack(dialing.challenge).handshake.nonce
+                finish = finish.with_tag(end.tag(direction, nonce, link_name(named.handshake.session)))
+                sock.sendall(with_mac(finish, end.mac_v2(DIALER, dialing.hello, dialing.challenge, finish.pack())))
+                assert STATUSES[Link(sock, dialing).late_reject()] == "malformed_frame"
+        probe = serve.dial(Dialing(end, SERVED, flags=flags, lane=PROBE_LANE))
+        assert not probe.handshake.selected & RENEWAL
+        probe.sock.close()
+        # A link that names none is a reconnection.
+        unnamed = serve.dial(Dialing(end, SERVED, flags=flags))
+        assert names(unnamed.handshake, link_name(link.handshake.session))
+        serve.event("down", peer=0)
+        check_traffic(unnamed)
+
+
+def named_renewal_as_the_acceptor(start):
+    """R-1, R-2: the server's Finish names its newest link if the Challenge does, and no link otherwise."""
+    flags = BOTH | RENEWAL
+    with start() as serve:
+        end = client(2)
+        link = accepts(serve, end, select=flags)
+        assert link.handshake.selected == flags and not link.handshake.is_named
+        name = link_name(link.handshake.session)
+        for is_newest in (True, False):
+            link.leave(KEY_RETIRED)  # D-13: this asks for a new connection
+            link = accepts(serve, end, select=flags, name=name)
+            assert link.handshake.is_named == is_newest
+
+
 def many_records(start):
     """Both directions ratchet their secret after 1024 records, and frames may be split across records anywhere."""
     with start() as serve:
@@ -394,4 +448,4 @@ def control_frames(start):
 
 ALL = [both_roles_with_each_flag, policies, version_1, rotation, pair_secrets, without_authentication, migrating,
        rejects, not_on_the_roster, busy, draining, late_rejects, refusal_by_the_dialer, lanes, many_records,
-       broken_records, control_frames]
+       broken_records, control_frames, named_renewal_as_the_dialer, named_renewal_as_the_acceptor]

@@ -11,7 +11,8 @@ REPLICA_HELLO, REPLICA_CHALLENGE, REPLICA_FINISH = 14, 15, 16
 LINK_PING, LINK_PONG, LINK_GOODBYE = 250, 251, 252
 PREPARE, PREPARE_OK = 6, 7
 
-EPHEMERAL, SEALED = 4, 8
+EPHEMERAL, SEALED, RENEWAL = 4, 8, 64
+PROBE_LANE = 65535
 
 STATUSES = (
     "ok unknown_command cluster_mismatch directional_rule auth_required mac_mismatch unsupported_version unknown_key"
@@ -54,6 +55,14 @@ class Header(Layout):
     @property
     def handshake(self):
         return Handshake.unpack(self.reserved_command)
+
+    @property
+    def tag(self):
+        """The tag of the link that a Challenge or a Finish names (R-1)."""
+        return self.reserved_frame[:32]
+
+    def with_tag(self, tag):
+        return self.replace(reserved_frame=tag + bytes(34))
 
     @property
     def control(self):

@@ -78,6 +78,12 @@ impl<'a> Forge<'a> {
         keyed(&self.mac_key(2), &parts)
     }
 
+    /// Computes the tag for the link `name` in the handshake of `challenge`.
+    pub fn predecessor_tag(&self, dir: Dir, challenge: &Challenge, name: &[u8; 32]) -> [u8; 32] {
+        let label = format!("{} replica-auth v2 predecessor", self.app);
+        keyed(&self.mac_key(2), &[label.as_bytes(), &[dir as u8], &challenge.fields().nonce, name])
+    }
+
     /// Replaces the challenge's MAC with a valid one.
     pub fn sign_challenge(&self, hello: &[u8; 256], mut challenge: Challenge) -> Challenge {
         challenge.fields_mut().mac = self.mac_a(hello, &challenge);

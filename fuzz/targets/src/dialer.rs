@@ -84,6 +84,7 @@ pub fn run(data: &[u8]) -> Reached {
                         | DialFault::NotOffered
                         | DialFault::Policy
                         | DialFault::Release
+                        | DialFault::UnconfirmedLink
                         | DialFault::LowOrderShare,
                     ) => panic!("this error is only possible after the MAC has verified"),
                     Err(_) => reached.failures += 1,

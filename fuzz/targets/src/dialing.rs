@@ -38,6 +38,7 @@ pub enum DialFault {
     NotOffered,
     Policy,
     Release,
+    UnconfirmedLink,
     LowOrderShare,
 }
 
@@ -48,6 +49,7 @@ impl DialFault {
         match self {
             Self::Policy => Some(13),
             Self::Release => Some(12),
+            Self::UnconfirmedLink => Some(11),
             Self::NotRepeated(_) | Self::NotOffered | Self::LowOrderShare => Some(14),
             _ => None,
         }
@@ -70,6 +72,7 @@ impl From<DialError> for DialFault {
             DialError::NotOffered { .. } => Self::NotOffered,
             DialError::Policy { .. } => Self::Policy,
             DialError::Release { .. } => Self::Release,
+            DialError::UnconfirmedLink => Self::UnconfirmedLink,
             DialError::LowOrderShare => Self::LowOrderShare,
             other => panic!("unexpected error after the challenge: {other}"),
         }
@@ -96,6 +99,7 @@ impl Dialing {
         let key_index = usize::from(target.key_index);
         let key = knobs.serving(target.peer).nth(key_index);
         let to = DialTarget::new(ReplicaId(target.peer)).lane(target.lane).key_index(key_index);
+        let to = knobs.newest().map_or(to, |newest| to.renewing(newest));
         match dialer.begin((), to, knobs.channel_binding(), randomness.fresh()) {
             Ok((state, hello)) => {
                 assert!(knobs.replica < target.peer || knobs.introduces(target.lane), "H-1, I-2");
@@ -159,12 +163,15 @@ impl Dialing {
             (!same(&frame[wire::MAC], mac), DialFault::Mac),
         ];
         let release = wire::u32_at(frame, wire::RELEASE);
+        let names_differ = wire::has_renewal(frame) && knobs.finish_tag(frame, &key).is_none();
+        let is_unconfirmed = knobs.unconfirmed_incarnation() == Some(wire::u64_at(frame, wire::INCARNATION));
         let proved = [
             (frame[wire::KEY_ID] != key.id, DialFault::NotRepeated("key_id")),
             (wire::u16_at(frame, wire::LANE) != target.lane, DialFault::NotRepeated("lane")),
             (selected & !knobs.asked_for(target.lane) != 0, DialFault::NotOffered),
             (knobs.required_for(hello) & !selected != 0, DialFault::Policy),
             (!knobs.releases().contains(&release), DialFault::Release),
+            (names_differ && is_unconfirmed, DialFault::UnconfirmedLink),
         ];
         let proved = proved.into_iter().filter(|_| v2);
         if let Some((_, fault)) = unauthenticated_checks.into_iter().chain(proved).find(|(wrong, _)| *wrong) {
@@ -198,6 +205,7 @@ impl Dialing {
                 let finish = *finish.bytes();
                 assert_eq!(finish, knobs.finish(hello, frame, &key));
                 assert_eq!(wire::handshake_fault(&finish, wire::FINISH), None);
+                assert_eq!(link.predecessor().is_none(), wire::is_zero(&finish[wire::TAG]), "R-2");
                 let peer = peer(frame[wire::REPLICA], Side::Dialer, &key, frame, frame);
                 let session = key.session([hello, frame, &finish], knobs.binding(), &shared);
                 let session = (!knobs.v1()).then_some(session);

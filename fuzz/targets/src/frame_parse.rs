@@ -89,6 +89,12 @@ fn handshake(frame: &Frame) -> usize {
             }
         }};
     }
+    if let Ok(challenge) = Challenge::parse(frame) {
+        assert_eq!(challenge.predecessor_tag(), frame[wire::TAG]);
+    }
+    if let Ok(finish) = Finish::parse(frame) {
+        assert_eq!(finish.predecessor_tag(), frame[wire::TAG]);
+    }
     read!(Hello, wire::HELLO) + read!(Challenge, wire::CHALLENGE) + read!(Finish, wire::FINISH)
 }
 

@@ -26,6 +26,7 @@ pub mod mac;
 pub mod node;
 pub mod pair_file;
 pub mod patch;
+mod predecessor;
 pub mod records;
 pub mod remac;
 pub mod sealed;

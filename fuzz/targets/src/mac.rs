@@ -1,4 +1,4 @@
-//! A reference implementation of the MACs and key derivations: H-4, H-5, K-4, K-5 and the control MAC of
+//! A reference implementation of the MACs and key derivations: H-4, H-5, K-4, K-5, R-1 and the control MAC of
 //! section 4.
 
 use crate::wire::{self, Frame};
@@ -82,6 +82,12 @@ impl Keys {
         let app = APP.as_bytes();
         let tail = [&[binding.mode][..], &binding.exporter].concat();
         keyed(&self.v2, &[app, b" replica-auth v2", &[1], hello, challenge, &finish, &tail])
+    }
+
+    /// Computes the tag for the link `name` in the handshake of `challenge`.
+    pub fn tag(&self, direction: u8, challenge: &Frame, name: &[u8; 32]) -> [u8; 32] {
+        let label = b" replica-auth v2 predecessor";
+        keyed(&self.v2, &[APP.as_bytes(), label, &[direction], &challenge[wire::NONCE], name])
     }
 
     /// Derives the session key (K-4).

@@ -9,14 +9,15 @@ use std::sync::{Arc, LazyLock};
 use arbitrary::{Arbitrary, Unstructured};
 use replink_frame::{ClusterId, Flags, KeyId, ReplicaId, Version};
 use replink_handshake::{
-    AcceptFailed, Acceptor, AcceptorConfig, App, Authentication, Availability, ChannelBinding, Dialer,
-    DialerConfig, EphemeralSecret, FlagPolicy, Fresh, Key, KeyRing, Local, Nonce, Peer, PeerReject, Rejected,
-    Rejection, Roster, Secret, Side,
+    AcceptFailed, Acceptor, AcceptorConfig, App, Authentication, Availability, AwaitHello, ChannelBinding,
+    Dialer, DialerConfig, EphemeralSecret, FlagPolicy, Fresh, Key, KeyRing, Local, NewestLink, Nonce, Peer,
+    PeerReject, Rejected, Rejection, Roster, Secret, Side,
 };
 
 use crate::frame_parse::handshake_fault;
 use crate::mac::{Binding, Keys, pair_secret, same};
 use crate::patch::byte;
+use crate::predecessor::PREDECESSOR;
 use crate::wire::{self, Frame, HandshakeFault, HandshakeFields};
 
 /// The first secret also appears in the test vectors.
@@ -82,7 +83,7 @@ impl RingEntry {
 pub struct Knobs {
     pub replica: u8,
     /// Bit 0: version 1. Bit 1: authentication disabled. Bit 2: inside TLS. Bits 3 and 4: the roster. Bits 5
-    /// and 6: the accepted releases.
+    /// and 6: the accepted releases. Bit 7: the node has a link to continue.
     pub switches: u8,
     /// Selects the key ring. Bit 7 selects pairwise mode.
     pub keys: u8,
@@ -94,7 +95,8 @@ pub struct Knobs {
 
 impl Knobs {
     pub fn read(input: &mut Unstructured<'_>) -> Self {
-        input.arbitrary().expect("integers decode from any input")
+        let knobs: Self = input.arbitrary().expect("integers decode from any input");
+        Self { required: knobs.required & !wire::RENEWAL, ..knobs } // no end requires it.
     }
 
     fn switch(&self, bit: u8) -> bool {
@@ -147,6 +149,35 @@ impl Knobs {
         self.supported | self.required
     }
 
+    /// Returns the flags that this node supports on `lane`. A probe continues no link.
+    fn offered_on(&self, lane: u16) -> u16 {
+        self.offered() & !if lane == wire::PROBE_LANE { wire::RENEWAL } else { 0 }
+    }
+
+    /// Returns the name of this node's newest link.
+    fn name(&self) -> Option<[u8; 32]> {
+        self.switch(7).then(|| PREDECESSOR.bytes)
+    }
+
+    /// Returns the incarnation at the other end of the newest link, which has received nothing yet.
+    pub fn unconfirmed_incarnation(&self) -> Option<u64> {
+        self.name().map(|_| self.incarnation.wrapping_add(1))
+    }
+
+    /// Returns this node's newest link, if it renews its links.
+    pub fn newest(&self) -> Option<NewestLink> {
+        (self.supported & wire::RENEWAL != 0).then(|| match self.unconfirmed_incarnation() {
+            Some(incarnation) => NewestLink::Unconfirmed { name: PREDECESSOR.name, incarnation },
+            None => NewestLink::None,
+        })
+    }
+
+    /// Returns the tag for the Finish, if `challenge` names this node's newest link.
+    pub fn finish_tag(&self, challenge: &Frame, key: &Keys) -> Option<[u8; 32]> {
+        let name = self.name().filter(|name| same(&challenge[wire::TAG], key.tag(2, challenge, name)))?;
+        Some(key.tag(1, challenge, &name))
+    }
+
     /// Whether this node dials an introduction on `lane` (I-1).
     pub fn introduces(&self, lane: u16) -> bool {
         lane == wire::PROBE_LANE && self.offered() & wire::INTRODUCTION != 0
@@ -162,7 +193,8 @@ impl Knobs {
     /// introduction does (I-1).
     pub fn asked_for(&self, lane: u16) -> u16 {
         let declined = if self.switch(2) { wire::SEALED & !self.required } else { 0 };
-        if self.introduces(lane) { self.offered() | wire::SEALED } else { self.offered() & !declined }
+        let offered = self.offered_on(lane);
+        if self.introduces(lane) { offered | wire::SEALED } else { offered & !declined }
     }
 
     /// Returns the flags that this node requires of the handshake that `hello` begins (I-1).
@@ -172,9 +204,10 @@ impl Knobs {
 
     /// Returns the flags that this node selects from `hello` (D-3, I-1).
     fn selected(&self, hello: &Frame) -> u16 {
+        let offered = self.offered_on(wire::u16_at(hello, wire::LANE));
         let known = match self.is_introduction(hello) {
-            true => self.offered() | wire::SEALED,
-            false => self.offered() & !wire::INTRODUCTION,
+            true => offered | wire::SEALED,
+            false => offered & !wire::INTRODUCTION,
         };
         wire::u16_at(hello, wire::FLAGS) & known
     }
@@ -256,6 +289,15 @@ impl Knobs {
                 .flags(self.policy())
                 .releases(self.releases()),
         )
+    }
+
+    /// Begins a handshake on this node's `acceptor`.
+    pub fn await_hello(&self, acceptor: &Acceptor) -> AwaitHello<()> {
+        let waiting = acceptor.begin((), self.channel_binding());
+        match self.newest() {
+            Some(newest) => waiting.renewing(newest),
+            None => waiting,
+        }
     }
 
     pub fn dialer(&self) -> Dialer {
@@ -343,6 +385,10 @@ impl Knobs {
         let mut frame =
             HandshakeFields { nonce: randomness.nonce, flags, key_id: key.id, ephemeral, lane, ..fields }
                 .frame();
+        if wire::has_renewal(&frame) {
+            let tag = key.tag(2, &frame, &self.name().unwrap_or_default());
+            frame[wire::TAG].copy_from_slice(&tag);
+        }
         let mac = if v2 {
             key.acceptor(hello, &frame, self.binding())
         } else {
@@ -400,6 +446,7 @@ impl Knobs {
             self.serving(hello[wire::REPLICA]).any(|key| same(&finish[wire::MAC], mac(key)))
         };
         let repeats = |from: &Frame, field: std::ops::Range<usize>| finish[field.clone()] == from[field];
+        let is_named = self.finish_tag(challenge, key).is_some_and(|tag| same(&finish[wire::TAG], tag));
         let refused = [
             (finish[wire::VERSION] != hello[wire::VERSION], 6),
             (finish[wire::CLUSTER] != *CLUSTER, 2),
@@ -408,6 +455,7 @@ impl Knobs {
             (!repeats(challenge, wire::FLAGS), 14),
             (!repeats(hello, wire::KEY_ID) || !repeats(hello, wire::LANE), 14),
             (!repeats(hello, wire::INCARNATION) || !repeats(hello, wire::RELEASE), 14),
+            (!is_named && !wire::is_zero(&finish[wire::TAG]), 14),
         ];
         if let Some((_, status)) = refused.iter().find(|(refused, _)| *refused) {
             return Err(FinishFault::Status(*status));
@@ -481,6 +529,7 @@ impl Knobs {
             ..self.fields(wire::FINISH, v2)
         };
         let mut frame = fields.frame();
+        frame[wire::TAG].copy_from_slice(&self.finish_tag(challenge, key).unwrap_or_default());
         let mac = if v2 {
             key.dialer(hello, challenge, &frame, self.binding())
         } else {

@@ -27,6 +27,7 @@ pub struct Reached {
     pub refused: usize,
     pub both: usize,
     pub introductions: usize,
+    pub named_renewals: usize,
     pub shared: usize,
     pub controls: usize,
     pub violations: usize,
@@ -75,7 +76,7 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
 
     let randomness = Randomness::new(Role::Acceptor, 1);
     let expected = knobs.expected_for_hello(&hello, available);
-    let state = knobs.acceptor().begin((), knobs.channel_binding());
+    let state = knobs.await_hello(&knobs.acceptor());
     let (state, challenge) = match state.receive(&hello, available, randomness.fresh()) {
         Ok((state, challenge)) => (state, *challenge.bytes()),
         Err(rejected) => {
@@ -125,6 +126,8 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
     assert!(!(v2 && tampered), "H-5: every byte is authenticated");
     let shared = expected.expect("an invalid Finish was accepted");
     reached.verified += 1;
+    assert_eq!(verified.predecessor().is_none(), wire::is_zero(&finish[wire::TAG]), "R-2");
+    reached.named_renewals += usize::from(verified.predecessor().is_some());
     reached.shared += usize::from(shared != [0; 32]);
     let verified_with = knobs.finish_key(&hello, &challenge, &finish, &key);
     let peer = peer(dialer.replica, Side::Acceptor, &verified_with, &hello, &challenge);
@@ -273,7 +276,7 @@ fn man_in_the_middle(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opt
     let randomness = Randomness::new(Role::Acceptor, 1);
     let available = availability(input);
     let expected = acceptor.expected_for_hello(&their_hello, available);
-    let state = acceptor.acceptor().begin((), acceptor.channel_binding());
+    let state = acceptor.await_hello(&acceptor.acceptor());
     let (state, challenge, their_key) = match state.receive(&their_hello, available, randomness.fresh()) {
         Ok((state, challenge)) => {
             let their_key = expected.expect("an invalid Hello was accepted");
@@ -328,7 +331,7 @@ fn man_in_the_middle(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opt
 
             // Repeat the handshake, and this time deliver the dialer's reject unchanged.
             if let Some(reject) = sent_reject {
-                let state = acceptor.acceptor().begin((), acceptor.channel_binding());
+                let state = acceptor.await_hello(&acceptor.acceptor());
                 let (state, _) =
                     state.receive(&their_hello, available, randomness.fresh()).expect("as before");
                 let fault = acceptor

@@ -41,7 +41,7 @@ impl Waiting {
         reached: &mut Reached,
     ) -> (Frame, Option<Self>) {
         let expected = knobs.expected_for_hello(frame, available);
-        match acceptor.begin((), knobs.channel_binding()).receive(frame, available, randomness.fresh()) {
+        match knobs.await_hello(acceptor).receive(frame, available, randomness.fresh()) {
             Ok((state, challenge)) => {
                 let key = expected.unwrap_or_else(|status| panic!("expected a reject with status {status}"));
                 let challenge = *challenge.bytes();

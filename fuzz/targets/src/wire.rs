@@ -15,6 +15,8 @@ pub const RELEASE: Range<usize> = 56..60;
 pub const COMMAND: usize = 60;
 pub const REPLICA: usize = 61;
 pub const RESERVED_FRAME: Range<usize> = 62..128;
+/// The tag of the predecessor.
+pub const TAG: Range<usize> = 62..94;
 
 pub const NONCE: Range<usize> = 128..160;
 pub const MAC: Range<usize> = 160..192;
@@ -42,6 +44,7 @@ pub const GOODBYE: u8 = 252;
 pub const SHARE: u16 = 4;
 pub const SEALED: u16 = 8;
 pub const INTRODUCTION: u16 = 16;
+pub const RENEWAL: u16 = 64;
 
 pub const PROBE_LANE: u16 = u16::MAX;
 
@@ -57,7 +60,7 @@ pub const FIELDS: [Range<usize>; 26] = [
     COMMAND..COMMAND + 1,
     REPLICA..REPLICA + 1,
     62..63,
-    64..80,
+    TAG,
     80..128,
     NONCE,
     MAC,
@@ -94,6 +97,10 @@ pub fn u64_at(frame: &Frame, at: Range<usize>) -> u64 {
 
 pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|&byte| byte == 0)
+}
+
+pub fn has_renewal(frame: &Frame) -> bool {
+    u16_at(frame, FLAGS) & RENEWAL != 0
 }
 
 /// Returns the frame with its MAC field zeroed: `zero(f)` in H-5.
@@ -194,6 +201,10 @@ pub fn handshake_fault(frame: &Frame, command: u8) -> Option<HandshakeFault> {
     let mut used = vec![CLUSTER, SIZE, COMMAND..REPLICA + 1, VERSION..VERSION + 1];
     if v2 {
         used.extend([RELEASE, KEY_ID, INCARNATION, LANE]);
+    }
+    let may_have_tag = command == FINISH || (command == CHALLENGE && status == 0);
+    if v2 && may_have_tag && has_renewal(frame) {
+        used.push(TAG);
     }
     match command {
         HELLO => {

@@ -9,6 +9,7 @@ mod policy;
 mod predicates;
 mod redaction;
 mod reject_order;
+mod renewal;
 mod state_table;
 mod ticket;
 mod vectors;

@@ -63,6 +63,22 @@ fn error(ticket: &[u8], terms: &TicketTerms) -> TicketError {
     outcome(ticket, terms, LinkKind::V2).unwrap_err()
 }
 
+/// the successor can renew a link that it has taken over.
+#[test]
+fn link_keeps_its_name_through_a_hand_off() {
+    let name = |(receiving, sending): &mut (Receiving, Sending)| {
+        sending.control_mut().link_name(receiving.control()).unwrap()
+    };
+    for kind in [LinkKind::V2, LinkKind::Sealed] {
+        let Ends { mut dialer, acceptor } = Ends::new(kind);
+        let expected = name(&mut dialer);
+        for (halves, replica) in [(dialer, 0), (acceptor, 2)] {
+            let ticket = issue(&mut TicketIssuer::new(NONCE), halves, &local(replica), kind);
+            assert_eq!(name(&mut outcome(&ticket, &terms(local(replica)), kind).unwrap()), expected);
+        }
+    }
+}
+
 #[test]
 fn both_ends_of_every_link_kind_resume_from_a_ticket() {
     for kind in EVERY_KIND {

@@ -220,6 +220,18 @@ fn remac() -> Vec<Vec<u8>> {
         seeds.push([&[1, v1], &low[..], &high, &[2, 0, 0, 0], &[1 + (9 << 2), 1, 1, 1, 1, 0, 0]].concat());
         seeds.push([&[2, v1], &low[..], &[2, 0, 0, 0], &high, &[0, 0, 2, 1, 1, 1, 1, 0]].concat());
     }
+    // A renewal with and without a name. Its tag is genuine, corrupt, zero, or copied from the challenge.
+    let tag_changes: [&[u8]; 4] = [&[0], &[1, 9, 1, 31, 1], &[1, 9, 2, 0], &[1, 9, 3, 1]];
+    for switches in [0, 0x80] {
+        let node =
+            |replica: u8| Node { replica, supported: 64, incarnation: replica.into(), ..Node::default() };
+        let (low, high) = (node(1).knobs(), node(2).knobs());
+        for change in tag_changes {
+            seeds.push([&[0, switches], &high[..], &low, &[0; 4], &[0, 0], change].concat());
+            seeds.push([&[1, switches], &low[..], &high, &[2, 0, 0, 0], &[0], change].concat());
+            seeds.push([&[2, switches], &low[..], &[2, 0, 0, 0], &high, &[3, 0, 0, 0], change].concat());
+        }
+    }
     // An introduction from the higher id in each mode. The crafted acceptor signs its challenge as another id.
     for (supported, keys) in INTRODUCING.into_iter().zip([0, 0x80]) {
         let node =

@@ -22,6 +22,7 @@
 
 mod address;
 mod admission;
+mod advice;
 pub mod backup;
 pub mod bench;
 mod cluster_file;

@@ -48,7 +48,7 @@ enum Command {
     Restore(RestoreArguments),
     /// Empties the data directory of a stopped replica, or moves its part of a restore there. Keeps the old files.
     Replace(ReplaceArguments),
-    /// Fails unless a replica runs on the data that replace has taken from a restore.
+    /// Fails unless a replica runs on the history that a restore has begun.
     Confirm(ConfirmArguments),
 }
 

@@ -2,14 +2,16 @@
 
 use std::error::Error;
 use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use replink_transport::incarnation;
 use tokio::runtime::Builder;
 
+use crate::advice::{self, CATCH_UP, KEEP};
 use crate::serve::print_line;
 use crate::staging::Staging;
-use crate::storage::{self, Conflict, NewData, OldData, Origin, Replacement};
+use crate::storage::{self, Conflict, NewData, OldData, Origin, Position, Replacement, Summary, record};
 
 /// The command line of `replace`.
 #[derive(Clone, Debug, clap::Args)]
@@ -31,6 +33,7 @@ pub struct ReplaceArguments {
 /// # Errors
 ///
 /// Fails if the replica is running, if the new data is damaged or no result of `restore`, or if a file cannot be copied.
+/// Fails if the old data has later entries of the new history.
 /// The result of a move also fails if the old data is later than its source, or unreadable.
 pub fn replace(arguments: &ReplaceArguments) -> Result<(), Box<dyn Error + Send + Sync>> {
     let ReplaceArguments { dir, with, keep_in } = arguments;
@@ -47,12 +50,12 @@ pub fn replace(arguments: &ReplaceArguments) -> Result<(), Box<dyn Error + Send 
     staging.refuse_inside_data()?;
     let runtime = Builder::new_current_thread().build()?;
     let new = match with {
-        Some(source) => Some(runtime.block_on(NewData::check(source, &staging.scratch()?))?),
+        Some(source) => Some(runtime.block_on(check_new_data(source, dir, &staging.scratch()?))?),
         None => None,
     };
     storage::create_behind_link(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     // The replica may have run since. Replacing its files again would make it forget its votes and entries.
-    if let Some(new) = new.as_ref().filter(|new| storage::has_restored(dir, &new.record)) {
+    if let Some(new) = new.as_ref().filter(|new| record::stored(dir).as_ref() == Some(&new.record)) {
         new.use_up()?;
         return Ok(print_line(&format!(
             "{} already has the data of {}",
@@ -60,12 +63,19 @@ pub fn replace(arguments: &ReplaceArguments) -> Result<(), Box<dyn Error + Send 
             new.record.escape_debug()
         ))?);
     }
-    new.as_ref().map(NewData::refuse_used).transpose()?;
+    if let Some(new) = &new {
+        // These come before the lock, so that nobody stops a replica only to be refused.
+        refuse_caught_up(dir, new)?;
+        refuse_used(new)?;
+    }
 
     let replacement = Replacement::lock(dir)?;
-    if let Some(origin) = new.as_ref().and_then(|new| new.origin.as_ref()) {
+    if let Some(NewData { position: Some(position), origin, .. }) = &new {
         let old = runtime.block_on(replacement.read_old_data(&staging.scratch()?))?;
-        refuse_loss(dir, old, origin)?;
+        refuse_later_entries(dir, &old, *position)?;
+        if let Some(origin) = origin {
+            refuse_loss(dir, old, origin)?;
+        }
     }
     if replacement.copy_old_files(&staging.output())? {
         staging.publish()?;
@@ -80,6 +90,52 @@ pub fn replace(arguments: &ReplaceArguments) -> Result<(), Box<dyn Error + Send 
         None => print_line(&format!("{} now has no data", dir.display()))?,
     }
     Ok(())
+}
+
+/// Verifies `source`. If it is missing, the error says what to do with the data directory `directory`.
+async fn check_new_data(source: &Path, directory: &Path, scratch: &Path) -> io::Result<NewData> {
+    NewData::check(source, scratch).await.map_err(|error| match error.kind() {
+        ErrorKind::NotFound => {
+            io::Error::other(format!("{error}; {}", advice::for_missing_result(directory)))
+        }
+        _ => error,
+    })
+}
+
+/// Fails if the replica of `directory` has received the new history from a leader. It may have voted since.
+fn refuse_caught_up(directory: &Path, new: &NewData) -> Result<(), String> {
+    if record::of_snapshot(directory).as_ref() != Some(&new.record) {
+        return Ok(());
+    }
+    Err(format!(
+        "{} has caught up by itself as {}, and would forget its later entries and votes; {KEEP}",
+        directory.display(),
+        new.record
+    ))
+}
+
+fn refuse_used(new: &NewData) -> Result<(), String> {
+    if new.position.is_some() {
+        return Ok(());
+    }
+    Err(format!(
+        "{} has been moved to a data directory already; check that --dir is the replica's store.dir; if it is, {CATCH_UP}",
+        new.directory.display()
+    ))
+}
+
+/// Fails if `old` continues the new data, which ends at `new`. The records do not show this if the new data is meant for another
+/// replica, or if a crash has left the directory without a snapshot.
+fn refuse_later_entries(directory: &Path, old: &OldData, new: Position) -> Result<(), String> {
+    match old {
+        OldData::Intact(old) if old.position.history == new.history && old.position.last > new.last => {
+            Err(format!(
+                "{} ({old}) already has the new history, and would forget its later entries and votes; {KEEP}",
+                directory.display()
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Fails if the result of the move `origin` may lack acknowledged writes of `old`, which is the data in `directory`.
@@ -101,20 +157,34 @@ fn refuse_loss(directory: &Path, old: OldData, origin: &Origin) -> Result<(), St
                 "{directory} ({old}) is later than the source of this move ({source}), and restore has left it out \
                  because a majority has another history; {GO_ON}, {BEGIN_AGAIN}"
             )),
-            Some(Conflict::Unseen) => {
-                let mut message = format!(
-                    "{directory} ({old}) may have acknowledged writes that the source of this move ({source}) lacks; \
-                     {BEGIN_AGAIN}"
-                );
-                // New machines found a store if they start before the move. A second try would move that one.
-                if old.keys == 0 && old.origin.is_none() && old.position.history != source.history {
-                    message += "; but if this is an empty store that was founded by mistake, run this command \
-                                without --with, and then repeat it";
-                }
-                Err(message)
-            }
+            Some(Conflict::Unseen) => Err(format!(
+                "{directory} ({old}) may have acknowledged writes that the source of this move ({source}) lacks; \
+                 {}{BEGIN_AGAIN}",
+                advice_for_trial(&old, source).unwrap_or_default()
+            )),
         },
     }
+}
+
+/// Returns the first part of the advice if `old` may be left from trying out the new machines. Every further try of the move
+/// would be refused too, or would move that store. Only the operator knows whether its keys matter.
+fn advice_for_trial(old: &Summary, source: Position) -> Option<String> {
+    if old.effective_position().history == source.history || old.position.history == source.history {
+        return None;
+    }
+    // A rehearsal looks just like an earlier try that has served clients, so the operator must read more first.
+    if old.origin.is_some() {
+        return Some(
+            "if it is from a rehearsal that no client has used, see the table under the move; otherwise "
+                .into(),
+        );
+    }
+    let noun = if old.keys == 1 { "key" } else { "keys" };
+    Some(format!(
+        "it has {} {noun} of another history; if it holds only a trial of the new machines, empty it by running this \
+         command without --with, and then repeat the step; otherwise ",
+        old.keys
+    ))
 }
 
 #[cfg(test)]
@@ -122,14 +192,29 @@ mod tests {
     use super::*;
     use crate::storage::examples::{disk, moved, position};
 
-    #[test]
-    fn only_another_store_without_keys_gets_the_advice_to_empty_it() {
+    /// Returns why a move from the history 1 may not replace `old`.
+    fn refusal(old: Summary) -> String {
         let origin = moved(position(1, 5, 1, 100), 9).origin.unwrap();
-        for (history, keys, may_be_emptied) in [(2, 0, true), (2, 1, false), (1, 0, false)] {
-            let mut old = disk(position(history, 6, 0, 3));
+        refuse_loss(Path::new("data"), OldData::Intact(old), &origin).unwrap_err()
+    }
+
+    #[test]
+    fn another_store_gets_its_number_of_keys_and_the_advice_to_empty_a_trial() {
+        for (keys, shown) in [(0, "has 0 keys "), (1, "has 1 key "), (50, "has 50 keys ")] {
+            let mut old = disk(position(2, 6, 0, 3));
             old.keys = keys;
-            let error = refuse_loss(Path::new("data"), OldData::Intact(old), &origin).unwrap_err();
-            assert_eq!(error.contains("without --with"), may_be_emptied, "{error}");
+            let error = refusal(old);
+            assert!(error.contains(shown) && error.contains("without --with"), "{error}");
+        }
+    }
+
+    #[test]
+    fn old_store_and_earlier_try_get_no_advice_to_empty_them() {
+        let mut earlier_try = moved(position(1, 5, 1, 100), 2);
+        earlier_try.position = position(2, 7, 0, 150);
+        for old in [disk(position(1, 6, 0, 3)), earlier_try] {
+            let error = refusal(old);
+            assert!(error.contains("begin again") && !error.contains("without --with"), "{error}");
         }
     }
 }

@@ -56,6 +56,15 @@ async fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     // An outline needs no key. Under systemd, the key's path exists only inside the unit.
     let file =
         Config::loader().environment_overrides().outline(config).map_err(|errors| errors.to_string())?;
+    // `Staging` would advise deleting the target. That is safe in a move, whose second result cannot overwrite later writes.
+    if !require_majority && to.exists() {
+        return Err(format!(
+            "{} exists; if it is the result of this restore, go on with step 3 in RECOVERY.md, because a second restore \
+             discards every write since the first; otherwise delete it, or give --to a new directory",
+            to.display()
+        )
+        .into());
+    }
     let staging = Staging::new(to)?;
     let (sources, greatest) = read_sources(from, alternatives, &staging).await?;
     let summaries = sources.iter().map(Source::to_string).collect::<Vec<_>>().join("\n");

@@ -18,6 +18,7 @@ mod new_data;
 mod origin;
 mod pending_io;
 mod position;
+pub(crate) mod record;
 mod replacement;
 mod restored;
 mod shared_log;
@@ -44,7 +45,7 @@ pub use self::disk::Medium;
 pub use self::ending::Ending;
 pub(crate) use self::log::LogProgress;
 pub use self::log::{LogStore, Votes};
-pub(crate) use self::new_data::{NewData, has_restored, used_record};
+pub(crate) use self::new_data::NewData;
 pub(crate) use self::origin::{Conflict, Origin};
 pub(crate) use self::pending_io::PendingIo;
 pub(crate) use self::position::Position;
@@ -62,7 +63,7 @@ const OWNER: &str = "owner";
 const OWNER_SLACK_BYTES: usize = 256;
 /// What follows the replica's ID in `OWNER` while `replace` is at work. This text is a stored format and must not change.
 const UNFINISHED: &str = "in the middle of replicated-kv replace, which must be repeated\n";
-/// The file that names the result of `restore` that `replace` has moved into this directory, or out of it.
+/// The file that holds the [`record`] of a result of `restore`, both there and in the data directory that has received it.
 const RESTORED: &str = "restored";
 /// The file that holds the [`Origin`] of data that comes from a move.
 const ORIGIN: &str = "origin";

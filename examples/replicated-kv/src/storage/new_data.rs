@@ -3,43 +3,34 @@
 //! It may be used only once. A replica that got it again would have forgotten its votes and entries since the restore.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use replink_transport::config::open_file;
-
-use super::{
-    LOG, ORIGIN, OWNER, Origin, RESTORED, STATE, WorkingCopy, backup, disk, is_unfinished, owner_id,
-};
-
-/// More than the length of a [`RESTORED`] file.
-const RECORD_BYTES_MAX: u64 = 128;
+use super::{LOG, ORIGIN, OWNER, Origin, Position, STATE, WorkingCopy, backup, disk, owner_id, record};
 
 /// A directory that `restore` has written.
 pub(crate) struct NewData {
-    pub(super) directory: PathBuf,
-    /// Names the replica and the history that the restore has begun. This text is the contents of [`RESTORED`].
+    pub(crate) directory: PathBuf,
+    /// The [`record`] that names the replica, and the history that the restore has begun.
     pub(crate) record: String,
     /// Only the result of a move has one.
     pub(crate) origin: Option<Origin>,
-    is_used: bool,
+    /// Where the data ends, or `None` if it has been used, and only its record is left.
+    pub(crate) position: Option<Position>,
 }
 
 impl NewData {
-    /// Verifies `directory`, with a temporary copy in `scratch`.
+    /// Verifies `directory`, with a temporary copy in `scratch`. Fails with `NotFound` if the data has been deleted unused.
     pub(crate) async fn check(directory: &Path, scratch: &Path) -> io::Result<Self> {
-        if let Some(record) = used_record(directory) {
-            return Ok(Self { directory: directory.to_owned(), record, origin: None, is_used: true });
+        if let Some(record) = record::stored(directory)
+            && owner_id(directory).is_none()
+        {
+            return Ok(Self { directory: directory.to_owned(), record, origin: None, position: None });
         }
-        let copy = WorkingCopy::new(directory, scratch).await.map_err(|error| match error.kind() {
-            ErrorKind::NotFound => io::Error::other(format!(
-                "{error}; give --with this replica's part of the result of restore; if that has been deleted, stop all \
-                 replicas, and begin again at step 1 in RECOVERY.md"
-            )),
-            _ => error,
-        })?;
+        let copy = WorkingCopy::new(directory, scratch).await?;
         let is_from_restore = copy.summary.ends_at_restore && !backup::is_backup(directory);
-        let history = copy.summary.position.history.filter(|_| is_from_restore);
+        let position = copy.summary.position;
+        let history = position.history.filter(|_| is_from_restore);
         let origin = copy.summary.origin.clone();
         copy.delete()?;
         let Some((replica, history)) = owner_id(directory).zip(history) else {
@@ -56,29 +47,14 @@ impl NewData {
                 directory.join(ORIGIN).display()
             )));
         }
-        let record = format!("replica {replica} of the history {history}");
-        Ok(Self { directory: directory.to_owned(), record, origin, is_used: false })
-    }
-
-    /// Fails if the data has been moved already.
-    pub(crate) fn refuse_used(&self) -> io::Result<()> {
-        if !self.is_used {
-            return Ok(());
-        }
-        Err(io::Error::other(format!(
-            "{} has been moved to a data directory already; if that is lost, replace this replica's disk, or run \
-             restore again for all replicas",
-            self.directory.display()
-        )))
+        let record = record::new(replica, history);
+        Ok(Self { directory: directory.to_owned(), record, origin, position: Some(position) })
     }
 
     /// Deletes the data, and leaves only its record.
     pub(crate) fn use_up(&self) -> io::Result<()> {
         let delete = || {
-            let mut file = disk::temp_file(&self.directory)?;
-            file.write_all(self.record.as_bytes())?;
-            file.as_file().sync_all()?;
-            file.persist(self.directory.join(RESTORED))?;
+            record::write(&self.directory, &self.record)?;
             // `check` takes the directory for used once the owner has gone.
             for name in [OWNER, STATE, LOG, ORIGIN] {
                 disk::remove(&self.directory.join(name))?;
@@ -93,19 +69,4 @@ impl NewData {
             ))
         })
     }
-}
-
-/// Returns the [record](NewData::record) of a directory that `restore` has written, once `replace` has used it.
-pub(crate) fn used_record(directory: &Path) -> Option<String> {
-    read_record(directory).filter(|_| owner_id(directory).is_none())
-}
-
-/// Returns whether `replace` has put the data with this [record](NewData::record) into `directory`.
-pub(crate) fn has_restored(directory: &Path, record: &str) -> bool {
-    read_record(directory).as_deref() == Some(record) && !is_unfinished(directory)
-}
-
-fn read_record(directory: &Path) -> Option<String> {
-    let file = open_file(directory.join(RESTORED)).ok()?;
-    io::read_to_string(file.take(RECORD_BYTES_MAX)).ok()
 }

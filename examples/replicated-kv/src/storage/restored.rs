@@ -10,12 +10,13 @@ use openraft::vote::leader_id_adv::LeaderId;
 use replink_tokio::{HistoryId, ReplicaId};
 
 use super::working_copy::{WorkingCopy, copy_databases};
-use super::{Medium, Origin, Position, STATE, claim, open};
+use super::{Medium, Origin, Position, STATE, claim, open, record};
 use crate::types::data::{LogId, StoredMembership, Vote};
 
 /// The state machine with which every replica of the new cluster starts.
 pub(crate) struct Restored {
     directory: PathBuf,
+    history: HistoryId,
     /// The ID of the entry that stands for the restore. It is later than any in the backup.
     last: LogId,
     origin: Option<Origin>,
@@ -40,7 +41,7 @@ impl Restored {
             source: copy.summary.effective_position(),
             superseded,
         });
-        Ok(Self { directory: copy.directory, last, origin })
+        Ok(Self { directory: copy.directory, history, last, origin })
     }
 
     /// Creates the data directory of `replica`. Its log is empty, and begins after the restored state.
@@ -53,6 +54,7 @@ impl Restored {
         if let Some(origin) = &self.origin {
             origin.write(directory)?;
         }
+        record::write(directory, &record::new(replica, self.history))?;
         claim(directory, cluster, replica)
     }
 }

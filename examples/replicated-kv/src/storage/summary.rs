@@ -1,4 +1,8 @@
 //! [`Summary`]: the facts by which the commands compare the data of replicas.
+//!
+//! `restore` reads the data of one replica, its *source*, and writes it out under a new [history](crate::history). A *move* is
+//! a `restore --require-majority`, which must keep every acknowledged write. The result of a move records its source in an
+//! [`Origin`].
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,7 +26,11 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// Returns the position of the source if this is the result of a move without later entries, and otherwise its own.
+    /// Returns the position that shows which writes this data has. That is usually its own.
+    ///
+    /// The exception is the result of a move that has received no entry since. It has exactly the writes of its source, so this
+    /// returns the source's position. Its own has a higher term. If the old store has taken more writes, a second try of the
+    /// move would mistake this data for the newest, and lose them.
     pub(crate) fn effective_position(&self) -> Position {
         match &self.origin {
             Some(origin) if origin.result == self.position => origin.source,
@@ -30,7 +38,13 @@ impl Summary {
         }
     }
 
-    /// Returns whether this data has `history`, counts as data that has it, or has not stored any.
+    /// Returns whether this data counts towards a majority of the disks of `history`. It does in three cases:
+    ///
+    /// - It has that history.
+    /// - It is the unchanged result of a move from that history. Otherwise a move that has stopped halfway could leave no
+    ///   history with a majority.
+    /// - Its replica, or the source of such a result, has stored no history, so nothing shows that it belongs to another.
+    ///   That happens in the first moments of a store, and under 0.1.1 or older.
     pub(crate) fn may_belong_to(&self, history: Option<HistoryId>) -> bool {
         let effective = self.effective_position().history;
         self.position.history == history || effective == history || effective.is_none()

@@ -58,13 +58,23 @@ fn second_try_of_a_move_uses_no_backup_of_the_first() {
 }
 
 /// `REPLICATED_KV_SEED` chooses other mistakes, and `REPLICATED_KV_ROUNDS` the number of stores.
-#[test]
-#[ignore = "moves several stores again and again, which takes minutes"]
-fn moves_with_random_mistakes_keep_every_write() {
+fn run_with_seeds(scenario: &str) {
     let setting = |name, default| env::var(name).map_or(default, |text| text.parse::<u32>().unwrap());
     let first = setting("REPLICATED_KV_SEED", 1);
     for seed in (first..=u32::MAX).take(setting("REPLICATED_KV_ROUNDS", 4) as usize) {
         println!("REPLICATED_KV_SEED={seed}");
-        run_with("moves_with_random_mistakes", &[("REPLICATED_KV_SEED", &seed.to_string())]);
+        run_with(scenario, &[("REPLICATED_KV_SEED", &seed.to_string())]);
     }
+}
+
+#[test]
+#[ignore = "moves several stores again and again, which takes minutes"]
+fn moves_with_random_mistakes_keep_every_write() {
+    run_with_seeds("moves_with_random_mistakes");
+}
+
+#[test]
+#[ignore = "restores several stores again and again, which takes minutes"]
+fn restores_with_random_mistakes_keep_every_write_of_the_new_store() {
+    run_with_seeds("restores_with_random_mistakes");
 }

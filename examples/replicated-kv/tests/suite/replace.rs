@@ -7,8 +7,9 @@ use std::path::PathBuf;
 use replink_tests::skip::skipped;
 
 use super::stopped::Stopped;
-use super::{TIMEOUT, exclusive, wait_for};
+use super::{Cluster, TIMEOUT, exclusive, wait_for};
 
+const CONFIRM: &str = "confirm --dir data-0 --with restored/replica-0";
 const EMPTY: &str = "replace --dir data-0 --keep-in kept";
 const FILL: &str = "replace --dir data-0 --keep-in kept --with restored/replica-0";
 const MOVE: &str = "restore --require-majority --from data-0 --to restored";
@@ -208,7 +209,6 @@ fn move_is_refused_over_unreadable_data_but_not_over_none() {
 
 #[test]
 fn confirm_needs_a_replica_that_runs_on_the_restored_data() {
-    const CONFIRM: &str = "confirm --dir data-0 --with restored/replica-0";
     let _exclusive = exclusive();
     let mut store = restorable();
     store.copy("restored", "spare");
@@ -223,6 +223,60 @@ fn confirm_needs_a_replica_that_runs_on_the_restored_data() {
     store.fails(CONFIRM, "no replica runs on it");
     store.cluster.launch(0);
     store.succeeds(CONFIRM);
+}
+
+#[test]
+fn replica_that_has_caught_up_by_itself_is_confirmed_and_not_overwritten() {
+    let _exclusive = exclusive();
+    for restore in ["restore", "restore --require-majority"] {
+        let source = Stopped::new();
+        let mut store = Stopped { cluster: Cluster::prepare(3, ""), history: source.history.clone() };
+        store.succeeds(&format!("{restore} --from {} --to restored", source.path("data-0").display()));
+        store.copy("restored", "spare");
+        fs::create_dir(store.path("kept")).unwrap();
+        for id in [1, 2] {
+            store.succeeds(&FILL.replace('0', &id.to_string()));
+            store.cluster.launch(id);
+        }
+        assert_eq!(keys(&mut store), ["first"]);
+        store.succeeds(CONFIRM);
+        store.fails(FILL, "keep the data");
+
+        // Step 4 of another replica deletes these.
+        for name in ["log.redb", "state.redb"] {
+            fs::remove_file(store.path("restored/replica-0").join(name)).unwrap();
+        }
+        store.succeeds(CONFIRM);
+
+        store.cluster.kill(0);
+        store.fails(&format!("{EMPTY} --with spare/replica-1"), "keep the data");
+        fs::remove_file(store.path("data-0/snapshot")).unwrap();
+        store.fails(&format!("{EMPTY} --with spare/replica-0"), "keep the data");
+        assert!(kept(&store).is_empty());
+    }
+}
+
+#[test]
+fn failed_step_of_a_restore_advises_what_keeps_the_writes_of_the_new_store() {
+    const REPLACE_DISK: &str = "replace this disk once they are ready";
+    let _exclusive = exclusive();
+    let store = restorable();
+    store.fails("restore --from data-0 --to restored", "go on with step 3");
+    store.succeeds(&FILL.replace("data-0", "other"));
+    for command in [FILL, CONFIRM, &CONFIRM.replace("data-0", "other")] {
+        store.fails(command, REPLACE_DISK);
+    }
+
+    // A machine that returns late runs step 1.
+    fs::remove_dir_all(store.path("restored")).unwrap();
+    for command in [FILL, CONFIRM] {
+        store.fails(command, REPLACE_DISK);
+        store.fails(&command.replace("data-0", "other"), "if step 2 has printed that history, keep the data");
+    }
+
+    // It also runs step 2.
+    store.succeeds("restore --from data-0 --to restored");
+    store.fails(&CONFIRM.replace("data-0", "other"), "if step 2 of a restore has run twice");
 }
 
 #[test]

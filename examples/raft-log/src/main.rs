@@ -1,33 +1,35 @@
 //! A list of lines, replicated with openraft 0.10. Every node appends the lines of its input, and prints the list.
 //!
-//! It takes only the network from replink, and keeps its own procedures. The members are those of `cluster.toml`. The storage
-//! is in memory, so a node that has stopped has lost its log, and must not return. To start over, stop all nodes, delete
-//! their files `node-ID.started`, and generate a new key, which keeps out any process that was missed.
+//! This program uses replink's optional membership. `bin/raft-network` is the same list on the network alone.
+//!
+//! The storage is in memory, so a node that has stopped has lost its log. A founder that returns checks whether it may
+//! take part, and any other node must join with a new ID. If a majority of the founders restarts while the others are out
+//! of reach, it founds the cluster again. The list's first line is its *history*, a random identity that keeps those others out.
 #![allow(clippy::print_stdout, reason = "this is a program, not a library")]
 
+mod console;
 mod network;
+mod settings;
 mod storage;
 
-use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::ErrorKind;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::EmptyNode;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
-use replink_openraft::InConfig;
-use replink_tokio::{Bytes, Cluster, Config, ReplicaId};
-use tokio::sync::{mpsc, watch};
+use replink_openraft::{Group, Replica};
+use replink_tokio::transport::config::Address;
+use replink_tokio::{Bytes, Cluster, Config, Join};
+use tokio::sync::watch;
 
+use crate::console::{print_applied_lines, read_stdin};
 use crate::storage::{Log, Machine};
 
-const USAGE: &str = "usage: raft-log ID";
+const USAGE: &str = "usage: raft-log ID [OWN_ADDRESS MEMBER_ADDRESS]";
 
-openraft::declare_raft_types!(pub(crate) Types: D = String, R = usize, NodeId = u64, Node = EmptyNode);
+openraft::declare_raft_types!(pub(crate) Types: D = String, R = usize, NodeId = u64, Node = Replica);
 
-type Group = replink_openraft::Group<InConfig<u64>>;
 type Raft = openraft::Raft<Types, Machine>;
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -37,19 +39,45 @@ struct Node {
     raft: Raft,
     group: Group,
     cluster: Cluster,
+    /// The list, as far as this node has applied it.
+    lines: watch::Receiver<Vec<String>>,
+}
+
+/// The command line, and the configuration file that goes with it.
+struct Arguments {
+    id: u64,
+    config: Config,
+    /// How to join a running cluster, or `None` for a founder.
+    join: Option<Join>,
+}
+
+impl Arguments {
+    fn parse() -> Result<Self> {
+        let arguments: Vec<String> = std::env::args().skip(1).collect();
+        match arguments.as_slice() {
+            [id] => {
+                let config = Config::load("cluster.toml")?;
+                let id = id.parse().map_err(|_| USAGE)?;
+                Ok(Self { id, config, join: None })
+            }
+            [id, own_address, member_address] => {
+                let own_address: Address = own_address.parse()?;
+                let member_address: Address = member_address.parse()?;
+                let join = Join::new(own_address, member_address);
+                // A joiner gets the roster from the leader, so its file needs none.
+                let config = Config::loader().optional_nodes().load("cluster.toml")?;
+                let id = id.parse().map_err(|_| USAGE)?;
+                Ok(Self { id, config, join: Some(join) })
+            }
+            _ => Err(USAGE.into()),
+        }
+    }
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [id] = arguments.as_slice() else { return Err(USAGE.into()) };
-    let id: u8 = id.parse().map_err(|_| USAGE)?;
-    let config = Config::load("cluster.toml")?;
-    let members = config.nodes.iter().map(|node| u64::from(node.id.0)).collect();
-
-    claim_first_start(id)?;
-    let node = network::start(ReplicaId(id), config).await?;
-    initialize(&node.raft, members).await?;
+    let Arguments { id, config, join } = Arguments::parse()?;
+    let node = network::start(id, config, join).await?;
 
     let mut input = read_stdin();
     while let Some(line) = input.recv().await {
@@ -62,78 +90,52 @@ async fn main() -> Result {
     Ok(())
 }
 
-/// Fails if the node `id` has run before. It would have forgotten its votes, and could help to elect a leader that lacks a write.
-fn claim_first_start(id: u8) -> Result {
-    let marker = format!("node-{id}.started");
-    match File::create_new(&marker) {
-        Ok(file) => file.sync_all()?,
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            return Err(format!(
-                "node {id} has run before and has lost its log; to start over, stop all nodes, delete \
-                 {marker} and its like, and generate a new key"
-            )
-            .into());
-        }
-        Err(error) => return Err(format!("cannot create {marker}: {error}").into()),
+/// Returns the nodes of the configuration file, by node ID.
+fn founders(config: &Config) -> BTreeMap<u64, Replica> {
+    let mut founders = BTreeMap::new();
+    for node in &config.nodes {
+        founders.insert(u64::from(node.id.0), Replica::from(node));
     }
-    Ok(File::open(".")?.sync_all()?)
+    founders
 }
 
-/// Proposes the first membership. Every node does, so that they can start in any order.
-async fn initialize(raft: &Raft, members: BTreeSet<u64>) -> Result {
-    match raft.initialize(members).await {
-        // `NotAllowed` means that another node was first.
+/// Proposes the first membership. Every founder that finds no cluster does, so that they can start in any order.
+async fn initialize(raft: &Raft, founders: BTreeMap<u64, Replica>) -> Result {
+    match raft.initialize(founders).await {
+        // `NotAllowed` means that another founder was first.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Returns the lines of stdin. A read blocks, so it needs a thread of its own.
-fn read_stdin() -> mpsc::Receiver<String> {
-    let (sender, receiver) = mpsc::channel(100);
-    std::thread::spawn(move || {
-        for line in std::io::stdin().lines() {
-            let Ok(line) = line else { break };
-            if sender.blocking_send(line).is_err() {
-                break;
-            }
-        }
-    });
-    receiver
-}
-
 /// Creates a node with an empty log, which prints each line that it applies.
-async fn new_raft(id: u64, config: openraft::Config, network: Group) -> Result<Raft> {
-    let machine = Machine::default();
+async fn new_raft(id: u64, config: openraft::Config, network: Group, machine: Machine) -> Result<Raft> {
     tokio::spawn(print_applied_lines(machine.lines.subscribe()));
     Ok(Raft::new(id, Arc::new(config), network, Log::default(), machine).await?)
-}
-
-async fn print_applied_lines(mut applied: watch::Receiver<Vec<String>>) {
-    let mut printed = 0;
-    while applied.changed().await.is_ok() {
-        let lines = applied.borrow_and_update();
-        for line in &lines[printed..] {
-            println!("line {printed}: {}", line.escape_debug());
-            printed += 1;
-        }
-    }
 }
 
 /// Waits for a leader, and has it write `line`. Returns the outcome as text.
 async fn write(node: &Node, line: Bytes) -> Result<Bytes> {
     let metrics = node.raft.server_metrics().wait_until(|metrics| metrics.current_leader.is_some()).await?;
-    match metrics.current_leader {
-        Some(leader) if leader != metrics.id => {
-            Ok(node.cluster.request(ReplicaId(leader.try_into()?), &line).await?)
+    let remote_leader = match metrics.current_leader {
+        Some(leader_id) if leader_id != metrics.id => metrics.membership_config.get_node(&leader_id),
+        _ => None,
+    };
+    match remote_leader {
+        Some(leader) => {
+            node.cluster.may_serve()?;
+            Ok(node.cluster.request(leader.slot, &line).await?)
         }
-        _ => Ok(write_as_leader(node, &line).await),
+        None => Ok(write_as_leader(node, &line).await),
     }
 }
 
 /// Writes `line` on this node, which fails unless it leads. Returns the outcome as text.
 async fn write_as_leader(node: &Node, line: &[u8]) -> Bytes {
-    let Node { raft, group, .. } = node;
+    let Node { raft, group, cluster, lines } = node;
+    if let Err(error) = cluster.may_serve() {
+        return Bytes::from(format!("the write is refused: {error}"));
+    }
     let line = String::from_utf8_lossy(line).replace('\n', " ");
     // An entry that cannot be sent would block the log.
     if let Err(error) = group.check_entry(raft, &line) {
@@ -143,6 +145,9 @@ async fn write_as_leader(node: &Node, line: &[u8]) -> Bytes {
     // A new leader refuses writes until a quorum has answered it. If none does, the write reports the error.
     let wait = raft.wait(Some(Duration::from_secs(1)));
     let _ = wait.metrics(|metrics| metrics.last_quorum_acked.is_some(), "a quorum").await;
+
+    // The history must be the first line. The wait fails only if the node has stopped, which the write reports.
+    let _ = lines.clone().wait_for(|lines| !lines.is_empty()).await;
 
     let outcome = match raft.client_write(line).await {
         Ok(written) => format!("the write is committed as line {}", written.data),

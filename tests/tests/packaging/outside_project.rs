@@ -66,7 +66,8 @@ fn the_examples_on_stable_openraft_run_from_git_without_a_lock_file_or_a_prerele
     let adapter = manual_dependencies(PATH_SOURCE_010).replace(PATH_SOURCE_010, &git);
     let on_010 = format!("{}\n{adapter}{FUTURES_UTIL}", others.join("\n"));
     let project = copy_example(outside, "raft-log");
-    for file in fs::read_dir(project.join("src")).unwrap().map(|entry| entry.unwrap().path()) {
+    for name in ["main.rs", "network.rs", "bin/raft-network/main.rs", "bin/raft-network/network.rs"] {
+        let file = project.join("src").join(name);
         let source = fs::read_to_string(&file).unwrap();
         fs::write(file, source.replace("replink_openraft", "replink_openraft_010")).unwrap();
     }
@@ -215,7 +216,7 @@ fn run_tutorial(outside: &Path, project: &Path) {
 fn add_openraft_example(project: &Path, source: &str) {
     let program = project.join("src/bin/raft-log");
     fs::create_dir_all(&program).unwrap();
-    for file in ["main.rs", "network.rs", "storage.rs"] {
+    for file in ["console.rs", "main.rs", "network.rs", "settings.rs", "storage.rs"] {
         fs::copy(root().join("examples/raft-log/src").join(file), program.join(file)).unwrap();
     }
     // Cargo has pruned the lock file of what it did not need.

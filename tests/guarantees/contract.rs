@@ -78,8 +78,6 @@ const SHARD_READS: &str =
     "the server must poll the shard, which reads all links, and reports events instead of a receive";
 const OWN_THREAD: &str =
     "a shard has its thread to itself; tests/tests/node/busy_embedder.rs covers a busy one";
-const DROPS_VERSION_1: &str =
-    "it closes a link that has no goodbye at once, and reports the frames that were queued";
 const NO_THREAD: &str = "it starts no thread";
 const NO_SHARED_SETTINGS: &str =
     "each handshake is given its settings, so the server reloads a link whose handshake overlapped";
@@ -165,8 +163,8 @@ contract! {
         but not node: NO_WAITING_SEND, but not keep_alive: BLOCKS;
 
     closing::a_close_sends_the_queue_and_delivers_the_peers_last_frames needs Nothing;
-    closing::a_close_on_version_1_sends_the_queue_and_ends_the_stream needs Nothing,
-        but not node: DROPS_VERSION_1;
+    closing::a_close_on_version_1_sends_the_queue_and_ends_the_stream needs Nothing;
+    closing::a_close_without_a_key_sends_the_queue_and_ends_the_stream needs Nothing;
     closing::a_goodbye_is_answered_after_the_queued_frames needs Nothing;
     closing::both_ends_may_close_at_once needs Nothing;
     closing::a_close_while_senders_wait_sends_exactly_the_accepted_frames needs Nothing;
@@ -181,8 +179,7 @@ contract! {
     reload::a_retired_key_closes_the_link_without_loss needs BothRoles;
     reload::a_removed_peer_loses_its_link_and_no_frame needs BothRoles;
     reload::requiring_encryption_closes_an_unsealed_link needs BothRoles;
-    reload::requiring_version_2_closes_a_link_of_version_1 needs BothRoles,
-        but not node: DROPS_VERSION_1;
+    reload::requiring_version_2_closes_a_link_of_version_1 needs BothRoles;
     reload::a_link_whose_key_is_still_accepted_outlasts_a_reload needs Nothing;
     reload::a_reload_gives_a_link_the_new_heartbeat needs Nothing;
     reload::repeated_reloads_do_not_keep_a_silent_peer needs Nothing;
@@ -192,6 +189,14 @@ contract! {
     reload::a_reload_before_the_last_frame_of_a_handshake_stops_the_link needs Acceptor,
         but not keep_alive: NO_SHARED_SETTINGS;
     reload::a_handshake_that_overlaps_a_harmless_reload_gives_a_link needs Nothing;
+
+    retired_key::a_close_for_a_key_lasts_while_the_peers_frames_arrive needs Time;
+    retired_key::a_close_for_a_key_lasts_while_the_server_takes_its_backlog needs Time,
+        but not node: SHARD_READS;
+    retired_key::a_close_for_a_key_lasts_while_the_peer_takes_the_queue needs Time;
+    retired_key::a_close_for_a_key_does_not_wait_a_minute_for_a_silent_peer needs Time;
+    #[ignore = "waits for the minute of a retired key"]
+    retired_key::a_close_for_a_key_fails_a_minute_after_the_reload needs Time;
 
     handshake::another_key_or_another_app_gets_no_link needs Nothing;
     handshake::every_accepted_key_gives_a_link needs Nothing;

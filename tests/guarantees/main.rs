@@ -3,6 +3,7 @@
 //! - `contract.rs` lists the promises, and says which of them do not apply to a way, and why. Start there.
 //! - `scenarios/` has one function for each promise.
 //! - `ways/` has the traits that a scenario sees, and implements them for each way. A new runtime adds one file there.
+//! - `renewal/` has the promises that take two links to one peer.
 //! - `keys.rs` checks that no way ignores a setting silently.
 //!
 //! A test is named `contract::SCENARIO::WAY`, so either name works as a filter.
@@ -11,6 +12,7 @@
 mod contract;
 mod keys;
 mod one_way;
+mod renewal;
 mod scenarios;
 mod support;
 mod ways;

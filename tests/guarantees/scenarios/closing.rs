@@ -36,7 +36,15 @@ pub(crate) async fn a_close_sends_the_queue_and_delivers_the_peers_last_frames(s
 
 /// H-13: version 1 has no goodbye.
 pub(crate) async fn a_close_on_version_1_sends_the_queue_and_ends_the_stream(stage: &Stage) {
-    let (link, peer) = stage.link(&Settings::patient().and_link(TIGHT).on_version_1(), Habits::STALLED).await;
+    check_close_without_goodbye(stage, &Settings::patient().on_version_1()).await;
+}
+
+pub(crate) async fn a_close_without_a_key_sends_the_queue_and_ends_the_stream(stage: &Stage) {
+    check_close_without_goodbye(stage, &Settings::patient().without_authentication()).await;
+}
+
+async fn check_close_without_goodbye(stage: &Stage, settings: &Settings) {
+    let (link, peer) = stage.link(&settings.and_link(TIGHT), Habits::STALLED).await;
     let inbox = Inbox::start(stage, link.receiver);
     let stream = Stream::stalled(stage, &link.sender, 0).await;
     link.sender.close();

@@ -8,4 +8,5 @@ pub(crate) mod guest;
 pub(crate) mod handshake;
 pub(crate) mod liveness;
 pub(crate) mod reload;
+pub(crate) mod retired_key;
 pub(crate) mod vanished_host;

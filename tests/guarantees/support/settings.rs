@@ -1,8 +1,10 @@
 //! The text of the configurations.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 
+use replink_transport::Config;
 use replink_transport::config::{SecretFileError, Sources};
 use zeroize::Zeroizing;
 
@@ -25,7 +27,7 @@ pub(crate) struct Settings {
     auth: String,
     link: String,
     /// Whether the roster lists only the replica that loads these settings.
-    pub(super) is_alone: bool,
+    is_alone: bool,
 }
 
 impl Settings {
@@ -33,6 +35,10 @@ impl Settings {
     pub(crate) fn link(lines: &str) -> Self {
         let keys = format!("shared_secret = '{SECRET}'");
         Self { keys, auth: String::new(), link: lines.to_owned(), is_alone: false }
+    }
+
+    pub(crate) fn defaults() -> Self {
+        Self::link("")
     }
 
     pub(crate) fn patient() -> Self {
@@ -56,6 +62,11 @@ impl Settings {
         self.with_keys(&format!("shared_secret = '{NEXT_SECRET}'"))
     }
 
+    /// Offers the first key, and already accepts the next.
+    pub(crate) fn accepting_next_key(&self) -> Self {
+        self.and_auth(&format!("accept_secrets = ['{NEXT_SECRET}']"))
+    }
+
     /// Offers the next key, and still accepts the first.
     pub(crate) fn with_both_keys(&self) -> Self {
         self.with_next_key().and_auth(&format!("accept_secrets = ['{SECRET}']"))
@@ -71,6 +82,15 @@ impl Settings {
 
     pub(crate) fn without_the_peer(&self) -> Self {
         Self { is_alone: true, ..self.clone() }
+    }
+
+    /// Returns the configuration of `replica`. `roster` has the addresses of replicas 0 and 1.
+    pub(crate) fn config(&self, replica: u8, roster: [SocketAddr; 2]) -> Config {
+        let members = (0..).zip(roster).filter(|&(id, _)| id == replica || !self.is_alone);
+        let nodes: Vec<_> = members
+            .map(|(id, address)| format!("[[cluster.nodes]]\nid = {id}\naddress = '{address}'\n"))
+            .collect();
+        Config::parse(&(self.text() + &nodes.concat()), Path::new("/cluster.toml"), &Files(replica)).unwrap()
     }
 
     pub(crate) fn text(&self) -> String {

@@ -1,7 +1,6 @@
 //! [`Site`]: a server under test, in a cluster of two replicas on loopback.
 
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 
 use replink_tests::nodes::ClusterFixture;
 use replink_transport::{Config, ReplicaId};
@@ -9,7 +8,7 @@ use tokio::sync::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::peer::{Habits, Peer, Route};
-use super::settings::{Files, Settings};
+use super::settings::Settings;
 use super::stage::Role;
 use crate::ways::{Link, Place, Runtime, Server};
 
@@ -77,9 +76,5 @@ impl Site {
 }
 
 fn config(network: &ClusterFixture, replica: u8, settings: &Settings) -> Config {
-    let members = (0..2).filter(|&id| id == replica || !settings.is_alone);
-    let nodes: Vec<_> = members
-        .map(|id| format!("[[cluster.nodes]]\nid = {id}\naddress = '{}'\n", network.address(id)))
-        .collect();
-    Config::parse(&(settings.text() + &nodes.concat()), Path::new("/cluster.toml"), &Files(replica)).unwrap()
+    settings.config(replica, [0, 1].map(|id| network.address(id)))
 }

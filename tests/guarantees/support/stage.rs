@@ -21,7 +21,7 @@ use crate::ways::{Link, Runtime, Way};
 /// The time limit of one run, in milliseconds before scaling.
 const RUN_TIME_MAX: u32 = 14_000;
 
-/// The time limit of a run that waits for the fixed times of TCP.
+/// The time limit of a run that waits for the fixed times of TCP or of the protocol.
 const SLOW_RUN_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// How long after the time limit of its run a frame still counts as late, and not as lost.
@@ -52,6 +52,8 @@ pub(crate) enum Needs {
     LoneAcceptor,
     /// A network of its own, and more than 10 seconds. It runs once, and chooses the roles itself.
     OwnNetwork,
+    /// More than 10 seconds, for limits that cannot grow. It runs once, and chooses the roles itself.
+    Time,
 }
 
 pub(crate) type Scenario = fn(&Stage) -> LocalBoxFuture<'_, ()>;
@@ -67,6 +69,7 @@ impl Needs {
         match self {
             Self::Nothing | Self::Acceptor | Self::BothRoles => with_growing_times(run),
             Self::OwnProcess | Self::LoneAcceptor => alone(None, || with_growing_times(run)),
+            Self::Time => with_watchdog(move || run(1)),
             Self::OwnNetwork => in_own_network(|| with_watchdog(move || run(1))),
         }
     }
@@ -75,14 +78,16 @@ impl Needs {
     pub(crate) fn run(self, scenario: Scenario, way: Way, scale: u32) {
         let roles: &[Role] = match self {
             Self::Nothing | Self::OwnProcess => &[Role::Accepts, Role::Dials],
-            Self::Acceptor | Self::BothRoles | Self::LoneAcceptor | Self::OwnNetwork => &[Role::Accepts],
+            Self::Acceptor | Self::BothRoles | Self::LoneAcceptor | Self::OwnNetwork | Self::Time => {
+                &[Role::Accepts]
+            }
         };
         for &role in roles {
             eprintln!("role: {role:?}, scale: {scale}");
             way.block_on(async |runtime| {
                 let stage =
                     Stage { runtime, role, scale, deliveries: Cell::new(0), sites: RefCell::default() };
-                let limit = if matches!(self, Self::OwnNetwork) {
+                let limit = if matches!(self, Self::OwnNetwork | Self::Time) {
                     SLOW_RUN_TIME_MAX
                 } else {
                     stage.time(RUN_TIME_MAX)

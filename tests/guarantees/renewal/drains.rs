@@ -44,6 +44,15 @@ pub(super) fn a_rotation_and_its_rollback_lose_nothing_of_a_backlog(cast: Cast) 
     drain_for(&rolled_back(cast), OVER_A_TIMEOUT);
 }
 
+/// The frames of a single receive keep the application busy for longer than a handshake may take, or a peer may be silent.
+pub(super) fn a_busy_receiver_gets_a_replacement_and_keeps_it(cast: Cast) {
+    let pair = Pair::direct(cast, &Settings::defaults());
+    pair.build_up(Backlog::IN_THE_SOCKETS);
+    pair.receiver.state().work = Duration::from_millis(200);
+    pair.renew(&Settings::defaults().with_next_key());
+    drain_for(&pair, OVER_A_TIMEOUT);
+}
+
 pub(super) fn a_backlog_may_drain_for_over_a_minute(cast: Cast) {
     drain_for(&rotated(cast, Backlog::SMALL_FRAMES), OVER_A_MINUTE);
 }

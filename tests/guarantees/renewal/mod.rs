@@ -35,6 +35,7 @@ scenarios! {
     drains::a_rotation_and_its_rollback_lose_nothing_of_a_backlog;
     drains::a_sender_may_finish_before_the_receiver_reads;
     drains::an_acceptor_that_drops_the_key_first_loses_no_short_backlog;
+    drains::a_busy_receiver_gets_a_replacement_and_keeps_it;
     drains::an_old_link_stays_until_a_replacement_can_connect;
     drains::a_link_is_not_renewed_for_its_age_while_an_older_one_drains;
     drains::a_second_renewal_may_overtake_the_finish_of_the_first;

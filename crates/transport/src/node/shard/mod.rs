@@ -760,7 +760,9 @@ impl<D: Driver> Shard<D> {
     }
 
     #[cold]
-    fn run_out_of_time(&self) -> Decoded {
+    fn run_out_of_time(&mut self) -> Decoded {
+        // The other links go first in the next poll. A new one starts to receive only in its turn, and would seem silent until then.
+        self.readable.rotate_left(1);
         self.shared.clocks[self.index].record_backlog(self.shared.nanos(self.driver.now()));
         Decoded::OutOfTime
     }

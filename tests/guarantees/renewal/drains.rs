@@ -17,6 +17,9 @@ const AGING: &str = "link_max_age = '2s'";
 
 /// Lets the receiver's first link drain for `time`, and then checks that nothing is lost.
 fn drain_for(pair: &Pair, time: Duration) {
+    // The size of the sockets depends on the machine, so the frames of a send queue must last for that time.
+    let work = pair.receiver.state().work.max(time / 700);
+    pair.receiver.state().work = work;
     pair.run_for(time);
     let first = pair.receiver.state().links[0];
     assert!(pair.receiver.state().open.contains(&first), "the first link has ended within {time:?}");
@@ -67,9 +70,7 @@ pub(super) fn a_sender_may_finish_before_the_receiver_reads(cast: Cast) {
 
 /// The kernel may reset a connection whose socket was closed with unsent bytes.
 pub(super) fn a_sender_may_finish_minutes_before_the_receiver_reads(cast: Cast) {
-    let pair = rotated(cast, Backlog::IN_THE_SOCKETS);
-    pair.receiver.state().work = Duration::from_millis(60);
-    drain_for(&pair, Duration::from_secs(150));
+    drain_for(&rotated(cast, Backlog::IN_THE_SOCKETS), Duration::from_secs(150));
 }
 
 /// The acceptor's request for a replacement may wait behind the backlog. The link may go down, but only after its last frame.

@@ -44,6 +44,8 @@ pub(crate) struct State {
     pub(crate) work: Duration,
     /// The number of the next frame to send.
     pub(crate) sent: u32,
+    /// Whether a full send queue has refused a frame.
+    pub(super) was_full: bool,
     /// The number of the frame that should arrive next.
     pub(crate) expected: u32,
     /// Every link that has come up.
@@ -79,7 +81,8 @@ impl State {
             self.backlog = Backlog { frames: 1, body_len: 0 };
         }
         for _ in 0..self.backlog.frames.min(BURST_MAX) {
-            if queue(frame(self.sent, self.backlog.body_len)).is_err() {
+            if let Err(error) = queue(frame(self.sent, self.backlog.body_len)) {
+                self.was_full |= error.is_backpressure();
                 break;
             }
             self.sent += 1;

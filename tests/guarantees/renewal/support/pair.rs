@@ -82,14 +82,13 @@ impl Pair {
     /// Slows the receiver down, and returns once the link has taken as much of `backlog` as it can.
     pub(crate) fn build_up(&self, backlog: Backlog) {
         self.receiver.state().work = WORK;
+        let first = self.sender.state().sent;
         self.sender.state().backlog = backlog;
-        let unsent = || self.sender.state().backlog.frames;
-        self.until("the backlog has begun", || unsent() < backlog.frames);
-        let mut before = backlog.frames;
-        while unsent() + 100 < before {
-            before = unsent();
-            self.run_for(Duration::from_millis(300));
-        }
+        self.sender.state().was_full = false;
+        self.until("the link has taken the backlog, or is full", || {
+            let state = self.sender.state();
+            state.was_full || state.sent >= first + backlog.frames
+        });
     }
 
     /// Reloads the acceptor first, so that it knows any key that the dialer offers.

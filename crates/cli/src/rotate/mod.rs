@@ -12,6 +12,7 @@ mod config_file;
 mod credentials;
 mod disk;
 mod edit;
+mod failed_links;
 mod insecure_key;
 mod process;
 mod replica;
@@ -30,6 +31,7 @@ use replink_transport::frame::{KeyId, ReplicaId};
 use replink_transport::internals::is_mount_point;
 
 use self::config_file::{ConfigFile, Stage};
+use self::failed_links::FailedLinks;
 use self::replica::{Blocker, Replica, Trigger};
 use self::roster::{METRICS_HINT, Roster};
 use crate::address::MetricsUrl;
@@ -57,6 +59,7 @@ pub(crate) fn run(options: &RotateOptions) -> ExitCode {
         Ok(()) if rotation.output_failed => fail("the rotation is done, but its report can't be written"),
         Ok(()) => ExitCode::SUCCESS,
         Err(Blocker { problem, hint }) => {
+            rotation.print_failed_links();
             let state = if rotation.has_begun() { "stopped: " } else { "nothing was changed: " };
             let restored = rotation.restore_refused_files();
             let message = restored.iter().fold(problem.prefixed(state), Text::then);
@@ -71,6 +74,7 @@ struct Rotation {
     files: Vec<ConfigFile>,
     new: KeyId,
     roster: Roster,
+    failed_links: FailedLinks,
     /// The replicas behind `--metrics`, ordered by ID.
     members: Vec<Member>,
     /// The value of `--wait`.
@@ -109,6 +113,8 @@ enum Until {
     Loaded,
     /// In addition, all its links are up with a key that the stage allows.
     Linked,
+    /// It has loaded the stage, and its links with an old key have delivered their backlog.
+    Drained,
 }
 
 impl Rotation {
@@ -135,6 +141,7 @@ impl Rotation {
         Ok(Self {
             new: first.new,
             roster: Roster::default(),
+            failed_links: FailedLinks::default(),
             members: Vec::new(),
             wait: options.wait,
             output_failed: false,
@@ -157,6 +164,7 @@ impl Rotation {
         self.roster = Roster::new(&self.files, &replicas)?;
         for replica in &replicas {
             was_done &= replica.has_loaded(Stage::New, self.new);
+            self.failed_links.observe(replica);
             self.add_member(replica)?;
         }
         // An operator who omits a listed replica may be taking step 1 one machine at a time, which is harmless. One who
@@ -173,6 +181,8 @@ impl Rotation {
         self.wait_for_all(Stage::Both, Until::Linked)?;
         self.step(Stage::New)?;
         self.wait_for_all(Stage::New, Until::Linked)?;
+        self.wait_for_closing_links()?;
+        self.print_failed_links();
         self.print_summary(was_done);
         Ok(())
     }
@@ -210,6 +220,24 @@ impl Rotation {
         let is_watching = replica.trigger() == Trigger::FileChange;
         self.members.push(Member { id, url, file: index, is_watching, pending: None });
         Ok(())
+    }
+
+    fn wait_for_closing_links(&mut self) -> Result<(), Blocker> {
+        let started = Instant::now();
+        for member in 0..self.members.len() {
+            self.wait_for(member, Stage::New, Until::Drained, self.wait.saturating_sub(started.elapsed()))?;
+        }
+        // A link of an earlier replica may have failed during the wait for a later one.
+        for replica in self.members.iter().filter_map(|member| Replica::scrape(&member.url).ok()) {
+            self.failed_links.observe(&replica);
+        }
+        Ok(())
+    }
+
+    fn print_failed_links(&mut self) {
+        for warning in self.failed_links.take_warnings() {
+            self.print(format!("warning: {warning}"));
+        }
     }
 
     fn print_summary(&mut self, was_done: bool) {
@@ -382,13 +410,18 @@ impl Rotation {
             Err(blocker) => return Ok(Some(blocker)),
         };
         self.roster.observe(&replica);
+        self.failed_links.observe(&replica);
         // The waits for links come right before each replica drops the old key, so they notice a late joiner.
         if until == Until::Linked && !self.roster.is_in_files() {
             self.roster.check_all_are_watched()?;
         }
         if replica.has_loaded(stage, self.new) {
             self.members[member].pending = None;
-            return Ok(replica.link_blocker(stage, self.new).filter(|_| until == Until::Linked));
+            return Ok(match until {
+                Until::Loaded => None,
+                Until::Linked => replica.link_blocker(stage, self.new),
+                Until::Drained => replica.drain_blocker(self.new),
+            });
         }
         let member = &self.members[member];
         if !self.has_refused(member, &replica) {

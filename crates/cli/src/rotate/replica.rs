@@ -1,5 +1,6 @@
 //! A running replica as a rotation sees it: its keys and links, read from its metrics.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs;
 use std::path::Path;
@@ -149,6 +150,25 @@ impl Replica {
         };
         let hint = format!("To see why, run: replink status --metrics {}. {REMOVE_HINT}", self.url);
         Some(Blocker::new(problem, hint))
+    }
+
+    /// Returns a blocker if a closing link has another key than `new`. Renewals for age would never let the others run out.
+    pub(super) fn drain_blocker(&self, new: KeyId) -> Option<Blocker> {
+        let new = Some(new.to_string());
+        let closing = self.metrics.closing_links.iter().find(|links| links.key_id != new)?;
+        Some(Blocker::new(
+            format!(
+                "frames are still draining from an old link of replica {} to replica {} on lane {}",
+                self.id, closing.peer, closing.lane
+            ),
+            "No replica accepts the old key any more. The link ends by itself once its backlog has arrived, and a \
+             restart of either replica would lose that backlog.",
+        ))
+    }
+
+    /// Returns how many links have ended since the replica started, by peer and reason.
+    pub(super) fn ended_links(&self) -> &BTreeMap<(u8, String), u64> {
+        &self.metrics.ended_links
     }
 
     /// Returns the number of reloads that the replica has refused since it started.

@@ -8,4 +8,4 @@ mod replica_metrics;
 mod text_format;
 
 pub(crate) use client::scrape;
-pub(crate) use replica_metrics::{Failure, Link, Membership, ReplicaMetrics};
+pub(crate) use replica_metrics::{ClosingLinks, Failure, Link, Membership, ReplicaMetrics};

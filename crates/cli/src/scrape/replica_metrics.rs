@@ -49,6 +49,9 @@ pub(crate) struct ReplicaMetrics {
     pub(crate) has_unidentified_link: bool,
     /// The number of links that are up.
     pub(crate) link_count: Option<u64>,
+    pub(crate) closing_links: Vec<ClosingLinks>,
+    /// How many links have ended without a renewal, by peer and reason.
+    pub(crate) ended_links: BTreeMap<(u8, String), u64>,
     /// The last failed connection attempt, by peer.
     pub(crate) last_refusals: BTreeMap<u8, Failure>,
     pub(crate) keys: Vec<Key>,
@@ -109,6 +112,7 @@ pub(crate) struct Link {
     pub(crate) up_for: Option<Duration>,
     pub(crate) round_trip: Option<Duration>,
     pub(crate) is_sealed: Option<bool>,
+    pub(crate) is_inside_tls: bool,
     pub(crate) is_forward_secret: Option<bool>,
     pub(crate) key_id: Option<String>,
     pub(crate) queue_frames: Option<u64>,
@@ -121,6 +125,26 @@ pub(crate) struct Link {
     pub(crate) recent_losses: Option<(u64, String)>,
     /// Whether the page has `replink_peer_up` for this link. Samples of other links are discarded at the end.
     is_listed: bool,
+}
+
+/// The links on one lane and key that accept no more frames, and still deliver their backlog.
+#[derive(Debug)]
+pub(crate) struct ClosingLinks {
+    pub(crate) peer: u8,
+    pub(crate) lane: u16,
+    pub(crate) key_id: Option<String>,
+    pub(crate) count: u64,
+}
+
+impl ClosingLinks {
+    fn of(sample: &Sample<'_>) -> Option<Self> {
+        Some(Self {
+            peer: sample.parsed("peer")?,
+            lane: sample.parsed("lane")?,
+            key_id: label(sample, "key_id"),
+            count: count(sample.value)?,
+        })
+    }
 }
 
 /// A failed connection attempt, or the end of a link.
@@ -212,6 +236,19 @@ impl Collector {
                 let id = label(sample, "key_id").unwrap_or_else(|| "?".to_owned());
                 metrics.keys.push(Key { id, is_offered: sample.parsed("offered"), links: count(value) });
             }
+            "replink_closing_links" if value > 0.0 => {
+                if metrics.closing_links.len() == LINKS_MAX {
+                    return Err(TooMany { what: "closing links", limit: LINKS_MAX });
+                }
+                metrics.closing_links.extend(ClosingLinks::of(sample));
+            }
+            "replink_links_ended_total" if value > 0.0 => {
+                if metrics.ended_links.len() == LINKS_MAX {
+                    return Err(TooMany { what: "counters of ended links", limit: LINKS_MAX });
+                }
+                let peer_and_reason = sample.parsed("peer").zip(label(sample, "reason"));
+                metrics.ended_links.extend(peer_and_reason.zip(count(value)));
+            }
             "replink_peer_last_refusal_seconds" => {
                 if let Some(peer) = sample.parsed("peer")
                     && let Some(latest) = latest(metrics.last_refusals.remove(&peer), sample)
@@ -234,6 +271,9 @@ impl Collector {
                 link.is_forward_secret = sample.parsed("forward_secret");
                 link.key_id = label(sample, "key_id");
             },
+            "replink_link_inside_tls" => {
+                |link, sample| link.is_inside_tls = boolean(sample.value) == Some(true)
+            }
             "replink_link_up_seconds" => |link, sample| link.up_for = duration(sample.value),
             "replink_link_round_trip_seconds" => |link, sample| link.round_trip = duration(sample.value),
             "replink_link_queue_frames" => |link, sample| link.queue_frames = count(sample.value),

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::scrape::{Failure, Link, Membership, ReplicaMetrics};
+use crate::scrape::{ClosingLinks, Failure, Link, Membership, ReplicaMetrics};
 
 /// Displays the status as one JSON object.
 ///
@@ -29,6 +29,10 @@ impl Display for Json<'_> {
         )?;
         for (index, link) in metrics.links.iter().enumerate() {
             write!(formatter, "{}{}", if index == 0 { "" } else { "," }, self.link(link))?;
+        }
+        formatter.write_str(r#"],"closing_links":["#)?;
+        for (index, links) in metrics.closing_links.iter().enumerate() {
+            write!(formatter, "{}{}", if index == 0 { "" } else { "," }, closing(links))?;
         }
         write!(formatter, r#"],"keys_not_offered":{}"#, json!(metrics.keys_not_offered()))?;
         write!(
@@ -58,6 +62,7 @@ impl Json<'_> {
             "up_since": up_since.map(|since| humantime::format_rfc3339_millis(since).to_string()),
             "round_trip_ms": link.round_trip.map(|time| time.as_micros() as f64 / 1e3),
             "sealed": link.is_sealed,
+            "inside_tls": link.is_up.then_some(link.is_inside_tls),
             "forward_secret": link.is_forward_secret,
             "key_id": link.key_id,
             "queue_frames": link.queue_frames,
@@ -82,6 +87,10 @@ fn membership(membership: &Membership) -> Value {
         "refused_joins": membership.refused_joins,
         "other_history_peers": membership.other_history_peers,
     })
+}
+
+fn closing(links: &ClosingLinks) -> Value {
+    json!({"peer": links.peer, "lane": links.lane, "key_id": links.key_id, "count": links.count})
 }
 
 fn failure(failure: &Failure) -> Value {

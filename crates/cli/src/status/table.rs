@@ -1,5 +1,6 @@
 //! Renders a replica's status as text for a terminal.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use replink_transport::mesh::Loss;
 
 use super::findings;
 use crate::output::{Text, is_colored};
-use crate::scrape::{Failure, Link, Membership, ReplicaMetrics};
+use crate::scrape::{ClosingLinks, Failure, Link, Membership, ReplicaMetrics};
 
 const HEADER: [&str; 9] =
     ["PEER", "LANE", "LINK", "UP SINCE", "ROUND TRIP", "SEALED", "KEY ID", "QUEUE", "LAST REFUSAL"];
@@ -73,6 +74,7 @@ pub(super) fn text(metrics: &ReplicaMetrics, style: Style) -> Text {
     let notes = membership_notes(&metrics.membership)
         .chain(problems(metrics))
         .chain(failing_links(&metrics.links))
+        .chain(closing_notes(&metrics.closing_links))
         .chain(reload_warning(metrics))
         .chain(authentication_warning(metrics))
         .chain(forward_secrecy_warning(&metrics.links))
@@ -196,6 +198,20 @@ fn key_notes(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
         .map(|(name, keys)| format!("{name}: {}", keys.join(", ")))
 }
 
+/// Returns one line per peer that has closing links.
+fn closing_notes(closing: &[ClosingLinks]) -> impl Iterator<Item = String> {
+    let mut by_peer: BTreeMap<u8, Vec<&ClosingLinks>> = BTreeMap::new();
+    for links in closing {
+        by_peer.entry(links.peer).or_default().push(links);
+    }
+    by_peer.into_iter().map(|(peer, lanes)| {
+        let count = lanes.iter().map(|links| links.count).fold(0, u64::saturating_add);
+        let keys: BTreeSet<_> = lanes.iter().map(|links| links.key_id.as_deref().unwrap_or("none")).collect();
+        let keys = Vec::from_iter(keys).join(", ");
+        format!("closing links to replica {peer} that are still draining: {count}, with key {keys}")
+    })
+}
+
 fn keeps_failing(link: &Link) -> bool {
     link.recent_losses.as_ref().is_some_and(|(count, _)| *count >= LOSSES_MIN)
 }
@@ -262,15 +278,19 @@ fn summary(metrics: &ReplicaMetrics) -> (String, Option<Color>) {
 fn row(link: &Link, last_refusal: Option<&Failure>) -> Vec<Cell> {
     let optional = |text: Option<String>| cell(text.as_deref().unwrap_or("-"), None);
     let state = if link.is_up { ("up", Color::Green) } else { ("down", Color::Red) };
-    let sealed = link.is_sealed.map(|is_sealed| if is_sealed { "yes" } else { "no" }.to_owned());
-    let is_unsealed = link.is_sealed == Some(false);
+    let sealed = match link.is_sealed {
+        Some(true) => cell("yes", None),
+        Some(false) if link.is_inside_tls => cell("by TLS", None),
+        Some(false) => cell("no", Some(Color::Yellow)),
+        None => optional(None),
+    };
     vec![
         Cell::new(link.peer),
         Cell::new(link.lane),
         cell(state.0, Some(state.1)),
         optional(link.up_for.map(ago)),
         optional(link.round_trip.map(|time| format!("{:.2} ms", time.as_secs_f64() * 1e3))),
-        if is_unsealed { optional(sealed).fg(Color::Yellow) } else { optional(sealed) },
+        sealed,
         optional(link.key_id.clone().map(|id| if id.is_empty() { "none".to_owned() } else { id })),
         match link.queue_frames.map(|frames| queue(frames, link.queue_bytes)) {
             Some(queue) if link.waits_for_credit == Some(true) => {
@@ -343,6 +363,7 @@ fn explain(reason: &str) -> String {
         "reset" => Loss::Reset.to_string(),
         "timed_out" => Loss::TimedOut.to_string(),
         "silent" => "the peer is stalled, or the network drops all packets or only large ones".to_owned(),
+        "stalled" => "the thread that runs the link in this server is blocked".to_owned(),
         "superseded" => "a new connection from the peer's ID replaced it".to_owned(),
         "broken_record" => "data was corrupted or altered in transit".to_owned(),
         "violation" => "one end broke the protocol, or the peer received corrupted data".to_owned(),

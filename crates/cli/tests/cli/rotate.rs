@@ -691,3 +691,31 @@ fn nothing_is_changed_without_the_variables_of_the_replica() {
     assert_eq!(fs::read_to_string(&config).unwrap(), before);
     assert_code(&finish(rotate().envs([APP])), 0, "done");
 }
+
+/// The replica has taken both steps. Its old link to replica 1 drains for some scrapes, and then fails.
+#[test]
+fn a_link_that_fails_while_it_drains_is_named() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_config(OLD, LINK);
+    let key = replink_tests::fixtures::key(SECRET).id();
+    let metrics = free_addresses(1)[0];
+    let scrapes = std::cell::Cell::new(0);
+    serve_page(metrics, move || {
+        let ended = u8::from(scrapes.replace(scrapes.get() + 1) > 15);
+        format!(
+            r#"replink_build_info{{replica="0"}} 1
+            replink_links 0
+            replink_key_links{{key_id="{key}",offered="true"}} 0
+            replink_closing_links{{peer="1",lane="0",key_id="aa"}} {}
+            replink_closing_links{{peer="2",lane="0",key_id="{key}"}} 1
+            replink_links_ended_total{{peer="1",reason="reset"}} {ended}
+            replink_links_ended_total{{peer="2",reason="goodbye_shutdown"}} {ended}
+            replink_links_ended_total{{peer="3",reason="silent"}} 5"#,
+            1 - ended
+        )
+    });
+    let rotated =
+        finish(&mut rotation(&cluster.config(), &cluster.path("cluster.key"), &metrics.to_string()));
+    assert_code(&rotated, 0, "a link of replica 0 to replica 1 failed meanwhile (reset)");
+    assert_eq!(rotated.stdout.matches("failed meanwhile").count(), 1, "{}", rotated.stdout);
+}

@@ -441,3 +441,24 @@ fn a_failure_from_before_a_link_that_has_ended_is_marked_as_past() {
         assert!(shown.ends_with(expected), "{shown}");
     }
 }
+
+#[test]
+fn closing_links_and_tls_are_shown() {
+    let samples = r#"replink_peer_up{peer="1",lane="0"} 1
+        replink_link_info{peer="1",lane="0",sealed="false",key_id="bb"} 1
+        replink_link_inside_tls{peer="1",lane="0"} 1
+        replink_closing_links{peer="1",lane="0",key_id="aa"} 2
+        replink_closing_links{peer="1",lane="1",key_id="aa"} 1"#;
+    let shown = status_of(samples.to_owned(), &[]);
+    assert!(
+        shown.contains("closing links to replica 1 that are still draining: 3, with key aa\n"),
+        "{shown}"
+    );
+    assert!(shown.contains("  by TLS  bb"), "{shown}");
+    let shown: Value = serde_json::from_str(&status_of(samples.to_owned(), &["--json"])).unwrap();
+    assert_eq!(
+        shown["closing_links"][0],
+        serde_json::json!({"peer": 1, "lane": 0, "key_id": "aa", "count": 2})
+    );
+    assert_eq!(shown["links"][0]["inside_tls"], true);
+}

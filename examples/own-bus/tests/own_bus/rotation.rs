@@ -30,7 +30,7 @@ fn rotate_cluster(cluster: &Cluster, tuning: Tuning<'_>, node: Option<u8>) {
     let mut arguments = vec!["rotate", "--own-key=cluster.nodes", "--new-key=new.key"];
     arguments.extend(options.iter().map(String::as_str));
     let rotated = cluster.replink(&arguments);
-    expect_no_silence(&cluster);
+    expect_no_silence(cluster);
     assert!(rotated.status.success(), "{rotated:?}");
     let ended = |replica| cluster.sum(replica, "replink_links_ended_total{");
     for replica in REPLICAS {
@@ -38,7 +38,7 @@ fn rotate_cluster(cluster: &Cluster, tuning: Tuning<'_>, node: Option<u8>) {
         wait_until("both older links of a replica have closed", || closed() >= 2);
     }
     let ended = REPLICAS.map(ended);
-    expect_no_silence(&cluster);
+    expect_no_silence(cluster);
 
     servers.iter().for_each(Server::stop);
     node.iter().for_each(RunningNode::stop);

@@ -5,8 +5,9 @@ use std::net::TcpListener;
 #[cfg(target_os = "linux")]
 use std::{net::Shutdown, os::unix::net::UnixStream, time::Duration, time::Instant};
 
+use replink_transport::internals::start_thread;
 use replink_transport::{Config, Node, NodeOptions};
-use tokio::task::spawn_blocking;
+use tokio::sync::oneshot;
 
 use super::StartError;
 
@@ -41,10 +42,13 @@ impl Origin {
     }
 }
 
+/// Runs `open` on a new thread. One of tokio's blocking pool would linger, and take a signal that the server blocks after startup.
 async fn blocking(
     open: impl FnOnce() -> Result<Node, StartError> + Send + 'static,
 ) -> Result<Node, StartError> {
-    spawn_blocking(open).await.map_err(io::Error::other)?
+    let (sender, opened) = oneshot::channel();
+    start_thread("replink-open", move || drop(sender.send(open())))?;
+    opened.await.map_err(io::Error::other)?
 }
 
 /// Ends a hand-off whose successor has given up, so that the predecessor keeps its links.

@@ -7,6 +7,7 @@ mod order;
 mod priorities;
 mod pushes;
 mod reentrancy;
+mod signals;
 
 use std::future::IntoFuture;
 use std::sync::Arc;

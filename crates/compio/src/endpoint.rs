@@ -1,6 +1,5 @@
 //! [`LinkEndpoint`], which authenticates streams.
 
-use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -115,8 +114,7 @@ impl LinkEndpoint {
     ///
     /// This returns at once after a failed dial, so pause between two attempts.
     pub async fn link_needed(&self, peer: impl Into<DialTarget>) {
-        let target = peer.into();
-        poll_fn(|context| self.registry.poll_link_needed(target, context)).await;
+        self.registry.link_needed(peer.into()).await;
     }
 
     /// Replaces the configuration, for all clones of this endpoint. It may be called on any thread.
@@ -127,6 +125,9 @@ impl LinkEndpoint {
     /// is. The other links take over the new heartbeat. Limits and socket options apply only to new links. A handshake in
     /// progress fails if the new configuration would not accept its link.
     ///
+    /// A reload that drops the key of every link, removes most voters or changes this replica's own address is applied, and logs
+    /// a warning.
+    ///
     /// # Errors
     ///
     /// Returns a [`ReloadError`], and keeps the old configuration. The cluster's name, the app and
@@ -134,13 +135,14 @@ impl LinkEndpoint {
     pub fn reload(&self, config: &Config) -> Result<(), ReloadError> {
         let settings = self.settings.get().reloaded(config)?;
         // The gate's lock keeps two reloads from each winning in one place.
-        self.gate.with(|gate| {
+        let warnings = self.gate.with(|gate| {
             gate.replace_terms(settings.terms.clone());
             gate.replace_roster(settings.addresses.iter().copied());
             self.settings.set(settings);
-            self.registry.set_config(config);
+            self.registry.set_config(config)
         });
         self.registry.notify_links();
+        warnings.log();
         Ok(())
     }
 
@@ -409,6 +411,7 @@ impl LinkEndpoint {
         self.registry.count_handshake(peer, began, is_weaker);
         let registration = NewLink {
             address: link.link().peer_address(),
+            is_inside_tls: link.link().is_inside_tls(),
             began,
             renews: self.renews,
             predecessor: link.predecessor(),

@@ -8,6 +8,7 @@ mod interop;
 mod lone_frames;
 mod memory;
 mod moves;
+mod operating;
 mod renewal;
 mod safeguards;
 mod shard;

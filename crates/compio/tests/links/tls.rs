@@ -98,6 +98,7 @@ fn a_framed_link_inside_tls_echoes_frames() {
                     .unwrap()
             };
             assert_eq!(link.peer().flags.contains(Flags::SEALED), is_sealed);
+            assert!(own.handle().stats().links[0].is_inside_tls);
             // The session's state cannot leave the thread, and the link is none the worse for the attempt.
             check_echo(link.detach().await.unwrap_err().into_link()).await;
             join(echo).await;

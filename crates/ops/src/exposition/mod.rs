@@ -51,6 +51,8 @@ impl Snapshot {
         membership::add(&mut page, &self.stats);
         keys(&mut page, &self.stats);
         links(&mut page, &self.stats.links, self.has_node);
+        queues(&mut page, &self.stats);
+        closing_links(&mut page, &self.stats.closing_links);
         if let Some(usage) = &self.process {
             usage.add_to(&mut page);
         }
@@ -362,16 +364,10 @@ fn links(page: &mut Page, links: &[LinkStats], has_node: bool) {
         "Negotiated parameters of the link.",
         links.iter().map(|link| (info_labels(link), 1_u64)),
     );
-    let mut gauge = |name, help, value: fn(&LinkStats) -> u64| {
-        page.gauge(name, help, links.iter().map(|link| (labels(link), value(link))));
-    };
-    gauge("replink_link_queue_frames", "Queued frames and messages that are not fully written.", |link| {
-        link.sent.queued_frames as u64
-    });
-    gauge(
-        "replink_link_queue_bytes",
-        "Bytes of queued frames and messages that are not yet written.",
-        |link| link.sent.queued_bytes,
+    page.gauge(
+        "replink_link_inside_tls",
+        "Present if the link is bound to a TLS session.",
+        links.iter().filter(|link| link.is_inside_tls).map(|link| (labels(link), 1_u64)),
     );
     let of_node = || links.iter().filter(|_| has_node);
     page.gauge(
@@ -397,6 +393,45 @@ fn links(page: &mut Page, links: &[LinkStats], has_node: bool) {
     round_trip("replink_link_round_trip_smoothed_seconds", "Smoothed round-trip time.", |trip| trip.smoothed);
 }
 
+/// Adds the sizes of each lane's send queues.
+fn queues(page: &mut Page, stats: &NodeStats) {
+    let mut gauge = |name, help, size: fn(&LinkStats) -> u64| {
+        let mut lanes = BTreeMap::new();
+        for link in &stats.closing_links {
+            *lanes.entry(labels(link)).or_insert(0) += size(link);
+        }
+        // Where a link is up, its figures already include those of the closing links.
+        lanes.extend(stats.links.iter().map(|link| (labels(link), size(link))));
+        page.gauge(name, help, lanes);
+    };
+    gauge("replink_link_queue_frames", "Queued frames and messages that are not fully written.", |link| {
+        link.sent.queued_frames as u64
+    });
+    gauge(
+        "replink_link_queue_bytes",
+        "Bytes of queued frames and messages that are not yet written.",
+        |link| link.sent.queued_bytes,
+    );
+}
+
+fn closing_links(page: &mut Page, links: &[LinkStats]) {
+    let mut counts = BTreeMap::new();
+    for link in links {
+        let mut labels = labels(link);
+        labels.push(key_label(link));
+        *counts.entry(labels).or_insert(0_u64) += 1;
+    }
+    page.gauge(
+        "replink_closing_links",
+        "Links that accept no more frames, and still drain their backlog.",
+        counts,
+    );
+}
+
+fn key_label(link: &LinkStats) -> (&'static str, String) {
+    ("key_id", link.peer.authentication.key_id().map(|id| id.to_string()).unwrap_or_default())
+}
+
 fn labels(link: &LinkStats) -> Labels {
     lane_labels(link.peer.replica, link.peer.lane)
 }
@@ -408,12 +443,11 @@ fn lane_labels(peer: ReplicaId, lane: u16) -> Labels {
 /// Returns the labels of `replink_link_info`. They match the fields of the `up` event.
 fn info_labels(link: &LinkStats) -> Labels {
     let (mut info_labels, peer) = (labels(link), &link.peer);
-    let key = peer.authentication.key_id().map(|id| id.to_string()).unwrap_or_default();
     info_labels.extend([
         ("version", peer.version.number().to_string()),
         ("sealed", peer.flags.contains(Flags::SEALED).to_string()),
         ("forward_secret", peer.flags.contains(Flags::EPHEMERAL).to_string()),
-        ("key_id", key),
+        key_label(link),
     ]);
     info_labels
 }

@@ -40,6 +40,7 @@ fn stats() -> NodeStats {
     (link.sent.written_bytes, link.sent.written_frames, link.sent.writes) = (200, 20, 4);
     (link.sent.queued_frames, link.sent.queued_bytes) = (6, 600);
     link.waits_for_credit = true;
+    link.is_inside_tls = true;
     let mut round_trip = RoundTrip::new(Duration::from_micros(250));
     round_trip.smoothed = Duration::from_millis(2);
     link.round_trip = Some(round_trip);
@@ -119,6 +120,7 @@ fn every_statistic_appears_exactly_once() {
         "replink_process_info{identity=\"fedcba9876543210\"} 1",
         concat!("replink_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\",replica=\"1\"} 1"),
         "replink_links 1",
+        "replink_link_inside_tls{peer=\"2\",lane=\"1\"} 1",
         "replink_healthy 1",
         "replink_ready 1",
         "replink_shard_last_turn_seconds{shard=\"0\"} 0.5",
@@ -256,4 +258,17 @@ fn losses_stop_counting_after_their_window() {
     let mut later = snapshot(stats());
     later.now += LOSS_WINDOW;
     assert!(!text(later).contains("replink_peer_recent_losses{"));
+}
+
+#[test]
+fn closing_links_and_their_queues_appear_also_on_a_lane_that_is_down() {
+    let mut stats = stats();
+    stats.closing_links = vec![stats.links[0]; 2];
+    stats.links.clear();
+    let page = text(snapshot(stats));
+    assert!(
+        page.contains(r#"replink_closing_links{peer="2",lane="1",key_id="abababababababab"} 2"#),
+        "{page}"
+    );
+    assert!(page.contains(r#"replink_link_queue_frames{peer="2",lane="1"} 12"#), "{page}");
 }

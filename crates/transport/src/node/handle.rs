@@ -277,6 +277,7 @@ impl<S: Socket> Handle<S> {
                 up_for: now.saturating_duration_since(link.up_since),
                 received: link.received.stats(),
                 sent,
+                is_inside_tls: false,
                 waits_for_credit: waiting.lacks_credit,
                 round_trip: link.round_trip(),
             }

@@ -57,6 +57,7 @@ mod loom_tests;
 mod mailbox;
 mod options;
 mod own_address;
+pub(crate) mod reload_checks;
 mod settings;
 mod shard;
 mod shared;

@@ -247,6 +247,8 @@ pub struct LinkStats {
     pub sent: OutboundStats,
     /// Whether items wait in the message layer because the peer has not taken earlier ones.
     pub waits_for_credit: bool,
+    /// Whether the link's handshake is bound to a TLS session, which protects its frames even if they are not sealed.
+    pub is_inside_tls: bool,
     /// The round-trip time, once a ping has been answered.
     pub round_trip: Option<RoundTrip>,
 }
@@ -263,6 +265,7 @@ impl LinkStats {
             received: InboundStats::default(),
             sent: OutboundStats::default(),
             waits_for_credit: false,
+            is_inside_tls: false,
             round_trip: None,
         }
     }

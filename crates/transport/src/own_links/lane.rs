@@ -19,6 +19,8 @@ pub(super) struct Lane {
     pub(super) chain: Chain<LinkId>,
     /// When the peer last showed liveness, on any link.
     pub(super) heard_at: Option<Instant>,
+    /// When a dial or a link last failed, or a link was closing for its key. A new link or a deliberate close clears it.
+    pub(super) missed_at: Option<Instant>,
 }
 
 pub(super) struct Entry {
@@ -26,6 +28,8 @@ pub(super) struct Entry {
     /// When the handshake began.
     pub(super) began: Instant,
     pub(super) up_since: Instant,
+    /// When the link's task last reported.
+    pub(super) reported_at: Instant,
     pub(super) phase: Phase,
     pub(super) delivery: DeliveryPhase,
     pub(super) notices: Arc<Notices>,

@@ -10,8 +10,10 @@
 //! A link reports about once a second, and never for each frame.
 
 mod lane;
+mod outage;
 mod record;
 mod registry;
+mod reload_warnings;
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,6 +28,7 @@ use registry::Registry;
 pub mod internals {
     pub use super::record::{Delivery, LinkRecord, NewLink, Traffic};
     pub use super::registry::Registry;
+    pub use super::reload_warnings::ReloadWarnings;
 
     /// Returns the handle that shows `registry`.
     pub fn handle_of(registry: std::sync::Arc<Registry>) -> super::EndpointHandle {
@@ -63,7 +66,9 @@ impl EndpointHandle {
 
     /// Returns a snapshot of the links, handshakes and keys. A link's counters may be a second old.
     ///
-    /// - `peers` has every peer of the roster: on each lane that has had a link or a dial, or else on lane 0.
+    /// - `peers` has every peer of the roster. While a peer has a link, this omits the lanes that either server has closed, and
+    ///   those on which nothing has failed lately.
+    /// - A link does not count as up while its thread has not run it for over `heartbeat_timeout`.
     /// - `links` has the newest link of each lane that still accepts frames. The others are in `closing_links`.
     /// - `shards`, `membership` and `accept_errors` are empty, and so are each link's `shard` and `waits_for_credit`.
     pub fn stats(&self) -> NodeStats {

@@ -17,7 +17,7 @@ use std::time::Instant;
 use replink_handshake::{LinkName, Peer};
 
 use super::lane::{DeliveryPhase, Notices, Phase};
-use super::registry::{Added, Registry, add_link};
+use super::registry::{Added, Registry, Watcher, add_link};
 use crate::live::chain::Names;
 use crate::live::drain::{Replacement, is_for_key};
 use crate::live::renewal::has_goodbye;
@@ -51,6 +51,8 @@ pub struct NewLink {
     pub address: SocketAddr,
     /// When the handshake began.
     pub began: Instant,
+    /// Whether the handshake is bound to a TLS session.
+    pub is_inside_tls: bool,
     /// Whether the server renews its links.
     pub renews: bool,
     /// The link that both ends have named.
@@ -90,7 +92,8 @@ impl LinkRecord {
     ) -> (Self, Delivery) {
         let peer = *inbound.peer();
         let names = link.renews.then(|| Names::new(inbound, outbound, link.predecessor));
-        let Added { id, notices, is_renewal } = registry.add(&peer, link.address, link.began, names);
+        let Added { id, notices, is_renewal } =
+            registry.add(&peer, link.address, link.is_inside_tls, link.began, names);
         let delivery =
             Delivery { registry: Arc::clone(registry), peer, id, notices: Arc::clone(&notices), is_renewal };
         let record =
@@ -178,12 +181,16 @@ impl LinkRecord {
         let counters = &self.registry.counters;
         counters.backpressure.fetch_add(traffic.backpressure, Ordering::Relaxed);
         let seen = live.observations();
+        let now = Instant::now();
         let mut state = self.registry.lock();
         let lane = state.lane(&self.peer);
         // A `LiveLink` notes signs of life only while it waits for input, so during a backlog the frames must count.
-        lane.heard_at =
-            lane.heard_at.max(if traffic.frames > 0 { Some(Instant::now()) } else { seen.heard_at });
+        lane.heard_at = lane.heard_at.max(if traffic.frames > 0 { Some(now) } else { seen.heard_at });
+        if !self.is_replaced() && seen.own_goodbye.or(seen.peer_goodbye).is_some_and(is_for_key) {
+            lane.missed_at = Some(now);
+        }
         let Some(entry) = lane.entry(self.id) else { return };
+        entry.reported_at = now;
         entry.task = Some(task.clone());
         let link = &mut entry.stats;
         link.received.reads += traffic.reads;
@@ -265,22 +272,16 @@ impl Delivery {
 
     /// Is ready once those older links have delivered all of their frames.
     pub fn poll_turn(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.registry.lock();
-        if !state.lane(&self.peer).holds_back(self.id) {
-            return Poll::Ready(());
-        }
-        state.watch(context.waker());
-        Poll::Pending
+        self.registry.poll_until(Watcher::Receiver(self.id), context, |state| {
+            !state.lane(&self.peer).holds_back(self.id)
+        })
     }
 
     /// Is ready once those older links have nothing left to write. Only the newest link waits for that.
     pub fn poll_older_written(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.registry.lock();
-        if !state.lane(&self.peer).writes_before_newest(self.id) {
-            return Poll::Ready(());
-        }
-        state.watch(context.waker());
-        Poll::Pending
+        self.registry.poll_until(Watcher::Receiver(self.id), context, |state| {
+            !state.lane(&self.peer).writes_before_newest(self.id)
+        })
     }
 
     /// Lets newer links deliver their frames.

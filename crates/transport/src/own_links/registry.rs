@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
 use std::mem;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -14,10 +15,13 @@ use replink_frame::{ReplicaId, Status};
 use replink_handshake::{Authentication, DialError, DialTarget, LinkName, NewestLink, Peer};
 
 use super::lane::{DeliveryPhase, Entry, Lane, Notices, Phase};
+use super::outage::{is_deliberate, is_missed, is_stalled};
+use super::reload_warnings::{ReloadWarnings, log_warning};
 use crate::exchange::{AcceptFailure, Accepting, DialFailure, Step, StreamError};
 use crate::live::chain::Names;
 use crate::mesh::{DownReason, LinkId, Loss, PROBE_LANE};
-use crate::node::failures::Failures;
+use crate::node::failures::{Failures, LastDown};
+use crate::node::reload_checks::DroppedKeyCheck;
 use crate::node::stats::{Counters, add_written, key_stats};
 use crate::node::{EndedStats, LinkStats, PeerStats, RejectedBy};
 use crate::{Config, Endpoint, InboundError, NodeStats};
@@ -26,6 +30,8 @@ use crate::{Config, Endpoint, InboundError, NodeStats};
 pub struct Registry {
     replica: ReplicaId,
     pub(super) counters: Counters,
+    /// The number of the next [`Watcher::Dialer`].
+    next_dialer: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -39,19 +45,36 @@ pub(super) struct State {
     /// The traffic of the links that have ended.
     pub(super) ended: EndedStats,
     failures: Failures,
+    dropped_key: DroppedKeyCheck,
     /// The tasks that wait for a lane to change. Changes are rare, so each wakes all of them.
-    watchers: Vec<Waker>,
+    watchers: BTreeMap<Watcher, Waker>,
+}
+
+/// Who waits for a lane to change. Each has at most one waker in the registry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Watcher {
+    /// Whichever task receives this link.
+    Receiver(LinkId),
+    /// One call of [`Registry::link_needed`].
+    Dialer(u64),
+}
+
+/// Removes the waker of a wait that is dropped. Otherwise it would stay until a lane changes, which can take months.
+struct Wait<'a> {
+    registry: &'a Registry,
+    watcher: Watcher,
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        // The binding makes the waker's destructor run after the lock is released.
+        let _waker = self.registry.lock().watchers.remove(&self.watcher);
+    }
 }
 
 impl State {
     pub(super) fn lane(&mut self, peer: &Peer) -> &mut Lane {
         self.lanes.entry((peer.replica, peer.lane)).or_default()
-    }
-
-    pub(super) fn watch(&mut self, task: &Waker) {
-        if !self.watchers.iter().any(|watcher| watcher.will_wake(task)) {
-            self.watchers.push(task.clone());
-        }
     }
 
     fn peers(&self, replica: ReplicaId, now: Instant) -> Vec<PeerStats> {
@@ -60,14 +83,19 @@ impl State {
         let removed = self.config.link.lanes..self.lanes_before;
         for node in self.config.nodes.iter().filter(|node| node.id != replica) {
             let lanes = self.lanes.range((node.id, 0)..=(node.id, u16::MAX));
+            // While the peer has no link at all, its lanes are down however they have ended.
+            let is_linked = lanes.clone().any(|(_, lane)| lane.current().is_some());
+            let is_wanted = |number, lane| {
+                !removed.contains(number) && (!is_linked || is_missed(lane, &self.config, now))
+            };
             let mut used = lanes
-                .filter(|((_, number), lane)| !removed.contains(number) || lane.current().is_some())
+                .filter(|&((_, number), lane)| lane.current().is_some() || is_wanted(number, lane))
                 .peekable();
             if used.peek().is_none() {
                 peers.push(PeerStats::new(node.id, 0, node.role));
             }
             peers.extend(used.map(|(&(_, number), lane)| PeerStats {
-                up: lane.current().is_some(),
+                up: lane.current().is_some_and(|link| !is_stalled(link, &self.config, now)),
                 last_life: lane.heard_at.map(|at| now.saturating_duration_since(at)),
                 ..PeerStats::new(node.id, number, node.role)
             }));
@@ -87,17 +115,26 @@ impl Registry {
             next_id: 0,
             ended: EndedStats::default(),
             failures: Failures::default(),
-            watchers: Vec::new(),
+            dropped_key: DroppedKeyCheck::default(),
+            watchers: BTreeMap::new(),
         };
-        Arc::new(Self { replica, counters: Counters::default(), state: Mutex::new(state) })
+        Arc::new(Self {
+            replica,
+            counters: Counters::default(),
+            next_dialer: AtomicU64::new(0),
+            state: Mutex::new(state),
+        })
     }
 
     /// Records a reload, and forgets the unused lanes of peers that it has removed.
-    pub fn set_config(&self, config: &Config) {
+    pub fn set_config(&self, config: &Config) -> ReloadWarnings {
         let mut state = self.lock();
         state.lanes_before = state.lanes_before.max(state.config.link.lanes);
-        state.config = Arc::new(config.clone());
+        let before = mem::replace(&mut state.config, Arc::new(config.clone()));
         state.lanes.retain(|&(peer, _), lane| config.node(peer).is_some() || !lane.links.is_empty());
+        let links: Vec<_> =
+            state.lanes.values().filter_map(Lane::current).map(|link| link.stats.peer).collect();
+        ReloadWarnings::new(self.replica, &before, config, &links, &mut state.dropped_key)
     }
 
     /// Makes every link apply a reload at once, because the time limits of a link that it refuses count from then (D-14).
@@ -150,7 +187,7 @@ impl Registry {
     pub fn dial_failed(&self, target: DialTarget, failure: &DialFailure) {
         self.counters.dial_failures.count((target.peer, failure.reason()));
         if target.lane != PROBE_LANE {
-            self.lock().lanes.entry((target.peer, target.lane)).or_default();
+            self.lock().lanes.entry((target.peer, target.lane)).or_default().missed_at = Some(Instant::now());
         }
         match failure {
             DialFailure::Handshake(DialError::Rejected(reject)) => {
@@ -167,20 +204,41 @@ impl Registry {
 
     fn count_reject(&self, peer: Option<ReplicaId>, status: Status, by: RejectedBy) {
         self.counters.count_handshake(status, by);
-        if let Some(peer) = peer {
-            self.lock().failures.record_reject(peer, status, by, Instant::now());
+        let Some(peer) = peer else { return };
+        let mut state = self.lock();
+        state.failures.record_reject(peer, status, by, Instant::now());
+        if state.config.node(peer).is_some()
+            && let Some(warning) = state.dropped_key.handle_reject(status)
+        {
+            drop(state);
+            log_warning(self.replica, &warning);
         }
     }
 
     // Renewal.
 
-    /// Is ready while no link to `target` accepts frames, or while the newest is due for renewal.
-    pub fn poll_link_needed(&self, target: DialTarget, context: &mut Context<'_>) -> Poll<()> {
+    /// Waits until no link to `target` accepts frames, or the newest is due for renewal. The future may be dropped.
+    pub async fn link_needed(&self, target: DialTarget) {
+        let watcher = Watcher::Dialer(self.next_dialer.fetch_add(1, Ordering::Relaxed));
+        let _wait = Wait { registry: self, watcher };
+        let is_needed =
+            |state: &mut State| state.lanes.get(&(target.peer, target.lane)).is_none_or(Lane::needs_link);
+        poll_fn(|context| self.poll_until(watcher, context, is_needed)).await;
+    }
+
+    /// Is ready if `condition` holds. Otherwise the next change of a lane wakes the task.
+    pub(super) fn poll_until(
+        &self,
+        watcher: Watcher,
+        context: &Context<'_>,
+        condition: impl FnOnce(&mut State) -> bool,
+    ) -> Poll<()> {
         let mut state = self.lock();
-        if state.lanes.get(&(target.peer, target.lane)).is_none_or(Lane::needs_link) {
+        if condition(&mut state) {
             return Poll::Ready(());
         }
-        state.watch(context.waker());
+        let _replaced = state.watchers.insert(watcher, context.waker().clone());
+        drop(state); // A waker's destructor may run arbitrary code.
         Poll::Pending
     }
 
@@ -262,6 +320,7 @@ impl Registry {
         &self,
         peer: &Peer,
         address: SocketAddr,
+        is_inside_tls: bool,
         began: Instant,
         names: Option<Names>,
     ) -> Added {
@@ -269,6 +328,7 @@ impl Registry {
         let mut state = self.lock();
         let id = LinkId(state.next_id);
         state.next_id += 1;
+        state.dropped_key.handle_link();
         let lane = state.lane(peer);
         let mut tasks = Vec::new();
         let notices = Arc::<Notices>::default();
@@ -286,16 +346,18 @@ impl Registry {
         }
         let is_renewal = lane.before(id).next().is_some();
         lane.heard_at = Some(now);
+        lane.missed_at = None;
         lane.links.push(Entry {
-            stats: LinkStats::new(id, *peer, address, 0),
+            stats: LinkStats { is_inside_tls, ..LinkStats::new(id, *peer, address, 0) },
             began,
             up_since: now,
+            reported_at: now,
             phase: Phase::Open,
             delivery: DeliveryPhase::Frames,
             notices: Arc::clone(&notices),
             task: None,
         });
-        tasks.append(&mut state.watchers);
+        tasks.extend(mem::take(&mut state.watchers).into_values());
         drop(state);
         tasks.into_iter().for_each(Waker::wake);
         Added { id, notices, is_renewal }
@@ -308,13 +370,17 @@ impl Registry {
         state.lane(peer).remove_finished();
         let watchers = mem::take(&mut state.watchers);
         drop(state); // A waker may run arbitrary code.
-        watchers.into_iter().for_each(Waker::wake);
+        watchers.into_values().for_each(Waker::wake);
     }
 
     /// Counts a link that has ended without a renewal.
     pub(super) fn record_down(&self, peer: &Peer, reason: DownReason) {
         self.counters.downs.count((peer.replica, reason.name()));
-        self.lock().failures.record_down(peer.replica, peer.lane, reason, Instant::now());
+        let now = Instant::now();
+        let mut state = self.lock();
+        state.failures.record_down(peer.replica, peer.lane, reason, now);
+        state.lane(peer).missed_at = (!is_deliberate(reason)).then_some(now);
+        drop(state);
         match reason {
             // The link came up here, but to the operator a late reject is a failed handshake (H-9).
             DownReason::Rejected(reject) => {
@@ -347,11 +413,13 @@ impl Registry {
             let current = lane.current().map(|link| link.stats.link);
             for link in lane.links.iter().filter(|link| link.phase != Phase::Ended) {
                 let stats = LinkStats { up_for: now.saturating_duration_since(link.up_since), ..link.stats };
-                if current == Some(link.stats.link) {
-                    links.push(stats);
-                } else {
+                if current != Some(link.stats.link) {
                     closing_links.push(stats);
-                    add_link(&mut ended, &link.stats);
+                    add_link(&mut ended, &stats);
+                } else if is_stalled(link, &state.config, now) {
+                    add_link(&mut ended, &stats); // The totals must not fall.
+                } else {
+                    links.push(stats);
                 }
             }
         }
@@ -367,9 +435,16 @@ impl Registry {
 
     pub(super) fn failures(&self) -> Failures {
         let mut state = self.lock();
-        let peers = state.peers(self.replica, Instant::now());
+        let now = Instant::now();
+        let peers = state.peers(self.replica, now);
         state.failures.retain(&peers);
-        state.failures.clone()
+        let mut failures = state.failures.clone();
+        for (&peer_and_lane, lane) in &state.lanes {
+            if let Some(link) = lane.current().filter(|link| is_stalled(link, &state.config, now)) {
+                failures.ended.insert(peer_and_lane, LastDown { reason: "stalled", at: link.reported_at });
+            }
+        }
+        failures
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {

@@ -1,6 +1,7 @@
 //! `replink rotate` against three replicas that stream numbered entries as fast as their peers take them.
 #![cfg(target_os = "linux")] // Elsewhere, the command cannot find a replica's process.
 
+use std::process::Output;
 use std::time::Duration;
 
 use replink_tests::timeouts::{timed_out, with_growing_times};
@@ -8,6 +9,16 @@ use replink_tests::watchdog::with_watchdog;
 
 use crate::cluster::{Cluster, OLD_KEY, REPLICAS, Server, Tuning, wait_until};
 use crate::node::RunningNode;
+
+fn run_rotate(cluster: &Cluster, more: &[&str]) -> Output {
+    let files = REPLICAS.map(|replica| format!("--config={replica}.toml"));
+    let metrics = cluster.metrics.iter().map(|address| format!("--metrics={address}"));
+    let options: Vec<_> = files.into_iter().chain(metrics).collect();
+    let mut arguments = vec!["rotate", "--own-key=cluster.nodes", "--new-key=new.key"];
+    arguments.extend(options.iter().map(String::as_str));
+    arguments.extend(more);
+    cluster.replink(&arguments)
+}
 
 /// Rotates the key, with a node in place of replica `node`. Fails if an entry or a link is lost.
 fn rotate(tuning: Tuning<'_>, node: Option<u8>) {
@@ -24,12 +35,7 @@ fn rotate_cluster(cluster: &Cluster, tuning: Tuning<'_>, node: Option<u8>) {
         wait_until("a replica has a backlog", || cluster.sum(replica, "replink_link_queue_frames{") > 0);
     }
 
-    let files = REPLICAS.map(|replica| format!("--config={replica}.toml"));
-    let metrics = cluster.metrics.iter().map(|address| format!("--metrics={address}"));
-    let options: Vec<_> = files.into_iter().chain(metrics).collect();
-    let mut arguments = vec!["rotate", "--own-key=cluster.nodes", "--new-key=new.key"];
-    arguments.extend(options.iter().map(String::as_str));
-    let rotated = cluster.replink(&arguments);
+    let rotated = run_rotate(cluster, &[]);
     expect_no_silence(cluster);
     assert!(rotated.status.success(), "{rotated:?}");
     let ended = |replica| cluster.sum(replica, "replink_links_ended_total{");
@@ -75,6 +81,29 @@ fn servers_that_stop_on_sighup_keep_running_and_lose_nothing() {
         let mut cluster = Cluster::new(Tuning::default(), [OLD_KEY; 3]);
         cluster.program = env!("CARGO_BIN_EXE_own-bus-stops-on-sighup");
         rotate_cluster(&cluster, Tuning::default(), None);
+    });
+}
+
+/// The backlog takes over ten minutes to drain.
+#[test]
+fn a_rotation_is_not_done_while_old_links_drain() {
+    with_watchdog(|| {
+        let link = "send_queue_frames = 4000\nheartbeat_timeout = \"1h\"";
+        let cluster = Cluster::new(Tuning { store_millis: 200, link, ..Tuning::default() }, [OLD_KEY; 3]);
+        let _servers = REPLICAS.map(|replica| cluster.start(replica));
+        cluster.wait_for_links();
+        wait_until("the queues are full", || cluster.sum(0, "replink_link_queue_frames{") > 7000);
+        // On a slow machine, an earlier wait can run out first. The command then resumes.
+        wait_until("only the drain remains", || {
+            let stopped = run_rotate(&cluster, &["--wait=1"]);
+            assert_eq!(stopped.status.code(), Some(4), "{stopped:?}");
+            String::from_utf8_lossy(&stopped.stderr).contains("frames are still draining")
+        });
+        let status = String::from_utf8(cluster.status(0, &[]).stdout).unwrap();
+        assert!(
+            status.contains("closing links to replica 1") && status.contains("retired_key_in_use"),
+            "{status}"
+        );
     });
 }
 

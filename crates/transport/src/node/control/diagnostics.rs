@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use replink_frame::{Flags, KeyId, ReplicaId, Status};
+use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{DialError, Peer, PeerReject, Rejection};
 
 use crate::exchange::{AcceptFailure, Declined, DialFailure, Step, StreamError, UnreachableReason};
@@ -19,9 +19,10 @@ use crate::gate::{Refused, Source};
 use crate::internals::LOGGED_EVENT;
 use crate::membership::internals::{CallError, Contact};
 use crate::membership::{JoinRequest, MembershipEvent};
-use crate::mesh::{DownReason, MeshSettings, Role, Warned};
+use crate::mesh::{DownReason, MeshSettings, Warned};
 use crate::node::event::{Event, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
 use crate::node::lane::PeerLane;
+use crate::node::reload_checks::{DroppedKeyCheck, removed_voters};
 use crate::node::settings::Settings;
 use crate::node::stats::Counters;
 
@@ -65,8 +66,7 @@ pub(super) struct Diagnostics {
     /// Rate-limits `accept` errors, by error number.
     accept_errors: Warned<Option<i32>>,
     migration: MigrationReminder,
-    /// The warning that [`Self::check_keys`] holds back until a peer has either proved the new key or refused it.
-    unproved_key: Option<Warning>,
+    dropped_key: DroppedKeyCheck,
 }
 
 /// The source of a failed incoming connection. It selects the rate limit.
@@ -92,7 +92,7 @@ impl Diagnostics {
             outages: Outages::default(),
             accept_errors: Warned::default(),
             migration: MigrationReminder::default(),
-            unproved_key: None,
+            dropped_key: DroppedKeyCheck::default(),
         }
     }
 
@@ -156,39 +156,14 @@ impl Diagnostics {
         self.events.push_back(Event::Reloaded(Reloaded { changed }));
     }
 
-    /// Warns if a reload has removed a majority of the voters, as a template with incomplete input might.
     pub(super) fn check_voters(&mut self, before: &MeshSettings, after: &MeshSettings) {
-        let voters = before.roster().filter(|&(_, role)| role == Role::Voter).map(|(id, _)| id);
-        let removed: Vec<_> =
-            voters.clone().filter(|id| after.members.get(id) != Some(&Role::Voter)).collect();
-        let before = voters.count();
-        if removed.len() > before / 2 {
-            self.warn(Warning::VotersRemoved { removed, before });
+        if let Some(warning) = removed_voters(before, after) {
+            self.warn(warning);
         }
     }
 
-    /// Warns if a reload has dropped the key of every link to a member, so that no peer has proved a key that remains.
-    ///
-    /// The last step of a rotation does that too, because links keep their key until it is dropped. So if the node has held
-    /// one of the remaining keys before, the warning waits for a handshake that fails for lack of a key.
     pub(super) fn check_keys(&mut self, before: &MeshSettings, after: &MeshSettings, links: &[Peer]) {
-        if before.keys == after.keys {
-            return;
-        }
-        self.unproved_key = None;
-        let remains = |key: &KeyId| after.keys.iter().flatten().any(|remaining| remaining == key);
-        let used: Vec<_> = links
-            .iter()
-            .filter(|peer| after.members.contains_key(&peer.replica))
-            .map(|peer| peer.authentication.key_id())
-            .collect();
-        if used.is_empty() || used.iter().any(|key| key.as_ref().is_none_or(remains)) {
-            return;
-        }
-        let warning = Warning::KeyDropped { links: used.len() };
-        if before.keys.iter().flatten().any(remains) {
-            self.unproved_key = Some(warning);
-        } else {
+        if let Some(warning) = self.dropped_key.handle_reload(before, after, links) {
             self.warn(warning);
         }
     }
@@ -230,7 +205,7 @@ impl Diagnostics {
     /// Reports a link that has come up on `shard`.
     pub(super) fn link_up(&mut self, peer: &Peer, address: SocketAddr, shard: usize, now: Instant) {
         self.outages.link_up(peer.into(), now);
-        self.unproved_key = None;
+        self.dropped_key.handle_link();
         tracing::info!(
             name: LOGGED_EVENT,
             replica = %self.replica,
@@ -247,7 +222,7 @@ impl Diagnostics {
 
     /// Reports a link that was replaced without loss.
     pub(super) fn link_renewed(&mut self, peer: &Peer, address: SocketAddr) {
-        self.unproved_key = None;
+        self.dropped_key.handle_link();
         self.counters.renewed.count(peer.replica);
         tracing::info!(replica = %self.replica, peer = %peer.replica, %address, lane = peer.lane, "link renewed");
     }
@@ -508,10 +483,10 @@ impl Diagnostics {
             "rejected: {}",
             refusal.explanation
         );
-        let lacks_key = refusal.status == Status::UNKNOWN_KEY
-            && refusal.peer.is_some_and(|peer| self.peers.contains(&peer));
+        let status = refusal.status;
+        let is_member = refusal.peer.is_some_and(|peer| self.peers.contains(&peer));
         self.events.push_back(Event::Rejected(refusal));
-        if let Some(warning) = self.unproved_key.take_if(|_| lacks_key) {
+        if is_member && let Some(warning) = self.dropped_key.handle_reject(status) {
             self.warn(warning);
         }
     }

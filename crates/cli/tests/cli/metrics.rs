@@ -259,7 +259,8 @@ fn counters_never_decrease_while_links_come_and_go() {
     older.exchange_prepare(1, b"");
     let mut newer = peer::dial(cluster.addresses[1], 0, 2);
     newer.exchange_prepare(2, b"");
-    assert_eq!(serve.event("down")["reason"], "superseded");
+    // Its peer never answers the goodbye.
+    assert_eq!(serve.event("down")["reason"], "timed_out");
     let leaving = Samples::scrape(address);
     assert_eq!(leaving.get("replink_received_frames_total"), 42.0);
     assert_eq!((leaving.get("replink_links"), leaving.sum("replink_links_ended_total")), (1.0, 41.0));

@@ -304,7 +304,7 @@ fn sighup_rotates_keys_and_closes_links_of_a_dropped_one() {
     let changed = &serve.event("reloaded")["changed"];
     assert!(changed.to_string().contains("cluster.auth secrets"), "{changed}");
     let warning = serve.event("warning");
-    assert!(warning["message"].as_str().unwrap().contains("accepted but not offered"), "{warning}");
+    assert!(warning["message"].as_str().unwrap().contains("not the offered one"), "{warning}");
     peer.exchange_prepare(1, b"still up");
 
     // An invalid configuration changes nothing.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
 
 /// The number of threads that can wait before an unlock wakes more than one of them.
 const CONDVARS: usize = 128;
@@ -70,6 +71,8 @@ impl<T> Drop for Turn<'_, T> {
         // Notifying costs a system call, even if no thread waits.
         if is_awaited {
             self.0.condvar(next).notify_all();
+            // If this thread went on and took another ticket, the queue would never empty, and every lock would cost a sleep.
+            thread::yield_now();
         }
     }
 }

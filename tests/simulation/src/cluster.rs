@@ -471,6 +471,7 @@ impl Cluster {
                 self.traffic.send(process, network, plan, &mut self.random, &mut self.ledger)?;
             }
         }
+        self.ledger.gaps.check_senders()?;
         self.ledger.lossless = true;
         let now = self.now();
         for host in (0..REPLICAS).map(HostId) {

@@ -59,6 +59,8 @@ pub enum Defect {
     LossUnreported,
     /// Frames left unsent after a graceful close are not reported.
     UnsentUnreported,
+    /// A lost link and the next one look like a renewal.
+    GapLooksRenewed,
     /// The counters omit links that have ended.
     EndedUncounted,
     /// A message is delivered to the application twice.
@@ -139,7 +141,7 @@ pub enum Defect {
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 64] = [
+    pub const ALL: [Self; 65] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -166,6 +168,7 @@ impl Defect {
         Self::DrainedUnreported,
         Self::LossUnreported,
         Self::UnsentUnreported,
+        Self::GapLooksRenewed,
         Self::EndedUncounted,
         Self::MessageDeliveredTwice,
         Self::PeerDownUnreported,
@@ -244,7 +247,7 @@ impl Defect {
             Self::UnreachableUnreported | Self::AbsenceUnreported => Rule::Reports,
             Self::DuplicateUnreported => Rule::Duplicates,
             Self::DrainedUnreported => Rule::Drained,
-            Self::LossUnreported | Self::UnsentUnreported => Rule::Losses,
+            Self::LossUnreported | Self::UnsentUnreported | Self::GapLooksRenewed => Rule::Losses,
             Self::EndedUncounted => Rule::Counters,
             Self::MessageDeliveredTwice | Self::ShardDeliversTwice => Rule::Order,
             Self::PeerDownUnreported | Self::GapUnreported | Self::ShardIgnoresPeerDown => Rule::Silent,

@@ -7,6 +7,7 @@ use replink_sim::internals::network::{EndId, ProcessId};
 use replink_transport::mesh::{DownReason, LinkId};
 
 use super::duplicates::Duplicates;
+use super::gaps::Gaps;
 use super::link_key::Key;
 use super::plan::RENEWAL_AGE_MIN;
 use super::reasons::Causes;
@@ -50,6 +51,7 @@ pub(super) struct Ledger {
     pub(super) reports: Reports,
     /// The reports that senders have received.
     pub(super) senders: Senders,
+    pub(super) gaps: Gaps,
     /// The replicas that have or had a duplicate process.
     pub(super) duplicates: Duplicates,
     /// The tampering applied so far.
@@ -169,6 +171,8 @@ impl Ledger {
             other.overtaken |= (other.peer, other.lane) == (peer, lane) && other.before < before; // C-3
         }
         self.changed.check_frame(sender, frame.number)?;
+        let missing = |end| self.in_flight.get(&end).map_or(0, |queue| queue.frames.len());
+        self.gaps.delivered((key.0, peer, lane), sender, missing)?;
         let next = self.in_flight.get_mut(&sender).and_then(|queue| queue.frames.pop_front());
         match next {
             Some(next) if next == frame => Ok(()),
@@ -269,6 +273,7 @@ impl Ledger {
         record.place = Location::Down;
         let (sender, place, age) = (record.end.peer(), (record.peer, record.lane), now - record.since);
         self.senders.ended(key, sender.peer(), self.taken_over.contains(&sender.connection));
+        self.gaps.renewed((key.0, place.0, place.1), sender.peer());
         let counts_as_old = age >= RENEWAL_AGE_MIN || self.taken_over.contains(&sender.connection);
         if self.lossless && !counts_as_old {
             self.retire(key, place)?;
@@ -286,6 +291,7 @@ impl Ledger {
 
     /// Forgets the links of a process that has exited.
     pub(super) fn forget(&mut self, process: ProcessId) {
+        self.gaps.forget(process);
         self.links.retain(|&(owner, _), _| owner != process);
         self.retired.retain(|&(owner, _, _), _| owner != process);
         self.displaced.retain(|&(owner, _, _), _| owner != process);

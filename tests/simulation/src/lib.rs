@@ -13,6 +13,7 @@ mod cluster;
 mod defects;
 mod duplicates;
 mod faults;
+mod gaps;
 mod hand_off;
 mod hooks;
 mod hosts;

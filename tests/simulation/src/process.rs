@@ -15,7 +15,8 @@ use replink_transport::config::Config;
 use replink_transport::driver::Token;
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
-    EndedStats, Event, Handle, LinkDown, LinkUp, NodeOptions, Refusal, RejectedBy, Resolver, Warning,
+    EndedStats, Event, Handle, LinkDown, LinkStats, LinkUp, NodeOptions, Refusal, RejectedBy, Resolver,
+    Warning,
 };
 
 use super::defects::Defect;
@@ -228,7 +229,7 @@ impl Process {
         let now = network.now();
         let busy =
             self.shards.iter().map(|slot| slot.thread.busy_until.max(slot.slow_until)).max().unwrap_or(0);
-        for link in &stats.links {
+        for link in stats.links.iter().map(|link| with_own_queue(link, &stats.closing_links)) {
             // After a failed send the link reports `Down` instead of `Drained`, once all input is read.
             if link.sent.queued_bytes == 0 && link.sent.dropped_frames == 0 {
                 ledger.senders.check_drained((self.id, link.link))?;
@@ -279,7 +280,7 @@ impl Process {
             let (found, most) = (stats.pending, self.max_pending);
             return Err(broken!(Limits, "{found} connections are pending, limit {most}"));
         }
-        for link in &stats.links {
+        for link in stats.links.iter().map(|link| with_own_queue(link, &stats.closing_links)) {
             // A bounded number of control frames may be queued beyond the limits.
             let frames = self.queue_frames as usize + CONTROL_FRAMES;
             let bytes = plan.queue_bytes() + (CONTROL_FRAMES * HEADER_SIZE) as u64;
@@ -305,6 +306,17 @@ pub(super) fn config_of(network: &Network, plan: &Plan, host: HostId, settings: 
         config.link.link_max_age = Duration::from_millis(1);
     }
     config
+}
+
+/// Returns `link` without the queues of the `closing` links on its lane, which the statistics add to its own.
+fn with_own_queue(link: &LinkStats, closing: &[LinkStats]) -> LinkStats {
+    let lane = |link: &LinkStats| (link.peer.replica, link.peer.lane);
+    let mut own = *link;
+    for older in closing.iter().filter(|older| lane(older) == lane(link)) {
+        own.sent.queued_frames -= older.sent.queued_frames;
+        own.sent.queued_bytes -= older.sent.queued_bytes;
+    }
+    own
 }
 
 /// Returns a resolver that asks the network's name server.
@@ -378,6 +390,9 @@ impl EventChecker<'_> {
                 self.count(name_of(&down.reason));
                 if !self.has(Defect::LossUnreported) {
                     ledger.senders.undelivered((id, down.link), down.undelivered);
+                }
+                if !self.has(Defect::GapLooksRenewed) {
+                    ledger.gaps.down((id, down.peer.replica, down.peer.lane));
                 }
                 ledger.down((id, down.link), shard, &down.reason)?;
                 ledger.last_ends.insert((id, down.peer.replica, down.peer.lane), self.now());

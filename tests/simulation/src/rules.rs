@@ -42,7 +42,7 @@ pub enum Rule {
     Duplicates = 17,
     /// A sender that met backpressure gets `Drained`.
     Drained = 18,
-    /// Frames that were never sent are reported as undelivered.
+    /// Frames that were never sent are reported as undelivered. A gap in a lane's frames causes a `Down` at both ends.
     Losses = 19,
     /// Counters never decrease.
     Counters = 20,

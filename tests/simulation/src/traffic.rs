@@ -65,6 +65,7 @@ impl Traffic {
             match sent {
                 Ok(_) => {
                     ledger.accepted(end, read_stamp(&header, &body).digest);
+                    ledger.gaps.accepted((process.id, ReplicaId(to), lane), end);
                     ledger.senders.accepted(end, header.size.get());
                 }
                 Err(error) => {

@@ -187,3 +187,59 @@ impl<Id: Copy + Eq> Chain<Id> {
 pub(crate) fn is_same_process(one: &Peer, other: &Peer) -> bool {
     has_goodbye(one) && has_goodbye(other) && one.incarnation == other.incarnation
 }
+
+#[cfg(all(test, feature = "node"))]
+mod tests {
+    use replink_frame::{KeyId, ReplicaId, Version};
+    use replink_handshake::Authentication;
+
+    use super::*;
+
+    fn peer(change: impl FnOnce(&mut Peer)) -> Peer {
+        let mut peer =
+            Peer::new(ReplicaId(1), Side::Dialer, Version::V2, Authentication::PreSharedKey(KeyId([1; 8])));
+        peer.flags = Flags::SEALED;
+        change(&mut peer);
+        peer
+    }
+
+    /// Returns a chain of assumed renewals, numbered from 1.
+    fn chain(links: u8) -> Chain<u8> {
+        let mut chain = Chain::default();
+        (1..=links).for_each(|id| chain.add(id, &peer(|_| ()), Names::default()));
+        chain
+    }
+
+    #[test]
+    fn only_a_renewal_that_is_no_worse_than_its_link_is_excused() {
+        let retired = Standing {
+            is_member: true,
+            is_key_accepted: false,
+            min_version: Version::V2,
+            required: Flags::NONE,
+        };
+        let mut chain = chain(1);
+        assert!(chain.excuses(&peer(|_| ()), None, retired));
+        assert!(!chain.excuses(&peer(|_| ()), None, Standing { is_member: false, ..retired }));
+        for other in [
+            peer(|peer| peer.incarnation += 1),
+            peer(|peer| peer.flags = Flags::NONE),
+            peer(|peer| peer.flags = Flags::SEALED | Flags::RENEWAL),
+            peer(|peer| peer.version = Version::V1),
+            peer(|peer| peer.authentication = Authentication::Disabled),
+        ] {
+            assert!(!chain.excuses(&other, None, retired), "{other:?}");
+        }
+        chain.remove(1);
+        assert!(!chain.excuses(&peer(|_| ()), None, retired), "no link would be lost");
+    }
+
+    #[test]
+    fn assumed_renewals_fail_only_with_a_link_that_had_its_goodbye() {
+        assert!(chain(4).fail(2, false).is_empty());
+        let mut chain = chain(4);
+        assert_eq!(chain.fail(2, true), [3, 4]);
+        chain.add(5, &peer(|_| ()), Names::default());
+        assert_eq!(chain.tie(1, 5), Tie::None);
+    }
+}

@@ -208,3 +208,45 @@ impl Drain {
 fn run_while(timer: &mut Option<Instant>, condition: bool, deadline: Instant) {
     *timer = condition.then(|| timer.unwrap_or(deadline));
 }
+
+#[cfg(test)]
+mod tests {
+    use replink_frame::{KeyId, ReplicaId, Version};
+    use replink_handshake::{Authentication, Side};
+
+    use super::*;
+
+    const LEAVE: Duration = Duration::from_secs(5);
+    const RETIRED: Standing =
+        Standing { is_member: true, is_key_accepted: false, min_version: Version::V2, required: Flags::NONE };
+    const NAMED: Replacement = Replacement { tie: Tie::Named, is_accepted: true };
+
+    /// Returns how long a link with `flags` may last after a reload, which is repeated a second later.
+    fn time_left(standing: Standing, flags: Flags, replacement: Replacement) -> Option<Duration> {
+        let mut peer =
+            Peer::new(ReplicaId(1), Side::Dialer, Version::V2, Authentication::PreSharedKey(KeyId([1; 8])));
+        peer.flags = flags;
+        let reload = Instant::now();
+        let later = reload + Duration::from_secs(1);
+        let mut drain = Drain::new();
+        drain.set_standing(standing, &peer, LEAVE, reload);
+        drain.set_replacement(replacement, later);
+        drain.set_standing(standing, &peer, LEAVE, later);
+        drain.cutoff().map(|cutoff| cutoff - reload)
+    }
+
+    #[test]
+    fn vouching_needs_each_of_its_conditions() {
+        assert_eq!(time_left(RETIRED, Flags::EPHEMERAL, NAMED), None);
+        for (standing, flags, replacement) in [
+            (RETIRED, Flags::SEALED, NAMED),
+            (Standing { required: Flags::SEALED, ..RETIRED }, Flags::EPHEMERAL, NAMED),
+            (RETIRED, Flags::EPHEMERAL, Replacement { tie: Tie::Assumed, ..NAMED }),
+            (RETIRED, Flags::EPHEMERAL, Replacement { tie: Tie::None, ..NAMED }),
+            (RETIRED, Flags::EPHEMERAL, Replacement { is_accepted: false, ..NAMED }),
+        ] {
+            assert_eq!(time_left(standing, flags, replacement), Some(RETIRED_MAX), "{flags} {replacement:?}");
+        }
+        assert_eq!(time_left(Standing { is_member: false, ..RETIRED }, Flags::EPHEMERAL, NAMED), Some(LEAVE));
+    }
+}

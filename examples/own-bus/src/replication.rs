@@ -88,7 +88,9 @@ impl Replication {
             spawn(async move { report(this.replica, this.stream_to(peer).await) })
         }));
         let is_done = || self.bus.peers().into_iter().all(|peer| self.is_done_with(peer));
-        wait_until(|| is_done() || self.is_stopping.load(Ordering::Relaxed)).await;
+        // A replica without a limit keeps running even if it has no peers, because a reload may add some.
+        let has_sent_all = || self.settings.entries.is_some() && is_done();
+        wait_until(|| has_sent_all() || self.is_stopping.load(Ordering::Relaxed)).await;
         let stopped = timeout(STOP_TIMEOUT, wait_until(is_done)).await;
         self.links.close(CLOSE_GRACE).await;
         Ok(stopped.map_err(|_| "a peer has not stopped in time")?)

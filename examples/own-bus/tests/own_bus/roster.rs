@@ -15,7 +15,7 @@ fn configure(cluster: &Cluster, replicas: &[u8], text: &str) {
     }
 }
 
-fn without_replica_2(text: &str) -> &str {
+fn without_last_replica(text: &str) -> &str {
     text.rsplit_once("[[cluster.nodes]]").unwrap().0
 }
 
@@ -32,7 +32,7 @@ fn an_added_replica_is_dialed_and_gets_entries() {
     with_watchdog(|| {
         let cluster = Cluster::new(Tuning::default(), [OLD_KEY; 3]);
         let text = fs::read_to_string(cluster.path("0.toml")).unwrap();
-        configure(&cluster, &[0, 1], without_replica_2(&text));
+        configure(&cluster, &[0, 1], without_last_replica(&text));
         let servers = REPLICAS.map(|replica| cluster.start(replica));
         wait_until("the first two are linked", || cluster.sum(0, "replink_peer_up{") == 1);
         configure(&cluster, &[0, 1], &text);
@@ -48,7 +48,7 @@ fn a_removed_replica_is_not_waited_for() {
         let text = fs::read_to_string(cluster.path("0.toml")).unwrap();
         let servers = [0, 1].map(|replica| cluster.start(replica));
         wait_until("the first two are linked", || cluster.sum(0, "replink_peer_up{") == 1);
-        configure(&cluster, &[0, 1], without_replica_2(&text));
+        configure(&cluster, &[0, 1], without_last_replica(&text));
         assert_eq!(whole_streams(servers), 2);
     });
 }
@@ -65,6 +65,20 @@ fn a_moved_replica_needs_a_restart_and_its_peers_do_not() {
         wait_until("it refuses", || cluster.sum(2, "replink_reloads_total{result=\"failed\"}") > 0);
         drop(third);
         let _third = cluster.start(2);
+        cluster.wait_for_links();
+    });
+}
+
+#[test]
+fn a_replica_outlives_the_removal_of_all_its_peers() {
+    with_watchdog(|| {
+        let cluster = Cluster::new(Tuning::default(), [OLD_KEY; 3]);
+        let text = fs::read_to_string(cluster.path("0.toml")).unwrap();
+        let _servers = REPLICAS.map(|replica| cluster.start(replica));
+        cluster.wait_for_links();
+        configure(&cluster, &[0], without_last_replica(without_last_replica(&text)));
+        wait_until("it has no peer", || cluster.sum(0, "replink_peer_up{") == 0);
+        configure(&cluster, &[0], &text);
         cluster.wait_for_links();
     });
 }

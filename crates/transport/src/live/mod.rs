@@ -566,7 +566,7 @@ impl LiveLink {
     ) {
         let is_written = matches!(self.sending, SendState::Finished { .. });
         self.unsent.in_socket =
-            self.drain.is_continued() && (!is_written || drain::holds_frames(unacknowledged_bytes));
+            self.drain.is_extensible() && (!is_written || drain::holds_frames(unacknowledged_bytes));
         // Before its goodbye the peer must be heard, because its host answers even if the process hangs.
         if !self.unsent.in_socket || self.peer_goodbye.is_none() {
             return;

@@ -58,8 +58,8 @@ pub struct NodeStats {
     pub ended: EndedStats,
     /// Links that went down, by peer and [reason](DownReason::name).
     pub links_ended: Vec<(ReplicaId, &'static str, u64)>,
-    /// Links that were replaced without loss because of their key or age, by peer. They are not in
-    /// `links_ended`.
+    /// Links that were renewed because of their key or age, by peer. They are not in `links_ended`. If the backlog of one is lost
+    /// afterwards, its replacement counts there.
     pub links_renewed: Vec<(ReplicaId, u64)>,
     /// Failed dials, by peer and reason.
     pub dial_failures: Vec<(ReplicaId, UnreachableReason, u64)>,

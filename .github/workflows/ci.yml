@@ -105,12 +105,19 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [aarch64, benchmark_features, container, minimal_versions, verifpal_models]
+        step: [aarch64, benchmark_features, container, minimal_versions, proof, verifpal_models]
     steps:
       - uses: actions/checkout@v5.0.0
         with:
           persist-credentials: false
       - run: rustup toolchain install
+      - if: matrix.step == 'proof'
+        run: |
+          sudo apt-get update
+          sudo apt-get install -y opam
+          opam init --yes --disable-sandboxing
+          opam install --confirm-level=unsafe-yes proverif.2.05
+          opam var bin >>"$GITHUB_PATH"
       - run: .ci/run ${{ matrix.step }}
 
   # Runs weekly and on request. The job `full` builds only the oldest and the newest release.

@@ -27,6 +27,7 @@ const APPLIED: &[(&str, &str)] = &[
     ("auth.max_pending_per_address", "connections_beyond_the_limits_are_closed_until_a_slot_is_free"),
     ("link.sealed", "a_link_has_the_protection_that_the_policies_agree_on"),
     ("link.forward_secrecy", "a_link_has_the_protection_that_the_policies_agree_on"),
+    ("link.post_quantum", "a_link_has_the_protection_that_the_policies_agree_on"),
     ("link.max_frame_size", "an_oversized_frame_ends_the_link_and_the_peer_learns_why"),
     ("link.tcp_notsent_lowat", "the_socket_gets_the_configured_options"),
     ("link.send_buffer_size", "the_socket_gets_the_configured_options"),

@@ -5,8 +5,9 @@ from pathlib import Path
 
 from blake3 import keyed
 from handshake import Accepting, Dialing, End, Key, Rejected, pair_secret
+from hybrid import TO_DIALER, Hybrid
 from records import Direction
-from wire import LINK_GOODBYE, Header, cluster_id
+from wire import EPHEMERAL, LINK_GOODBYE, POST_QUANTUM, SEALED, Header, cluster_id
 
 DIRECTORY = Path(__file__).parent.parent / "vectors"
 
@@ -17,7 +18,34 @@ def check():
              for case in json.loads((DIRECTORY / f"handshake_v{version}.json").read_text())]
     for version, case in cases:
         _handshake(version, case)
-    return len(cases)
+    assert_equal(hybrid_vector(), json.loads((DIRECTORY / "handshake_hybrid.json").read_text()))
+    return len(cases) + 1
+
+
+def hybrid_vector():
+    """Run a handshake with ML-KEM (K-6) on the inputs of tests/src/fixtures.rs, and return its values as hex."""
+    key = Key(b"a-secret-for-tests-32-bytes-or-more")
+    dialer, acceptor = (End("orders", replica, key, release=1, incarnation=0x1000 + replica) for replica in (0, 2))
+    flags = EPHEMERAL | SEALED | POST_QUANTUM
+    dialing = Dialing(dialer, 2, flags=flags, nonce=bytes([1] * 32), private=bytes([101] * 32))
+    accepting = Accepting(acceptor, dialing.hello, flags, nonce=bytes([2] * 32), private=bytes([102] * 32))
+    finish = dialing.finish(accepting.challenge())
+    accepting.take(finish)
+
+    near = Hybrid(dialing, seed=bytes(range(1, 65)))
+    far = Hybrid(accepting, seed=bytes(range(2, 66)))
+    key_record = far.key_record()
+    ciphertext_record = near.ciphertext_record(key_record)
+    far.take(ciphertext_record)
+    assert_equal(dialing.session, accepting.session)
+
+    values = {"hello": dialing.hello, "challenge": dialing.challenge, "finish": finish, "key_record": key_record,
+              "ciphertext_record": ciphertext_record, "first": far.first, "ss": far.shared, "ek": far.public,
+              "ct": far.ciphertext, "session": dialing.session}
+    for coefficient in (3328, 3329):  # the highest valid one, and the next
+        changed = coefficient.to_bytes(3, "little") + far.public[3:]
+        values[f"key_record_with_{coefficient}"] = far.seal(TO_DIALER, changed)
+    return {name: value.hex() for name, value in values.items()}
 
 
 def _handshake(version, case):

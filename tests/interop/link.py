@@ -5,8 +5,8 @@ import threading
 
 from blake3 import keyed
 from records import RECORD_BYTES, TAG_BYTES, Direction
-from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, REPLICA_CHALLENGE, SEALED, Control,
-                  Header, cluster_id)
+from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, POST_QUANTUM, REPLICA_CHALLENGE, SEALED,
+                  Control, Header, cluster_id)
 
 DEADLINE_SECONDS = 30
 
@@ -163,4 +163,5 @@ class Link:
 
 def flag_fields(flags):
     """Return the JSON event fields that correspond to the handshake `flags`."""
-    return {"sealed": bool(flags & SEALED), "forward_secret": bool(flags & EPHEMERAL)}
+    return {"sealed": bool(flags & SEALED), "forward_secret": bool(flags & EPHEMERAL),
+            "post_quantum": bool(flags & POST_QUANTUM)}

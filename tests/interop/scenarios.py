@@ -4,12 +4,14 @@ import socket
 
 from blake3 import hash
 from handshake import ACCEPTOR, DIALER, NO_NAME, Accepting, Dialing, End, Key, Rejected, link_name, pair_secret, with_mac
+from hybrid import CIPHERTEXT_RECORD_BYTES, KEY_RECORD_BYTES, Hybrid
 from link import Link, flag_fields, read_exactly
 from serve import CLUSTER, SECRET, SERVED
-from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, PREPARE, PREPARE_OK, PROBE_LANE, RENEWAL,
-                  REPLICA_FINISH, SEALED, STATUSES, Handshake, Header, cluster_id)
+from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, POST_QUANTUM, PREPARE, PREPARE_OK,
+                  PROBE_LANE, RENEWAL, REPLICA_FINISH, SEALED, STATUSES, Handshake, Header, cluster_id)
 
 BOTH = EPHEMERAL | SEALED
+HYBRID = BOTH | POST_QUANTUM
 SUPERSEDED, KEY_RETIRED = 1, 2
 OFF = 'sealed = "off"\nforward_secrecy = "off"'
 
@@ -43,6 +45,10 @@ def accepts(serve, end, select=0, version=2, name=None, **expected):
     assert accepting.version == version
     sock.sendall(accepting.challenge())
     accepting.take(read_exactly(sock, HEADER_BYTES))
+    if accepting.selected & POST_QUANTUM:
+        hybrid = Hybrid(accepting)
+        sock.sendall(hybrid.key_record())
+        hybrid.take(read_exactly(sock, CIPHERTEXT_RECORD_BYTES))
     link = Link(sock, accepting)
     serve.event("up", peer=2, version=version, **expected)
     check_traffic(link)
@@ -62,9 +68,9 @@ def refused(serve, dialing, status, authenticated=True, source=None):
 
 
 def both_roles_with_each_flag(start):
-    """Links come up in both roles, with and without sealing and forward secrecy."""
+    """Links come up in both roles, with and without sealing, forward secrecy and ML-KEM."""
     with start() as serve:
-        for flags in (0, EPHEMERAL, SEALED, BOTH):
+        for flags in (0, EPHEMERAL, SEALED, BOTH, HYBRID):
             dialing = Dialing(client(), SERVED, flags=flags)
             link = dials(serve, dialing, lane=0, **flag_fields(flags))
             assert dialing.selected == flags
@@ -91,6 +97,32 @@ def policies(start):
                 raise AssertionError("the server accepted an unsealed link")
             except Rejected as rejected:
                 assert (STATUSES[rejected.status], rejected.authenticated) == ("policy_mismatch", True)
+
+
+def kem_records(start):
+    """K-6: ML-KEM needs the other two flags, and neither end continues after a KEM record that does not verify."""
+    with start() as serve:
+        for other in (EPHEMERAL, SEALED):
+            dials(serve, Dialing(client(), SERVED, flags=other | POST_QUANTUM), **flag_fields(other)).leave()
+            serve.event("down", peer=0)
+        dialing = Dialing(client(), SERVED, flags=HYBRID)
+        with serve.connect() as sock:
+            sock.sendall(dialing.hello)
+            sock.sendall(dialing.finish(read_exactly(sock, HEADER_BYTES)))
+            record = Hybrid(dialing).ciphertext_record(read_exactly(sock, KEY_RECORD_BYTES))
+            sock.sendall(record[:-16] + bytes(16))
+            assert STATUSES[Link(sock, dialing).late_reject()] == "mac_mismatch"
+        for is_reject in (False, True):
+            with serve.accept() as sock:
+                accepting = Accepting(client(2), read_exactly(sock, HEADER_BYTES), select=HYBRID)
+                sock.sendall(accepting.challenge())
+                accepting.take(read_exactly(sock, HEADER_BYTES))
+                reject = accepting.reject(STATUSES.index("duplicate_replica"))
+                sock.sendall(reject if is_reject else Hybrid(accepting).key_record()[:-16] + bytes(16))
+                assert sock.recv(1) == b"", "the server has answered"
+        serve.event("rejected", by="peer", peer=2, status="duplicate_replica", authenticated=True)
+    with start(link='post_quantum = "required"') as serve:
+        refused(serve, Dialing(client(), SERVED, flags=BOTH), "policy_mismatch")
 
 
 def version_1(start):
@@ -319,7 +351,7 @@ def lanes(start):
 
 def named_renewal_as_the_dialer(start):
     """R-1, R-2: the server's Challenge names its newest link, and the Finish may name only that link."""
-    flags = BOTH | RENEWAL
+    flags = HYBRID | RENEWAL
 
     def names(dialing, name):
         challenge = Header.unpack(dialing.challenge)
@@ -331,11 +363,13 @@ def named_renewal_as_the_dialer(start):
         assert link.handshake.selected == flags and names(link.handshake, NO_NAME)
         for _ in range(2):
             old = link
+            old.answering = False  # The server's goodbye may come first, and the answer must be `superseded` (D-13).
             link = serve.dial(Dialing(end, SERVED, flags=flags, name=link_name(old.handshake.session)))
             assert link.handshake.is_named
             old.leave(SUPERSEDED)
-            serve.event("renewed", peer=0)
+            old.sock.shutdown(socket.SHUT_WR)
             check_traffic(link)
+        assert not any(event["event"] == "down" for event in serve.events)
         # The server refuses its own tag, and the tag of a link that has been replaced.
         for direction, named in ((ACCEPTOR, link), (DIALER, old)):
             dialing = Dialing(end, SERVED, flags=flags)
@@ -358,14 +392,16 @@ def named_renewal_as_the_dialer(start):
 
 def named_renewal_as_the_acceptor(start):
     """R-1, R-2: the server's Finish names its newest link if the Challenge does, and no link otherwise."""
-    flags = BOTH | RENEWAL
+    flags = HYBRID | RENEWAL
     with start() as serve:
         end = client(2)
         link = accepts(serve, end, select=flags)
         assert link.handshake.selected == flags and not link.handshake.is_named
         name = link_name(link.handshake.session)
         for is_newest in (True, False):
-            link.leave(KEY_RETIRED)  # D-13: this asks for a new connection
+            # This asks for a new connection, and the server answers the goodbye only when it has one (D-13).
+            link.leaving = True
+            link.control(LINK_GOODBYE, reason=KEY_RETIRED)
             link = accepts(serve, end, select=flags, name=name)
             assert link.handshake.is_named == is_newest
 
@@ -448,4 +484,4 @@ def control_frames(start):
 
 ALL = [both_roles_with_each_flag, policies, version_1, rotation, pair_secrets, without_authentication, migrating,
        rejects, not_on_the_roster, busy, draining, late_rejects, refusal_by_the_dialer, lanes, many_records,
-       broken_records, control_frames, named_renewal_as_the_dialer, named_renewal_as_the_acceptor]
+       broken_records, control_frames, named_renewal_as_the_dialer, named_renewal_as_the_acceptor, kem_records]

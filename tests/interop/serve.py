@@ -11,8 +11,9 @@ import threading
 import time
 from pathlib import Path
 
+from hybrid import KEY_RECORD_BYTES, Hybrid
 from link import DEADLINE_SECONDS, Link, read_exactly
-from wire import HEADER_BYTES
+from wire import HEADER_BYTES, POST_QUANTUM
 
 CLUSTER = "interop"
 SECRET = b"a secret of this test alone, long enough"
@@ -104,6 +105,8 @@ class Serve:
         sock = self.connect()
         sock.sendall(dialing.hello)
         sock.sendall(dialing.finish(read_exactly(sock, HEADER_BYTES)))
+        if dialing.version == 2 and dialing.selected & POST_QUANTUM:
+            sock.sendall(Hybrid(dialing).ciphertext_record(read_exactly(sock, KEY_RECORD_BYTES)))
         return Link(sock, dialing, **options)
 
     def answer(self, frame, source=None):

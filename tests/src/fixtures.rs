@@ -5,15 +5,19 @@ use std::sync::Arc;
 
 use replink_frame::{Challenge, Finish, Flags, Hello, ReplicaId, Version};
 use replink_handshake::{
-    AcceptFailed, Acceptor, AcceptorConfig, App, Authenticated, Availability, AwaitChallenge, AwaitFinish,
-    ChannelBinding, DialTarget, Dialer, DialerConfig, EphemeralSecret, FlagPolicy, Fresh, Key, KeyRing,
-    Local, Nonce, PeerReject, Rejected, Secret, Verified, cluster_id,
+    AcceptFailed, Acceptor, AcceptorConfig, AfterChallenge, AfterFinish, App, Authenticated, Availability,
+    AwaitChallenge, AwaitFinish, AwaitKemCiphertext, AwaitKemKey, ChannelBinding, DialTarget, Dialer,
+    DialerConfig, EphemeralSecret, FlagPolicy, Fresh, KemSeed, Key, KeyRing, Local, Nonce, PeerReject,
+    Rejected, Secret, Verified, cluster_id,
 };
 
 /// The secret of every test cluster.
 pub const SECRET: &[u8] = b"a-secret-for-tests-32-bytes-or-more";
 /// Another cluster's secret.
 pub const OTHER_SECRET: &[u8] = b"another-secret-which-is-as-long-as-it-must-be";
+
+/// The flags of a link with every protection, which is the default.
+pub const HYBRID: Flags = Flags(Flags::SEALED.0 | Flags::EPHEMERAL.0 | Flags::POST_QUANTUM.0);
 
 /// Derives the key of `secret` for the default app.
 pub fn key(secret: &[u8]) -> Key {
@@ -36,6 +40,11 @@ pub fn local(replica: u8) -> Local {
 /// Builds a deterministic nonce and ephemeral secret from `seed`.
 pub fn fresh(seed: u8) -> Fresh {
     Fresh::new(Nonce::new([seed.max(1); 32]).unwrap(), EphemeralSecret::new([seed.wrapping_add(100); 32]))
+}
+
+/// Like [`fresh`], with randomness for ML-KEM: the 64 bytes that count up from `seed`.
+pub fn fresh_with_kem(seed: u8) -> Fresh {
+    fresh(seed).with_kem(KemSeed::new(&std::array::from_fn(|at| seed + u8::try_from(at).unwrap())))
 }
 
 /// Returns a version 2 dialer configuration for `replica`, without flags.
@@ -124,6 +133,20 @@ impl Sides {
         waiting.receive(hello, availability, fresh).map_err(Box::new)
     }
 
+    /// Runs the three frames of a handshake between sides that support [`HYBRID`].
+    pub fn up_to_kem(&self) -> KemStates {
+        let (dialing, hello) = self.dial_with(fresh_with_kem(1));
+        let (accepting, challenge) =
+            self.answer_with(hello.bytes(), Availability::Open, fresh_with_kem(2)).unwrap();
+        let (dialing, finish) = dialing.advance(challenge.bytes()).unwrap();
+        match (dialing, accepting.advance(finish.bytes()).unwrap()) {
+            (AfterChallenge::Hybrid(dialing), AfterFinish::Hybrid(accepting, _)) => {
+                KemStates { dialing, accepting }
+            }
+            ends => panic!("ML-KEM was not selected: {ends:?}"),
+        }
+    }
+
     /// Runs the whole handshake, which must succeed.
     pub fn run(&self) -> Run {
         let (waiting, hello) = self.dial();
@@ -132,6 +155,15 @@ impl Sides {
         let verified = accepting.receive(finish.bytes()).unwrap();
         Run { hello, challenge, finish, dialed, verified }
     }
+}
+
+/// Both ends of a handshake, each waiting for the other's KEM record.
+#[derive(Debug)]
+pub struct KemStates {
+    /// Replica 0.
+    pub dialing: AwaitKemKey<()>,
+    /// Replica 2.
+    pub accepting: AwaitKemCiphertext<()>,
 }
 
 /// The frames and final states of a successful handshake. The acceptor has yet to admit or refuse the dialer.

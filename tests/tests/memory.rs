@@ -15,7 +15,9 @@ mod memory {
 
 use memory::scan::{Found, Scanner};
 use memory::{oracle, sources, work};
+use replink_frame::Flags;
 use replink_tests::alone::alone;
+use replink_tests::fixtures::HYBRID;
 use replink_transport::config::Config;
 
 /// The entry point of the oracle process. It does nothing in a normal test run.
@@ -85,7 +87,7 @@ fn nothing_is_left_of_ephemeral_secrets() {
         let scanner = Scanner::start();
         let folder = tempfile::tempdir().unwrap();
         work::write_configuration(folder.path());
-        let sides = work::ephemeral::begin(folder.path());
+        let sides = work::ephemeral::begin(folder.path(), Flags::SEALED | Flags::EPHEMERAL);
         let patterns = oracle::ask(folder.path(), "ephemeral");
         let alive = scanner.find(&patterns);
         for name in ["dialer's ephemeral", "acceptor's ephemeral"] {
@@ -95,6 +97,40 @@ fn nothing_is_left_of_ephemeral_secrets() {
         let patterns = oracle::ask(folder.path(), "ephemeral");
         let left = scanner.find(&patterns);
         assert!(left.is_empty(), "{left:#?}");
+    });
+}
+
+/// `ss` lives only within one call, so no scan can see it in use. The session key shows that the oracle has the right one.
+#[test]
+fn nothing_is_left_of_ml_kem() {
+    alone(None, || {
+        let scanner = Scanner::start();
+        let folder = tempfile::tempdir().unwrap();
+        work::write_configuration(folder.path());
+        // Asking the oracle would overwrite the stack, so the first scan asks for all.
+        let patterns = std::cell::OnceCell::new();
+        let scan = || scanner.find(patterns.get_or_init(|| oracle::ask(folder.path(), "hybrid")));
+        let expect_only = |expected: &[&str]| {
+            let mut found = scan();
+            // The ring's keys and the session's subkeys are in use, and the last scan covers them.
+            let in_use = ["version", "hand-off", "control", "record"];
+            found.retain(|found| !in_use.iter().any(|kind| found.name.starts_with(kind)));
+            assert_eq!(names(&found), expected, "{found:#?}");
+        };
+        let pending = work::ephemeral::begin(folder.path(), HYBRID);
+        let sessions = work::ephemeral::finish_hybrid(pending, folder.path(), |records| match records {
+            1 => expect_only(&[
+                "acceptor's seed",
+                "dialer's ephemeral",
+                "dialer's seed",
+                "first",
+                "private key",
+            ]),
+            _ => expect_only(&["acceptor's seed", "first", "private key", "session key"]),
+        });
+        expect_only(&["session key"]);
+        drop(sessions);
+        assert_eq!(names(&scan()), [""; 0]);
     });
 }
 

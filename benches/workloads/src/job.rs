@@ -233,6 +233,9 @@ impl Contender {
 pub(crate) struct Tuning {
     pub(crate) driver: Option<Driver>,
     pub(crate) busy_poll: Option<Duration>,
+    /// Also applies to the handshakes of TLS.
+    #[serde(default)]
+    pub(crate) x25519_only: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]

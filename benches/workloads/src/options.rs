@@ -14,7 +14,7 @@ const SIZE_MAX: usize = 1 << 20;
 const SELECTION: [&str; 6] = ["kinds", "contenders", "sizes", "in_flight", "lanes", "retries"];
 
 /// The options that a saved run has already fixed.
-const SETTINGS: [&str; 10] = [
+const SETTINGS: [&str; 11] = [
     "rounds",
     "distance_rounds",
     "providers",
@@ -24,6 +24,7 @@ const SETTINGS: [&str; 10] = [
     "idle",
     "driver",
     "busy_poll",
+    "x25519_only",
     "baseline",
 ];
 
@@ -85,6 +86,9 @@ pub(crate) struct Options {
     /// Sets replink's `busy_poll`, for example to 200us. It has no effect on compio or a multi-thread runtime
     #[arg(long, value_parser = parse_duration)]
     busy_poll: Option<Duration>,
+    /// Leaves ML-KEM out of the handshake workload, for replink and for TLS
+    #[arg(long)]
+    x25519_only: bool,
     /// Another build of this program, whose shard API is measured as an extra contender
     #[arg(long)]
     pub(crate) baseline: Option<PathBuf>,
@@ -183,7 +187,7 @@ impl Options {
     }
 
     pub(crate) fn tuning(&self) -> Tuning {
-        Tuning { driver: self.driver, busy_poll: self.busy_poll }
+        Tuning { driver: self.driver, busy_poll: self.busy_poll, x25519_only: self.x25519_only }
     }
 }
 

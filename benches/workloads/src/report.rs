@@ -131,6 +131,9 @@ fn method(results: &Results) -> String {
     if let Some(driver) = results.tuning.driver {
         lines.push(format!("replink has the driver {}", driver.name()));
     }
+    if results.tuning.x25519_only {
+        lines.push("Handshakes have no ML-KEM".to_owned());
+    }
     if let Some(time) = results.tuning.busy_poll {
         lines.push(format!("replink has busy_poll {}", humantime::format_duration(time)));
     }

@@ -768,6 +768,13 @@ enum ReplinkStatus replink_links(const struct ReplinkHandle *handle,
                                  void *user);
 
 /**
+ * Returns whether the keys of the link with the id `link` also come from ML-KEM, so that its forward secrecy holds against a
+ * quantum computer. Returns false if that link is not up, or if `handle` is null.
+ */
+bool replink_link_is_post_quantum(const struct ReplinkHandle *handle,
+                                  uint64_t link);
+
+/**
  * Sends log messages up to `level`, a `ReplinkLogLevel` value, to `callback` with `user`. If `callback` is
  * null, which is the default, warnings and errors go to stderr. After this returns, the previous callback is
  * never called again.

@@ -43,5 +43,8 @@ pub use shard::{
     ReplinkShard, replink_shard_fd, replink_shard_free, replink_shard_handle, replink_shard_is_stopped,
     replink_shard_poll, replink_shard_timeout,
 };
-pub use stats::{ReplinkLink, ReplinkLinkCallback, ReplinkStats, replink_links, replink_stats};
+pub use stats::{
+    ReplinkLink, ReplinkLinkCallback, ReplinkStats, replink_link_is_post_quantum, replink_links,
+    replink_stats,
+};
 pub use status::{ReplinkStatus, replink_last_error, replink_status_name, replink_version};

@@ -145,6 +145,21 @@ pub unsafe extern "C" fn replink_links(
     })
 }
 
+/// Returns whether the keys of the link with the id `link` also come from ML-KEM, so that its forward secrecy holds against a
+/// quantum computer. Returns false if that link is not up, or if `handle` is null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn replink_link_is_post_quantum(handle: *const ReplinkHandle, link: u64) -> bool {
+    let mut has_flag = false;
+    let status = guarded(|| {
+        // SAFETY: the caller passes null or a valid handle.
+        let handle = unsafe { pointers::borrowed(handle, "handle") }?;
+        let links = handle.node().stats().links;
+        has_flag = links.iter().any(|up| up.link.0 == link && up.peer.flags.contains(Flags::POST_QUANTUM));
+        Ok(())
+    });
+    status == ReplinkStatus::Ok && has_flag
+}
+
 fn convert_link(link: &LinkStats) -> ReplinkLink {
     let micros = |time: std::time::Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     ReplinkLink {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use replink_transport::config::{AuthConfig, Config, LinkConfig, NodeConfig};
+use replink_transport::config::{AuthConfig, Config, LinkConfig, NodeConfig, Policy};
 use replink_transport::config::{duration_text, releases_text, size_text};
 use serde_json::{Value, json};
 
@@ -124,6 +124,9 @@ fn link(link: &LinkConfig) -> String {
     ];
     fields.extend(socket_options.into_iter().filter_map(|(name, size)| Some((name, json!(size?)))));
     fields.extend(link.bulk_rate.map(|rate| ("bulk_rate", json!(rate))));
+    if link.post_quantum != Policy::Optional {
+        fields.push(("post_quantum", json!(link.post_quantum.as_str())));
+    }
     object(&fields)
 }
 

@@ -211,7 +211,9 @@ fn check_config(config: &Config, path: &Path, sources: &Fake, reached: &mut Reac
         assert_eq!(address.to_string().parse().as_ref(), Ok(address));
     }
 
-    let required = [link.sealed, link.forward_secrecy].contains(&Policy::Required);
+    let required = [link.sealed, link.forward_secrecy, link.post_quantum].contains(&Policy::Required);
+    let is_one_off = [link.sealed, link.forward_secrecy].contains(&Policy::Off);
+    assert!(link.post_quantum != Policy::Required || !is_one_off, "K-6");
     let v2 = auth.enabled && auth.version == Version::V2 && auth.min_version == Version::V2;
     assert!(v2 || !required, "H-12, H-13");
     assert!(link.lanes > 0 && link.send_queue_frames > 0);

@@ -34,6 +34,9 @@ const TIME: Duration = Duration::from_secs(6);
 
 const FRAME: usize = 256;
 
+/// The sizes of the KEM records to the acceptor and to the dialer (K-6).
+const KEM_RECORDS: [usize; 2] = [1108, 1204];
+
 /// More steps than any exchange in this target needs.
 const STEPS_MAX: usize = 200_000;
 
@@ -47,6 +50,8 @@ const ACCEPTOR: u8 = 2;
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub up: usize,
+    pub hybrid: usize,
+    pub broken_kem_records: usize,
     pub introductions: usize,
     pub unauthenticated: usize,
     pub moved_on: usize,
@@ -113,12 +118,18 @@ impl Ends {
         self.acceptor & 0x40 != 0
     }
 
+    /// Whether a handshake with a key selects ML-KEM.
+    fn is_hybrid(&self) -> bool {
+        !self.v1() && self.policies().iter().all(|policy| policy.supported.contains(Flags::POST_QUANTUM))
+    }
+
     fn policies(&self) -> [FlagPolicy; 2] {
+        let kem = if self.dialer & 0x40 == 0 { Flags::NONE } else { Flags::POST_QUANTUM };
         [self.dialer >> 2, self.acceptor >> 1].map(|choice| match choice & 3 {
             0 => FlagPolicy::default(),
             1 => FlagPolicy::new(Flags::SEALED, Flags::NONE),
             2 => FlagPolicy::new(Flags::SEALED, Flags::SEALED),
-            _ => FlagPolicy::new(Flags::SEALED | Flags::EPHEMERAL, Flags::NONE),
+            _ => FlagPolicy::new(Flags::SEALED | Flags::EPHEMERAL | kem, Flags::NONE),
         })
     }
 
@@ -198,6 +209,8 @@ struct Connection {
     ended: [bool; 2],
     /// The number of handshake bytes read from each pipe.
     read: [usize; 2],
+    /// The size of the KEM record in each pipe, or 0 without ML-KEM.
+    kem_records: [usize; 2],
     far: FarEnd,
 }
 
@@ -362,7 +375,7 @@ impl World {
             Want::Write { link, bytes } => {
                 let connection = connection.expect("an open connection");
                 assert_eq!(*link, connection.number);
-                assert!((1..=FRAME).contains(&bytes.len()));
+                assert!((1..=FRAME.max(connection.kem_records[0])).contains(&bytes.len()));
                 let count = piece.min(bytes.len());
                 connection.pipes[0].extend(&bytes[..count]);
                 self.dialing.written(count, now);
@@ -401,7 +414,7 @@ impl World {
                 self.finish_far();
                 self.connections += 1;
                 let number = Rc::new(self.connections);
-                let fresh = Randomness::new(Role::Dialer, *number as u8).fresh();
+                let fresh = Randomness::new(Role::Dialer, *number as u8).fresh_with_kem();
                 self.dialing.connected(Rc::clone(&number), ChannelBinding::None, fresh, self.now);
                 let far = match host {
                     Host::Honest => {
@@ -411,7 +424,9 @@ impl World {
                     _ => FarEnd::Attacker,
                 };
                 let (pipes, ended, read) = Default::default();
-                self.connection = Some(Connection { number, host, pipes, ended, read, far });
+                let kem_records =
+                    if host == Host::Honest && self.ends.is_hybrid() { KEM_RECORDS } else { [0; 2] };
+                self.connection = Some(Connection { number, host, pipes, ended, read, kem_records, far });
             }
         }
         true
@@ -425,12 +440,12 @@ impl World {
             FarEnd::Attacker | FarEnd::Closed => return false,
             FarEnd::Handshake(accepting) => match accepting.want() {
                 Want::Answer => {
-                    let fresh = Randomness::new(Role::Acceptor, *connection.number as u8).fresh();
+                    let fresh = Randomness::new(Role::Acceptor, *connection.number as u8).fresh_with_kem();
                     accepting.answer(self.ends.availability(), fresh, now);
                 }
                 Want::Write { link, bytes } => {
                     assert_eq!(*link, connection.number);
-                    assert!((1..=FRAME).contains(&bytes.len()));
+                    assert!((1..=FRAME.max(connection.kem_records[1])).contains(&bytes.len()));
                     let count = piece.min(bytes.len());
                     connection.pipes[1].extend(&bytes[..count]);
                     accepting.written(count, now);
@@ -574,6 +589,9 @@ impl World {
                 let is_introduction =
                     authenticated.peer().flags.contains(Flags::INTRODUCTION | Flags::SEALED);
                 assert_eq!(is_introduction, self.ends.introduces(), "I-1");
+                let is_hybrid = authenticated.peer().flags.contains(Flags::POST_QUANTUM);
+                assert_eq!(is_hybrid, self.ends.is_hybrid() && self.ends.ring() != 3, "K-6");
+                self.reached.hybrid += usize::from(is_hybrid);
                 self.reached.introductions += usize::from(is_introduction);
                 self.reached.up += usize::from(self.ends.ring() != 3);
                 self.reached.unauthenticated += usize::from(self.ends.ring() == 3);
@@ -590,6 +608,8 @@ impl World {
             Err(failure) => {
                 assert!(disturbed || !expected, "{failure}");
                 assert!(!failure.to_string().is_empty());
+                self.reached.broken_kem_records +=
+                    usize::from(matches!(failure, DialFailure::Handshake(DialError::KemRecord)));
                 let no_address = matches!(failure, DialFailure::NoAddress);
                 assert_eq!(self.hosts.is_empty(), no_address, "{failure}, {:?}", self.hosts);
                 if let DialFailure::Handshake(DialError::Rejected(reject)) = &failure {
@@ -604,13 +624,17 @@ impl World {
 impl Connection {
     /// Reads from pipe `to`. Returns an empty vector at EOF, and `None` if the read would block.
     fn take(&mut self, to: usize, at_most: usize, piece: usize) -> Option<Vec<u8>> {
-        assert_eq!(at_most, FRAME - self.read[to] % FRAME, "a read must end at the frame boundary");
+        let missing = match self.read[to].checked_sub(FRAME * (2 - to)) {
+            None => FRAME - self.read[to] % FRAME,
+            Some(of_record) => self.kem_records[to] - of_record,
+        };
+        assert!(missing > 0, "read more than the handshake's messages");
+        assert_eq!(at_most, missing.min(FRAME), "a read must not pass the end of a message");
         let count = at_most.min(piece).min(self.pipes[to].len());
         if count == 0 && !self.ended[to] {
             return None;
         }
         self.read[to] += count;
-        assert!(self.read[to] <= FRAME * (2 - to), "read more than the handshake's frames");
         Some(self.pipes[to].drain(..count).collect())
     }
 }

@@ -10,8 +10,8 @@ use arbitrary::{Arbitrary, Unstructured};
 use replink_frame::{ClusterId, Flags, KeyId, ReplicaId, Version};
 use replink_handshake::{
     AcceptFailed, Acceptor, AcceptorConfig, App, Authentication, Availability, AwaitHello, ChannelBinding,
-    Dialer, DialerConfig, EphemeralSecret, FlagPolicy, Fresh, Key, KeyRing, Local, NewestLink, Nonce, Peer,
-    PeerReject, Rejected, Rejection, Roster, Secret, Side,
+    Dialer, DialerConfig, EphemeralSecret, FlagPolicy, Fresh, KemSeed, Key, KeyRing, Local, NewestLink,
+    Nonce, Peer, PeerReject, Rejected, Rejection, Roster, Secret, Side,
 };
 
 use crate::frame_parse::handshake_fault;
@@ -149,9 +149,10 @@ impl Knobs {
         self.supported | self.required
     }
 
-    /// Returns the flags that this node supports on `lane`. A probe continues no link.
+    /// Returns the flags that this node supports on `lane`. A probe continues no link. [`Randomness::fresh`] has no seed
+    /// for ML-KEM, which the `exchange` target covers.
     fn offered_on(&self, lane: u16) -> u16 {
-        self.offered() & !if lane == wire::PROBE_LANE { wire::RENEWAL } else { 0 }
+        self.offered() & !wire::POST_QUANTUM & !if lane == wire::PROBE_LANE { wire::RENEWAL } else { 0 }
     }
 
     /// Returns the name of this node's newest link.
@@ -665,6 +666,10 @@ impl Randomness {
 
     pub fn fresh(&self) -> Fresh {
         Fresh::new(Nonce::new(self.nonce).expect("not zero"), EphemeralSecret::new([self.side as u8; 32]))
+    }
+
+    pub fn fresh_with_kem(&self) -> Fresh {
+        self.fresh().with_kem(KemSeed::new(&[self.side as u8; 64]))
     }
 
     pub fn share(&self) -> [u8; 32] {

@@ -44,6 +44,7 @@ pub const GOODBYE: u8 = 252;
 pub const SHARE: u16 = 4;
 pub const SEALED: u16 = 8;
 pub const INTRODUCTION: u16 = 16;
+pub const POST_QUANTUM: u16 = 32;
 pub const RENEWAL: u16 = 64;
 
 pub const PROBE_LANE: u16 = u16::MAX;

@@ -107,11 +107,11 @@ pub(super) fn a_link_is_not_renewed_for_its_age_while_an_older_one_drains(cast: 
 }
 
 /// The dialer already sends on the second link, of which the acceptor knows nothing when the third handshake begins.
-pub(super) fn a_second_renewal_may_overtake_the_finish_of_the_first(cast: Cast) {
+pub(super) fn a_second_renewal_may_overtake_the_last_message_of_the_first(cast: Cast) {
     let settings = Settings::link("heartbeat_timeout = '30s'").and_auth("handshake_timeout = '30s'");
     let (pair, relay) = Pair::relayed(cast, &settings);
     let [dialer, acceptor] = pair.both();
-    relay.admit(Admission::HoldsOneFinish);
+    relay.admit(Admission::HoldsOneKemRecord);
     dialer.reload(&settings.with_next_key());
     pair.until("the dialer has its second link", || dialer.links() == 2);
     pair.run_for(Duration::from_millis(200));

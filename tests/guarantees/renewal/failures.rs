@@ -38,13 +38,23 @@ pub(super) fn both_ends_learn_that_a_replacement_has_failed_during_a_drain(cast:
 }
 
 /// The acceptor has never had the second link, and must not take the third for the replacement of the first.
-pub(super) fn both_ends_learn_that_a_replacement_has_failed_before_its_finish_arrived(cast: Cast) {
+pub(super) fn both_ends_learn_that_a_replacement_has_failed_between_its_kem_records(cast: Cast) {
     let (pair, relay) = Pair::relayed(cast, &Settings::defaults());
     let [dialer, _] = pair.both();
-    relay.admit(Admission::HoldsOneFinish);
+    relay.admit(Admission::HoldsOneKemRecord);
     dialer.reload(&Settings::defaults().with_next_key());
     pair.until("the dialer has its second link", || dialer.links() >= 2);
     use_the_replacement(&pair);
     relay.reset_newest();
     assert!(pair.reported_losses() > 0, "the reset has destroyed no frame");
+}
+
+/// Nothing is reset, so only the timeouts end the replacement, on which the dialer has sent frames.
+pub(super) fn both_ends_learn_that_a_replacement_has_stalled_between_its_kem_records(cast: Cast) {
+    let (pair, relay) = Pair::relayed(cast, &Settings::defaults());
+    let [dialer, _] = pair.both();
+    relay.admit(Admission::HoldsOneKemRecord);
+    dialer.reload(&Settings::defaults().with_next_key());
+    pair.until("the dialer has given up its second link", || dialer.links() >= 3);
+    assert!(pair.reported_losses() > 0, "the stall has held back no frame");
 }

@@ -38,7 +38,7 @@ scenarios! {
     drains::a_busy_receiver_gets_a_replacement_and_keeps_it;
     drains::an_old_link_stays_until_a_replacement_can_connect;
     drains::a_link_is_not_renewed_for_its_age_while_an_older_one_drains;
-    drains::a_second_renewal_may_overtake_the_finish_of_the_first;
+    drains::a_second_renewal_may_overtake_the_last_message_of_the_first;
     #[ignore = "outlasts the minute of a retired key"]
     drains::a_backlog_may_drain_for_over_a_minute;
     #[ignore = "outlasts the minute of a retired key"]
@@ -49,7 +49,8 @@ scenarios! {
     failures::both_ends_learn_that_a_draining_link_has_failed;
     failures::a_sender_that_has_written_everything_learns_that_its_link_has_failed;
     failures::both_ends_learn_that_a_replacement_has_failed_during_a_drain;
-    failures::both_ends_learn_that_a_replacement_has_failed_before_its_finish_arrived;
+    failures::both_ends_learn_that_a_replacement_has_failed_between_its_kem_records;
+    failures::both_ends_learn_that_a_replacement_has_stalled_between_its_kem_records;
 
     intruders::a_removed_peer_gets_no_replacement_and_no_time_for_its_backlog;
     intruders::a_removed_peer_loses_its_draining_links;

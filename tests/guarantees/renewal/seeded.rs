@@ -19,8 +19,8 @@ const ROUNDS: usize = 3;
 enum Fault {
     ResetOldest,
     ResetNewest,
-    /// The replacement is reset before the acceptor has read its Finish.
-    LostFinish,
+    /// The replacement is reset before the acceptor has read its last KEM record.
+    LostKemRecord,
     Restart,
     /// One replica removes the other from its roster, and adds it again.
     Removal,
@@ -80,7 +80,7 @@ impl Run {
         replica.state().note(format_args!("{fault:?}"));
         match fault {
             Fault::ResetOldest => self.relay.reset_oldest(),
-            Fault::ResetNewest | Fault::LostFinish => self.relay.reset_newest(),
+            Fault::ResetNewest | Fault::LostKemRecord => self.relay.reset_newest(),
             Fault::Restart => replica.restart(&self.settings[0]),
             Fault::Removal => {
                 replica.reload(&self.settings[0].without_the_peer());
@@ -108,14 +108,14 @@ pub(super) fn renewals_without_faults_leave_no_gap(cast: Cast) {
 
 pub(super) fn every_gap_is_reported_to_both_applications(cast: Cast) {
     const FAULTS: [Fault; 5] =
-        [Fault::ResetOldest, Fault::ResetNewest, Fault::LostFinish, Fault::Restart, Fault::Removal];
+        [Fault::ResetOldest, Fault::ResetNewest, Fault::LostKemRecord, Fault::Restart, Fault::Removal];
     for_each_seed(SEEDS, |random| {
         let mut run = Run::start(cast, random);
         for _ in 0..ROUNDS {
             let count = run.random.pick(&[1, 1, 2]);
             let faults: Vec<_> = (0..count).map(|_| run.random.pick(&FAULTS)).collect();
-            if faults.contains(&Fault::LostFinish) {
-                run.relay.admit(Admission::HoldsOneFinish);
+            if faults.contains(&Fault::LostKemRecord) {
+                run.relay.admit(Admission::HoldsOneKemRecord);
             }
             run.rotate();
             for fault in faults {

@@ -83,7 +83,11 @@ pub(crate) async fn a_peer_without_a_key_links_only_during_a_migration(stage: &S
 }
 
 pub(crate) async fn a_link_has_the_protection_that_the_policies_agree_on(stage: &Stage) {
-    for (key, flag) in [("sealed", Flags::SEALED), ("forward_secrecy", Flags::EPHEMERAL)] {
+    for (key, flag) in [
+        ("sealed", Flags::SEALED),
+        ("forward_secrecy", Flags::EPHEMERAL),
+        ("post_quantum", Flags::POST_QUANTUM),
+    ] {
         let [off, optional, required] = ["off", "optional", "required"]
             .map(|policy| Settings::patient().and_link(&format!("{key} = '{policy}'")));
         assert!(linked(stage, &required, &optional).await.flags.contains(flag));

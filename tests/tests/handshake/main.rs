@@ -3,6 +3,7 @@
 
 mod attacks;
 mod dialer_reject;
+mod hybrid;
 mod introductions;
 mod pairwise;
 mod policy;

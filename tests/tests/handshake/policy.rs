@@ -3,7 +3,7 @@
 
 use replink_frame::{Flags, ReplicaId, Status, Version};
 use replink_handshake::{DialError, FlagPolicy};
-use replink_tests::fixtures::SECRET;
+use replink_tests::fixtures::{HYBRID, SECRET};
 use replink_tests::links::{ACCEPTOR, AUTH, config_with, endpoint_with, shake_hands};
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until};
 use replink_tests::raw_peer::{RawPeer, at, put};
@@ -90,10 +90,43 @@ fn every_policy_combination_gives_the_expected_outcome() {
             } else {
                 let expected = SETTINGS.iter().zip(outcomes).filter(|(_, outcome)| *outcome == With);
                 let expected = expected.fold(Flags::NONE, |all, ((_, flag), _)| all | *flag);
+                let expected = if outcomes == [With; 2] { HYBRID } else { expected };
                 for end in [dialed.unwrap(), accepted.unwrap()] {
                     assert_eq!(end.peer().flags, expected, "{what}");
                 }
             }
+        }
+    });
+}
+
+#[test]
+fn every_combination_of_post_quantum_gives_the_expected_outcome() {
+    with_watchdog(|| {
+        let with = |replica, index: usize| {
+            endpoint_with(replica, AUTH, &format!("post_quantum = '{}'", POLICIES[index].as_str()))
+        };
+        for [dialer, acceptor] in combinations() {
+            let outcome = match shake_hands(&with(0, dialer), &with(ACCEPTOR, acceptor)) {
+                (Ok(near), Ok(far)) => {
+                    assert_eq!(near.peer().flags, far.peer().flags);
+                    assert_eq!(near.peer().flags | Flags::POST_QUANTUM, HYBRID);
+                    assert_eq!(with(0, dialer).warnings(near.peer(), false).count(), 0);
+                    if near.peer().flags == HYBRID { With } else { Without }
+                }
+                (Err(near), Err(far)) => {
+                    assert_eq!(near.status(), Some(Status::POLICY_MISMATCH));
+                    for text in [near.to_string(), far.to_string()] {
+                        assert!(text.contains("cluster.link.post_quantum"), "{text}");
+                    }
+                    if matches!(far, AcceptFailure::Rejected(_)) {
+                        RefusedByAcceptor
+                    } else {
+                        RefusedByDialer
+                    }
+                }
+                ends => panic!("{ends:?}"),
+            };
+            assert_eq!(outcome, TABLE[dialer][acceptor], "dialer {dialer}, acceptor {acceptor}");
         }
     });
 }
@@ -150,8 +183,8 @@ fn start_pair(dialer: &str, acceptor: &str) -> (ClusterFixture, [Replica; 2]) {
 #[test]
 fn both_nodes_report_a_policy_mismatch() {
     with_watchdog(|| {
-        for (setting, flag) in SETTINGS {
-            let others = if flag == Flags::SEALED { "" } else { "sealed = \"off\"\n" };
+        for (setting, flag) in SETTINGS.into_iter().chain([("post_quantum", Flags::POST_QUANTUM)]) {
+            let others = if flag == Flags::EPHEMERAL { "sealed = \"off\"\n" } else { "" };
             let [required, off] =
                 ["required", "off"].map(|policy| format!("{others}{setting} = \"{policy}\"\n"));
 
@@ -228,7 +261,7 @@ fn links_are_sealed_and_forward_secret_by_default() {
         });
         for replica in &replicas {
             let up = replica.ups().next().unwrap();
-            assert_eq!(up.peer.flags, Flags::SEALED | Flags::EPHEMERAL | Flags::RENEWAL);
+            assert_eq!(up.peer.flags, HYBRID | Flags::RENEWAL);
             assert_eq!(replica.warnings().count(), 0);
         }
     });

@@ -10,10 +10,10 @@ use replink_handshake::{
     AcceptFailed, Authenticated, Availability, DialError, DialFailed, PeerReject, Receiving, Roster, Sending,
     disabled,
 };
-use replink_tests::fixtures::{SECRET, Sides};
+use replink_tests::fixtures::{HYBRID, SECRET, Sides};
 use replink_tests::forge::Forge;
 use replink_tests::raw_peer::{RawPeer, at, put};
-use replink_tests::snapshot;
+use replink_tests::{snapshot, vectors};
 
 type Frame = [u8; 256];
 
@@ -156,6 +156,35 @@ fn await_finish(version: Version, frame: &Frame) -> String {
     }
 }
 
+fn await_kem_key(answer: &[u8]) -> String {
+    match Sides::with_flags(HYBRID).up_to_kem().dialing.receive(answer) {
+        Ok((end, _)) => up(&end),
+        Err(error) => failed(&error),
+    }
+}
+
+/// The acceptor reads a fixed number of bytes, so this cuts or pads `message`.
+fn await_kem_ciphertext(message: &[u8]) -> String {
+    let record = std::array::from_fn(|at| message.get(at).copied().unwrap_or(0));
+    match Sides::with_flags(HYBRID).up_to_kem().accepting.receive(&record) {
+        Ok(verified) => up(&verified.admit()),
+        Err(error) => rejected(error),
+    }
+}
+
+/// Adds a state that awaits a KEM record. Beside the `frames` of other handshakes, it gets the messages of its own.
+fn add_kem_state(table: &mut String, state: &str, outcome: fn(&[u8]) -> String, frames: &[(String, Frame)]) {
+    writeln!(table, "[{state}]").unwrap();
+    let own = vectors::hybrid();
+    for name in ["hello", "challenge", "finish", "key_record", "ciphertext_record"] {
+        writeln!(table, "its own {name} -> {}", outcome(&own[name])).unwrap();
+    }
+    for (name, frame) in frames {
+        writeln!(table, "{name} -> {}", outcome(frame)).unwrap();
+    }
+    table.push('\n');
+}
+
 fn await_disabled_hello(frame: &Frame) -> String {
     let sides = sides(Version::V1);
     match disabled::accept((), &sides.acceptor.local, sides.acceptor.roster)
@@ -220,5 +249,7 @@ fn every_state_handles_every_frame_as_in_the_snapshot() {
         }
         table.push('\n');
     }
+    add_kem_state(&mut table, "AwaitKemKey", await_kem_key, &frames);
+    add_kem_state(&mut table, "AwaitKemCiphertext", await_kem_ciphertext, &frames);
     snapshot::check("state_table.txt", &table);
 }

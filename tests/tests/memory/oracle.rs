@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
+use ml_kem::kem::KeyExport;
+use ml_kem::{DecapsulationKey, MlKem768};
 use replink_tests::forge::{Forge, subkey};
 use x25519_dalek::x25519;
 
@@ -15,7 +17,7 @@ const FOLDER: &str = "REPLINK_TEST_ORACLE";
 const WHAT: &str = "REPLINK_TEST_ORACLE_WHAT";
 
 /// Runs the oracle and returns the masked patterns of every key derived from the secret and handshake frames
-/// in `folder`. If `what` is `"ephemeral"`, the X25519 secrets are included.
+/// in `folder`. If `what` is `"ephemeral"`, the X25519 secrets are included. `"hybrid"` adds those of ML-KEM.
 pub(crate) fn ask(folder: &Path, what: &str) -> Vec<Pattern> {
     let mut child = Command::new(env::current_exe().unwrap());
     child.args(["oracle_process", "--exact", "--test-threads=1", "--nocapture"]);
@@ -46,7 +48,7 @@ pub(crate) fn run_if_asked() -> bool {
         ("hand-off key", blake3::derive_key("replink replica-auth v2 psk->hand-off-key", secret)),
     ];
     let mut shared = [0; 32];
-    if what == "ephemeral" {
+    if what == "ephemeral" || what == "hybrid" {
         let key = |name| <[u8; 32]>::try_from(file(name).unwrap()).unwrap();
         let (ours, theirs) = (key("ephemeral-dialer"), key("ephemeral-acceptor"));
         shared = x25519(ours, x25519(theirs, x25519_dalek::X25519_BASEPOINT_BYTES));
@@ -54,7 +56,10 @@ pub(crate) fn run_if_asked() -> bool {
     }
     if let Some(frames) = file("frames") {
         let parts = [&forge.mac_key(2)[..], &frames, &[0; 33], &shared].concat();
-        let session = blake3::derive_key("replink replica-auth v2 session", &parts);
+        let mut session = blake3::derive_key("replink replica-auth v2 session", &parts);
+        if what == "hybrid" {
+            session = hybrid_session(folder, session, &mut known);
+        }
         known.push(("session key", session));
         for label in ["control dialer->acceptor", "control acceptor->dialer", "export test"] {
             known.push((label, subkey(&session, label)));
@@ -76,4 +81,34 @@ pub(crate) fn run_if_asked() -> bool {
         writeln!(out, "{} {name}", masked.collect::<String>()).unwrap();
     }
     true
+}
+
+/// Derives the session key of K-6 from `first`, and adds the secrets on the way to `known`.
+fn hybrid_session(folder: &Path, first: [u8; 32], known: &mut Vec<(&str, [u8; 32])>) -> [u8; 32] {
+    let read_seed = |name| <[u8; 64]>::try_from(fs::read(folder.join(name)).unwrap()).unwrap();
+    let seed = read_seed("kem-acceptor");
+    let message: [u8; 32] = *read_seed("kem-dialer").first_chunk().unwrap();
+    let private = DecapsulationKey::<MlKem768>::from_seed(seed.into());
+    let public = private.encapsulation_key();
+    let (ciphertext, shared) = public.encapsulate_deterministic(&message.into());
+
+    #[expect(deprecated, reason = "only this encoding shows the secret vector")]
+    let encoded = ml_kem::ExpandedKeyEncoding::to_expanded_bytes(&private);
+    // A coefficient has 12 bits there, and 16 in memory.
+    let coefficients = encoded[..24].chunks(3).flat_map(|two| {
+        [u16::from_le_bytes([two[0], two[1]]) & 0xfff, u16::from_le_bytes([two[1], two[2]]) >> 4]
+    });
+    let in_memory: Vec<u8> = coefficients.flat_map(u16::to_ne_bytes).collect();
+    known.extend([
+        ("acceptor's seed", *seed.first_chunk().unwrap()),
+        ("acceptor's seed", *seed.last_chunk().unwrap()),
+        ("dialer's seed", message),
+        ("private key", in_memory.try_into().unwrap()),
+        ("ss", shared.into()),
+        ("first", first),
+        ("KEM record secret", subkey(&first, "kem acceptor->dialer")),
+        ("KEM record secret", subkey(&first, "kem dialer->acceptor")),
+    ]);
+    let inputs = [&first[..], &shared, &public.to_bytes(), &ciphertext].concat();
+    blake3::derive_key("replink replica-auth v2 hybrid session", &inputs)
 }

@@ -25,7 +25,8 @@ use replink_transport::{Endpoint, Inbound, Link, Outbound};
 /// them.
 pub(crate) fn write_configuration(folder: &Path) {
     let generate = "head -c 36 /dev/urandom | base64 > cluster.key; chmod 600 cluster.key
-        head -c 32 /dev/urandom > ephemeral-dialer; head -c 32 /dev/urandom > ephemeral-acceptor";
+        head -c 32 /dev/urandom > ephemeral-dialer; head -c 32 /dev/urandom > ephemeral-acceptor
+        head -c 64 /dev/urandom > kem-dialer; head -c 64 /dev/urandom > kem-acceptor";
     assert!(Command::new("/bin/sh").args(["-c", generate]).current_dir(folder).status().unwrap().success());
     let toml = "[cluster]\nname = \"orders\"\n[cluster.auth]\nshared_secret_file = \"cluster.key\"\n\
         [cluster.link]\nsealed = \"required\"\nforward_secrecy = \"off\"\n\
@@ -184,16 +185,19 @@ pub(crate) mod ephemeral {
 
     use replink_frame::{Challenge, Flags, Hello};
     use replink_handshake::{
-        Acceptor, Authenticated, Availability, AwaitChallenge, AwaitFinish, ChannelBinding, DialTarget,
-        Dialer, EphemeralSecret, Fresh, Nonce,
+        Acceptor, AfterChallenge, AfterFinish, Authenticated, Availability, AwaitChallenge, AwaitFinish,
+        ChannelBinding, DialTarget, Dialer, EphemeralSecret, Fresh, KemSeed, Nonce, Session,
     };
     use replink_tests::fixtures::{acceptor_config, dialer_config, supports};
     use zeroize::Zeroizing;
 
-    fn fresh(folder: &Path, name: &str, nonce: u8) -> Fresh {
+    fn fresh(folder: &Path, side: &str, nonce: u8) -> Fresh {
         let mut bytes = Zeroizing::new([0; 32]);
-        File::open(folder.join(name)).unwrap().read_exact(&mut *bytes).unwrap();
+        File::open(folder.join(format!("ephemeral-{side}"))).unwrap().read_exact(&mut *bytes).unwrap();
+        let mut seed = Zeroizing::new([0; 64]);
+        File::open(folder.join(format!("kem-{side}"))).unwrap().read_exact(&mut *seed).unwrap();
         Fresh::new(Nonce::new([nonce; 32]).unwrap(), EphemeralSecret::new(*bytes))
+            .with_kem(KemSeed::new(&seed))
     }
 
     pub(crate) struct PendingHandshake {
@@ -203,20 +207,41 @@ pub(crate) mod ephemeral {
         challenge: Challenge,
     }
 
-    pub(crate) fn begin(folder: &Path) -> PendingHandshake {
+    pub(crate) fn begin(folder: &Path, flags: Flags) -> PendingHandshake {
         let config = super::load(folder);
         let ring = config.auth.keys.clone().unwrap();
         let (mut dialer, mut acceptor) = (dialer_config(0), acceptor_config(2));
         (dialer.ring, acceptor.ring) = (ring.clone(), ring);
-        (dialer.flags, acceptor.flags) =
-            (supports(Flags::EPHEMERAL | Flags::SEALED), supports(Flags::EPHEMERAL | Flags::SEALED));
+        (dialer.flags, acceptor.flags) = (supports(flags), supports(flags));
         let (bare, target) = (ChannelBinding::None, DialTarget::new(acceptor.local.replica));
-        let ours = fresh(folder, "ephemeral-dialer", 1);
+        let ours = fresh(folder, "dialer", 1);
         let (waiting, hello) = Dialer::new(dialer).begin((), target, bare, ours).unwrap();
-        let theirs = fresh(folder, "ephemeral-acceptor", 2);
+        let theirs = fresh(folder, "acceptor", 2);
         let accepting = Acceptor::new(acceptor).begin((), bare);
         let (accepting, challenge) = accepting.receive(hello.bytes(), Availability::Open, theirs).unwrap();
         PendingHandshake { waiting, accepting, hello, challenge }
+    }
+
+    /// Like [`finish`] with ML-KEM, but returns both sessions. Calls `inspect` after the acceptor has made its key, with 1, and
+    /// after the dialer has answered it, with 2.
+    pub(crate) fn finish_hybrid(
+        pending: PendingHandshake,
+        folder: &Path,
+        inspect: impl Fn(u8),
+    ) -> [Session; 2] {
+        let PendingHandshake { waiting, accepting, hello, challenge } = pending;
+        let Ok((AfterChallenge::Hybrid(waiting), finish)) = waiting.advance(challenge.bytes()) else {
+            panic!("no Finish")
+        };
+        let frames = [*hello.bytes(), *challenge.bytes(), *finish.bytes()].concat();
+        std::fs::write(folder.join("frames"), frames).unwrap();
+        let Ok(AfterFinish::Hybrid(accepting, key)) = accepting.advance(finish.bytes()) else {
+            panic!("no key")
+        };
+        inspect(1);
+        let (dialed, ciphertext) = waiting.receive(&*key).unwrap();
+        inspect(2);
+        [dialed, accepting.receive(&ciphertext).unwrap().admit()].map(|end| end.into_parts().1)
     }
 
     pub(crate) fn finish(pending: PendingHandshake, folder: &Path) {

@@ -19,6 +19,7 @@ mod mesh;
 mod own_memory;
 mod placement;
 mod pollers;
+mod post_quantum;
 mod release;
 mod reload;
 mod send_queue;

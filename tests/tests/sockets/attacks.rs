@@ -858,7 +858,7 @@ fn dialer_refuses_a_challenge_with_the_wrong_identity_or_mac() {
         let error = dial_error(|hello| sign(hello, at::KEY_ID, &[1; 8]));
         assert_eq!(error, DialError::NotRepeated { field: "key_id" });
         let error = dial_error(|hello| sign(hello, at::FLAGS, &[2]));
-        let offered = Flags::SEALED | Flags::EPHEMERAL;
+        let offered = Flags::SEALED | Flags::EPHEMERAL | Flags::POST_QUANTUM;
         assert_eq!(error, DialError::NotOffered { selected: Flags(2), offered });
     });
 }

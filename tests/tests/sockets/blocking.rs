@@ -30,7 +30,7 @@ const DISABLED: &str = "enabled = false";
 #[test]
 fn handshake_identifies_both_ends_in_both_versions() {
     with_watchdog(|| {
-        let default = Flags::SEALED | Flags::EPHEMERAL;
+        let default = Flags::SEALED | Flags::EPHEMERAL | Flags::POST_QUANTUM;
         for (auth, version, flags) in [(AUTH, Version::V2, default), (V1, Version::V1, Flags::NONE)] {
             let (dialed, accepted) = shake_hands(&endpoint(0, auth), &endpoint(ACCEPTOR, auth));
             let (dialed, accepted) = (dialed.unwrap(), accepted.unwrap());
@@ -56,10 +56,10 @@ fn forward_secrecy_is_selected_where_both_want_it() {
     with_watchdog(|| {
         let with = |replica, policy| endpoint_with(replica, AUTH, &format!("forward_secrecy = \"{policy}\""));
         for (dialer, acceptor, selected) in [
-            ("required", "required", Flags::EPHEMERAL),
-            ("optional", "required", Flags::EPHEMERAL),
-            ("required", "optional", Flags::EPHEMERAL),
-            ("optional", "optional", Flags::EPHEMERAL),
+            ("required", "required", Flags::EPHEMERAL | Flags::POST_QUANTUM),
+            ("optional", "required", Flags::EPHEMERAL | Flags::POST_QUANTUM),
+            ("required", "optional", Flags::EPHEMERAL | Flags::POST_QUANTUM),
+            ("optional", "optional", Flags::EPHEMERAL | Flags::POST_QUANTUM),
             ("optional", "off", Flags::NONE),
             ("off", "optional", Flags::NONE),
         ] {

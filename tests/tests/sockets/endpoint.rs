@@ -97,6 +97,6 @@ fn links_of_an_endpoint_made_in_code_are_sealed_too() {
     });
     let (dialed, accepted) = shake_hands(&dialing, &answering);
     for end in [dialed.unwrap(), accepted.unwrap()] {
-        assert_eq!(end.peer().flags, Flags::SEALED | Flags::EPHEMERAL);
+        assert_eq!(end.peer().flags, Flags::SEALED | Flags::EPHEMERAL | Flags::POST_QUANTUM);
     }
 }

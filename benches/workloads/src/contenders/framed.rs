@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_util::codec::{Encoder, FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::connections::{Connection, Protocol, Server, TUNED_BUFFER_SIZE};
-use super::{callers, handshakes, payload, unsupported};
+use super::{callers, payload, unsupported};
 use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
@@ -123,8 +123,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
             });
         }
         Workload::DistantBulk => return start(testbed, Workload::Bulk { lanes: 2 }, protocol),
-        Workload::Handshake => return handshakes::start_mutual_tls(testbed, protocol),
-        Workload::RoundTrip { .. } | Workload::Idle => return unsupported(workload),
+        Workload::RoundTrip { .. } | Workload::Handshake | Workload::Idle => return unsupported(workload),
     }
     Ok(())
 }

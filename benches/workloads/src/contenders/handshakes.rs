@@ -1,4 +1,4 @@
-//! Opens one connection after another. Both ends authenticate, agree on a key with X25519, and pass one byte.
+//! Opens one connection after another. Both ends authenticate, agree on a key, and pass one byte.
 //!
 //! The ends take turns, so they share a task. The rate then reflects their CPU time, and no thread's wake-up.
 
@@ -28,10 +28,13 @@ pub(super) fn start_replink(testbed: &Testbed, tuning: Tuning) -> Result<()> {
     Ok(())
 }
 
-/// Each end presents a P-256 certificate, and no session is resumed.
-pub(super) fn start_mutual_tls(testbed: &Testbed, protocol: Protocol) -> Result<()> {
+/// Each end presents a P-256 certificate, and no session is resumed. Of the providers, only aws-lc has ML-KEM.
+pub(super) fn start_mutual_tls(testbed: &Testbed, protocol: Protocol, tuning: Tuning) -> Result<()> {
     let mut provider = protocol.provider();
-    provider.kx_groups.retain(|group| group.name() == NamedGroup::X25519);
+    let has_hybrid = provider.kx_groups.iter().any(|group| group.name() == NamedGroup::X25519MLKEM768);
+    let wanted =
+        if has_hybrid && !tuning.x25519_only { NamedGroup::X25519MLKEM768 } else { NamedGroup::X25519 };
+    provider.kx_groups.retain(|group| group.name() == wanted);
     let provider = Arc::new(provider);
 
     let identity = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;

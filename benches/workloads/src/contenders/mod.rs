@@ -41,6 +41,12 @@ pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
         Contender::Compio | Contender::CompioShard | Contender::CompioTls | Contender::CompioTcp => {
             compio::start(testbed, job)
         }
+        Contender::Rustls if workload == Workload::Handshake => {
+            handshakes::start_mutual_tls(testbed, Protocol::Tls, tuning)
+        }
+        Contender::RustlsTuned if workload == Workload::Handshake => {
+            handshakes::start_mutual_tls(testbed, Protocol::TunedTls, tuning)
+        }
         Contender::Rustls => framed::start(testbed, workload, Protocol::Tls),
         Contender::RustlsTuned | Contender::RustlsThreads => {
             framed::start(testbed, workload, Protocol::TunedTls)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use replink_tokio::{Cluster, ClusterOptions, Incoming, StreamEndpoint};
-use replink_transport::config::{Config, DriverChoice};
+use replink_transport::config::{Config, DriverChoice, Policy};
 use replink_transport::frame::ReplicaId;
 use replink_transport::handshake::Secret;
 use replink_transport::incarnation;
@@ -95,6 +95,9 @@ pub(super) fn configure(
     }
     if let Some(time) = tuning.busy_poll {
         builder = builder.busy_poll(time);
+    }
+    if tuning.x25519_only {
+        builder = builder.post_quantum(Policy::Off);
     }
     let config = builder.build()?;
 

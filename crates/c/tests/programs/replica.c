@@ -122,6 +122,8 @@ static int on_event(void *user, const struct ReplinkEvent *event) {
     switch (event->kind) {
     case REPLINK_EVENT_KIND_UP:
         require(event->sealed && event->forward_secret && event->authenticated, "the link is fully protected");
+        require(replink_link_is_post_quantum(replica->handle, event->link), "the link has ML-KEM");
+        require(!replink_link_is_post_quantum(replica->handle, UINT64_MAX), "an unknown link has none");
         require(event->peer == replica->peer && event->address != NULL, "the event names the peer");
         replica->is_up = true;
         send_more(replica);

@@ -83,6 +83,7 @@ fn link(config: &Config) -> Value {
     json!({
         "sealed": link.sealed.as_str(),
         "forward_secrecy": link.forward_secrecy.as_str(),
+        "post_quantum": link.post_quantum.as_str(),
         "lanes": link.lanes,
         "busy_poll": duration_text(link.busy_poll),
         "driver": link.driver.as_str(),
@@ -223,11 +224,16 @@ fn listen_warning(config: &Config, replica: Option<ReplicaId>, names: &Names) ->
     all.first().map(|(id, mismatch)| format!("cluster.listen suits no replica; as replica {id}, {mismatch}"))
 }
 
+/// Returns the `policy` of sealing or of forward secrecy, unless `post_quantum` requires both.
+fn in_effect(config: &Config, policy: Policy) -> Policy {
+    if config.link.post_quantum == Policy::Required { Policy::Required } else { policy }
+}
+
 /// Describes which links are encrypted and authenticated (protocol section 5), and the risk on the others.
 fn sealed(config: &Config) -> String {
     const RISK: &str =
         "an on-path attacker can read and modify frames after the handshake; use a trusted network";
-    match config.link.sealed {
+    match in_effect(config, config.link.sealed) {
         // H-12: without a key there is nothing to derive record keys from.
         _ if !config.auth.enabled => format!("no: authentication is disabled; {RISK}"),
         Policy::Off => format!("no: {RISK}"),
@@ -243,7 +249,7 @@ fn sealed(config: &Config) -> String {
 
 /// Describes which links are encrypted: exactly those that are sealed.
 fn encrypted(config: &Config) -> String {
-    match config.link.sealed {
+    match in_effect(config, config.link.sealed) {
         Policy::Required if config.auth.enabled => "every link".to_owned(),
         Policy::Optional if config.auth.enabled => negotiating_links(config, "sealed"),
         _ => "no".to_owned(),
@@ -253,7 +259,7 @@ fn encrypted(config: &Config) -> String {
 /// Describes which links stay confidential if the secret leaks later (S-5).
 fn forward_secret(config: &Config) -> String {
     const RISK: &str = "anyone with the secret can decrypt a sealed link, including recorded traffic";
-    match config.link.forward_secrecy {
+    match in_effect(config, config.link.forward_secrecy) {
         _ if !config.auth.enabled => "no: authentication is disabled".to_owned(),
         Policy::Off => format!("no: {RISK}"),
         Policy::Required => "every link".to_owned(),

@@ -70,7 +70,7 @@ fn security(report: &Value) -> Value {
         && auth["min_version"] == 2
     {
         for (field, key) in [("sealed", "sealed"), ("forward_secret", "forward_secrecy")] {
-            if report["link"][key] == "optional" {
+            if report["link"][key] == "optional" && report["link"]["post_quantum"] != "required" {
                 security[field] = format!("every link, unless a peer has {key} = \"off\"").into();
             }
         }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use memchr::memmem::Finder;
 use replink_transport::config::open_file;
-use replink_transport::frame::HEADER_SIZE;
-use replink_transport::handshake::cluster_id;
+use replink_transport::frame::{Challenge, Finish, Flags, HEADER_SIZE};
+use replink_transport::handshake::{KEM_CIPHERTEXT_RECORD_LEN, KEM_KEY_RECORD_LEN, cluster_id};
 
 use super::error::DemoError;
 
@@ -45,6 +45,8 @@ struct State {
     /// The number of relayed directions that are still open.
     open: usize,
     seen: BTreeSet<&'static str>,
+    /// The flags of each handshake that has reached its Finish.
+    flags: Vec<Flags>,
 }
 
 impl Capture {
@@ -92,6 +94,16 @@ impl Capture {
         ))
     }
 
+    /// Returns the line that says how the links have agreed on their keys.
+    pub(super) fn key_agreement(&self) -> String {
+        let state = self.lock();
+        let hybrid = state.flags.iter().filter(|flags| flags.contains(Flags::POST_QUANTUM)).count();
+        format!(
+            "{hybrid} of {} recorded handshakes were post-quantum: X25519 with ML-KEM-768",
+            state.flags.len()
+        )
+    }
+
     fn search(&self, bytes: &[u8], new: usize) {
         let found = self.needles.iter().filter(|(_, needle)| needle.find(bytes).is_some());
         let found: Vec<_> = found.map(|(what, _)| *what).collect();
@@ -100,14 +112,32 @@ impl Capture {
         state.seen.extend(found);
     }
 
-    /// Copies `from` to `to` until the end of the stream, and searches everything after the first `handshake`
-    /// bytes.
-    fn relay(&self, mut from: &TcpStream, mut to: &TcpStream, handshake: usize) -> io::Result<()> {
+    /// Copies one end's part of a handshake: `frames` frames, and a KEM record if the last one has selected ML-KEM (K-6).
+    fn relay_handshake(&self, mut from: &TcpStream, mut to: &TcpStream, frames: usize) -> io::Result<()> {
+        let mut frame = [0; HEADER_SIZE];
+        for _ in 0..frames {
+            from.read_exact(&mut frame)?;
+            to.write_all(&frame)?;
+        }
+        let (flags, record_len) = if let Ok(finish) = Finish::parse(&frame) {
+            self.lock().flags.push(finish.fields().flags());
+            (finish.fields().flags(), KEM_CIPHERTEXT_RECORD_LEN)
+        } else {
+            (Challenge::parse(&frame).map_or(Flags::NONE, |frame| frame.fields().flags()), KEM_KEY_RECORD_LEN)
+        };
+        if flags.contains(Flags::POST_QUANTUM) {
+            io::copy(&mut from.take(record_len as u64), &mut to)?;
+        }
+        Ok(())
+    }
+
+    /// Copies `from` to `to` until the end of the stream, and searches everything after a handshake of `frames` frames.
+    fn relay(&self, mut from: &TcpStream, mut to: &TcpStream, frames: usize) -> io::Result<()> {
+        self.relay_handshake(from, to, frames)?;
         let mut buffer = vec![0; SAMPLE_LEN + CHUNK];
-        let (mut handshake_left, mut kept) = (handshake, 0);
+        let mut kept = 0;
         loop {
-            let limit = if handshake_left > 0 { handshake_left } else { CHUNK };
-            let count = match from.read(&mut buffer[kept..kept + limit]) {
+            let count = match from.read(&mut buffer[kept..kept + CHUNK]) {
                 Ok(0) => return Ok(()),
                 Ok(count) => count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -115,10 +145,6 @@ impl Capture {
             };
             let end = kept + count;
             to.write_all(&buffer[kept..end])?;
-            if handshake_left > 0 {
-                handshake_left -= count;
-                continue;
-            }
             self.search(&buffer[..end], count);
             // Keep the tail, because a match can span two reads.
             let part = end.min(SAMPLE_LEN - 1);
@@ -137,7 +163,7 @@ impl Capture {
         for (from, to, frames) in directions {
             let capture = Arc::clone(&self);
             let direction = thread::Builder::new().spawn(move || {
-                let ended = capture.relay(&from, &to, frames * HEADER_SIZE);
+                let ended = capture.relay(&from, &to, frames);
                 // After an error, also close the opposite direction.
                 let _ = to.shutdown(if ended.is_ok() { Shutdown::Write } else { Shutdown::Both });
                 if ended.is_err() {

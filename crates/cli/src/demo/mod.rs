@@ -65,6 +65,7 @@ fn demonstrate(options: &DemoOptions) -> Result<(), DemoError> {
     }
     check_interrupt()?;
     let capture = cluster.stop()?;
+    print(&capture.key_agreement())?;
     print(&capture.verdict(size * u64::from(options.replicas - 1))?)
 }
 

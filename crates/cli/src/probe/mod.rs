@@ -265,6 +265,7 @@ impl Outcome {
                 "flags": peer.flags.to_string(),
                 "sealed": peer.flags.contains(Flags::SEALED),
                 "forward_secret": peer.flags.contains(Flags::EPHEMERAL),
+                "post_quantum": peer.flags.contains(Flags::POST_QUANTUM),
                 "key_id": peer.authentication.key_id().map(|id| id.to_string()),
                 "incarnation": incarnation_text(peer),
                 "release": (peer.version == Version::V2).then_some(peer.release),

@@ -114,6 +114,7 @@ pub(crate) struct Link {
     pub(crate) is_sealed: Option<bool>,
     pub(crate) is_inside_tls: bool,
     pub(crate) is_forward_secret: Option<bool>,
+    pub(crate) is_post_quantum: Option<bool>,
     pub(crate) key_id: Option<String>,
     pub(crate) queue_frames: Option<u64>,
     pub(crate) queue_bytes: Option<u64>,
@@ -269,6 +270,7 @@ impl Collector {
             "replink_link_info" => |link, sample| {
                 link.is_sealed = sample.parsed("sealed");
                 link.is_forward_secret = sample.parsed("forward_secret");
+                link.is_post_quantum = sample.parsed("post_quantum");
                 link.key_id = label(sample, "key_id");
             },
             "replink_link_inside_tls" => {

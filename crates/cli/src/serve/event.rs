@@ -94,6 +94,7 @@ impl Line<'_> {
                 "version": peer.version.number(),
                 "sealed": peer.flags.contains(Flags::SEALED),
                 "forward_secret": peer.flags.contains(Flags::EPHEMERAL),
+                "post_quantum": peer.flags.contains(Flags::POST_QUANTUM),
                 "key_id": peer.authentication.key_id().map(|id| id.to_string()),
                 "lane": peer.lane,
                 "shard": shard,

@@ -64,6 +64,7 @@ impl Json<'_> {
             "sealed": link.is_sealed,
             "inside_tls": link.is_up.then_some(link.is_inside_tls),
             "forward_secret": link.is_forward_secret,
+            "post_quantum": link.is_post_quantum,
             "key_id": link.key_id,
             "queue_frames": link.queue_frames,
             "queue_bytes": link.queue_bytes,

@@ -78,6 +78,7 @@ pub(super) fn text(metrics: &ReplicaMetrics, style: Style) -> Text {
         .chain(reload_warning(metrics))
         .chain(authentication_warning(metrics))
         .chain(forward_secrecy_warning(&metrics.links))
+        .chain(post_quantum_note(&metrics.links))
         .chain(key_notes(metrics));
     let findings = metrics.findings.iter().map(|kind| findings::line(kind));
     let head =
@@ -158,6 +159,17 @@ fn forward_secrecy_warning(links: &[Link]) -> Option<String> {
         "links to {who} are sealed, but not forward-secret: anyone who obtains the secret can decrypt recorded \
          traffic (set cluster.link.forward_secrecy on both ends)"
     ))
+}
+
+/// Says which links have ML-KEM. A replica before 0.1.6 does not report that.
+fn post_quantum_note(links: &[Link]) -> Option<String> {
+    let has_any = links.iter().any(|link| link.is_post_quantum == Some(true));
+    let which = match peers_where(links, |link| link.is_post_quantum == Some(false)) {
+        Some(who) => format!("not on links to {who}"),
+        None if has_any => "on every link that is up".to_owned(),
+        None => return None,
+    };
+    Some(format!("post-quantum (X25519 with ML-KEM-768): {which}"))
 }
 
 /// Returns a warning for unauthenticated links, unless a finding already says that all links are.

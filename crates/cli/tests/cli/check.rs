@@ -244,7 +244,11 @@ fn probe_distinguishes_up_rejected_unreachable_and_misconfigured() {
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
     let (code, report) = probe(&cluster, &as_zero);
     assert_eq!((code, &report["status"]), (Some(0), &"ok".into()), "{report}");
-    assert_eq!((&report["authenticated"], &report["flags"]), (&true.into(), &"sealed+ephemeral".into()));
+    assert_eq!(
+        (&report["authenticated"], &report["flags"]),
+        (&true.into(), &"sealed+ephemeral+post_quantum".into())
+    );
+    assert_eq!(report["post_quantum"], true);
     assert_eq!((&report["sealed"], &report["forward_secret"]), (&true.into(), &true.into()));
     assert_eq!((&report["release"], &report["version"]), (&3.into(), &2.into()));
     assert!(

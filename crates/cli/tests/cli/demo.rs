@@ -25,6 +25,7 @@ fn replicates_its_own_executable_and_rejects_impostors() {
         "an impostor without the key was rejected: unknown_key (7)",
         "a replica of another cluster was rejected: cluster_mismatch (2)",
         "a Prepare without a handshake was rejected: unknown_command (1)",
+        "2 of 2 recorded handshakes were post-quantum",
         "an eavesdropper on the links of replica 0 reads nothing: the ",
         "all checks passed",
     ] {

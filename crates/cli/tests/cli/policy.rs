@@ -105,6 +105,7 @@ fn check_reports_which_links_are_sealed_and_forward_secret() {
             "no: an on-path attacker can read and modify frames",
             "no: anyone with the secret can decrypt a sealed link",
         ),
+        (AUTH, "post_quantum = \"required\"", "every link: encrypted and authenticated", "every link"),
         ("enabled = false", "", "no: authentication is disabled", "no: authentication is disabled"),
     ] {
         cluster.write_config(auth, link);

@@ -77,6 +77,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
     let [first, second] = &shown["links"].as_array().unwrap()[..] else { panic!("{shown:#}") };
     assert_eq!((&first["peer"], &first["lane"], &first["up"]), (&1.into(), &0.into(), &true.into()));
     assert_eq!((&first["sealed"], &first["key_id"]), (&true.into(), &up["key_id"]));
+    assert_eq!((&first["post_quantum"], &up["post_quantum"]), (&true.into(), &true.into()));
     assert_eq!(first["last_refusal"], Value::Null);
     // A heartbeat may be in the queue at any one moment.
     json_when(metrics[0], |shown| shown["links"][0]["queue_frames"] == 0);
@@ -101,6 +102,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
     assert_eq!((rows[1][..3].join(" "), rows[1][6]), ("1 0 up".to_owned(), up["key_id"].as_str().unwrap()));
     assert_eq!(rows[2][..3].join(" "), "2 0 down");
     assert!(table.stdout.contains("no link to replica 2: it can't be reached: refused (is the peer started"));
+    assert!(table.stdout.contains("post-quantum (X25519 with ML-KEM-768): on every link"));
     assert!(!table.stdout.contains('\x1b'), "piped output must have no colors");
 
     let shown = json_when(metrics[1], |shown| !shown["links"][0]["last_refusal"].is_null());

@@ -22,9 +22,10 @@ const SEARCH: &str = "search";
 /// The environment variable that gives the child the test's control address and the address to forward to.
 const VARIABLE: &str = "REPLINK_TEST_PROXY";
 
-/// The offset of the flags in a handshake frame (protocol section 2), and the flag for a sealed link.
+/// The offset of the flags in a handshake frame (protocol section 2), and the flags for a sealed link and for ML-KEM.
 const FLAGS: usize = 128 + 66;
 const SEALED: u8 = 8;
+const POST_QUANTUM: u8 = 32;
 
 /// The offset of the body in a frame.
 const BODY: usize = 256;
@@ -93,6 +94,7 @@ const TAMPERINGS: [Tampering; 14] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unit {
     Handshake,
+    KemRecord,
     Frame,
     /// A record of a sealed link. `first` is true for the first one in this direction.
     Record {
@@ -108,7 +110,7 @@ impl Tampering {
             (Self::Reject, Unit::Record { first }) => !from_dialer && first,
             (Self::LateReject, Unit::Record { first }) => !from_dialer && !first,
             (Self::Reflect | Self::Answer, Unit::Record { .. }) => !from_dialer,
-            (Self::Body, _) | (_, Unit::Handshake | Unit::Frame) => false,
+            (Self::Body, _) | (_, Unit::Handshake | Unit::KemRecord | Unit::Frame) => false,
             (_, Unit::Record { .. }) => from_dialer,
         }
     }
@@ -254,7 +256,7 @@ impl Relay {
         loop {
             let mut bytes = match unit {
                 Unit::Handshake | Unit::Frame => read_frame(&mut from)?,
-                Unit::Record { .. } => read_record(&mut from)?,
+                Unit::KemRecord | Unit::Record { .. } => read_record(&mut from)?,
             };
             if unit != Unit::Handshake {
                 self.captured.lock().unwrap()[usize::from(from_dialer)].extend_from_slice(&bytes);
@@ -296,8 +298,10 @@ impl Relay {
                     handshake_left -= 1;
                     Unit::Handshake
                 }
-                Unit::Handshake if bytes[FLAGS] & SEALED != 0 => Unit::Record { first: true },
-                Unit::Handshake | Unit::Frame => Unit::Frame,
+                Unit::Handshake if bytes[FLAGS] & POST_QUANTUM != 0 => Unit::KemRecord,
+                Unit::Handshake if bytes[FLAGS] & SEALED == 0 => Unit::Frame,
+                Unit::Handshake | Unit::KemRecord => Unit::Record { first: true },
+                Unit::Frame => Unit::Frame,
                 Unit::Record { .. } => Unit::Record { first: false },
             };
         }

@@ -447,6 +447,7 @@ fn info_labels(link: &LinkStats) -> Labels {
         ("version", peer.version.number().to_string()),
         ("sealed", peer.flags.contains(Flags::SEALED).to_string()),
         ("forward_secret", peer.flags.contains(Flags::EPHEMERAL).to_string()),
+        ("post_quantum", peer.flags.contains(Flags::POST_QUANTUM).to_string()),
         key_label(link),
     ]);
     info_labels

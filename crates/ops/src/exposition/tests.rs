@@ -151,7 +151,7 @@ fn every_statistic_appears_exactly_once() {
         "replink_peer_last_down_seconds{peer=\"2\",lane=\"1\",reason=\"silent\"} 2.5",
         concat!(
             "replink_link_info{peer=\"2\",lane=\"1\",version=\"2\",sealed=\"true\",forward_secret=\"false\",",
-            "key_id=\"abababababababab\"} 1"
+            "post_quantum=\"false\",key_id=\"abababababababab\"} 1"
         ),
         "process_open_fds 9",
         "process_max_fds 1024",

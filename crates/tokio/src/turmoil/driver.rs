@@ -16,7 +16,7 @@ use replink_transport::EntropyError;
 use replink_transport::driver::{
     self, Clock, Completion, Departures, Driver, Registration, Released, SHORT_RECEIVE_MAX, Socket, Token,
 };
-use replink_transport::handshake::{EphemeralSecret, Fresh, Nonce};
+use replink_transport::handshake::{EphemeralSecret, Fresh, KemSeed, Nonce};
 use replink_transport::memory::{Block, ReceiveMemory, SendBatch};
 use tokio::runtime::Handle;
 use turmoil::net::{TcpListener, TcpStream};
@@ -372,7 +372,8 @@ impl Wake for Wakeup {
 pub(super) fn fresh(random: &mut Xoshiro256PlusPlus) -> Fresh {
     loop {
         if let Some(nonce) = Nonce::new(random.random()) {
-            return Fresh::new(nonce, EphemeralSecret::new(random.random()));
+            let ephemeral = EphemeralSecret::new(random.random());
+            return Fresh::new(nonce, ephemeral).with_kem(KemSeed::new(&random.random()));
         }
     }
 }

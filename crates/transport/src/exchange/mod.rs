@@ -8,7 +8,7 @@
 //! # use std::{cell::RefCell, collections::VecDeque, error::Error, rc::Rc, sync::Arc};
 //! # use std::time::{Duration, Instant};
 //! # use replink_transport::handshake::{self, Availability, ChannelBinding, DialTarget, Fresh, Key, KeyRing};
-//! # use replink_transport::handshake::{EphemeralSecret, Local, Nonce, Secret};
+//! # use replink_transport::handshake::{EphemeralSecret, KemSeed, Local, Nonce, Secret};
 //! # use replink_transport::{Endpoint, EndpointSettings, frame::ReplicaId};
 //! use replink_transport::exchange::{Accepted, Accepting, Dialing, Exchange, Want};
 //! # struct Pipe { sending: Rc<RefCell<VecDeque<u8>>>, receiving: Rc<RefCell<VecDeque<u8>>> }
@@ -34,7 +34,7 @@
 //! # }
 //! # fn fresh(byte: u8) -> Fresh { // a real one is random (H-2)
 //! #     let ephemeral = EphemeralSecret::new([byte; 32]);
-//! #     Fresh::new(Nonce::new([byte; 32]).expect("not zero"), ephemeral)
+//! #     Fresh::new(Nonce::new([byte; 32]).expect("not zero"), ephemeral).with_kem(KemSeed::new(&[byte; 64]))
 //! # }
 //! /// Moves bytes until the pipe is empty or the exchange wants something other than I/O.
 //! fn drive(exchange: &mut impl Exchange<Link = Pipe>, now: Instant) {
@@ -66,6 +66,8 @@
 //! accepting.answer(Availability::Open, fresh(2), now);
 //! drive(&mut accepting, now); // writes the challenge
 //! drive(&mut dialing, now); // reads the challenge and writes the Finish
+//! drive(&mut accepting, now); // reads the Finish, and writes the ML-KEM key
+//! drive(&mut dialing, now); // answers it
 //! drive(&mut accepting, now);
 //! let Accepted::Proved(verified) = accepting.finish() else { panic!("not authenticated") };
 //! let accepted = verified.admit(); // or call `refuse` and drive a `Leaving`
@@ -126,7 +128,7 @@ pub enum Want<'a, L> {
     Read {
         /// The connection to read from.
         link: &'a mut L,
-        /// The number of bytes missing from the current frame, from 1 to 256.
+        /// From 1 to 256, and never more than the current message lacks.
         at_most: usize,
     },
     /// Shut down the connection for writing. Report it with [`Exchange::sending_ended`].

@@ -50,7 +50,7 @@ use std::mem;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use replink_frame::{Command, Flags, GoodbyeReason, KeyId, ReplicaId, Status, Version};
+use replink_frame::{Command, GoodbyeReason, KeyId, ReplicaId, Status, Version};
 #[cfg(feature = "node")]
 use replink_handshake::LinkName;
 use replink_handshake::{Authentication, DialError, Peer, Side};
@@ -525,7 +525,7 @@ impl Mesh {
         let began_before = |reload: Option<Instant>| reload.is_some_and(|reload| began <= reload);
         let mut renewal = self.links.get_mut(&link).and_then(MeshLink::renewal_mut);
         if let Some(renewal) = &mut renewal {
-            if began_before(self.offers_more_since) && self.settings.lacks(peer) != Flags::NONE {
+            if began_before(self.offers_more_since) && self.settings.could_upgrade(peer) {
                 renewal.schedule_upgrade(peer, now, &mut jitter);
             }
             if began_before(self.outdated_before) {

@@ -311,6 +311,7 @@ impl Renewal {
         jitter: &mut Jitter,
     ) {
         self.origin = Origin::Import;
+        // A link that lacks only ML-KEM stays: during an upgrade, its peer may have none yet.
         if settings.lacks(peer) != Flags::NONE && self.can_start(peer) {
             self.timers.set(Timer::Upgrade, now + jitter.within(RETIRE_SPREAD));
         }
@@ -346,7 +347,7 @@ impl Renewal {
             }
         }
 
-        if settings.lacks(peer) == Flags::NONE {
+        if !settings.could_upgrade(peer) {
             self.timers.stop(Timer::Upgrade);
         } else if settings.offers_more_than(before) {
             self.schedule_upgrade(peer, now, jitter);

@@ -111,9 +111,14 @@ impl MeshSettings {
     /// Returns the flags that this end offers and the link with `peer` lacks, because the peer has them off
     /// or speaks version 1 ([H-13](crate::protocol#h-13)). The result is empty if this end itself dialed with
     /// version 1 or the link is unauthenticated ([H-12](crate::protocol#h-12)), since the peer then declined
-    /// nothing.
+    /// nothing. Like [`MissingProtection`], it leaves out [`Flags::POST_QUANTUM`].
     pub fn lacks(&self, peer: &Peer) -> Flags {
         MissingProtection::of(self.flags, peer).map_or(Flags::NONE, MissingProtection::flags)
+    }
+
+    /// Whether this end offers a flag that the link with `peer` does not have, even one that causes no warning.
+    pub(super) fn could_upgrade(&self, peer: &Peer) -> bool {
+        MissingProtection::declined(self.flags, peer) != Flags::NONE
     }
 
     /// Whether these settings offer a flag that `before` did not.

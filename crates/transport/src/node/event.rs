@@ -234,7 +234,11 @@ impl Refusal {
 
     /// Describes a reject from a peer. `flags` are the link features that this node supports.
     pub(super) fn by_peer(address: SocketAddr, reject: PeerReject, flags: Flags) -> Self {
-        let missing = (Flags::SEALED | Flags::EPHEMERAL).without(flags);
+        let missing = match (Flags::SEALED | Flags::EPHEMERAL).without(flags) {
+            Flags::NONE => Flags::POST_QUANTUM.without(flags),
+            // Without these, `POST_QUANTUM` is absent whatever its setting is.
+            missing => missing,
+        };
         let lacks_required_feature =
             reject.authenticated && reject.status == Status::POLICY_MISMATCH && missing != Flags::NONE;
         let explanation = if lacks_required_feature {

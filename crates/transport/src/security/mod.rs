@@ -39,7 +39,7 @@ impl SecurityStatus {
         }
         let link = &config.link;
         if let Some(address) = replica.and_then(|replica| public_address(config, replica))
-            && link.sealed != Policy::Required
+            && ![link.sealed, link.post_quantum].contains(&Policy::Required)
         {
             warnings.push(SecurityWarning::PublicUnsealed { address });
         }

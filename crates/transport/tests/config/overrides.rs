@@ -85,6 +85,7 @@ fn a_variable_cannot_weaken_security() {
         ("AUTH_MIN_VERSION=1", "min_version = 2", "", "cluster.auth.min_version in line 5"),
         ("LINK_SEALED=off", "", "", "the default of cluster.link.sealed"),
         ("LINK_SEALED=optional", "", "sealed = 'required'", "cluster.link.sealed in line 8"),
+        ("LINK_POST_QUANTUM=off", "", "", "the default of cluster.link.post_quantum"),
         ("LINK_FORWARD_SECRECY=off", "", "", "the default of cluster.link.forward_secrecy"),
         ("AUTH_ALLOW=10.0.0.0/7", "allow = ['10.0.0.0/8']", "", "cluster.auth.allow in line 5"),
         ("AUTH_ALLOW=10.0.0.1,::1", "allow = ['10.0.0.0/8']", "", "cluster.auth.allow in line 5"),

@@ -104,7 +104,7 @@ fn the_defaults_are_the_documented_ones() -> TestResult {
     let link = &config.link;
     assert_eq!(link, &LinkConfig::default());
     // Two nodes with default settings get sealing and forward secrecy (S-5).
-    assert_eq!([link.sealed, link.forward_secrecy], [Policy::Optional; 2]);
+    assert_eq!([link.sealed, link.forward_secrecy, link.post_quantum], [Policy::Optional; 3]);
     assert_eq!((link.lanes, link.driver), (1, DriverChoice::Auto));
     assert_eq!((link.max_frame_size, link.send_queue_frames), (64 << 20, 1024));
     assert_eq!((link.send_queue_bytes, link.busy_poll), (128 << 20, Duration::ZERO));
@@ -446,7 +446,7 @@ fn migrating_needs_a_secret_and_no_required_policy() {
         "migrating = true\nenabled = false",
         "migrating: is true, but enabled is false; set a secret and remove enabled = false",
     );
-    for key in ["sealed", "forward_secrecy"] {
+    for key in ["sealed", "forward_secrecy", "post_quantum"] {
         let expected = format!(
             "5: cluster.auth.migrating: is true, but cluster.link.{key} = \"required\" rules out unauthenticated links; remove migrating once all replicas have a key"
         );
@@ -539,8 +539,21 @@ fn invalid_handshake_limits_are_refused() {
 }
 
 #[test]
-fn invalid_link_values_are_refused() {
+fn post_quantum_can_be_required_only_where_the_other_protections_can() {
+    let errors = |auth, link: &str| {
+        errors_of(&with_secret(), &text("", auth, &format!("post_quantum = 'required'\n{link}"), "")).concat()
+    };
     for key in ["sealed", "forward_secrecy"] {
+        let found = errors("", &format!("{key} = 'off'"));
+        assert!(found.contains(&format!("impossible while {key} is \"off\"")), "{found}");
+    }
+    let found = errors("min_version = 1", "");
+    assert!(found.contains("post_quantum: is \"required\", which is impossible in version 1"), "{found}");
+}
+
+#[test]
+fn invalid_link_values_are_refused() {
+    for key in ["sealed", "forward_secrecy", "post_quantum"] {
         assert_link(&format!("{key} = \"yes\""), &format!("{key}: is \"yes\"; {POLICY}"));
         assert_link(&format!("{key} = \"\""), &format!("{key}: is an empty string; {POLICY}"));
     }

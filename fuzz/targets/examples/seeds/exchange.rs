@@ -53,5 +53,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
             seeds.push([&seed[..], &[7; 20]].concat());
         }
     }
+    // ML-KEM: a link, an introduction and a late reject, and then each disturbance at each step.
+    seeds.extend([vec![0x4c, 6, 1], vec![0x6c, 0x86, 1], vec![0x4c, 0x46, 1]]);
+    for rounds in 4..18 {
+        for disturbance in (2..8).flat_map(|action| [action, action | 0x80]) {
+            seeds.push(
+                [&[0x4c, 6, 1][..], &[0, 255, 1, 255].repeat(rounds), &[disturbance, 16], &[7; 20]].concat(),
+            );
+        }
+    }
     seeds
 }

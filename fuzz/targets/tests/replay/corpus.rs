@@ -32,7 +32,8 @@ reaches! {
     acceptor: challenges introductions reflections rejects late_rejects unauthenticated_links;
     dialer: failures rejects links introductions controls late_rejects unauthenticated_links;
     remac: dialed verified refused both introductions named_renewals shared controls violations authenticated_rejects;
-    exchange: up introductions unauthenticated moved_on key_retries refused rejected refused_late lingered_to_the_bound left timed_out;
+    exchange: up hybrid broken_kem_records introductions unauthenticated moved_on key_retries refused rejected refused_late
+        lingered_to_the_bound left timed_out;
     inbound: frames large controls violations late_rejects cut long v1 over_sockets queued refused backpressure
         lent foreign partly nothing found queued_while_lent;
     #[ignore = "slow: .ci/run full runs it"]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_lite::future::{or, try_zip};
 use replink_tests::links::listen;
+use replink_transport::frame::HEADER_SIZE;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -16,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::threads::{Stop, Workers};
 
-/// How soon the relay notices that it must stop, or pass a Finish on.
+/// How soon the relay notices that it must stop, or pass a held record on.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What happens to new connections.
@@ -24,8 +25,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) enum Admission {
     Open,
     Refused,
-    /// The next connection holds back the dialer's Finish and all that follows it, until [`Relay::release`]. Later ones are open.
-    HoldsOneFinish,
+    /// The next connection holds back the dialer's KEM record and all that follows it, until [`Relay::release`]. So only the dialer
+    /// has that link (K-6). Later connections are open.
+    HoldsOneKemRecord,
 }
 
 pub(crate) struct Relay {
@@ -94,16 +96,16 @@ async fn accept(listener: std::net::TcpListener, shared: &Arc<Mutex<State>>, sto
     while !stop.is_requested() {
         let Ok(Ok((dialer, _))) = timeout(CHECK_INTERVAL, listener.accept()).await else { continue };
         let mut state = shared.lock().unwrap();
-        let holds_finish = state.admission == Admission::HoldsOneFinish;
+        let holds_record = state.admission == Admission::HoldsOneKemRecord;
         if state.admission != Admission::Refused {
             state.admission = Admission::Open;
-            state.is_holding |= holds_finish;
-            spawn_local(serve(dialer, state.target, holds_finish, Arc::clone(shared)));
+            state.is_holding |= holds_record;
+            spawn_local(serve(dialer, state.target, holds_record, Arc::clone(shared)));
         }
     }
 }
 
-async fn serve(dialer: TcpStream, target: SocketAddr, holds_finish: bool, state: Arc<Mutex<State>>) {
+async fn serve(dialer: TcpStream, target: SocketAddr, holds_record: bool, state: Arc<Mutex<State>>) {
     let Ok(acceptor) = TcpStream::connect(target).await else { return };
     for socket in [&dialer, &acceptor] {
         // Unread bytes then stay where a reset destroys them: in the sender's socket, or in the relay's receive buffer.
@@ -112,13 +114,14 @@ async fn serve(dialer: TcpStream, target: SocketAddr, holds_finish: bool, state:
     }
     let reset = Arc::new(Notify::new());
     state.lock().unwrap().connections.push(Arc::clone(&reset));
-    let has_challenge = Cell::new(false);
-    let forth = copy(&dialer, &acceptor, async || {
-        while holds_finish && has_challenge.get() && state.lock().unwrap().is_holding {
+    // The acceptor sends its Challenge, and then its KEM record.
+    let answered_bytes = Cell::new(0);
+    let forth = copy(&dialer, &acceptor, async |_| {
+        while holds_record && answered_bytes.get() > HEADER_SIZE && state.lock().unwrap().is_holding {
             sleep(CHECK_INTERVAL).await;
         }
     });
-    let back = copy(&acceptor, &dialer, async || has_challenge.set(true));
+    let back = copy(&acceptor, &dialer, async |count| answered_bytes.set(answered_bytes.get() + count));
     let resetting = async {
         reset.notified().await;
         Err(ErrorKind::ConnectionReset.into())
@@ -132,7 +135,7 @@ async fn serve(dialer: TcpStream, target: SocketAddr, holds_finish: bool, state:
 }
 
 /// Passes on the bytes of `from` and the end of its stream. Fails if either socket is reset.
-async fn copy(from: &TcpStream, to: &TcpStream, before_write: impl AsyncFn()) -> io::Result<()> {
+async fn copy(from: &TcpStream, to: &TcpStream, before_write: impl AsyncFn(usize)) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {
         from.readable().await?;
@@ -141,7 +144,7 @@ async fn copy(from: &TcpStream, to: &TcpStream, before_write: impl AsyncFn()) ->
             Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
             result => &buffer[..result?],
         };
-        before_write().await;
+        before_write(rest.len()).await;
         while !rest.is_empty() {
             to.writable().await?;
             match to.try_write(rest) {

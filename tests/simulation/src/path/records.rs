@@ -1,5 +1,7 @@
 //! Finds record boundaries in a sealed stream from the length prefixes alone (protocol section 5).
 
+use replink_transport::handshake::KEM_KEY_RECORD_LEN;
+
 use crate::rules::NONCES;
 
 const HEAD_LEN: usize = 4;
@@ -14,6 +16,8 @@ pub(super) struct Records {
     /// Bytes of the current record seen so far.
     at: usize,
     count: u64,
+    /// Whether the first record had the size of an ML-KEM key. A reject may still follow that one (K-6).
+    has_kem_key: bool,
     /// Whether a reject was sent instead of the first record (H-9).
     is_reject: bool,
     /// The position at which the last write started.
@@ -42,7 +46,8 @@ impl Records {
             self.at += part.len();
             if self.at == HEAD_LEN {
                 let len = self.ciphertext_len();
-                self.is_reject = self.count == 0 && len == 0;
+                self.is_reject = self.count <= u64::from(self.has_kem_key) && len == 0;
+                self.has_kem_key |= self.count == 0 && self.len() == KEM_KEY_RECORD_LEN;
                 assert!(
                     self.is_reject || (1..=CIPHERTEXT_MAX).contains(&len),
                     "{NONCES}: invalid record length {len}: {self:?} (S-3)"

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use replink_handshake::{EphemeralSecret, Fresh, Nonce};
+use replink_handshake::{EphemeralSecret, Fresh, KemSeed, Nonce};
 use replink_transport::EntropyError;
 use replink_transport::driver::{
     Clock, Completion, Departures, Driver, Registration, Released, Token, Waker,
@@ -108,8 +108,11 @@ impl Driver for SimDriver {
     fn fresh(&mut self) -> Result<Fresh, EntropyError> {
         let ephemeral = EphemeralSecret::new(self.random.array());
         loop {
-            if let Some(nonce) = Nonce::new(self.random.array()) {
-                return Ok(Fresh::new(nonce, ephemeral));
+            let bytes: [u8; 32] = self.random.array();
+            // A simulation has no secrets. Drawing more numbers would change the run of every seed, even without ML-KEM.
+            let kem = KemSeed::new(&std::array::from_fn(|at| bytes[at / 2]));
+            if let Some(nonce) = Nonce::new(bytes) {
+                return Ok(Fresh::new(nonce, ephemeral).with_kem(kem));
             }
         }
     }

@@ -38,7 +38,8 @@ fn voters_on_slow_links_refute_a_leftover_on_fast_ones() {
     Site::test(|site| {
         site.start_all(&roster_of(1, 0..3));
         for (one, other) in [("a", "b"), ("a", "c"), ("b", "c")] {
-            site.sim.set_link_latency(one, other, Duration::from_millis(1200));
+            // The three round trips of TCP and the handshake just fit into `handshake_timeout`.
+            site.sim.set_link_latency(one, other, Duration::from_millis(800));
         }
         start_remover(site, &voter(3, "leftover", 2));
         site.run_for(3 * AN_INQUIRY);

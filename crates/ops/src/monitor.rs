@@ -193,7 +193,7 @@ impl Monitor {
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
         match crate::constant_labels::split_off(registry) {
             Some((bare, constants)) => {
-                bare.register_collector(Box::new(WithConstants { monitor: self.clone(), constants }))
+                bare.register_collector(Box::new(WithConstants { monitor: self.clone(), constants }));
             }
             None => registry.register_collector(Box::new(self.clone())),
         }

@@ -10,7 +10,7 @@ use crate::support::settings::Settings;
 /// The default `heartbeat_timeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// The allowance for a busy machine, and for compio, which looks at its settings once a second. Tests in virtual time check
 /// the exact limits.

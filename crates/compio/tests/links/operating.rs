@@ -49,8 +49,8 @@ fn a_lane_that_either_end_has_closed_is_not_down_while_the_peer_has_another() {
             assert_eq!(lanes(&one), [(0, true), (1, true)]);
             let (closer, mut other) =
                 if dialer_closes { (dialed.unwrap(), accepted) } else { (accepted, dialed.unwrap()) };
-            let (closed, received) = zip(closer.close(), other.receive()).await;
-            assert!(closed.is_ok() && received.unwrap_err().is_graceful());
+            let (outcome, received) = zip(closer.close(), other.receive()).await;
+            assert!(outcome.is_ok() && received.unwrap_err().is_graceful());
             for end in [&zero, &one] {
                 wait_until(|| {
                     end.handle().stats().links_ended.iter().map(|ends| ends.2).sum::<u64>() == ended

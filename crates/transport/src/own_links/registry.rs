@@ -412,14 +412,15 @@ impl Registry {
         for lane in state.lanes.values() {
             let current = lane.current().map(|link| link.stats.link);
             for link in lane.links.iter().filter(|link| link.phase != Phase::Ended) {
-                let stats = LinkStats { up_for: now.saturating_duration_since(link.up_since), ..link.stats };
+                let snapshot =
+                    LinkStats { up_for: now.saturating_duration_since(link.up_since), ..link.stats };
                 if current != Some(link.stats.link) {
-                    closing_links.push(stats);
-                    add_link(&mut ended, &stats);
+                    closing_links.push(snapshot);
+                    add_link(&mut ended, &snapshot);
                 } else if is_stalled(link, &state.config, now) {
-                    add_link(&mut ended, &stats); // The totals must not fall.
+                    add_link(&mut ended, &snapshot); // The totals must not fall.
                 } else {
-                    links.push(stats);
+                    links.push(snapshot);
                 }
             }
         }

@@ -2,9 +2,7 @@
 
 use std::io;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
-use std::net::SocketAddr;
-#[cfg(all(feature = "node", target_os = "linux"))]
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 use std::os::fd::AsRawFd;

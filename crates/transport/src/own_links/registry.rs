@@ -137,7 +137,8 @@ impl Registry {
         ReloadWarnings::new(self.replica, &before, config, &links, &mut state.dropped_key)
     }
 
-    /// Makes every link apply a reload at once, because the time limits of a link that it refuses count from then (D-14).
+    /// Makes every link apply a reload at once, because the time limits of a link that it refuses count from then
+    /// ([D-14](crate::protocol#d-14)).
     pub fn notify_links(&self) {
         let tasks: Vec<_> =
             self.lock().lanes.values().flat_map(|lane| &lane.links).filter_map(Entry::notify).collect();

@@ -62,7 +62,7 @@ statuses! {
     NOT_ALLOWED = 8, "not_allowed", "the dialer's id is not in the acceptor's cluster.nodes";
     BUSY = 9, "busy", "the acceptor has too many handshakes in progress; try again after retry_after_ms";
     DRAINING = 10, "draining", "the acceptor is shutting down; try again after retry_after_ms";
-    DUPLICATE_REPLICA = 11, "duplicate_replica", "another process is connected under the same replica id";
+    DUPLICATE_REPLICA = 11, "duplicate_replica", "another process is connected under the same replica id, or the link changed during its renewal";
     RELEASE_MISMATCH = 12, "release_mismatch", "cluster.release of one end is not within cluster.releases of the other";
     POLICY_MISMATCH = 13, "policy_mismatch", "one end requires what the other does not offer, cluster.link.sealed, cluster.link.forward_secrecy or cluster.link.post_quantum; or cluster.auth.enabled is false on one end alone";
     MALFORMED_FRAME = 14, "malformed_frame", "the frame has the wrong size or bytes set that must be zero";

@@ -416,7 +416,7 @@ fn duplicate_replica_gets_a_clear_reject() {
     assert_eq!(
         late.to_string(),
         "replica 2 rejected us with duplicate_replica (11), authenticated: \
-         another process is connected under the same replica id"
+         another process is connected under the same replica id, or the link changed during its renewal"
     );
 }
 

@@ -51,7 +51,7 @@ mod tests {
     fn a_poll_delivers_at_least_one_frame_and_ends_soon_after_its_time() {
         let frames = [10_000, 10, 1].map(|millis_per_frame| {
             let mut budget = PollBudget::new();
-            (0..)
+            (0..1000)
                 .take_while(|frame| budget.take_frame(|| Duration::from_millis(frame * millis_per_frame)))
                 .count()
         });

@@ -60,7 +60,6 @@ fn check_and_rotate_work_from_outside_the_directory_of_the_file() {
 
     let rotate = "rotate --config etc/server.toml --new-key etc/new.key --wait 120 --metrics";
     let report = run(replink(rotate).args(&metrics));
-    for line in ["replica 0: reloaded", "replica 1: reloaded", "done: the new key is the only one"] {
-        assert!(report.contains(line), "{report}");
-    }
+    // Both servers watch the file, so one may load a step before the command asks it.
+    assert!(report.contains("done: the new key is the only one on every replica"), "{report}");
 }

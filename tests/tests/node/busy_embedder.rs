@@ -29,6 +29,7 @@ fn work_on_a_frame(busy_max: Duration, scale: u32) -> [Vec<DownReason>; 2] {
     let options = NodeOptions::new(ReplicaId(1)).busy_max(busy_max);
     let node = Node::with_listener(fixture.config(AUTH, &link), options, fixture.listener(1)).unwrap();
     let mut shards = drivers::shards(node, 1);
+    let embedder = shards[0].handle();
     let embedder_thread = thread::spawn(move || {
         let (mut frames, mut downs) = (0, Vec::new());
         while frames < 2 {
@@ -47,7 +48,10 @@ fn work_on_a_frame(busy_max: Duration, scale: u32) -> [Vec<DownReason>; 2] {
         downs
     });
     let mut peer = [Replica::start(&fixture, fixture.config(AUTH, &link), NodeOptions::new(ReplicaId(0)), 1)];
-    poll_until(&mut peer, "all lanes are up", |peer| peer[0].links() == 4);
+    // The dialer has each link first. The embedder pings only on the links whose handshake it has finished too.
+    poll_until(&mut peer, "all lanes are up at both ends", |peer| {
+        peer[0].links() == 4 && embedder.stats().links.len() == 4
+    });
     let began = Instant::now();
     let mut last = None;
     let mut rounds = Rounds::default();

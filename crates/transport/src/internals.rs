@@ -34,7 +34,7 @@ pub fn enqueue(outbound: &mut Outbound, header: &GenericHeader, body: &mut Bytes
 // For `replink-compio` and `replink-tokio`.
 pub use crate::codec::inbound::IDLE_READ_LEN;
 #[cfg(feature = "sockets")]
-pub use crate::link::{enable_keepalive, unacknowledged_for};
+pub use crate::os::link::{enable_keepalive, unacknowledged_for};
 
 // For `replink-compio`.
 #[cfg(feature = "node")]

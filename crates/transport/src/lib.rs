@@ -34,50 +34,41 @@
 #![cfg_attr(not(any(feature = "sockets", feature = "config")), forbid(unsafe_code))]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
-#[cfg(feature = "blocking")]
-pub mod blocking;
-pub mod codec;
+// The layers, from the bottom up. A log line in `proto`, `os` or `node/kit` names its target, because operators filter on
+// targets, and so those must not follow the directories.
+mod debug;
+mod proto;
+mod sync;
+
+#[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
+mod sys;
+
 #[cfg(feature = "config")]
 pub mod config;
-#[cfg(feature = "sockets")]
-pub mod connecting;
-#[cfg(feature = "node")]
-pub mod driver;
-pub mod exchange;
-pub mod gate;
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub mod hand_off;
-#[doc(hidden)]
-pub mod internals;
-pub mod live;
-#[cfg(feature = "config")]
-pub mod membership;
-pub mod memory;
-pub mod mesh;
-#[cfg(feature = "node")]
-pub mod node;
+mod os;
 #[cfg(feature = "config")]
 pub mod security;
 
-mod backoff;
-mod cipher_speed;
-mod debug;
-mod endpoint;
-#[cfg(feature = "entropy")]
-mod entropy;
-mod heartbeat;
-#[cfg(feature = "sockets")]
-mod link;
-mod offer;
+#[cfg(feature = "blocking")]
+pub mod blocking;
+#[cfg(feature = "config")]
+pub mod membership;
+#[cfg(feature = "node")]
+pub mod node;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod own_links;
-mod socket_options;
-mod standing;
-mod sync;
-#[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
-mod sys;
-mod unapplied;
+
+#[doc(hidden)]
+pub mod internals;
+
+#[cfg(feature = "sockets")]
+pub use os::connecting;
+#[cfg(feature = "node")]
+pub use os::driver;
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+pub use os::hand_off;
+pub use proto::{codec, exchange, gate, live, memory, mesh};
 
 // The types that most applications need.
 #[doc(no_inline)]
@@ -94,19 +85,19 @@ pub use node::{
 pub use replink_frame::{Command, GenericHeader, ReplicaId};
 
 // Building blocks for applications that drive links themselves.
-pub use backoff::Backoff;
-pub use cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
-pub use endpoint::{Endpoint, EndpointError, EndpointSettings, MissingProtection};
-#[cfg(feature = "entropy")]
-pub use entropy::{fresh, incarnation, secret_bytes};
 pub use exchange::EntropyError;
-pub use heartbeat::Heartbeat;
+pub use os::cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
+#[cfg(feature = "entropy")]
+pub use os::entropy::{fresh, incarnation, secret_bytes};
 #[cfg(feature = "sockets")]
-pub use link::Link;
+pub use os::link::Link;
 #[cfg(feature = "node")]
 #[doc(inline)]
 pub use own_links::EndpointHandle;
-pub use socket_options::SocketOptions;
+pub use proto::backoff::Backoff;
+pub use proto::endpoint::{Endpoint, EndpointError, EndpointSettings, MissingProtection};
+pub use proto::heartbeat::Heartbeat;
+pub use proto::socket_options::SocketOptions;
 
 pub use replink_frame as frame;
 pub use replink_frame::protocol;
@@ -120,7 +111,7 @@ pub use codec::{
     OutboundStats, OwnerRequest as Attention, QueuedFrame, Received, Sent, SharedOutbound, TakeOutboundError,
 };
 #[doc(hidden)]
-pub use endpoint::MissingProtection as Lack;
+pub use proto::endpoint::MissingProtection as Lack;
 
 /// The body of a frame.
 #[doc(hidden)]

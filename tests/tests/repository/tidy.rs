@@ -84,49 +84,82 @@ fn transport_modules_have_no_import_cycles() {
     assert_eq!(cycle, None, "these modules form an import cycle");
 }
 
-/// Maps each top-level module of a crate to the other top-level modules that it imports.
-fn imports_between_modules(crate_root: &Path) -> BTreeMap<String, BTreeSet<String>> {
-    let files = files_with_extension(crate_root, "rs");
-    let module_of = |path: &Path| {
-        let below = path.strip_prefix(crate_root).unwrap().with_extension("");
-        below.iter().next().unwrap().to_str().unwrap().to_owned()
-    };
-    let modules: BTreeSet<String> = files.iter().map(|path| module_of(path)).collect();
-    assert!(modules.len() > 10, "too few modules: is the path wrong?");
-    let whole = without_comments(&fs::read_to_string(crate_root.join("lib.rs")).unwrap());
-    // Map each name that the crate root re-exports to its module.
-    let mut exported = BTreeMap::new();
-    for item in whole.split("pub use ").skip(1).filter_map(|rest| rest.split_once(';')) {
-        if let Some((module, names)) = item.0.split_once("::").filter(|(module, _)| modules.contains(*module))
-        {
-            exported.extend(words(names).map(|name| (name.to_owned(), module.to_owned())));
+/// The code without I/O must compile, and be read, without the rest.
+#[test]
+fn proto_imports_from_no_other_directory() {
+    let crate_root = root().join("crates/transport/src");
+    let is_in_proto = |module: &str| module.starts_with("proto::");
+    let imports = imports_between_modules(&crate_root);
+    assert!(imports.keys().any(|module| is_in_proto(module)), "found no import in `proto`");
+    for (module, targets) in imports.iter().filter(|(module, _)| is_in_proto(module)) {
+        for target in targets.iter().filter(|target| !is_in_proto(target)) {
+            assert!(crate_root.join(format!("{target}.rs")).is_file(), "{module} imports {target}");
         }
     }
+}
+
+/// The directories that only group modules. Their children count as modules of the crate.
+const LAYERS: [&str; 2] = ["os", "proto"];
+
+/// Returns the module that a path within the crate belongs to.
+fn module_of<'a>(segments: impl IntoIterator<Item = &'a str>) -> String {
+    let mut segments = segments.into_iter();
+    let first = segments.next().unwrap_or_default();
+    match segments.next() {
+        Some(second) if LAYERS.contains(&first) => format!("{first}::{second}"),
+        _ => first.to_owned(),
+    }
+}
+
+/// Maps each module of a crate to the other modules that it imports.
+fn imports_between_modules(crate_root: &Path) -> BTreeMap<String, BTreeSet<String>> {
+    let files = files_with_extension(crate_root, "rs");
+    let module_of_file = |path: &Path| {
+        let below = path.strip_prefix(crate_root).unwrap().with_extension("");
+        module_of(below.iter().map(|segment| segment.to_str().unwrap()))
+    };
+    let modules: BTreeSet<String> = files.iter().map(|path| module_of_file(path)).collect();
+    assert!(modules.len() > 10, "too few modules: is the path wrong?");
+
+    // A path may lead through a re-export of the crate's root, and that one through another.
+    let whole = without_comments(&fs::read_to_string(crate_root.join("lib.rs")).unwrap());
+    let reexports: Vec<String> = whole.split("pub use ").skip(1).flat_map(paths).collect();
+    let resolve = |mut path: String| loop {
+        let module = module_of(path.split("::"));
+        if modules.contains(&module) {
+            return Some(module);
+        }
+        path.clone_from(reexports.iter().find(|reexport| reexport.ends_with(&format!("::{module}")))?);
+    };
+
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for path in files.iter().filter(|path| !path.ends_with("lib.rs") && !path.ends_with("tests.rs")) {
-        let (module, text) = (module_of(path), without_comments(&fs::read_to_string(path).unwrap()));
+        let module = module_of_file(path);
+        let text = without_comments(&fs::read_to_string(path).unwrap());
         let text = text.split("#[cfg(test)]\nmod tests").next().unwrap();
-        for rest in text.split("crate::").skip(1) {
-            for name in first_names(rest) {
-                let target = modules.get(name).or_else(|| exported.get(name));
-                if let Some(target) = target.filter(|target| **target != module) {
-                    imports.entry(module.clone()).or_default().insert(target.clone());
-                }
-            }
+        let targets = text.split("crate::").skip(1).flat_map(paths).filter_map(resolve);
+        for target in targets.filter(|target| *target != module) {
+            imports.entry(module.clone()).or_default().insert(target);
         }
     }
     imports
 }
 
-/// Returns the first segment of the path that follows `crate::`, or of each path in a braced list.
-fn first_names(rest: &str) -> Vec<&str> {
-    let Some(list) = rest.strip_prefix('{') else { return words(rest).take(1).collect() };
-    let (mut names, mut depth, mut start) = (Vec::new(), 0, 0);
+/// Returns the path with which `text` begins, or each of the paths if it has a braced list.
+fn paths(text: &str) -> Vec<String> {
+    let text = text.trim_start();
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':').unwrap_or(text.len());
+    let (prefix, rest) = text.split_at(end);
+    let Some(list) = rest.strip_prefix('{') else { return vec![prefix.to_owned()] };
+    let mut found = Vec::new();
+    let mut depth = 0;
+    let mut start = 0;
     for (at, char) in list.char_indices() {
         match char {
             '{' => depth += 1,
             ',' | '}' if depth == 0 => {
-                names.extend(words(&list[start..at]).next());
+                let items = paths(&list[start..at]).into_iter().filter(|item| !item.is_empty());
+                found.extend(items.map(|item| format!("{prefix}{item}")));
                 start = at + 1;
                 if char == '}' {
                     break;
@@ -136,11 +169,7 @@ fn first_names(rest: &str) -> Vec<&str> {
             _ => {}
         }
     }
-    names
-}
-
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+    found
 }
 
 fn without_comments(text: &str) -> String {
@@ -169,11 +198,13 @@ fn cycle_from(start: &str, imports: &BTreeMap<String, BTreeSet<String>>) -> Opti
 /// Tests the helpers of the import cycle check.
 #[test]
 fn cycle_detection_works() {
-    assert_eq!(first_names("gate::{Terms, Gate};"), ["gate"]);
+    assert_eq!(paths("gate::{Terms, Gate};"), ["gate::Terms", "gate::Gate"]);
     assert_eq!(
-        first_names("{Endpoint, mesh::{self, Role}, gate::Terms}; more"),
-        ["Endpoint", "mesh", "gate"]
+        paths("{Endpoint, mesh::{self, Role}, gate::Terms,\n}; more"),
+        ["Endpoint", "mesh::self", "mesh::Role", "gate::Terms"]
     );
+    assert_eq!(module_of(["proto", "mesh", "link"]), "proto::mesh");
+    assert_eq!(module_of(["node", "link"]), "node");
     let graph = |edges: &[(&str, &str)]| {
         let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (from, to) in edges {

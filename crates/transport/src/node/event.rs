@@ -9,10 +9,10 @@ use replink_handshake::{Peer, PeerReject, Rejection, settings_of};
 
 use super::own_address::AddressMismatch;
 use crate::Admitted;
-use crate::endpoint::SET_A_KEY;
 use crate::exchange::UnreachableReason;
 use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{self, DownReason, LinkId};
+use crate::proto::endpoint::SET_A_KEY;
 
 /// An event from [`Shard::poll`](super::Shard::poll).
 ///

@@ -8,7 +8,7 @@ use super::SecurityStatus;
 use crate::Endpoint;
 use crate::config::{Address, Config, UnusableConfig};
 use crate::gate::{EndpointGate, Terms};
-use crate::unapplied::Unapplied;
+use crate::proto::unapplied::Unapplied;
 
 impl Config {
     /// Creates the endpoint with which `replica` dials and accepts handshakes, and logs the configuration's

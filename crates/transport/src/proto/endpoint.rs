@@ -15,9 +15,9 @@ use thiserror::Error;
 use crate::debug::debug_as_display;
 #[cfg(feature = "config")]
 use crate::gate::EndpointGate;
-use crate::offer::NextOffers;
-use crate::standing::Standing;
-use crate::unapplied::Unapplied;
+use crate::proto::offer::NextOffers;
+use crate::proto::standing::Standing;
+use crate::proto::unapplied::Unapplied;
 use crate::{Heartbeat, OutboundLimits, SocketOptions};
 
 /// The identity and link policy of one replica, from which an [`Endpoint`] is built.

@@ -20,8 +20,8 @@ use super::busy_poll::{ActiveSet, BusyPoll};
 use super::completions::{CompletionQueues, UNREAD_CHECK_INTERVAL, UnreadCheck};
 use super::{Completion, Departures, Driver, Registration, Released, Table, Token, system_calls};
 use crate::driver;
-use crate::entropy::RandomNumbers;
 use crate::memory::{Block, ReceiveMemory, SendBatch, SpareBlocks};
+use crate::os::entropy::RandomNumbers;
 use crate::{EntropyError, Link, SocketOptions, fresh};
 use socket::{Connection, Listening, Ready, Receive, Registered};
 
@@ -345,7 +345,10 @@ impl<P: Poller> PollDriver<P> {
         if let Err(error) = self.poller.register(token, &connection.watched()) {
             // It was registered before, so the kernel must be out of memory. Fail the connection, which its
             // next receive or send reports.
-            tracing::error!("closing a connection that cannot be registered with the poller: {error}");
+            tracing::error!(
+                target: "replink_transport::driver::poll",
+                "closing a connection that cannot be registered with the poller: {error}"
+            );
             self.fail(token);
         }
     }

@@ -57,7 +57,7 @@ use replink_handshake::{Authentication, DialError, Peer, Side};
 
 pub use crate::live::limits::{ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX, RETIRE_SPREAD};
 pub use crate::live::round_trip::RoundTrip;
-pub use crate::standing::PROBE_LANE;
+pub use crate::proto::standing::PROBE_LANE;
 pub use action::{Action, LinkId, MeshWarning, Verdict};
 #[cfg(feature = "node")]
 pub(crate) use close::has_goodbye;

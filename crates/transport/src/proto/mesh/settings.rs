@@ -9,7 +9,7 @@ use replink_handshake::{Authentication, Peer};
 use crate::MissingProtection;
 use crate::live::pulse::leave_max;
 use crate::live::renewal::renew_max;
-use crate::standing::Standing;
+use crate::proto::standing::Standing;
 
 /// The age, in heartbeat intervals, up to which an answered ping proves that the peer is alive
 /// ([C-1](crate::protocol#c-1)).

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use replink_frame::ReplicaId;
 use replink_handshake::Peer;
 
-use crate::standing::PROBE_LANE;
+use crate::proto::standing::PROBE_LANE;
 
 /// The two settings of one configuration. Each causes at most one warning, however many links disregard it.
 #[derive(Debug)]
@@ -69,6 +69,7 @@ impl Unapplied {
         // Only a configuration creates this value, and its feature brings `tracing`.
         #[cfg(feature = "config")]
         tracing::warn!(
+            target: "replink_transport::unapplied",
             replica = %self.replica,
             peer = %peer.replica,
             "the link with replica {} has reached cluster.link.link_max_age ({:?}) and stays up, because this server \

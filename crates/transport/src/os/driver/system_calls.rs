@@ -10,8 +10,8 @@ use socket2::SockRef;
 
 use super::Token;
 use crate::connecting;
-use crate::link::SEND_NONBLOCKING;
 use crate::memory::{ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
+use crate::os::link::SEND_NONBLOCKING;
 
 /// The listen backlog, which the kernel may lower.
 ///

@@ -20,7 +20,7 @@ use replink_frame::{Flags, GoodbyeReason};
 use replink_handshake::Peer;
 
 use super::chain::Tie;
-use crate::standing::Standing;
+use crate::proto::standing::Standing;
 
 /// The longest that a link lasts once the settings no longer accept it, unless its replacement vouches for it.
 const RETIRED_MAX: Duration = Duration::from_secs(60);

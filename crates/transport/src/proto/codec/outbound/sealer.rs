@@ -162,19 +162,19 @@ mod hand_off {
 
     impl RecordWriter {
         /// Returns the frame bytes in records that are not fully written.
-        pub(in crate::codec::outbound) fn plaintext_len(&self) -> usize {
+        pub(in crate::proto::codec::outbound) fn plaintext_len(&self) -> usize {
             self.lens.iter().map(|record| record.plaintext).sum()
         }
 
         /// Returns the sealer and the unwritten ciphertext.
-        pub(in crate::codec::outbound) fn into_parts(self) -> (RecordSealer, Vec<u8>) {
+        pub(in crate::proto::codec::outbound) fn into_parts(self) -> (RecordSealer, Vec<u8>) {
             let ciphertext = self.waiting().to_vec();
             (self.sealer, ciphertext)
         }
 
         /// Queues `ciphertext` from another process to be written first. Its frame boundaries are unknown, so
         /// it is accounted for by its own length.
-        pub(in crate::codec::outbound) fn resume_with(&mut self, ciphertext: Vec<u8>) {
+        pub(in crate::proto::codec::outbound) fn resume_with(&mut self, ciphertext: Vec<u8>) {
             let unwritten = ciphertext.len();
             self.records = Some(Box::new(Records { bytes: ciphertext, from: 0, to: unwritten }));
             self.lens.push_back(RecordLens { unwritten, plaintext: unwritten });

@@ -1,26 +1,11 @@
-//! [`SocketOptions`], the optional tuning of a link's TCP socket.
+//! Applies [`SocketOptions`] to a socket.
 
-#[cfg(feature = "sockets")]
-use std::{io, os::fd::AsFd};
+use std::io;
+use std::os::fd::AsFd;
 
-#[cfg(feature = "sockets")]
 use socket2::SockRef;
 
-/// The limits on the kernel's buffers for a link, in bytes. `None` leaves the choice to the system.
-///
-/// Nodes and the blocking driver apply these themselves. With your own sockets, call
-/// [`apply`](Self::apply).
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[non_exhaustive]
-pub struct SocketOptions {
-    /// `TCP_NOTSENT_LOWAT`: the unsent data above which the socket accepts no more writes. It bounds the
-    /// backlog that a later frame waits behind in the kernel. It has no effect on systems other than Linux.
-    pub tcp_notsent_lowat: Option<u32>,
-    /// `SO_SNDBUF`. Setting it turns off the kernel's automatic sizing.
-    pub send_buffer_size: Option<u32>,
-    /// `SO_RCVBUF`. Setting it turns off the kernel's automatic sizing.
-    pub receive_buffer_size: Option<u32>,
-}
+use crate::SocketOptions;
 
 impl SocketOptions {
     /// Sets the options on `socket`. Makes no system call if none is set.
@@ -31,7 +16,6 @@ impl SocketOptions {
     /// # Errors
     ///
     /// Returns the socket's error. Linux caps a size above its limit, while other systems may refuse it.
-    #[cfg(feature = "sockets")]
     pub fn apply(&self, socket: &impl AsFd) -> io::Result<()> {
         let socket = SockRef::from(socket);
         #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -47,27 +31,24 @@ impl SocketOptions {
         Ok(())
     }
 
-    /// Returns whether a connection that was opened with `previous` cannot use these options in full.
-    ///
-    /// TCP derives the window scale from the receive buffer when it connects (RFC 7323). Every other change
-    /// takes effect at once.
-    #[cfg(feature = "node")]
-    pub(crate) fn needs_new_connection(&self, previous: Self) -> bool {
-        self.receive_buffer_size.is_some_and(|size| previous.receive_buffer_size.is_none_or(|old| size > old))
-    }
-
     /// Applies the options to a node's listener, and logs each one that does not take full effect.
     #[cfg(feature = "node")]
     pub(crate) fn apply_to_listener(&self, listener: &impl AsFd) {
         const IS_LINUX: bool = cfg!(any(target_os = "linux", target_os = "android"));
 
         if let Err(error) = self.apply(listener) {
-            tracing::warn!("can't set the socket options of [cluster.link]: {error}; use smaller sizes");
+            tracing::warn!(
+                target: "replink_transport::socket_options",
+                "can't set the socket options of [cluster.link]: {error}; use smaller sizes"
+            );
             return;
         }
         if !IS_LINUX {
             if self.tcp_notsent_lowat.is_some() {
-                tracing::warn!("cluster.link.tcp_notsent_lowat has no effect on this system");
+                tracing::warn!(
+                    target: "replink_transport::socket_options",
+                    "cluster.link.tcp_notsent_lowat has no effect on this system"
+                );
             }
             return;
         }
@@ -75,6 +56,7 @@ impl SocketOptions {
             // Linux reports twice the size, to allow for its bookkeeping.
             if let Some(actual) = actual.ok().map(|size| size / 2).filter(|&size| size < wanted as usize) {
                 tracing::warn!(
+                    target: "replink_transport::socket_options",
                     "cluster.link.{key} is {wanted} bytes, but the kernel allows only {actual}; raise {limit}"
                 );
             }

@@ -18,7 +18,7 @@ use super::renewal::has_goodbye;
 #[cfg(feature = "node")]
 use crate::codec::{Inbound, Outbound};
 #[cfg(feature = "node")]
-use crate::standing::Standing;
+use crate::proto::standing::Standing;
 
 /// What shows that a newer link continues the stream of an older one. The weakest is first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -22,7 +22,7 @@ use replink_handshake::{ControlMessage, Peer};
 
 use crate::codec::{Found, Inbound, Outbound, Received};
 use crate::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX};
-use crate::unapplied::AgeWarning;
+use crate::proto::unapplied::AgeWarning;
 use crate::{Endpoint, Heartbeat, SendCause};
 use ack_timeout::AckTimeout;
 use chain::Tie;

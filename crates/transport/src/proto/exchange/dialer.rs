@@ -17,7 +17,7 @@ use replink_handshake::{
 use super::frames::{Cause, Incoming, Outgoing, write_then_read};
 use super::{DialFailure, Exchange, Step, StreamError, Want};
 use crate::Endpoint;
-use crate::offer::{NextOffers, Offer};
+use crate::proto::offer::{NextOffers, Offer};
 
 /// One attempt to establish a link, under a single deadline. It tries the peer's addresses in order, and at
 /// each address the keys in order ([K-2](crate::protocol#k-2)).

@@ -183,7 +183,11 @@ impl OuterLoop {
             && match self.add(socket.as_fd(), token.0, flags) {
                 Ok(()) => true,
                 Err(error) => {
-                    tracing::debug!(%error, "a socket can't be watched for an outer event loop");
+                    tracing::debug!(
+                        target: "replink_transport::driver::io_uring::wakeup",
+                        %error,
+                        "a socket can't be watched for an outer event loop"
+                    );
                     false
                 }
             }

@@ -188,6 +188,6 @@ impl Jitter {
 
     /// Returns a uniformly distributed duration below `span`.
     pub(super) fn within(&mut self, span: Duration) -> Duration {
-        crate::backoff::fraction(span, self.draw())
+        crate::proto::backoff::fraction(span, self.draw())
     }
 }

@@ -42,8 +42,8 @@ mod event;
 pub(crate) mod failures;
 mod hand_off;
 mod handle;
+pub(crate) mod kit;
 mod lane;
-mod layer;
 mod limits;
 mod link;
 mod link_sender;
@@ -236,7 +236,7 @@ impl Node {
         address: SocketAddr,
     ) -> Self {
         let replica = settings.endpoint.local().replica;
-        tracing::info!(name: crate::internals::LOGGED_EVENT, %replica, %address, "listening");
+        tracing::info!(name: crate::LOGGED_EVENT, %replica, %address, "listening");
         SecurityStatus::of(&settings.config, Some(replica)).log(replica);
         Self { settings, options, resolver: None, listener, address, inherited: InheritedLinks::default() }
     }

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{DialError, Peer, PeerReject, Rejection};
 
+use crate::LOGGED_EVENT;
 use crate::exchange::{AcceptFailure, Declined, DialFailure, Step, StreamError, UnreachableReason};
 use crate::gate::{Refused, Source};
-use crate::internals::LOGGED_EVENT;
 use crate::membership::internals::{CallError, Contact};
 use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{DownReason, MeshSettings, Warned};

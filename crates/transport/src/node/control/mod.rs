@@ -29,13 +29,10 @@
 //! Owners do not report each frame. They update a link's `Activity`, and control copies that into the mesh just before
 //! the mesh checks its timers. So a busy link costs control nothing.
 
-mod departures;
 mod diagnostics;
 mod handshakes;
-mod introductions;
 mod links;
 mod listener;
-mod parked;
 pub(super) mod resolver;
 mod run_state;
 mod scheduled_mesh;
@@ -52,10 +49,12 @@ use std::time::{Duration, Instant};
 use replink_frame::{Flags, Status};
 use replink_handshake::{Authenticated, Authentication, Availability, LinkName, NewestLink, Peer, Side};
 
-use self::parked::ParkedLinks;
 use super::Placement;
 use super::event::{Event, RejectedBy, Warning};
 use super::hand_off::collector::{Collector, PendingLink};
+use super::kit::departures::Departures;
+use super::kit::introductions::{self, IntroductionCommand, Introductions};
+use super::kit::parked::ParkedLinks;
 use super::lane::PeerLane;
 use super::link::{Ending, LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::AckMonitor;
@@ -73,10 +72,8 @@ use crate::membership::internals::{CallError, Contact, Reply};
 use crate::mesh::{
     Action, DRAINING_RETRY_MS, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye,
 };
-use departures::Departures;
 use diagnostics::{Diagnostics, Origin};
 use handshakes::{Candidate, Connection, Handshakes, Introduction, Outcome, PendingReject};
-use introductions::{IntroductionCommand, Introductions};
 use links::{LinkCommand, LinkEntry, LinkTable};
 use listener::Listener;
 use resolver::{AddressBook, Resolver};

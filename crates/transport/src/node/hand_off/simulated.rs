@@ -17,7 +17,7 @@ use crate::hand_off::link_state::{self, Body, Failure};
 use crate::node::control::Startup;
 use crate::node::control::resolver::Resolver;
 use crate::node::handle::Handle;
-use crate::node::layer::hand_off::LayerHandOff;
+use crate::node::kit::layer::hand_off::LayerHandOff;
 use crate::node::link::OpenLink;
 use crate::node::settings::Settings;
 use crate::node::shard::Shard;

@@ -20,7 +20,7 @@ use crate::driver::{Socket, SystemDriver};
 use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
 use crate::mesh::MeshSettings;
 use crate::node::handle::Handle;
-use crate::node::layer::hand_off::LayerHandOff;
+use crate::node::kit::layer::hand_off::LayerHandOff;
 use crate::node::link::{OpenLink, SharedLink};
 use crate::node::mailbox::ControlCommand;
 use crate::node::settings::Settings;

@@ -12,7 +12,7 @@ use crate::node::settings::Settings;
 
 /// The members that the roster has lost, but that the mesh still counts. They cannot complete a new handshake.
 #[derive(Default)]
-pub(super) struct Departures(BTreeMap<ReplicaId, Departure>);
+pub(in crate::node) struct Departures(BTreeMap<ReplicaId, Departure>);
 
 struct Departure {
     deadline: Instant,
@@ -27,7 +27,12 @@ struct Departure {
 
 impl Departures {
     /// Starts a departure for each member of `before` that `after` lacks. Ends those of members that are back.
-    pub(super) fn reconfigure(&mut self, before: &Settings, after: &MeshSettings, deadline: Instant) {
+    pub(in crate::node) fn reconfigure(
+        &mut self,
+        before: &Settings,
+        after: &MeshSettings,
+        deadline: Instant,
+    ) {
         self.0.retain(|peer, _| !after.members.contains_key(peer));
         for (&peer, &role) in before.mesh.members.iter().filter(|(peer, _)| !after.members.contains_key(peer))
         {
@@ -41,7 +46,7 @@ impl Departures {
     /// Ends the departures of members that `config` lists at another address. Returns whether any ended.
     ///
     /// Such a member has been replaced, so its links lead to the wrong process.
-    pub(super) fn end_replaced(&mut self, config: &Config) -> bool {
+    pub(in crate::node) fn end_replaced(&mut self, config: &Config) -> bool {
         let count = self.0.len();
         self.0.retain(|&peer, departure| match (&departure.address, config.node(peer)) {
             (Some(address), Some(node)) => *address == node.address,
@@ -50,18 +55,18 @@ impl Departures {
         self.0.len() < count
     }
 
-    pub(super) fn contains(&self, peer: ReplicaId) -> bool {
+    pub(in crate::node) fn contains(&self, peer: ReplicaId) -> bool {
         self.0.contains_key(&peer)
     }
 
-    pub(super) fn release(&mut self, PeerLane { peer, lane }: PeerLane) {
+    pub(in crate::node) fn release(&mut self, PeerLane { peer, lane }: PeerLane) {
         if let Some(departure) = self.0.get_mut(&peer) {
             departure.released.insert(lane);
         }
     }
 
     /// Ends the departures that are out of time, or whose links are all released or down. Returns whether any ended.
-    pub(super) fn poll_ended(&mut self, up: impl Iterator<Item = PeerLane>, now: Instant) -> bool {
+    pub(in crate::node) fn poll_ended(&mut self, up: impl Iterator<Item = PeerLane>, now: Instant) -> bool {
         let count = self.0.len();
         if count > 0 {
             let up: Vec<_> = up.collect();
@@ -74,12 +79,12 @@ impl Departures {
         self.0.len() < count
     }
 
-    pub(super) fn next_timeout(&self) -> Option<Instant> {
+    pub(in crate::node) fn next_timeout(&self) -> Option<Instant> {
         self.0.values().map(|departure| departure.deadline).min()
     }
 
     /// Returns `settings` with the departing members added.
-    pub(super) fn add_to(&self, settings: &MeshSettings) -> MeshSettings {
+    pub(in crate::node) fn add_to(&self, settings: &MeshSettings) -> MeshSettings {
         let mut settings = settings.clone();
         for (&peer, departure) in &self.0 {
             settings.members.insert(peer, departure.role);

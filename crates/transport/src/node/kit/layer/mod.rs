@@ -1,12 +1,12 @@
-//! The node's side of [`internals`](crate::internals): what it does for a message layer.
+//! The node's side of [`host`](super::host): what it does for a message layer.
 
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub(super) mod hand_off;
+pub(in crate::node) mod hand_off;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
     allow(dead_code, reason = "some methods are only called by a hand-off")
 )]
-pub(super) mod state;
+pub(in crate::node) mod state;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,16 +15,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, ReplicaId};
 
-use super::handle::Handle;
-use super::lane::PeerLane;
-use super::link::SharedLink;
-use super::mailbox::ControlCommand;
-use super::shared::Shared;
+use super::host::{HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting};
 use crate::driver::Socket;
-use crate::internals::{
-    BufferPool, HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting,
-};
+use crate::memory::pool::BufferPool;
 use crate::mesh::LinkId;
+use crate::node::handle::Handle;
+use crate::node::lane::PeerLane;
+use crate::node::link::SharedLink;
+use crate::node::mailbox::ControlCommand;
+use crate::node::shared::Shared;
 use crate::sync::lock;
 use crate::{DURATION_MAX, SendCause};
 
@@ -40,14 +39,14 @@ impl<S: Socket> Handle<S> {
     }
 }
 
-pub(super) struct NodeShard<S> {
+pub(in crate::node) struct NodeShard<S> {
     shared: Arc<Shared<S>>,
     index: usize,
 }
 
 impl<S> NodeShard<S> {
     /// Registers a layer on shard `index`, so that a hand-off waits for it until this is dropped.
-    pub(super) fn attach(shared: Arc<Shared<S>>, index: usize) -> Self {
+    pub(in crate::node) fn attach(shared: Arc<Shared<S>>, index: usize) -> Self {
         shared.layer.add_host(index);
         Self { shared, index }
     }
@@ -88,7 +87,7 @@ impl<S: Socket> ShardHost for NodeShard<S> {
     }
 }
 
-pub(super) struct NodeHost<S: Socket> {
+pub(in crate::node) struct NodeHost<S: Socket> {
     node: Handle<S>,
     shard: usize,
     /// Whether this layer has neither drained nor been dropped.
@@ -97,7 +96,12 @@ pub(super) struct NodeHost<S: Socket> {
 
 impl<S: Socket> NodeHost<S> {
     /// Prepares `node` for a layer on `shard`. See [`Handle::attach_layer`].
-    pub(super) fn attach(node: Handle<S>, shard: usize, command: Command, removal_grace: Duration) -> Self {
+    pub(in crate::node) fn attach(
+        node: Handle<S>,
+        shard: usize,
+        command: Command,
+        removal_grace: Duration,
+    ) -> Self {
         node.shared.layer.attach(command, removal_grace.min(DURATION_MAX));
         Self { node, shard, is_running: AtomicBool::new(true) }
     }

@@ -9,27 +9,27 @@ use crate::node::link::OpenLink;
 /// Links that wait for the embedder's first `follow_log`, which may add their peers (I-11).
 ///
 /// They are neither read nor written, so an embedder that has removed a peer from its file gets no frame from it.
-pub(super) struct ParkedLinks<S: Socket> {
+pub(in crate::node) struct ParkedLinks<S: Socket> {
     links: Vec<OpenLink<S>>,
     /// When the peers will have given up on the silent links.
     deadline: Instant,
 }
 
 impl<S: Socket> ParkedLinks<S> {
-    pub(super) fn new(links: Vec<OpenLink<S>>, deadline: Instant) -> Self {
+    pub(in crate::node) fn new(links: Vec<OpenLink<S>>, deadline: Instant) -> Self {
         Self { links, deadline }
     }
 
     /// Takes the links whose peers are members in `settings`.
-    pub(super) fn take_members(&mut self, settings: &MeshSettings) -> Vec<OpenLink<S>> {
+    pub(in crate::node) fn take_members(&mut self, settings: &MeshSettings) -> Vec<OpenLink<S>> {
         self.links.extract_if(.., |link| settings.members.contains_key(&link.peer().replica)).collect()
     }
 
-    pub(super) fn deadline(&self) -> Instant {
+    pub(in crate::node) fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::node) fn is_empty(&self) -> bool {
         self.links.is_empty()
     }
 }
@@ -39,7 +39,11 @@ impl<S: Socket> Drop for ParkedLinks<S> {
     fn drop(&mut self) {
         for link in &self.links {
             let peer = link.peer().replica;
-            tracing::warn!(%peer, "closed a link of the predecessor, because replica {peer} is not in the roster");
+            tracing::warn!(
+                target: "replink_transport::node::control::parked",
+                %peer,
+                "closed a link of the predecessor, because replica {peer} is not in the roster"
+            );
             link.socket.shutdown();
         }
     }

@@ -8,11 +8,11 @@ use std::time::Instant;
 use replink_frame::{ReplicaId, Status};
 use replink_handshake::Peer;
 
-use super::resolver::Resolver;
 use crate::config::Address;
 use crate::driver::{Socket, Token};
 use crate::membership::internals::{CallError, Caller, Contact, Reply, Request};
 use crate::membership::{Action, Decision, JoinRequest, MembershipEvent, Sender, Tracker};
+use crate::node::control::resolver::Resolver;
 use crate::node::mailbox::ControlCommand;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
@@ -30,13 +30,13 @@ const INCOMING_PER_REPLICA_MAX: usize = 4;
 ///
 /// Input is ignored while the settings have no membership. After `set_nodes` has ended the introductions,
 /// those in flight therefore time out.
-pub(super) struct Introductions<S> {
+pub(in crate::node) struct Introductions<S> {
     shared: Arc<Shared<S>>,
     tracker: Tracker,
 }
 
 /// What control must do for [`Introductions`].
-pub(super) enum IntroductionCommand {
+pub(in crate::node) enum IntroductionCommand {
     /// Announce the roster to a contact whose addresses needed no lookup, or whose lookup could not start.
     Announce(Contact, io::Result<Vec<SocketAddr>>),
     /// Answer the request on this connection.
@@ -48,13 +48,13 @@ pub(super) enum IntroductionCommand {
 }
 
 impl<S: Socket> Introductions<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>, settings: &Settings) -> Self {
+    pub(in crate::node) fn new(shared: Arc<Shared<S>>, settings: &Settings) -> Self {
         let mut introductions = Self { shared, tracker: Tracker::default() };
         introductions.reconfigure(settings); // The options may have a roster.
         introductions
     }
 
-    pub(super) fn reconfigure(&mut self, settings: &Settings) {
+    pub(in crate::node) fn reconfigure(&mut self, settings: &Settings) {
         match settings.membership() {
             Some(view) => self.tracker.reconfigure(view),
             None => self.tracker = Tracker::default(),
@@ -62,7 +62,7 @@ impl<S: Socket> Introductions<S> {
     }
 
     /// Handles the request on an incoming connection. Returns a reply if the tracker is not to see it.
-    pub(super) fn handle_request(
+    pub(in crate::node) fn handle_request(
         &mut self,
         token: Token,
         from: &Peer,
@@ -77,20 +77,25 @@ impl<S: Socket> Introductions<S> {
     }
 
     /// Handles an incoming connection that has ended before its reply was sent.
-    pub(super) fn handle_unanswered(&mut self, token: Token, from: ReplicaId, error: &CallError) {
-        tracing::debug!(replica = %self.shared.replica, %from, "an introduction has ended early: {error}");
+    pub(in crate::node) fn handle_unanswered(&mut self, token: Token, from: ReplicaId, error: &CallError) {
+        tracing::debug!(
+            target: "replink_transport::node::control::introductions",
+            replica = %self.shared.replica,
+            %from,
+            "an introduction has ended early: {error}"
+        );
         self.tracker.handle_closed(token.0);
     }
 
     /// Handles the embedder's decision about the join on a connection.
-    pub(super) fn handle_decision(&mut self, token: Token, decision: Decision, settings: &Settings) {
+    pub(in crate::node) fn handle_decision(&mut self, token: Token, decision: Decision, settings: &Settings) {
         if let Some(view) = settings.membership() {
             self.tracker.handle_decision(token.0, decision, view);
         }
     }
 
     /// Returns the exchange that sends a roster to the `addresses` that `contact` has resolved to.
-    pub(super) fn announcement(
+    pub(in crate::node) fn announcement(
         &self,
         contact: &Contact,
         addresses: Vec<SocketAddr>,
@@ -106,7 +111,7 @@ impl<S: Socket> Introductions<S> {
     }
 
     /// Handles the end of an announcement. `record` receives its error, or `None` if the reply is accepted.
-    pub(super) fn handle_announced(
+    pub(in crate::node) fn handle_announced(
         &mut self,
         contact: &Contact,
         result: Result<(Peer, Reply), CallError>,
@@ -125,7 +130,7 @@ impl<S: Socket> Introductions<S> {
     }
 
     /// Runs the tracker's timers and publishes its findings. `is_up` returns whether a peer has a link.
-    pub(super) fn tick(
+    pub(in crate::node) fn tick(
         &mut self,
         settings: &Settings,
         is_up: impl Fn(ReplicaId) -> bool,
@@ -138,18 +143,18 @@ impl<S: Socket> Introductions<S> {
         }
     }
 
-    pub(super) fn check_invariants(&self, settings: &Settings) {
+    pub(in crate::node) fn check_invariants(&self, settings: &Settings) {
         if let Some(view) = settings.membership() {
             self.tracker.check_invariants(view);
         }
     }
 
-    pub(super) fn next_timeout(&self) -> Option<Instant> {
+    pub(in crate::node) fn next_timeout(&self) -> Option<Instant> {
         self.tracker.next_timeout()
     }
 
     /// Carries out the tracker's actions until one needs control.
-    pub(super) fn poll_command(&mut self, resolver: &Resolver) -> Option<IntroductionCommand> {
+    pub(in crate::node) fn poll_command(&mut self, resolver: &Resolver) -> Option<IntroductionCommand> {
         loop {
             match self.tracker.next_action()? {
                 Action::Announce(contact) => {
@@ -190,7 +195,7 @@ impl<S: Socket> Introductions<S> {
 /// Returns the status with which to refuse the authenticated introduction of `peer`, or `None` to admit it.
 ///
 /// `admitted` yields the dialer of each incoming introduction in flight.
-pub(super) fn refusal(
+pub(in crate::node) fn refusal(
     peer: &Peer,
     admitted: impl Iterator<Item = ReplicaId>,
     settings: &Settings,

@@ -54,6 +54,9 @@ pub mod blocking;
 #[cfg(feature = "config")]
 pub mod membership;
 #[cfg(feature = "node")]
+mod report;
+
+#[cfg(feature = "node")]
 pub mod node;
 #[cfg(feature = "node")]
 #[doc(hidden)]

@@ -11,14 +11,12 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, KeyId, ReplicaId};
 use replink_handshake::Authentication;
 
-use super::lane::PeerLane;
 use super::link::SharedLink;
 use super::link_sender::{LinkSender, queue_frame, submit, write_now};
 use super::mailbox::{ControlCommand, ShardCommand};
 use super::settings::{ReloadError, Settings};
 use super::shared::Shared;
 use super::shared::routes::RouteTable;
-use super::stats::{LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats};
 use super::wait::{self, WaitError, WaiterId};
 use crate::codec::outbound::FollowUp;
 use crate::config::mounts::warn_of_stale_mounts;
@@ -26,6 +24,8 @@ use crate::config::{Config, NodeConfig};
 use crate::driver::Socket;
 use crate::membership::{CommittedRoster, Findings, LogRosters, NotServing, Standing};
 use crate::mesh::LinkId;
+use crate::proto::peer_lane::PeerLane;
+use crate::report::stats::{LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats};
 use crate::security::SecurityStatus;
 use crate::sync::lock;
 use crate::{Link, SendCause, SendError, Sent};
@@ -296,7 +296,7 @@ impl<S: Socket> Handle<S> {
         }
         drop(totals);
         NodeStats {
-            keys: super::stats::key_stats(&self.shared.settings.current().config, &links),
+            keys: crate::report::stats::key_stats(&self.shared.settings.current().config, &links),
             links,
             ended,
             peers: self.peer_stats(),

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit, getuid};
 
-use super::event::Warning;
+use crate::report::warning::Warning;
 
 /// Descriptors needed beyond one per link: for handshakes, renewals, lookups and reading a reloaded file.
 const SPARE_DESCRIPTORS: u64 = 16;

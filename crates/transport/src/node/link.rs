@@ -38,12 +38,12 @@ use replink_handshake::{Authenticated, Authentication, Peer, RECORD_OVERHEAD};
 use super::event::{Event, LinkDown};
 use super::kit::host::Waiting;
 use super::liveness::{self, Activity};
-use super::stats::ReceiveCounters;
 use super::wait::Waiters;
 use crate::codec::OwnerRequest;
 use crate::driver::{Registration, Socket};
 use crate::memory::pool::BufferPool;
 use crate::mesh::{DownReason, LinkId, Loss, PINGS_IN_FLIGHT_MAX, RoundTrip};
+use crate::report::stats::ReceiveCounters;
 use crate::{Inbound, Outbound, OutboundLimits, SendCause, SharedOutbound, sync};
 
 /// How many predecessors a link remembers for [`To::back`](super::To::back). Older ones are long gone.

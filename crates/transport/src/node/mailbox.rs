@@ -13,7 +13,6 @@ use std::task;
 use replink_frame::{GoodbyeReason, ReplicaId};
 
 use super::hand_off::collector::{Collector, PendingLink};
-use super::lane::PeerLane;
 use super::link::{Ending, LinkOwner, OwnedLink, SharedLink};
 use super::settings::Settings;
 use crate::config::Address;
@@ -21,6 +20,7 @@ use crate::driver::{Token, Waker};
 use crate::membership::Decision;
 use crate::membership::internals::Contact;
 use crate::mesh::{DownReason, LinkId};
+use crate::proto::peer_lane::PeerLane;
 use crate::sync::{AtomicUsize, Mutex, MutexGuard, current_thread};
 
 /// An entry in a shard's mailbox. Both kinds share one queue so that they keep their order.

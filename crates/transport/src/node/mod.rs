@@ -39,11 +39,9 @@
 mod bind;
 mod control;
 mod event;
-pub(crate) mod failures;
 mod hand_off;
 mod handle;
 pub(crate) mod kit;
-mod lane;
 mod limits;
 mod link;
 mod link_sender;
@@ -56,12 +54,9 @@ mod loom_tests;
 )]
 mod mailbox;
 mod options;
-mod own_address;
-pub(crate) mod reload_checks;
 mod settings;
 mod shard;
 mod shared;
-pub(crate) mod stats;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -81,6 +76,7 @@ use crate::config::{Address, Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
 use crate::driver::poll::{PollDriver, Poller};
 use crate::driver::{Driver, SystemDriver};
+use crate::report::own_address::OwnAddressWatch;
 use crate::security::SecurityStatus;
 use crate::{CipherSpeed, EndpointError, EntropyError, Link, incarnation};
 use control::resolver::system_resolver;
@@ -88,12 +84,17 @@ use control::{Control, Startup};
 use hand_off::collector::InheritedLinks;
 use limits::ThreadBudget;
 use mailbox::Mailboxes;
-use own_address::OwnAddressWatch;
 use settings::Settings;
 use shared::Shared;
 
+pub use crate::report::own_address::{AddressMismatch, check_own_address};
+pub use crate::report::stats::{
+    EndedStats, Histogram, InboundStats, LinkStats, MembershipStats, NodeStats, PeerStats, RejectedBy,
+    ShardStats,
+};
+pub use crate::report::warning::Warning;
 pub use control::resolver::{Resolver, ResolverAnswer};
-pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
+pub use event::{Event, LinkDown, LinkUp, Refusal, Reloaded, Unreachable};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 #[doc(hidden)]
 pub use hand_off::simulated::{SimulatedExport, SimulatedImport};
@@ -102,12 +103,8 @@ pub use hand_off::transfer::{HandOverError, HandedOver, TakeOverError};
 pub use handle::{Handle, To, WhenUp};
 pub use link_sender::{LinkSender, WhenDrained};
 pub use options::{BUSY_MAX, NodeOptions, Placement};
-pub use own_address::{AddressMismatch, check_own_address};
 pub use settings::ReloadError;
 pub use shard::{Events, Shard};
-pub use stats::{
-    EndedStats, Histogram, InboundStats, LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats,
-};
 pub use wait::WaitError;
 
 /// For the other crates of this workspace. It may change in any release.

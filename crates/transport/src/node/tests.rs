@@ -21,10 +21,11 @@ use socket2::{Domain, Socket, Type};
 use zeroize::Zeroizing;
 
 use super::control::resolver::{Resolver, threaded_resolver};
-use super::event::{Event, Warning};
+use super::event::Event;
 use super::limits::LOOKUP_THREADS_MAX;
 use super::{Node, NodeOptions};
 use crate::config::{Address, Config, SecretFileError, Sources};
+use crate::report::warning::Warning;
 use crate::{Link, blocking};
 
 /// A timeout or delay that outlasts the test.

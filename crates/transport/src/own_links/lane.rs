@@ -9,7 +9,7 @@ use replink_handshake::Peer;
 
 use crate::live::chain::{Chain, Tie, is_same_process};
 use crate::mesh::LinkId;
-use crate::node::LinkStats;
+use crate::report::stats::LinkStats;
 
 #[derive(Default)]
 pub(super) struct Lane {

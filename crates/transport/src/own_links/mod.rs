@@ -20,8 +20,9 @@ use std::sync::Arc;
 
 use replink_frame::ReplicaId;
 
+use crate::Config;
+use crate::report::stats::NodeStats;
 use crate::security::SecurityStatus;
-use crate::{Config, NodeStats};
 use registry::Registry;
 
 /// For `replink-compio` and `replink-ops`. It may change in any release.
@@ -37,7 +38,7 @@ pub mod internals {
 
     /// Why links have failed lately, on a node or on an endpoint.
     pub mod failures {
-        pub use crate::node::failures::{FailedAttempt, Failures, LOSS_WINDOW, LastDown, status_name};
+        pub use crate::report::failures::{FailedAttempt, Failures, LOSS_WINDOW, LastDown, status_name};
 
         /// Returns the failures of an endpoint.
         pub fn of_endpoint(endpoint: &crate::EndpointHandle) -> Failures {

@@ -20,11 +20,12 @@ use super::reload_warnings::{ReloadWarnings, log_warning};
 use crate::exchange::{AcceptFailure, Accepting, DialFailure, Step, StreamError};
 use crate::live::chain::Names;
 use crate::mesh::{DownReason, LinkId, Loss, PROBE_LANE};
-use crate::node::failures::{Failures, LastDown};
-use crate::node::reload_checks::DroppedKeyCheck;
-use crate::node::stats::{Counters, add_written, key_stats};
-use crate::node::{EndedStats, LinkStats, PeerStats, RejectedBy};
-use crate::{Config, Endpoint, InboundError, NodeStats};
+use crate::report::failures::{Failures, LastDown};
+use crate::report::reload_checks::DroppedKeyCheck;
+use crate::report::stats::{
+    Counters, EndedStats, LinkStats, NodeStats, PeerStats, RejectedBy, add_written, key_stats,
+};
+use crate::{Config, Endpoint, InboundError};
 
 /// The state that all clones of an endpoint and all of its links share.
 pub struct Registry {

@@ -5,8 +5,8 @@ use replink_handshake::Peer;
 
 use crate::Config;
 use crate::mesh::CommandPolicy;
-use crate::node::Warning;
-use crate::node::reload_checks::{DroppedKeyCheck, removed_voters};
+use crate::report::reload_checks::{DroppedKeyCheck, removed_voters};
+use crate::report::warning::Warning;
 
 /// They are found under the endpoint's locks. They are logged afterwards, because a log may block.
 #[derive(Debug)]

@@ -14,6 +14,8 @@ pub(crate) mod backoff;
 pub(crate) mod endpoint;
 pub(crate) mod heartbeat;
 mod offer;
+#[cfg(feature = "node")]
+pub(crate) mod peer_lane;
 pub(crate) mod socket_options;
 mod standing;
 pub(crate) mod unapplied;

@@ -20,11 +20,12 @@ use crate::gate::{Refused, Source};
 use crate::membership::internals::{CallError, Contact};
 use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{DownReason, MeshSettings, Warned};
-use crate::node::event::{Event, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
-use crate::node::lane::PeerLane;
-use crate::node::reload_checks::{DroppedKeyCheck, removed_voters};
+use crate::node::event::{Event, Refusal, Reloaded, Unreachable};
 use crate::node::settings::Settings;
-use crate::node::stats::Counters;
+use crate::proto::peer_lane::PeerLane;
+use crate::report::reload_checks::{DroppedKeyCheck, removed_voters};
+use crate::report::stats::{Counters, RejectedBy};
+use crate::report::warning::Warning;
 
 /// The period over which refusals are rate-limited. Suppressed ones are reported as one total at its end.
 const REFUSAL_WINDOW: Duration = Duration::from_secs(60);

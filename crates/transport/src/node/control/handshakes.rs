@@ -24,7 +24,7 @@ use crate::gate::{Gate, Refused, Slot, Terms};
 use crate::membership::Conversation;
 use crate::membership::internals::{CallError, Caller, Contact, Reply, Request};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
-use crate::node::lane::PeerLane;
+use crate::proto::peer_lane::PeerLane;
 
 /// All handshakes in flight, and the [`Gate`] that limits the incoming ones.
 ///

@@ -37,9 +37,9 @@ use replink_handshake::{Authentication, Peer};
 use crate::driver::Socket;
 use crate::live::ack_timeout::AckTimeout;
 use crate::mesh::LinkId;
-use crate::node::lane::PeerLane;
 use crate::node::link::{Ending, SharedLink};
-use crate::node::stats::Tally;
+use crate::proto::peer_lane::PeerLane;
+use crate::report::stats::Tally;
 
 /// The most links that may be in the delivery queue of one peer and lane.
 ///

@@ -50,16 +50,14 @@ use replink_frame::{Flags, Status};
 use replink_handshake::{Authenticated, Authentication, Availability, LinkName, NewestLink, Peer, Side};
 
 use super::Placement;
-use super::event::{Event, RejectedBy, Warning};
+use super::event::Event;
 use super::hand_off::collector::{Collector, PendingLink};
 use super::kit::departures::Departures;
 use super::kit::introductions::{self, IntroductionCommand, Introductions};
 use super::kit::parked::ParkedLinks;
-use super::lane::PeerLane;
 use super::link::{Ending, LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::AckMonitor;
 use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
-use super::own_address::OwnAddressWatch;
 use super::settings::Settings;
 use super::shared::Shared;
 use crate::driver::{Completion, Driver, Socket, Token};
@@ -72,6 +70,10 @@ use crate::membership::internals::{CallError, Contact, Reply};
 use crate::mesh::{
     Action, DRAINING_RETRY_MS, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye,
 };
+use crate::proto::peer_lane::PeerLane;
+use crate::report::own_address::OwnAddressWatch;
+use crate::report::stats::RejectedBy;
+use crate::report::warning::Warning;
 use diagnostics::{Diagnostics, Origin};
 use handshakes::{Candidate, Connection, Handshakes, Introduction, Outcome, PendingReject};
 use links::{LinkCommand, LinkEntry, LinkTable};

@@ -7,8 +7,8 @@ use replink_frame::{KeyId, ReplicaId};
 
 use crate::config::{Address, Config};
 use crate::mesh::{MeshSettings, Role};
-use crate::node::lane::PeerLane;
 use crate::node::settings::Settings;
+use crate::proto::peer_lane::PeerLane;
 
 /// The members that the roster has lost, but that the mesh still counts. They cannot complete a new handshake.
 #[derive(Default)]

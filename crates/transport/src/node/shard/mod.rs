@@ -70,7 +70,6 @@ use super::hand_off::collector::{ExportedLink, PendingLink};
 use super::handle::{Handle, To};
 use super::kit::host::{Host, ShardHost};
 use super::kit::layer::{NodeHost, NodeShard};
-use super::lane::PeerLane;
 use super::link::{Ending, OwnedLink, SharedLink};
 use super::mailbox::{ControlCommand, LinkReport, Message, ShardCommand};
 use super::shared::Shared;
@@ -78,6 +77,7 @@ use crate::codec::NextWrite;
 use crate::driver::{Completion, Driver, Released, Socket, SystemDriver, Token, Waker};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::mesh::{DownReason, LinkId, Loss};
+use crate::proto::peer_lane::PeerLane;
 use crate::{Flushed, Found, InboundError, Received, SendCause, SendError, Sent, TakeOutboundError};
 
 /// The most receives handled between two calls of [`Shard::poll`], so that timers and commands are not

@@ -27,9 +27,9 @@ use crate::node::liveness::Activity;
 use crate::node::mailbox::{ControlCommand, LinkReport, Mailboxes, Message, ShardCommand};
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
-use crate::node::stats::Tally;
 use crate::node::tests::config;
 use crate::node::wait::WaitError;
+use crate::report::stats::Tally;
 use crate::{EntropyError, GatherWrite, Inbound, Outbound, OutboundLimits, SendCause};
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::node::link::SharedLink;
-use crate::node::stats::Tally;
+use crate::report::stats::Tally;
 
 /// Each link, with the part of its traffic that is already in the totals. A `Handle` that outlives control must keep no socket open.
 type Table<S> = BTreeMap<LinkId, (Weak<SharedLink<S>>, Tally)>;

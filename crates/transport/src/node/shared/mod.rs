@@ -27,15 +27,15 @@ use self::permissions::Permissions;
 use self::routes::Routes;
 use self::spare_listener::SpareListener;
 use super::kit::layer::state::LayerState;
-use super::lane::PeerLane;
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::{self, Activity, Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
 use super::settings::{ReloadError, Settings};
-use super::stats::{Counters, Tally};
 use crate::driver::{Clock, Socket};
 use crate::memory::FrameMemory;
 use crate::mesh::{DownReason, Loss};
+use crate::proto::peer_lane::PeerLane;
+use crate::report::stats::{Counters, Tally};
 
 /// The state behind every `Shard` and `Handle` of one node.
 pub(super) struct Shared<S> {

@@ -4,9 +4,9 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use crate::driver::Socket;
 use crate::mesh::LinkId;
-use crate::node::lane::PeerLane;
 use crate::node::link::SharedLink;
 use crate::node::wait::Waiters;
+use crate::proto::peer_lane::PeerLane;
 
 /// The routes of a node, for use on any thread.
 pub(in crate::node) struct Routes<S> {

@@ -20,10 +20,10 @@ use crate::driver::Socket;
 use crate::memory::pool::BufferPool;
 use crate::mesh::LinkId;
 use crate::node::handle::Handle;
-use crate::node::lane::PeerLane;
 use crate::node::link::SharedLink;
 use crate::node::mailbox::ControlCommand;
 use crate::node::shared::Shared;
+use crate::proto::peer_lane::PeerLane;
 use crate::sync::lock;
 use crate::{DURATION_MAX, SendCause};
 

@@ -3,7 +3,7 @@
 use replink_frame::{KeyId, Status};
 use replink_handshake::Peer;
 
-use super::event::Warning;
+use super::warning::Warning;
 use crate::mesh::{MeshSettings, Role};
 
 /// Returns a warning if a reload has removed a majority of the voters, as a template with incomplete input might.

@@ -5,9 +5,9 @@ use replink_handshake::{DialTarget, Peer};
 
 /// One lane to one peer. At most one link is up on it at a time, while older ones may still be closing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct PeerLane {
-    pub(super) peer: ReplicaId,
-    pub(super) lane: u16,
+pub(crate) struct PeerLane {
+    pub(crate) peer: ReplicaId,
+    pub(crate) lane: u16,
 }
 
 impl From<&Peer> for PeerLane {

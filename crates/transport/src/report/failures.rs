@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use replink_frame::{ReplicaId, Status};
 
-use super::event::{Event, LinkDown, Refusal, RejectedBy, Unreachable};
-use super::stats::PeerStats;
+use super::stats::{PeerStats, RejectedBy};
 use crate::exchange::UnreachableReason;
 use crate::mesh::DownReason;
 
@@ -58,29 +57,6 @@ pub struct LastDown {
 }
 
 impl Failures {
-    /// Records an event of a node, if it reports a failure.
-    pub fn record(&mut self, event: &Event<'_>, at: Instant) {
-        match event {
-            Event::Down(LinkDown { peer, reason, .. }) => {
-                self.record_down(peer.replica, peer.lane, *reason, at);
-            }
-            Event::Rejected(Refusal { peer: Some(peer), status, by, .. }) => {
-                self.record_reject(*peer, *status, *by, at);
-            }
-            // `Unreachable` repeats while the rejects continue, but only `Rejected` names the side. Keep it.
-            Event::Unreachable(Unreachable { peer, status: Some(status), .. }) => {
-                let reason = status_name(*status);
-                let known = self.refused.get(peer).filter(|known| known.reason == reason);
-                let by = known.map_or("", |known| known.by);
-                self.refused.insert(*peer, FailedAttempt { by, reason, at });
-            }
-            Event::Unreachable(Unreachable { peer, reason, .. }) => {
-                self.record_unreachable(*peer, *reason, at);
-            }
-            _ => {}
-        }
-    }
-
     pub(crate) fn record_down(&mut self, peer: ReplicaId, lane: u16, reason: DownReason, at: Instant) {
         let down = LastDown { reason: reason.name(), at };
         if !matches!(reason, DownReason::Left(_) | DownReason::Ended(_) | DownReason::HandedOver) {

@@ -1,4 +1,4 @@
-//! A node's statistics: the public snapshots, and the live counters behind them.
+//! The statistics of a node or an endpoint: the public snapshots, and the live counters behind them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,8 +9,6 @@ use std::time::Duration;
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{Authentication, KeyRing, Peer};
 
-use super::event::RejectedBy;
-use super::lane::PeerLane;
 use crate::OutboundStats;
 use crate::config::{Config, NodeConfig};
 use crate::exchange::UnreachableReason;
@@ -18,9 +16,10 @@ use crate::membership::{CommittedRoster, Findings, Standing};
 #[cfg(doc)]
 use crate::mesh::DownReason;
 use crate::mesh::{LinkId, Role, RoundTrip};
+use crate::proto::peer_lane::PeerLane;
 use crate::security::KeyStats;
 
-/// A snapshot of a node, from [`Handle::stats`](super::Handle::stats). Counters start when the node is
+/// A snapshot of a node, from [`Handle::stats`](crate::Handle::stats). Counters start when the node is
 /// created.
 ///
 /// [`EndpointHandle::stats`](crate::EndpointHandle::stats) returns the same for links without a node.
@@ -73,7 +72,7 @@ pub struct NodeStats {
     pub handshake_times: Histogram,
     /// The round-trip times of pings on all links.
     pub round_trips: Histogram,
-    /// The state of the membership, once [`Handle::follow_log`](super::Handle::follow_log) has been called.
+    /// The state of the membership, once [`Handle::follow_log`](crate::Handle::follow_log) has been called.
     pub membership: Option<MembershipStats>,
 }
 
@@ -202,6 +201,26 @@ impl NodeStats {
     }
 }
 
+/// The end of a connection that rejected the other.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[expect(clippy::exhaustive_enums, reason = "a connection has exactly two ends")]
+pub enum RejectedBy {
+    /// This node.
+    Us,
+    /// The peer.
+    Peer,
+}
+
+impl RejectedBy {
+    /// Returns the word used in events, logs and metrics.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Us => "us",
+            Self::Peer => "peer",
+        }
+    }
+}
+
 /// The totals of links that are no longer up.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
@@ -216,7 +235,7 @@ pub struct EndedStats {
 
 impl EndedStats {
     /// Adds a link's traffic since the last call with the same `tally`. The first call also counts the link.
-    pub(super) fn add(&mut self, received: InboundStats, sent: OutboundStats, tally: &mut Tally) {
+    pub(crate) fn add(&mut self, received: InboundStats, sent: OutboundStats, tally: &mut Tally) {
         self.links += u64::from(!tally.counted);
         self.received.add(&received.since(&tally.received));
         self.sent.written_frames += sent.written_frames - tally.sent.written_frames;
@@ -318,7 +337,7 @@ pub(crate) fn add_written(sum: &mut OutboundStats, other: &OutboundStats) {
 
 /// How much of an ended link's traffic is already in [`EndedStats`]. A closing link is added more than once.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     /// Whether the link itself is in [`EndedStats::links`].
     counted: bool,
     received: InboundStats,
@@ -327,7 +346,7 @@ pub(super) struct Tally {
 
 /// A link's receive counters. Only the owning shard writes them, so they need no atomic addition.
 #[derive(Default)]
-pub(super) struct ReceiveCounters {
+pub(crate) struct ReceiveCounters {
     bytes: AtomicU64,
     frames: AtomicU64,
     reads: AtomicU64,
@@ -337,26 +356,26 @@ pub(super) struct ReceiveCounters {
 
 impl ReceiveCounters {
     #[inline]
-    pub(super) fn count_read(&self, bytes: usize) {
+    pub(crate) fn count_read(&self, bytes: usize) {
         self.bytes.store(self.bytes.load(Ordering::Relaxed) + bytes as u64, Ordering::Relaxed);
         self.reads.store(self.reads.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
     #[inline]
-    pub(super) fn count_frame(&self) {
+    pub(crate) fn count_frame(&self) {
         self.frames.store(self.frames.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
     /// Records that the input so far ends within a frame.
-    pub(super) fn record_partial_frame(&self) {
+    pub(crate) fn record_partial_frame(&self) {
         self.partial_frame_offset.store(self.bytes.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    pub(super) fn partial_frame_offset(&self) -> u64 {
+    pub(crate) fn partial_frame_offset(&self) -> u64 {
         self.partial_frame_offset.load(Ordering::Relaxed)
     }
 
-    pub(super) fn stats(&self) -> InboundStats {
+    pub(crate) fn stats(&self) -> InboundStats {
         InboundStats {
             bytes: self.bytes.load(Ordering::Relaxed),
             frames: self.frames.load(Ordering::Relaxed),
@@ -411,15 +430,15 @@ impl Counters {
         lock(&self.ended)
     }
 
-    pub(super) fn record_last_heard(&self, target: PeerLane, heard: u64) {
+    pub(crate) fn record_last_heard(&self, target: PeerLane, heard: u64) {
         lock(&self.last_heard).entry(target).and_modify(|last| *last = heard.max(*last)).or_insert(heard);
     }
 
-    pub(super) fn last_heard(&self, target: PeerLane) -> Option<u64> {
+    pub(crate) fn last_heard(&self, target: PeerLane) -> Option<u64> {
         lock(&self.last_heard).get(&target).copied()
     }
 
-    pub(super) fn retain_last_heard(&self, keep: impl Fn(PeerLane) -> bool) {
+    pub(crate) fn retain_last_heard(&self, keep: impl Fn(PeerLane) -> bool) {
         lock(&self.last_heard).retain(|&target, _| keep(target));
     }
 

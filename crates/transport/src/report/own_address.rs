@@ -63,7 +63,7 @@ struct ListenAddress {
 }
 
 /// Repeats the check while a node runs, because its own name may move to another address.
-pub(super) struct OwnAddressWatch {
+pub(crate) struct OwnAddressWatch {
     listener: ListenAddress,
     next_lookup: Option<Instant>,
     /// The mismatch that was last reported, while it lasts.
@@ -71,23 +71,23 @@ pub(super) struct OwnAddressWatch {
 }
 
 impl OwnAddressWatch {
-    pub(super) fn new(listener: &TcpListener, address: SocketAddr) -> Self {
+    pub(crate) fn new(listener: &TcpListener, address: SocketAddr) -> Self {
         let ipv6_only = address.is_ipv6() && socket2::SockRef::from(listener).only_v6().unwrap_or(false);
         Self { listener: ListenAddress { address, ipv6_only }, next_lookup: None, reported: None }
     }
 
     /// Starts over for a new configuration, so that a lasting mismatch is reported again.
-    pub(super) fn reset(&mut self, advertised: &Address, now: Instant) {
+    pub(crate) fn reset(&mut self, advertised: &Address, now: Instant) {
         self.reported = None;
         self.next_lookup = matches!(advertised, Address::Name { .. }).then(|| now + LOOKUP_INTERVAL);
     }
 
-    pub(super) fn next_timeout(&self) -> Option<Instant> {
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
         self.next_lookup
     }
 
     /// Returns whether it is time to resolve the replica's own name again.
-    pub(super) fn poll_lookup(&mut self, now: Instant) -> bool {
+    pub(crate) fn poll_lookup(&mut self, now: Instant) -> bool {
         let is_due = self.next_lookup.is_some_and(|due| due <= now);
         if is_due {
             self.next_lookup = Some(now + LOOKUP_INTERVAL);
@@ -96,7 +96,7 @@ impl OwnAddressWatch {
     }
 
     /// Returns the mismatch with the `resolved` roster address, unless there is none or it has been reported.
-    pub(super) fn check(
+    pub(crate) fn check(
         &mut self,
         advertised: &Address,
         resolved: &[SocketAddr],

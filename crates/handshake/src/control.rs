@@ -26,6 +26,7 @@ pub enum ControlMessage {
 }
 
 /// The former name of [`ControlMessage`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `ControlMessage`")]
 pub type Control = ControlMessage;
 

@@ -13,6 +13,7 @@ pub enum Side {
 }
 
 /// The former name of [`Side`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `Side`")]
 pub type Role = Side;
 

@@ -1,10 +1,8 @@
+//! A [`Node`] keeps a link to every other replica in its [`Config`], and reconnects when one fails. It is split into
+//! [`Shard`]s, one for each of your event loop threads. Polling a shard yields [`Event`]s, and a [`Handle`] sends frames from
+//! any thread. A server that makes its own connections starts with an [`Endpoint`] instead.
+//!
 #![doc = include_str!("../README.md")]
-//!
-//! # Main types
-//!
-//! A [`Node`] keeps a link to every other replica in its [`Config`], and reconnects when one fails. The node
-//! is split into [`Shard`]s, one for each of your event loop threads. Polling a shard yields [`Event`]s, and a
-//! [`Handle`] sends frames from any thread.
 //!
 //! # Terms
 //!
@@ -19,14 +17,14 @@
 //!
 //! | Module | Use it to |
 //! |---|---|
-//! | [`node`] | Run all links of a replica. Most applications need only this and `config`. |
+//! | [`node`] | Run all links of a replica. |
 //! | [`config`], [`security`] | Load `cluster.toml` and assess how secure it is. |
-//! | [`membership`] | Let replicas join, and find each other after the roster has changed. |
 //! | [`blocking`] | Drive a single [`Link`] with blocking calls. |
 //! | [`exchange`], [`codec`], [`live`] | Run the handshake, the framing and the heartbeats over your own stream or runtime. |
-//! | [`gate`], [`mesh`] | Limit unauthenticated connections, and decide which links to dial and keep. |
+//! | [`gate`], [`mesh`] | Limit unauthenticated connections, and learn why a node has dialed or ended a link. |
 //! | [`driver`], [`memory`], [`connecting`] | Customize a node's I/O and buffers, or create sockets for your own runtime. |
 //! | `hand_off` | Transfer live links to a new process during an upgrade (Linux only). |
+//! | [`membership`] | Let replicas join, and find each other after the roster has changed. It belongs to the optional cluster kit. |
 //!
 //! `exchange`, `codec`, `live`, `gate` and `mesh` are sans-I/O: they use no sockets, threads or clock, and need
 //! no Cargo features.
@@ -73,23 +71,20 @@ pub use os::driver;
 pub use os::hand_off;
 pub use proto::{codec, exchange, gate, live, memory, mesh};
 
-// The types that most applications need.
+// The main types.
+#[cfg(feature = "config")]
+#[doc(inline)]
+pub use config::Config;
+#[cfg(feature = "node")]
+#[doc(inline)]
+pub use node::{Event, Handle, Node, NodeOptions, Shard};
+
 #[doc(no_inline)]
 pub use bytes::Bytes;
-pub use codec::{Admitted, OwnedFrame, SendCause, SendError};
-#[cfg(feature = "config")]
-pub use config::{Config, ConfigBuilder, ConfigErrors};
-pub use mesh::{DownReason, LinkId};
-#[cfg(feature = "node")]
-pub use node::{
-    BindError, Event, Events, Handle, LinkDown, LinkSender, LinkUp, Node, NodeOptions, NodeStats, Shard, To,
-};
 #[doc(no_inline)]
 pub use replink_frame::{Command, GenericHeader, ReplicaId};
 
 // Building blocks for applications that drive links themselves.
-pub use exchange::EntropyError;
-pub use os::cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
 #[cfg(feature = "entropy")]
 pub use os::entropy::{fresh, incarnation, secret_bytes};
 #[cfg(feature = "sockets")]
@@ -97,7 +92,6 @@ pub use os::link::Link;
 #[cfg(feature = "node")]
 #[doc(inline)]
 pub use own_links::EndpointHandle;
-pub use proto::backoff::Backoff;
 pub use proto::endpoint::{Endpoint, EndpointError, EndpointSettings, MissingProtection};
 pub use proto::heartbeat::Heartbeat;
 pub use proto::socket_options::SocketOptions;
@@ -105,6 +99,22 @@ pub use proto::socket_options::SocketOptions;
 pub use replink_frame as frame;
 pub use replink_frame::protocol;
 pub use replink_handshake as handshake;
+
+// Short paths of types that have their page in a module.
+#[doc(hidden)]
+pub use codec::{Admitted, OwnedFrame, SendCause, SendError};
+#[cfg(feature = "config")]
+#[doc(hidden)]
+pub use config::{ConfigBuilder, ConfigErrors};
+#[doc(hidden)]
+pub use exchange::{Backoff, EntropyError};
+#[doc(hidden)]
+pub use mesh::{DownReason, LinkId};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use node::{BindError, Events, LinkDown, LinkSender, LinkUp, NodeStats, To};
+#[doc(hidden)]
+pub use os::cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
 
 // Paths from earlier releases. The old names are re-exports rather than type aliases, so that imports of
 // their variants keep compiling.

@@ -337,7 +337,7 @@ impl<S: Socket> Handle<S> {
     ///
     /// Links whose key is no longer accepted close with `key_retired` and reconnect, spread over
     /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD). A first or larger `receive_buffer_size`
-    /// [renews all links](crate::mesh::Mesh::renew_links) within a few seconds. Otherwise links stay up. New
+    /// renews all links within a few seconds. Otherwise links stay up. New
     /// frame and queue limits apply to new links only. Host names are resolved in the background.
     /// [`Event::Reloaded`] reports when the configuration is in force.
     ///

@@ -108,7 +108,8 @@ impl<S: Socket> LinkSender<S> {
 
     /// Removes a frame from this link's queue unless writing it has begun. Returns whether it was removed.
     ///
-    /// See [`SharedOutbound::withdraw`](crate::SharedOutbound::withdraw).
+    /// This also fails once the frame is sealed, or if it belongs to another link. It takes time linear in the length of
+    /// the queue.
     pub fn withdraw(&self, frame: QueuedFrame) -> bool {
         let withdrawn = self.link.outbound.withdraw(frame);
         if withdrawn {

@@ -9,6 +9,7 @@ use replink_frame::{KeyId, ReplicaId, Version};
 
 use crate::LOGGED_EVENT;
 use crate::config::{Address, Config, Policy, SecretRemark, TextFlaw, host_disagrees, replica_id_of_host};
+pub use crate::os::cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
 pub use warning::SecurityWarning;
 
 /// The warnings that an operator should review, most serious first. Empty if there are none.

@@ -2,7 +2,7 @@
 //!
 //! A handshake yields an [`Authenticated`](crate::handshake::Authenticated) session, whose two halves are the only
 //! way to create the codecs. [`Inbound`] decodes bytes into frames, and [`Outbound`] queues frames and yields
-//! the bytes to write. [`SharedOutbound`] lets several threads send on one link.
+//! the bytes to write.
 
 pub(crate) mod inbound;
 pub(crate) mod outbound;

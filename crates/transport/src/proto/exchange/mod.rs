@@ -93,6 +93,7 @@ mod linger;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use crate::proto::backoff::Backoff;
 pub use acceptor::{Accepted, Accepting, VersionOneKeys};
 pub use dialer::Dialing;
 pub(crate) use dialer::is_proved_by;

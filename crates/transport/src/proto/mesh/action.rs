@@ -21,6 +21,7 @@ impl fmt::Display for LinkId {
 }
 
 /// An instruction for the caller. Actions must be carried out in the order in which they are returned.
+#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Action {
@@ -101,6 +102,7 @@ pub enum Action {
 }
 
 /// The mesh's decision on a peer that has completed the handshake.
+#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use = "send a refused peer its reject, and report an admitted peer with `established`"]
 #[expect(clippy::exhaustive_enums, reason = "callers must handle every verdict, including future ones")]

@@ -1,18 +1,8 @@
 //! Link management for one replica: which peers to dial and when, which of two links to keep, and when a link
 //! is dead.
 //!
-//! A [`Mesh`] does no I/O. The caller reports each event with the current time and, where a wait may follow,
-//! a random number. It carries out the actions from [`Mesh::next_action`] in order, and calls
-//! [`Mesh::handle_timeout`] when [`Mesh::next_timeout`] is reached. The caller's loop is:
-//!
-//! 1. report all events, including received bytes;
-//! 2. call [`Mesh::handle_timeout`];
-//! 3. carry out every [`Action`];
-//! 4. wait for I/O, at most until [`Mesh::next_timeout`].
-//!
-//! In this order, a caller that was paused never mistakes unread data for silence.
-//!
-//! Each `random` argument is a uniformly distributed `u64`. It adds jitter to waits and need not be secret.
+//! A node makes these decisions in its *mesh*, which does no I/O. This module has the mesh's settings, and the types that
+//! appear in the node's events.
 //!
 //! # Life of a link
 //!
@@ -24,14 +14,11 @@
 //!                        closed, Close or HandOver
 //! ```
 //!
-//! Every link gets one [`Action::Up`], and one [`Action::Down`] or [`Action::Renewed`] before it is removed.
+//! Every link is reported as up once, and then once as down or renewed, before it is removed.
 //! A *closing* link ("leaving" in the protocol) sends nothing new but may still deliver frames. Its lane is
 //! free for a *replacement*, a newer link of the same peer and lane. To *renew* a link is to establish its
 //! replacement first and close the old link afterwards, so that no frame is lost.
 //! A closing link may take longer than `heartbeat_timeout` to deliver its backlog ([D-14](crate::protocol#d-14)).
-//!
-//! A report about an unknown link is ignored, because the caller may have queued it before it saw the action
-//! that removed the link.
 
 mod action;
 mod close;
@@ -82,6 +69,7 @@ use warnings::{LaneMonitor, PeerWarnings};
 const CLOSING_LINKS_MAX: usize = 8;
 
 /// The `retry_after_ms` sent to a peer that connects during shutdown.
+#[doc(hidden)]
 pub const DRAINING_RETRY_MS: u32 = 1000;
 
 #[doc(hidden)]
@@ -93,7 +81,23 @@ pub const PINGS_UNDER_WAY_MAX: usize = PINGS_IN_FLIGHT_MAX;
 #[deprecated(note = "renamed to `MeshWarning`")]
 pub type Warning = MeshWarning;
 
-/// The state of all links of one replica. The [module documentation](self) describes how to drive it.
+/// The state of all links of one replica.
+///
+/// A [`Mesh`] does no I/O. The caller reports each event with the current time and, where a wait may follow,
+/// a random number. It carries out the actions from [`Mesh::next_action`] in order, and calls
+/// [`Mesh::handle_timeout`] when [`Mesh::next_timeout`] is reached. The caller's loop is:
+///
+/// 1. report all events, including received bytes;
+/// 2. call [`Mesh::handle_timeout`];
+/// 3. carry out every [`Action`];
+/// 4. wait for I/O, at most until [`Mesh::next_timeout`].
+///
+/// In this order, a caller that was paused never mistakes unread data for silence.
+///
+/// Each `random` argument is a uniformly distributed `u64`. It adds jitter to waits and need not be secret.
+///
+/// A report about an unknown link is ignored, because the caller may have queued it before it saw the action
+/// that removed the link.
 ///
 /// ```
 /// use std::time::Instant;
@@ -112,6 +116,7 @@ pub type Warning = MeshWarning;
 /// mesh.handle_dial_failure(ReplicaId(2), 0, None, now, u64::MAX / 2); // the last argument is a random number
 /// assert!(mesh.next_timeout().is_some_and(|next| next > now));
 /// ```
+#[doc(hidden)]
 pub struct Mesh {
     local: ReplicaId,
     settings: MeshSettings,

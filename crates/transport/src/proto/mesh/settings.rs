@@ -15,7 +15,7 @@ use crate::proto::standing::Standing;
 /// ([C-1](crate::protocol#c-1)).
 pub const ALIVE_INTERVALS: u32 = 2;
 
-/// The settings of a [`Mesh`](super::Mesh).
+/// The settings of a node's [mesh](super).
 ///
 /// No duration may exceed [`DURATION_MAX`](crate::DURATION_MAX). A loaded configuration guarantees this.
 #[derive(Clone, PartialEq, Eq, Debug)]

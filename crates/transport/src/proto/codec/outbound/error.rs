@@ -57,8 +57,7 @@ pub enum SendCause {
     /// This side has closed the link.
     #[error("the link is closed")]
     Closed,
-    /// [`SharedOutbound::take_for_hand_off`](super::SharedOutbound::take_for_hand_off) has moved the queue to
-    /// a new owner.
+    /// A hand-off has moved the queue to a new owner.
     #[error("the link was handed off")]
     HandedOff,
     /// A write to the connection failed.

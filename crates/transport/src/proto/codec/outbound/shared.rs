@@ -98,6 +98,7 @@ const WRITES_PER_CALL_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 /// # Ok(())
 /// # }
 /// ```
+#[doc(hidden)]
 pub struct SharedOutbound<W> {
     peer: Peer,
     writer: W,
@@ -816,7 +817,7 @@ impl<W: GatherWrite> fmt::Debug for SharedOutbound<W> {
     }
 }
 
-/// A handle with which a queued frame can be [withdrawn](SharedOutbound::withdraw).
+/// A handle with which a queued frame can be withdrawn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueuedFrame {
     queue: QueueId,
@@ -839,6 +840,7 @@ impl QueueId {
 const FRAMES_PER_LOCK: usize = 32;
 
 /// The result of [`SharedOutbound::lend`].
+#[doc(hidden)]
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum NextWrite {
@@ -849,6 +851,7 @@ pub enum NextWrite {
 }
 
 /// The reason why [`SharedOutbound::take_for_hand_off`] failed.
+#[doc(hidden)]
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum TakeOutboundError {
@@ -871,6 +874,7 @@ pub enum Sent {
 }
 
 /// The state of the queue after [`SharedOutbound::flush`].
+#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Flushed {
@@ -885,6 +889,7 @@ pub enum Flushed {
 }
 
 /// A request from a [`SharedOutbound`] to the thread that owns the link.
+#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum OwnerRequest {

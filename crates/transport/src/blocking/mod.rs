@@ -63,8 +63,9 @@ use std::io;
 
 use replink_handshake::Authenticated;
 
+use crate::Link;
+use crate::codec::{Inbound, Outbound, OutboundLimits};
 use crate::live::ack_timeout::ACK_CHECK_INTERVAL;
-use crate::{Inbound, Link, Outbound, OutboundLimits};
 
 #[allow(deprecated, reason = "released names stay available")]
 pub use handshake::dial;

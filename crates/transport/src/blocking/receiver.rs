@@ -7,10 +7,11 @@ use replink_frame::GoodbyeReason;
 use replink_handshake::{ControlMessage, Peer};
 
 use super::{is_transient, patience};
+use crate::Link;
 use crate::codec::inbound::IDLE_READ_LEN;
+use crate::codec::{Inbound, Received};
 use crate::live::LinkEnd;
 use crate::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
-use crate::{Inbound, Link, Received};
 
 /// The size of one read whose bytes are discarded.
 const DISCARD_LEN: usize = 4096;

@@ -7,9 +7,9 @@ use replink_frame::ReplicaId;
 use super::caller::Contact;
 use super::conversation::CallError;
 use super::{CommittedRoster, View};
-use crate::Backoff;
 use crate::config::NodeConfig;
 use crate::mesh::{Jitter, Role};
+use crate::proto::backoff::Backoff;
 
 /// The most announcements in flight.
 const CALLS_MAX: usize = 16;

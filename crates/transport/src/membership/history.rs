@@ -33,7 +33,7 @@ impl HistoryId {
     ///
     /// Fails if the operating system cannot provide randomness.
     #[cfg(feature = "entropy")]
-    pub fn random() -> Result<Self, crate::EntropyError> {
+    pub fn random() -> Result<Self, crate::exchange::EntropyError> {
         crate::incarnation().map(|number| Self(NonZeroU64::new(number).unwrap_or(NonZeroU64::MIN)))
     }
 

@@ -4,9 +4,9 @@ use replink_frame::ReplicaId;
 use thiserror::Error;
 
 use super::{CommittedRoster, HistoryId, Joined, Member};
-use crate::EntropyError;
 use crate::config::{Address, ConfigErrors};
 use crate::debug::debug_as_display;
+use crate::exchange::EntropyError;
 use crate::mesh::Role;
 
 /// A replica's entry, and the first roster that it knows itself to be in.

@@ -17,8 +17,9 @@ use super::{CommittedRoster, Member};
 use crate::config::{Address, Config};
 use crate::debug::debug_as_display;
 use crate::exchange::DialFailure;
+use crate::proto::backoff::Backoff;
 use crate::security::SecurityStatus;
-use crate::{Backoff, DURATION_MAX, Endpoint};
+use crate::{DURATION_MAX, Endpoint};
 
 /// The id in the Hello of a joiner that has none yet, and that it expects of a member that it does not know (I-2).
 const NO_ID: ReplicaId = ReplicaId(u8::MAX);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{Peer, PeerReject, Rejection, settings_of};
 
-use crate::Admitted;
+use crate::codec::Admitted;
 use crate::exchange::UnreachableReason;
 use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{DownReason, LinkId};
@@ -63,7 +63,7 @@ pub enum Event<'a> {
         /// The new link.
         by: LinkId,
     },
-    /// A send queue that returned [`Backpressure`](crate::SendCause::Backpressure) is empty again.
+    /// A send queue that returned [`Backpressure`](crate::codec::SendCause::Backpressure) is empty again.
     Drained {
         /// The link whose queue is empty.
         link: LinkId,

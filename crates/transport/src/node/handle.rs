@@ -18,7 +18,9 @@ use super::settings::{ReloadError, Settings};
 use super::shared::Shared;
 use super::shared::routes::RouteTable;
 use super::wait::{self, WaitError, WaiterId};
+use crate::Link;
 use crate::codec::outbound::FollowUp;
+use crate::codec::{SendCause, SendError, Sent};
 use crate::config::mounts::warn_of_stale_mounts;
 use crate::config::{Config, NodeConfig};
 use crate::driver::Socket;
@@ -28,7 +30,6 @@ use crate::proto::peer_lane::PeerLane;
 use crate::report::stats::{LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats};
 use crate::security::SecurityStatus;
 use crate::sync::lock;
-use crate::{Link, SendCause, SendError, Sent};
 
 /// A handle to a running node, for use on any thread.
 ///

@@ -39,12 +39,12 @@ use super::event::{Event, LinkDown};
 use super::kit::host::Waiting;
 use super::liveness::{self, Activity};
 use super::wait::Waiters;
-use crate::codec::OwnerRequest;
+use crate::codec::{Inbound, Outbound, OutboundLimits, OwnerRequest, SendCause, SharedOutbound};
 use crate::driver::{Registration, Socket};
 use crate::memory::pool::BufferPool;
 use crate::mesh::{DownReason, LinkId, Loss, PINGS_IN_FLIGHT_MAX, RoundTrip};
 use crate::report::stats::ReceiveCounters;
-use crate::{Inbound, Outbound, OutboundLimits, SendCause, SharedOutbound, sync};
+use crate::sync;
 
 /// How many predecessors a link remembers for [`To::back`](super::To::back). Older ones are long gone.
 const PREDECESSORS_MAX: usize = 8;

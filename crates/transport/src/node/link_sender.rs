@@ -15,9 +15,10 @@ use replink_frame::{GenericHeader, ReplicaId};
 use super::link::SharedLink;
 use super::shared::Shared;
 use super::wait::{self, WaitError, WaiterId};
+use crate::Link;
+use crate::codec::{QueuedFrame, SendCause, SendError, Sent};
 use crate::driver::Socket;
 use crate::mesh::LinkId;
-use crate::{Link, QueuedFrame, SendCause, SendError, Sent};
 
 /// A sender for one link, for use on any thread. It skips the route lookup, which helps with many small
 /// frames.

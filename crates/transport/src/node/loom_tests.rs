@@ -15,9 +15,9 @@ use super::hand_off::collector::{Collector, ExportedLink, PendingLink};
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::Activity;
 use super::mailbox::{ControlCommand, Mailboxes, Message, ShardCommand};
+use crate::codec::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
 use crate::driver::Socket;
 use crate::mesh::LinkId;
-use crate::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
 
 /// A socket that counts the bytes written to it.
 #[derive(Default)]
@@ -62,8 +62,8 @@ fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
     let limits = OutboundLimits { frame_size: 1024, queue_frames: 8, queue_bytes: 8192 };
     let open = OpenLink {
         socket: CountingSocket::default(),
-        inbound: crate::Inbound::new(receiving, limits.frame_size),
-        outbound: crate::Outbound::new(sending, limits),
+        inbound: crate::codec::Inbound::new(receiving, limits.frame_size),
+        outbound: crate::codec::Outbound::new(sending, limits),
     };
     let owner = LinkOwner::new(LinkId(1), 0);
     let address = open.socket.peer_address();

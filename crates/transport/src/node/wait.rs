@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
-use crate::SendCause;
+use crate::codec::SendCause;
 use crate::debug::debug_as_display;
 
 /// Identifies a waiter across repeated registrations.

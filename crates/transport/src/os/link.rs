@@ -115,9 +115,9 @@ impl Link {
         }
     }
 
-    /// Reads once into the buffers from [`Inbound::room`](crate::Inbound::room), filling them in order.
+    /// Reads once into the buffers from [`Inbound::room`](crate::codec::Inbound::room), filling them in order.
     ///
-    /// Returns the number of bytes read, to be passed to [`Inbound::received`](crate::Inbound::received).
+    /// Returns the number of bytes read, to be passed to [`Inbound::received`](crate::codec::Inbound::received).
     /// Zero means end of stream.
     ///
     /// # Errors

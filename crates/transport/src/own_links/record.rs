@@ -18,12 +18,13 @@ use replink_handshake::{LinkName, Peer};
 
 use super::lane::{DeliveryPhase, Notices, Phase};
 use super::registry::{Added, Registry, Watcher, add_link};
+use crate::codec::{Inbound, InboundError, Outbound};
 use crate::live::chain::Names;
 use crate::live::drain::{Replacement, is_for_key};
 use crate::live::renewal::has_goodbye;
 use crate::live::{LinkEnd, LiveLink};
 use crate::mesh::{DownReason, LinkId, Loss};
-use crate::{Endpoint, Inbound, InboundError, Outbound, sys};
+use crate::{Endpoint, sys};
 
 /// What a link has done since its last report.
 #[derive(Clone, Copy, Default, Debug)]

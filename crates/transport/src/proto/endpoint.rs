@@ -12,13 +12,14 @@ use replink_handshake::{
 };
 use thiserror::Error;
 
+use crate::codec::OutboundLimits;
 use crate::debug::debug_as_display;
 #[cfg(feature = "config")]
 use crate::gate::EndpointGate;
 use crate::proto::offer::NextOffers;
 use crate::proto::standing::Standing;
 use crate::proto::unapplied::Unapplied;
-use crate::{Heartbeat, OutboundLimits, SocketOptions};
+use crate::{Heartbeat, SocketOptions};
 
 /// The identity and link policy of one replica, from which an [`Endpoint`] is built.
 #[derive(Clone, Debug)]

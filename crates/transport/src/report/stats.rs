@@ -9,7 +9,7 @@ use std::time::Duration;
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{Authentication, KeyRing, Peer};
 
-use crate::OutboundStats;
+use crate::codec::OutboundStats;
 use crate::config::{Config, NodeConfig};
 use crate::exchange::UnreachableReason;
 use crate::membership::{CommittedRoster, Findings, Standing};

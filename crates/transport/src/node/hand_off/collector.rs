@@ -5,10 +5,11 @@ use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use crate::Link;
+use crate::codec::{Inbound, Outbound};
 use crate::driver::{Socket, Waker};
 use crate::mesh::{DownReason, Loss};
 use crate::node::link::{OpenLink, SharedLink};
-use crate::{Inbound, Link, Outbound};
 
 /// A link that its shard has given up, with both codecs.
 pub(in crate::node) struct ExportedLink<S> {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 
 use super::collector::{Collector, ExportedLink, InheritedLinks};
+use crate::codec::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
 use crate::driver::{Socket, SystemDriver};
@@ -26,7 +27,7 @@ use crate::node::mailbox::ControlCommand;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::{BindError, Node, NodeOptions};
-use crate::{Endpoint, Link, SendCause};
+use crate::{Endpoint, Link};
 
 /// File descriptors kept free for the shards while inherited links are received.
 const RESERVED_DESCRIPTORS: usize = 64;

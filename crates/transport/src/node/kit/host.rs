@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, ReplicaId};
 
-use crate::SendCause;
+use crate::codec::SendCause;
 use crate::memory::pool::BufferPool;
 use crate::mesh::{LinkId, Role};
 

@@ -73,12 +73,13 @@ use super::kit::layer::{NodeHost, NodeShard};
 use super::link::{Ending, OwnedLink, SharedLink};
 use super::mailbox::{ControlCommand, LinkReport, Message, ShardCommand};
 use super::shared::Shared;
-use crate::codec::NextWrite;
+use crate::codec::{
+    Flushed, Found, InboundError, NextWrite, Received, SendCause, SendError, Sent, TakeOutboundError,
+};
 use crate::driver::{Completion, Driver, Released, Socket, SystemDriver, Token, Waker};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::mesh::{DownReason, LinkId, Loss};
 use crate::proto::peer_lane::PeerLane;
-use crate::{Flushed, Found, InboundError, Received, SendCause, SendError, Sent, TakeOutboundError};
 
 /// The most receives handled between two calls of [`Shard::poll`], so that timers and commands are not
 /// starved.

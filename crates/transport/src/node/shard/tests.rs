@@ -14,8 +14,9 @@ use replink_handshake::{Fresh, cluster_id};
 use replink_harness::watchdog::with_watchdog;
 
 use super::{Events, Shard};
-use crate::codec::NextWrite;
+use crate::codec::{GatherWrite, Inbound, NextWrite, Outbound, OutboundLimits, SendCause};
 use crate::driver::{Completion, Departures, Driver, Registration, Released, Socket, Token, Waker};
+use crate::exchange::EntropyError;
 use crate::exchange::tests::session;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
 use crate::mesh::{DownReason, LinkId, Loss};
@@ -30,7 +31,6 @@ use crate::node::shared::Shared;
 use crate::node::tests::config;
 use crate::node::wait::WaitError;
 use crate::report::stats::Tally;
-use crate::{EntropyError, GatherWrite, Inbound, Outbound, OutboundLimits, SendCause};
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };
 

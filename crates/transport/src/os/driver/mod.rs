@@ -28,8 +28,10 @@ use std::{fmt, io};
 
 use replink_handshake::Fresh;
 
+use crate::SocketOptions;
+use crate::codec::GatherWrite;
+use crate::exchange::EntropyError;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
-use crate::{EntropyError, GatherWrite, SocketOptions};
 
 pub use system::SystemDriver;
 

@@ -12,8 +12,9 @@ use super::io_uring::IoUringDriver;
 use super::poll::PollDriver;
 use super::{Completion, Driver, Registration, Released, Socket, Token, Waker};
 use crate::config::DriverChoice as Choice;
+use crate::exchange::EntropyError;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
-use crate::{EntropyError, Link, SocketOptions};
+use crate::{Link, SocketOptions};
 
 /// Evaluates `$call` on the selected driver.
 macro_rules! either {

@@ -12,7 +12,8 @@ use super::channel::{self, Channel};
 use super::link_state::{self, STATE_HEAD_LEN};
 use super::message::{self, ANSWER_LEN, GREETING_LEN, Kind};
 use super::{HandOffError, NodeState};
-use crate::{Endpoint, Inbound, Link, Outbound};
+use crate::codec::{Inbound, Outbound};
+use crate::{Endpoint, Link};
 
 /// The side of a hand-off that sends links, in the old process.
 pub struct Predecessor<'a> {

@@ -11,7 +11,8 @@ use super::channel::{self, Channel, Descriptors};
 use super::link_state::{self, Body, Failure};
 use super::message::{self, HEAD_LEN, Kind, NODE_LEN};
 use super::{HandOffError, NodeState, RefusalCode, RefusedLink};
-use crate::{Endpoint, Inbound, Link, Outbound, fresh};
+use crate::codec::{Inbound, Outbound};
+use crate::{Endpoint, Link, fresh};
 
 /// The side of a hand-off that receives links, in the new process.
 pub struct Successor<'a> {

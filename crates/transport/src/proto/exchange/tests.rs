@@ -1601,7 +1601,7 @@ mod frames {
 
     use super::pair::{UNBOUND, run_handshake};
     use super::*;
-    use crate::{Inbound, Outbound, OutboundLimits, Received};
+    use crate::codec::{Inbound, Outbound, OutboundLimits, Received};
 
     /// The number of frames, each at least one record. Miri is slow, so it gets few; other runs cross a key
     /// update (S-4).

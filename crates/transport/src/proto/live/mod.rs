@@ -20,10 +20,10 @@ use std::{io, mem};
 use replink_frame::GoodbyeReason;
 use replink_handshake::{ControlMessage, Peer};
 
-use crate::codec::{Found, Inbound, Outbound, Received};
+use crate::codec::{Found, Inbound, Outbound, Received, SendCause};
 use crate::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX};
 use crate::proto::unapplied::AgeWarning;
-use crate::{Endpoint, Heartbeat, SendCause};
+use crate::{Endpoint, Heartbeat};
 use ack_timeout::AckTimeout;
 use chain::Tie;
 use drain::{ACKNOWLEDGED_CHECK_INTERVAL, Drain, Progress, Replacement, is_for_key};

@@ -36,7 +36,7 @@ pub struct FrameBuffer {
 }
 
 /// An allocator for received frames, with which the application controls alignment and reuses buffers. See
-/// [`Admitted::into_buffer`](crate::Admitted::into_buffer).
+/// [`Admitted::into_buffer`](crate::codec::Admitted::into_buffer).
 ///
 /// A body of 16 KiB or more is received directly into such a buffer, unless it arrived in full with earlier
 /// data. Other frames are copied when the application takes them.

@@ -29,7 +29,7 @@ impl OwnBuffer for BytesMut {
 }
 
 /// A [`FrameMemory`] whose buffers have the server's own type `B`. Give it to the link or the node, and take each
-/// frame with [`Admitted::into_own`](crate::Admitted::into_own).
+/// frame with [`Admitted::into_own`](crate::codec::Admitted::into_own).
 ///
 /// ```
 /// use std::sync::Arc;

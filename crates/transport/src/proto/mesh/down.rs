@@ -7,7 +7,7 @@ use std::time::Duration;
 use replink_frame::{Command, GoodbyeReason, Status};
 use replink_handshake::PeerReject;
 
-use crate::InboundError;
+use crate::codec::InboundError;
 use crate::live::{LinkEnd, owed_for};
 
 /// Why a link went down. Section 4 of the protocol distinguishes a peer that *left* with a goodbye from one

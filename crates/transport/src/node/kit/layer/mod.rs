@@ -16,6 +16,8 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, ReplicaId};
 
 use super::host::{HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting};
+use crate::DURATION_MAX;
+use crate::codec::SendCause;
 use crate::driver::Socket;
 use crate::memory::pool::BufferPool;
 use crate::mesh::LinkId;
@@ -25,7 +27,6 @@ use crate::node::mailbox::ControlCommand;
 use crate::node::shared::Shared;
 use crate::proto::peer_lane::PeerLane;
 use crate::sync::lock;
-use crate::{DURATION_MAX, SendCause};
 
 impl<S: Socket> Handle<S> {
     /// Prepares the node for a message layer on shard 0. The arguments of the first call apply to all shards.

@@ -672,7 +672,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             return Ok(NextWrite::Nothing(Flushed::Elsewhere));
         };
         queue.writer_state = WriterState::Idle;
-        if !queue.outbound.held().is_none_or(crate::Outbound::is_empty) {
+        if !queue.outbound.held().is_none_or(crate::codec::Outbound::is_empty) {
             return Ok(NextWrite::Nothing(Flushed::More));
         }
         self.finish_close(queue);

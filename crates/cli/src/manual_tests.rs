@@ -339,6 +339,7 @@ fn every_metric_is_documented_and_no_other_is_named() {
         "replink_openraft",
         "replink_openraft_09",
         "replink_openraft_010",
+        "replink_openraft_core",
     ];
     let rules = ["alerts.yml", "alerts_test.yml"].map(|name| root().join("deploy/observability").join(name));
     let rules = rules.map(|path| (path.clone(), fs::read_to_string(path).unwrap()));

@@ -43,18 +43,14 @@ pub(super) struct Notices {
     /// A newer link to the same process has come up.
     pub(super) is_replaced: AtomicBool,
     /// That link continues this one.
-    pub(super) is_renewed: AtomicBool,
+    pub(super) has_renewal: AtomicBool,
     /// A link that this one continues has lost frames (R-3).
     pub(super) has_older_failed: AtomicBool,
     /// One of the above or the configuration has changed since the task last looked.
     pub(super) are_new: AtomicBool,
 }
 
-/// What a link has last reported of itself. It may skip phases.
-///
-/// ```text
-/// Open ◄──► Due ──► Closing ──► Written ──► Ended
-/// ```
+/// What a link has last reported of itself. The module `record` makes the transitions, and has their diagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
     Open,

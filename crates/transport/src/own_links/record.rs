@@ -3,8 +3,41 @@
 //! They can end in either order. The [`LinkRecord`] lasts as long as the connection, and the [`Delivery`] until the server
 //! has taken the link's last frame.
 //!
-//! A server *renews* its links if its endpoint has opted in to that. A new link then *replaces* the older ones to the same process,
-//! which close. It is a *renewal* only if it also continues their frames without a gap, as the lane's `Chain` decides.
+//! # Phases
+//!
+//! The record reads the link's [`Phase`] from its [`LiveLink`], and copies it into the registry with each report. A link may skip
+//! phases, because it can fail at any time, or pass through several between two reports.
+//!
+//! ```text
+//!         this end should dial a replacement
+//!   Open ───────────────────────────────────► Due
+//!     │  ◄───────────────────────────────────  │
+//!     │          that is no longer so          │
+//!     ├────────────────────────────────────────┘
+//!     │ the link refuses new frames
+//!     ▼
+//!  Closing
+//!     │ it has nothing left to write
+//!     ▼
+//!  Written
+//!     │ `LinkRecord::end`, or the record is dropped
+//!     ▼
+//!   Ended
+//! ```
+//!
+//! # Replacements and renewals
+//!
+//! A newer link to the same process *replaces* the older ones, which close. It is a *renewal* only if it also continues their frames
+//! without a gap, as the lane's `Chain` decides. So every renewal is a replacement, but a reconnection is a replacement too.
+//!
+//! | Name | Is about | Says |
+//! |---|---|---|
+//! | [`NewLink::renews`] | the server | It has opted in to renewals. Otherwise none of the following is ever true. |
+//! | [`LinkRecord::is_replaced`] | the older link | A replacement has come up. |
+//! | `Notices::has_renewal` | the older link | A renewal has come up. |
+//! | [`Delivery::is_renewal`] | the newer link | It continues an older one. |
+//!
+//! Those links may run on different threads, so the registry tells each about the others through its [`Notices`].
 
 use std::io;
 use std::net::SocketAddr;
@@ -54,9 +87,9 @@ pub struct NewLink {
     pub began: Instant,
     /// Whether the handshake is bound to a TLS session.
     pub is_inside_tls: bool,
-    /// Whether the server renews its links.
+    /// Whether the server has opted in to renewals. It says nothing about this link in particular.
     pub renews: bool,
-    /// The link that both ends have named.
+    /// The link that this one continues, if both ends have named the same one in the handshake.
     pub predecessor: Option<LinkName>,
 }
 
@@ -102,7 +135,10 @@ impl LinkRecord {
         (record, delivery)
     }
 
-    /// Applies a reload during the handshake to a new link. If `endpoint` refuses it, its time must not count from after that reload.
+    /// Checks a new link against `endpoint`, which may have been reloaded during the handshake.
+    ///
+    /// A link that the settings refuse has a limited time, which counts from the reload. That moment is not known here, so the time
+    /// counts from the start of the handshake, which is no later.
     pub fn start(&self, live: &mut LiveLink, endpoint: &Endpoint) {
         live.apply_standing(endpoint, self.began);
     }
@@ -138,12 +174,14 @@ impl LinkRecord {
         }
         let mut state = self.registry.lock();
         let lane = state.lane(&self.peer);
-        if lane.before(self.id).next().is_some() {
+        let has_unfinished_predecessor = lane.before(self.id).next().is_some();
+        if has_unfinished_predecessor {
             live.handle_older_link(now);
         }
         if !self.is_replaced() {
             return;
         }
+        // The replacement decides how long this link may take to close (D-14). It may itself have ended by now.
         let replacement = lane.current().map_or(Replacement::NONE, |current| Replacement {
             tie: lane.chain.tie(self.id, current.stats.link),
             is_accepted: endpoint.refusal(&current.stats.peer).is_none(),
@@ -167,14 +205,16 @@ impl LinkRecord {
         self.report_traffic(live, outbound, traffic, task);
         let phase = phase_of(live);
         if self.phase != phase {
-            // A newer link that waits for this one's writes must not take their failure for their end.
+            // A failed write also leads to `Written`. Report the loss first, or a newer link that waits for that phase would
+            // go on as if every frame had been sent.
             if live.has_dropped_frames() {
-                self.fail(live.observations().peer_goodbye.is_some());
+                self.abort_renewals(live.observations().peer_goodbye.is_some());
             }
             self.set_phase(phase);
         }
+        // A notice that came before the registry had this waker has woken nobody.
         if self.notices.are_new.load(Ordering::Acquire) {
-            task.wake_by_ref(); // They may have come before the registry had this waker.
+            task.wake_by_ref();
         }
     }
 
@@ -186,8 +226,11 @@ impl LinkRecord {
         let mut state = self.registry.lock();
         let lane = state.lane(&self.peer);
         // A `LiveLink` notes signs of life only while it waits for input, so during a backlog the frames must count.
-        lane.heard_at = lane.heard_at.max(if traffic.frames > 0 { Some(now) } else { seen.heard_at });
-        if !self.is_replaced() && seen.own_goodbye.or(seen.peer_goodbye).is_some_and(is_for_key) {
+        let heard_at = if traffic.frames > 0 { Some(now) } else { seen.heard_at };
+        lane.heard_at = lane.heard_at.max(heard_at);
+        // Both ends still want a lane whose link closes for its key. Without a replacement, it counts as down and not as unused.
+        let closes_for_key = seen.own_goodbye.or(seen.peer_goodbye).is_some_and(is_for_key);
+        if closes_for_key && !self.is_replaced() {
             lane.missed_at = Some(now);
         }
         let Some(entry) = lane.entry(self.id) else { return };
@@ -208,11 +251,11 @@ impl LinkRecord {
         }
     }
 
-    /// Records how the link has ended.
+    /// Records how the link has ended. It counts as renewed if it has a renewal and has lost nothing, and otherwise as down.
     pub fn end(mut self, end: &LinkEnd, live: &LiveLink) {
         let has_failed = !end.is_graceful() || live.has_dropped_frames();
         if has_failed {
-            self.fail(live.observations().peer_goodbye.is_some());
+            self.abort_renewals(live.observations().peer_goodbye.is_some());
         }
         if self.notices.has_older_failed.load(Ordering::Acquire) {
             self.registry.record_down(&self.peer, DownReason::Lost(Loss::OlderLinkFailed));
@@ -222,7 +265,7 @@ impl LinkRecord {
             // The server may have stopped receiving this link at the peer's goodbye, and would never see the cause.
             tracing::warn!(peer = %self.peer.replica, lane = self.peer.lane, "a replaced link has failed: {end}");
             self.registry.record_down(&self.peer, down_reason(end, live, &self.peer));
-        } else if self.notices.is_renewed.load(Ordering::Acquire) {
+        } else if self.notices.has_renewal.load(Ordering::Acquire) {
             self.registry.counters.renewed.count(self.peer.replica);
         } else {
             self.registry.record_down(&self.peer, DownReason::Superseded);
@@ -231,7 +274,7 @@ impl LinkRecord {
     }
 
     /// Aborts the links that continue this one, so that both ends learn of the gap (R-3).
-    fn fail(&self, has_peer_goodbye: bool) {
+    fn abort_renewals(&self, has_peer_goodbye: bool) {
         let tasks = self.registry.lock().lane(&self.peer).fail(self.id, has_peer_goodbye);
         tasks.into_iter().for_each(Waker::wake);
     }
@@ -253,7 +296,7 @@ impl LinkRecord {
 impl Drop for LinkRecord {
     fn drop(&mut self) {
         if self.phase != Phase::Ended {
-            self.fail(false);
+            self.abort_renewals(false);
             self.registry.record_down(&self.peer, DownReason::Lost(Loss::Unserved));
             self.set_phase(Phase::Ended);
         }
@@ -305,6 +348,7 @@ impl Drop for Delivery {
     }
 }
 
+/// Returns how a link ends once a link that it continues has lost frames (R-3).
 fn older_failure(notices: &Notices) -> Option<LinkEnd> {
     let end = || io::Error::new(io::ErrorKind::ConnectionAborted, Loss::OlderLinkFailed.to_string()).into();
     notices.has_older_failed.load(Ordering::Acquire).then(end)
@@ -325,7 +369,8 @@ fn phase_of(live: &LiveLink) -> Phase {
 fn down_reason(end: &LinkEnd, live: &LiveLink, peer: &Peer) -> DownReason {
     // A close for a key promises that the frames arrive, so it must not look graceful if they have not (D-14).
     let is_answered = end.is_graceful() || (matches!(end, LinkEnd::Closed) && !has_goodbye(peer));
-    match (end, live.observations().own_goodbye.filter(|&goodbye| is_answered || !is_for_key(goodbye))) {
+    let own_goodbye = live.observations().own_goodbye.filter(|&goodbye| is_answered || !is_for_key(goodbye));
+    match (end, own_goodbye) {
         (LinkEnd::Violation(InboundError::LateReject(reject)), _) => DownReason::Rejected(*reject),
         (LinkEnd::Violation(error), _) => DownReason::Lost(Loss::Violation(*error)),
         (LinkEnd::Left(reason), _) if !end.is_graceful() => DownReason::Left(*reason),

@@ -340,7 +340,7 @@ impl Registry {
             notices.has_older_failed.store(lane.chain.is_stale(names.predecessor), Ordering::Release);
             lane.chain.add(id, peer, names);
             for older in lane.before(id) {
-                older.notices.is_renewed.store(true, Ordering::Release);
+                older.notices.has_renewal.store(true, Ordering::Release);
             }
             for older in lane.replaced_by(peer) {
                 older.notices.is_replaced.store(true, Ordering::Release);

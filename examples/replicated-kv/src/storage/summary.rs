@@ -1,8 +1,14 @@
 //! [`Summary`]: the facts by which the commands compare the data of replicas.
 //!
-//! `restore` reads the data of one replica, its *source*, and writes it out under a new [history](crate::history). A *move* is
-//! a `restore --require-majority`, which must keep every acknowledged write. The result of a move records its source in an
-//! [`Origin`].
+//! | Word | Meaning |
+//! |---|---|
+//! | [history](crate::history) | The identity of one log. Every `restore` begins a new one. |
+//! | source | The backup or data directory from which `restore` has taken its data. |
+//! | move | A `restore --require-majority`, which takes a store to new addresses and must keep every acknowledged write. |
+//! | result | A data directory that `restore` has written. That of a move records its source in an [`Origin`]. |
+//!
+//! A move that stops halfway leaves some disks with the old history, and some with a result. The two methods of [`Summary`] let a second
+//! try compare those disks without losing a write.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,8 +35,8 @@ impl Summary {
     /// Returns the position that shows which writes this data has. That is usually its own.
     ///
     /// The exception is the result of a move that has received no entry since. It has exactly the writes of its source, so this
-    /// returns the source's position. Its own has a higher term. If the old store has taken more writes, a second try of the
-    /// move would mistake this data for the newest, and lose them.
+    /// returns the source's position. The result's own position would mislead, because `restore` raises the term. If the old
+    /// store has taken more writes, a second try of the move would then rank the result above them, and lose them.
     pub(crate) fn effective_position(&self) -> Position {
         match &self.origin {
             Some(origin) if origin.result == self.position => origin.source,
@@ -40,14 +46,14 @@ impl Summary {
 
     /// Returns whether this data counts towards a majority of the disks of `history`. It does in three cases:
     ///
-    /// - It has that history.
-    /// - It is the unchanged result of a move from that history. Otherwise a move that has stopped halfway could leave no
+    /// - Its own history is `history`.
+    /// - It is the unchanged result of a move whose source had `history`. Otherwise a move that has stopped halfway could leave no
     ///   history with a majority.
-    /// - Its replica, or the source of such a result, has stored no history, so nothing shows that it belongs to another.
-    ///   That happens in the first moments of a store, and under 0.1.1 or older.
+    /// - It has no history, or is the unchanged result of a source without one. Nothing then shows that it belongs to another.
+    ///   A replica has no history in the first moments of a store, and under 0.1.1 or older.
     pub(crate) fn may_belong_to(&self, history: Option<HistoryId>) -> bool {
-        let effective = self.effective_position().history;
-        self.position.history == history || effective == history || effective.is_none()
+        let effective_history = self.effective_position().history;
+        self.position.history == history || effective_history == history || effective_history.is_none()
     }
 }
 

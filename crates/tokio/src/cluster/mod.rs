@@ -76,6 +76,10 @@ pub use streams::{Body, BodySender, ReplySender, ReplyStream};
 #[cfg(target_os = "linux")]
 const HAND_OFF_FLUSH_MAX: Duration = Duration::from_secs(2);
 
+/// How often a hand-off checks whether the links have taken those items.
+#[cfg(target_os = "linux")]
+const HAND_OFF_FLUSH_INTERVAL: Duration = Duration::from_millis(1);
+
 /// This replica's connection to the others. Clones refer to the same replica, and work in any task.
 ///
 /// The [`Codec`] sets the types of messages, requests and replies: [`Raw`] for bytes, or `Cbor` or `Postcard` for
@@ -461,16 +465,18 @@ impl<C: Codec> Cluster<C> {
     }
 
     /// Prepares for [`hand_over`](Self::hand_over): finishes the work that has begun, for at most `grace`, and then stops
-    /// reading the links. This replica can still send and reply.
+    /// reading the links. The peers' urgent items keep arriving until just before that, even if one peer is stalled.
     ///
-    /// The queues are emptied up to three times. If the application keeps a slow link saturated, give `grace` enough time for
-    /// that, or send less during the pause.
+    /// This replica can still send and reply, with two limits:
     ///
-    /// The drain does not wait until the cluster is idle, so a request that this replica starts meanwhile may get no reply. Urgent
-    /// items keep arriving until the last round trips, even if one peer is stalled. Near the end, the queues take no bulk.
-    /// From then on, or from half of `grace`, they take no more of the other classes than the peer has granted credit for.
+    /// - A request that it starts meanwhile may get no reply, because the pause does not wait until the cluster is idle.
+    /// - The send queues stop accepting what the hand-off could lose: bulk, and other items for which the peer has granted no
+    ///   credit. A sender then finds its queue full.
     ///
-    /// Everything that arrives afterwards is left for the successor, so this is the time to pass on the
+    /// If the application keeps a slow link saturated, let `grace` be three times as long as a full queue takes to leave, or send
+    /// less during the pause.
+    ///
+    /// Everything that arrives after the pause is left for the successor, so this is the time to pass on the
     /// application's state. Items that are already in [`Incoming`] belong to this process. Heartbeats continue for
     /// up to [`busy_max`](field@replink_transport::NodeOptions::busy_max).
     ///
@@ -512,6 +518,8 @@ impl<C: Codec> Cluster<C> {
         task.await.unwrap_or(Err(HandOverError::Stopping))
     }
 
+    /// Three steps share `timeout`. The pause gets half, and the flush of the items that were accepted during the pause gets at most
+    /// a quarter. So however slow a peer is, a quarter remains for the transfer, without which the successor has no links.
     #[cfg(target_os = "linux")]
     async fn pause_and_transfer(
         &self,
@@ -526,10 +534,12 @@ impl<C: Codec> Cluster<C> {
         if !shared.with_time(Layer::begin_hand_off) {
             return Err(HandOverError::Stopping);
         }
+        // The transfer blocks, and the cluster's task must keep writing meanwhile.
         let transfer = tokio::task::spawn_blocking(move || {
             let flush_deadline = Instant::now() + HAND_OFF_FLUSH_MAX.min(timeout / 4);
+            // The layer does not signal that it has finished writing, so this polls. The sleep holds up no task.
             while shared.with(|state| state.layer.is_writing()) && Instant::now() < flush_deadline {
-                std::thread::sleep(Duration::from_millis(1));
+                std::thread::sleep(HAND_OFF_FLUSH_INTERVAL);
             }
             let result = handle.hand_over(&stream, deadline);
             shared.with_time(Layer::end_hand_off);

@@ -10,7 +10,7 @@ const HEAD_LEN: usize = 4;
 const TAG_LEN: usize = 16;
 pub const OVERHEAD: usize = HEAD_LEN + TAG_LEN;
 /// The number of records after which the secret is ratcheted (S-4).
-const STEP: u64 = 1024;
+pub const STEP: u64 = 1024;
 
 /// The subkey labels of the two directions (K-5).
 pub const FROM_DIALER: &str = "record dialer->acceptor";

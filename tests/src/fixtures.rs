@@ -105,7 +105,7 @@ impl Sides {
 
     /// Starts the dialer with the given nonce and ephemeral secret.
     pub fn dial_with(&self, fresh: Fresh) -> (AwaitChallenge<()>, Hello) {
-        let target = DialTarget::new(self.acceptor.local.replica);
+        let target = DialTarget::new(self.acceptor.local.replica).hybrid();
         Dialer::new(self.dialer.clone()).begin((), target, self.dialer_binding, fresh).unwrap()
     }
 
@@ -129,7 +129,7 @@ impl Sides {
         availability: Availability,
         fresh: Fresh,
     ) -> Result<(AwaitFinish<()>, Challenge), Box<Rejected<()>>> {
-        let waiting = Acceptor::new(self.acceptor.clone()).begin((), self.acceptor_binding);
+        let waiting = Acceptor::new(self.acceptor.clone()).begin((), self.acceptor_binding).hybrid();
         waiting.receive(hello, availability, fresh).map_err(Box::new)
     }
 

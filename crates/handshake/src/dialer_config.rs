@@ -63,12 +63,14 @@ pub struct DialTarget {
     pub key_index: usize,
     /// `None` if this end does not renew its links.
     pub(crate) newest: Option<NewestLink>,
+    /// Whether the caller can exchange the KEM records.
+    pub(crate) is_hybrid: bool,
 }
 
 impl DialTarget {
     /// Targets lane 0 of `peer` with the offered key.
     pub fn new(peer: ReplicaId) -> Self {
-        Self { peer, lane: 0, key_index: 0, newest: None }
+        Self { peer, lane: 0, key_index: 0, newest: None, is_hybrid: false }
     }
 
     /// Sets the lane.
@@ -85,6 +87,12 @@ impl DialTarget {
     /// [R-3](crate::protocol#r-3). A node and `replink-compio` call this themselves.
     pub fn renewing(self, newest: NewestLink) -> Self {
         Self { newest: Some(newest), ..self }
+    }
+
+    /// Lets the dialer offer [`POST_QUANTUM`](replink_frame::Flags::POST_QUANTUM). The caller must then answer the Challenge
+    /// with [`AwaitChallenge::advance`](crate::AwaitChallenge::advance). `replink-transport` calls this itself.
+    pub fn hybrid(self) -> Self {
+        Self { is_hybrid: true, ..self }
     }
 }
 

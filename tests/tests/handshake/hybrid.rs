@@ -24,8 +24,8 @@ fn relayed(
     newest: Option<NewestLink>,
     relay: impl Fn(usize, &mut [u8]),
 ) -> Option<(Authenticated<()>, Verified<()>)> {
-    let mut target = DialTarget::new(ReplicaId(2)).lane(lane);
-    let mut accepting = Acceptor::new(sides.acceptor.clone()).begin((), ChannelBinding::None);
+    let mut target = DialTarget::new(ReplicaId(2)).lane(lane).hybrid();
+    let mut accepting = Acceptor::new(sides.acceptor.clone()).begin((), ChannelBinding::None).hybrid();
     if let Some(newest) = newest {
         target = target.renewing(newest);
         accepting = accepting.renewing(newest);
@@ -137,6 +137,28 @@ fn flag_needs_a_seed_and_sealing_and_x25519_at_both_ends() {
         let failed = dialing.advance(challenge.bytes()).unwrap_err();
         assert_eq!(failed.error.status(), Some(Status::MALFORMED_FRAME));
         assert!(failed.reply.is_some());
+    }
+}
+
+/// A program for 0.1.5 passes on the default flags and `replink_transport::fresh`, which include ML-KEM, and calls `receive`.
+#[test]
+fn an_end_that_has_not_asked_for_kem_records_links_without_them() {
+    let sides = Sides::with_flags(HYBRID);
+    for (dialer_asks, acceptor_asks) in [(false, false), (true, false), (false, true)] {
+        let target = DialTarget::new(ReplicaId(2));
+        let target = if dialer_asks { target.hybrid() } else { target };
+        let accepting = Acceptor::new(sides.acceptor.clone()).begin((), ChannelBinding::None);
+        let accepting = if acceptor_asks { accepting.hybrid() } else { accepting };
+
+        let dialer = Dialer::new(sides.dialer.clone());
+        let (dialing, hello) = dialer.begin((), target, ChannelBinding::None, fresh_with_kem(1)).unwrap();
+        let (accepting, challenge) =
+            accepting.receive(hello.bytes(), Availability::Open, fresh_with_kem(2)).unwrap();
+        let (dialed, finish) = dialing.receive(challenge.bytes()).unwrap();
+        let accepted = accepting.receive(finish.bytes()).unwrap().admit();
+        for end in [dialed, accepted] {
+            assert_eq!(end.peer().flags, HYBRID.without(Flags::POST_QUANTUM));
+        }
     }
 }
 

@@ -215,9 +215,9 @@ pub(crate) mod ephemeral {
         (dialer.flags, acceptor.flags) = (supports(flags), supports(flags));
         let (bare, target) = (ChannelBinding::None, DialTarget::new(acceptor.local.replica));
         let ours = fresh(folder, "dialer", 1);
-        let (waiting, hello) = Dialer::new(dialer).begin((), target, bare, ours).unwrap();
+        let (waiting, hello) = Dialer::new(dialer).begin((), target.hybrid(), bare, ours).unwrap();
         let theirs = fresh(folder, "acceptor", 2);
-        let accepting = Acceptor::new(acceptor).begin((), bare);
+        let accepting = Acceptor::new(acceptor).begin((), bare).hybrid();
         let (accepting, challenge) = accepting.receive(hello.bytes(), Availability::Open, theirs).unwrap();
         PendingHandshake { waiting, accepting, hello, challenge }
     }

@@ -111,7 +111,7 @@ impl<L> Accepting<L> {
     /// Like [`Accepting::new`], for a caller that has applied the endpoint's own limits.
     pub(crate) fn begin(link: L, endpoint: &Endpoint, binding: ChannelBinding, deadline: Instant) -> Self {
         let waiting = match endpoint.keyed() {
-            Some(keyed) => Hello::Authenticated(keyed.acceptor.begin(link, binding)),
+            Some(keyed) => Hello::Authenticated(keyed.acceptor.begin(link, binding).hybrid()),
             None => Hello::Disabled(disabled::accept(link, endpoint.local(), endpoint.roster())),
         };
         let state = State::Hello { waiting, incoming: Incoming::new(Step::Hello) };

@@ -164,10 +164,16 @@ impl<L> Dialing<L> {
                     Offer::KeyAndSealing(_) => &requiring_sealing(dialer),
                     _ => dialer,
                 };
-                dialer.begin(link, target.key_index(index), binding, fresh).map(|(waiting, hello)| {
-                    let outgoing = Outgoing::new(Step::Hello, hello.bytes());
-                    State::AwaitingChallenge { waiting, outgoing, incoming: Incoming::new(Step::Challenge) }
-                })
+                dialer.begin(link, target.key_index(index).hybrid(), binding, fresh).map(
+                    |(waiting, hello)| {
+                        let outgoing = Outgoing::new(Step::Hello, hello.bytes());
+                        State::AwaitingChallenge {
+                            waiting,
+                            outgoing,
+                            incoming: Incoming::new(Step::Challenge),
+                        }
+                    },
+                )
             }
             _ => disabled::initiate(link, &self.local, target.peer).map(|(unauthenticated, hello)| {
                 let outgoing = Outgoing::new(Step::Hello, hello.bytes());

@@ -45,25 +45,29 @@ PAIR_SECRETS = [
 ]
 
 
+# A text in the model, and its replacement.
+Change = tuple[str, str]
+
+
 @dataclass
 class Case:
     name: str
-    changes: list
+    changes: list[Change]
     queries: str  # their names, separated by spaces
     has_attack: bool = False
 
 
-def attack(name, query, *changes):
+def attack(name: str, query: str, *changes: Change) -> Case:
     """A control in which ML-KEM plays no part. ProVerif is much faster without it."""
     return Case(name, [*changes, *WITHOUT_KEM], query, has_attack=True)
 
 
-def quantum_attack(name, change):
+def quantum_attack(name: str, change: Change) -> Case:
     """A control in which a later leak and a broken X25519 reveal a hybrid key."""
     return Case(name, [change, *ONLY_HYBRID, *LEAKS_LATER], "quantum-secrecy", has_attack=True)
 
 
-def macs_omit(field):
+def macs_omit(field: str) -> Change:
     """The MACs cover all fields of a frame except this one."""
     names = "command cluster sender release nonce status chosen kid share incarnation lane tag".split()
     kept = ", ".join(name for name in names if name != field)

@@ -22,7 +22,7 @@ RESULT = re.compile(r"^RESULT (?!\().*(is true|is false|cannot be proved)\.$", r
 SECONDS_MAX = 3600  # for each case, because ProVerif need not terminate
 
 
-def model_of(case, queries):
+def model_of(case: cases.Case, queries: list[str]) -> str:
     """Return the text of the model with the changes of `case`, and with only these queries."""
     asked = ";\n".join(QUERIES[name] for name in queries)
     model = NAMED_QUERY.sub("", MODEL).replace("\nprocess ", f"{asked}.\nprocess ")
@@ -32,7 +32,7 @@ def model_of(case, queries):
     return model
 
 
-def verdicts(case):
+def verdicts(case: cases.Case) -> list[tuple[str, str]]:
     """Return each query of `case` with its verdict. "is false" means that ProVerif has a trace of the attack."""
     queries = case.queries.split()
     with tempfile.NamedTemporaryFile("w", suffix=".pv") as file:
@@ -42,10 +42,10 @@ def verdicts(case):
     found = RESULT.findall(done.stdout)
     if done.returncode or len(found) != len(queries):
         sys.exit(f"ProVerif gave {len(found)} of {len(queries)} results: {done.stdout[-600:]}{done.stderr}")
-    return zip(queries, found)
+    return list(zip(queries, found))
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("pattern", nargs="?", default="", help="a regular expression that selects cases by name")
     pattern = parser.parse_args().pattern

@@ -163,6 +163,16 @@ class Scenarios:
     def test_upgrades_and_rollbacks_lose_nothing_with_todays_peer(self) -> None:
         self.check_hand_offs(NEW)
 
+    def test_a_link_with_ml_kem_is_handed_to_the_release_and_back(self) -> None:
+        self.start_pair(NEW, NEW)
+        for program in [OLD, NEW]:
+            self.hand_off(program)
+            self.assert_lossless()
+        # The peer has had one link all along.
+        [flags] = self.lines(self.peer, "link")
+        self.assertIn("post_quantum", flags)
+        self.assertEqual(self.node(self.OWN).lines("link"), [flags])
+
     def test_a_backlog_that_drains_in_time_survives_a_rotation(self) -> None:
         self.start_pair(NEW, OLD)
         for sender in [DIALER, ACCEPTOR]:

@@ -4,6 +4,7 @@
 //! - `scenarios/` has one function for each promise.
 //! - `ways/` has the traits that a scenario sees, and implements them for each way. A new runtime adds one file there.
 //! - `renewal/` has the promises that take two links to one peer.
+//! - `pairings.rs` links each way with each other, and `compat_way.rs` links each with a release.
 //! - `keys.rs` checks that no way ignores a setting silently.
 //!
 //! A test is named `contract::SCENARIO::WAY`, so either name works as a filter.
@@ -12,6 +13,7 @@
 mod contract;
 mod keys;
 mod one_way;
+mod pairings;
 mod renewal;
 mod scenarios;
 mod support;

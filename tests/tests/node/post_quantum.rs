@@ -199,3 +199,37 @@ fn link_without_ml_kem_causes_no_warning_and_is_renewed_by_a_reload() {
         }
     });
 }
+
+#[test]
+fn frequent_renewals_lose_and_reorder_no_frame() {
+    const RENEWALS: usize = 15;
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let auth = format!("{AUTH}\nhandshake_timeout = '1h'");
+        let link = format!("{PATIENT}{FAST_RECONNECT}link_max_age = '200ms'");
+        let mut nodes = [0, 1].map(|id| start(&fixture, id, &auth, &link));
+        poll_until(&mut nodes, "the link is up", |nodes| nodes.iter().all(|node| node.links() == 1));
+
+        let mut sent = [0, 0];
+        poll_until(&mut nodes, "the link has been renewed often", |nodes| {
+            for (node, (peer, sent)) in nodes.iter().zip([1, 0].into_iter().zip(&mut sent)) {
+                match node.handle().send(ReplicaId(peer), &prepare(*sent, 100), vec![7; 100]) {
+                    Ok(_) => *sent += 1,
+                    Err(error) => assert!(error.is_backpressure(), "{error}"),
+                }
+            }
+            nodes.iter().all(|node| node.count(|seen| matches!(seen, Seen::Renewed(..))) >= RENEWALS)
+        });
+        poll_until(&mut nodes, "all frames have arrived", |nodes| {
+            nodes.iter().rev().zip(sent).all(|(receiver, sent)| {
+                let views: Vec<_> = receiver.frames().map(|(.., frame)| frame.header.view.get()).collect();
+                assert!((0..).zip(&views).all(|(expected, &view)| view == expected), "{views:?}");
+                views.len() == sent as usize
+            })
+        });
+        for node in &nodes {
+            assert_eq!(node.downs().next(), None);
+            assert!(node.ups().all(|up| up.peer.flags.contains(Flags::POST_QUANTUM)));
+        }
+    });
+}

@@ -165,7 +165,9 @@ fn hand_off_under_traffic(auth: &str, sealed: Policy, node_dials: bool, seed: u6
         format!("sealed = \"{}\"\nmax_frame_size = \"1MiB\"\nsend_queue_bytes = \"8MiB\"", sealed.as_str());
     let pair = Pair::new(auth, &link, node_dials);
     let (mut parts, (mut sender, mut receiver)) = pair.link();
-    assert_eq!(parts.1.peer().flags.contains(Flags::SEALED), sealed == Policy::Required);
+    for flag in [Flags::SEALED, Flags::POST_QUANTUM] {
+        assert_eq!(parts.1.peer().flags.contains(flag), sealed == Policy::Required);
+    }
     SockRef::from(parts.0.stream()).set_send_buffer_size(16 * 1024).unwrap();
     parts.0.stream().set_nonblocking(true).unwrap();
     let has_pings = parts.1.peer().version == replink_frame::Version::V2;

@@ -154,9 +154,9 @@ fn an_end_that_has_not_asked_for_kem_records_links_without_them() {
         let (dialing, hello) = dialer.begin((), target, ChannelBinding::None, fresh_with_kem(1)).unwrap();
         let (accepting, challenge) =
             accepting.receive(hello.bytes(), Availability::Open, fresh_with_kem(2)).unwrap();
-        let (dialed, finish) = dialing.receive(challenge.bytes()).unwrap();
-        let accepted = accepting.receive(finish.bytes()).unwrap().admit();
-        for end in [dialed, accepted] {
+        let (near, finish) = dialing.receive(challenge.bytes()).unwrap();
+        let far = accepting.receive(finish.bytes()).unwrap().admit();
+        for end in [near, far] {
             assert_eq!(end.peer().flags, HYBRID.without(Flags::POST_QUANTUM));
         }
     }

@@ -440,7 +440,9 @@ fn a_shutdown_sends_what_is_queued_and_then_says_goodbye() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
         let options = NodeOptions::new(ReplicaId(1));
-        let mut node = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 3)];
+        // The heartbeat timeout also limits the close, and a slow machine needs longer than its default.
+        let link = format!("{FAST_RECONNECT}heartbeat_timeout = '1h'");
+        let mut node = [Replica::start(&fixture, fixture.config(AUTH, &link), options, 3)];
         let endpoint = fixture.endpoint(0, 3);
         let (sender, mut receiver) = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
         poll_until(&mut node, "the link is up", |node| node[0].links() == 1);

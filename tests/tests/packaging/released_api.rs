@@ -44,21 +44,36 @@ const RENAMED: [(&str, &str); 13] = [
 const UNUSABLE: [&str; 5] = ["impl !", "> !", "::Freeze for ", "::Drop for ", "::drop(&mut self)"];
 
 /// Released types that are now hidden. Rustdoc lists no auto traits for them, so the compiler checks those below.
-const HIDDEN: [&str; 2] = ["SimulatedExport", "SimulatedImport"];
+const HIDDEN: [&str; 10] = [
+    "Action",
+    "Flushed",
+    "Mesh",
+    "NextWrite",
+    "OwnerRequest",
+    "SharedOutbound",
+    "SimulatedExport",
+    "SimulatedImport",
+    "TakeOutboundError",
+    "Verdict",
+];
 
 #[cfg(target_os = "linux")]
 const _: () = {
     use replink_transport::Link;
+    use replink_transport::codec::{Flushed, NextWrite, OwnerRequest, SharedOutbound, TakeOutboundError};
+    use replink_transport::mesh::{Action, Mesh, Verdict};
     use replink_transport::node::{SimulatedExport, SimulatedImport};
 
     const fn has_auto_traits<T: Send + Sync + Unpin>() {}
     has_auto_traits::<(SimulatedExport<Link>, SimulatedImport<Link>)>();
+    has_auto_traits::<(SharedOutbound<Link>, Flushed, NextWrite, OwnerRequest, TakeOutboundError)>();
+    has_auto_traits::<(Mesh, Action, Verdict)>();
 };
 
 fn is_auto_trait_of_hidden_type(line: &str) -> bool {
-    let implements =
-        |name| ["Send", "Sync", "Unpin"].iter().any(|auto| line.contains(&format!("{auto} for {name}<")));
-    HIDDEN.into_iter().any(implements)
+    let Some((implemented, rest)) = line.split_once(" for ") else { return false };
+    let name = rest.split(['<', ' ']).next().unwrap();
+    HIDDEN.contains(&name) && ["Send", "Sync", "Unpin"].iter().any(|auto| implemented.ends_with(auto))
 }
 
 /// The listing of each package, by the package's name.

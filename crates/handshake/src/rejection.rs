@@ -116,10 +116,11 @@ impl fmt::Display for Rejection {
                 self.status,
                 settings_of(self.missing)
             ),
-            // The flags matched, so the mismatch is the lane.
+            // The flags matched the settings with which the handshake began.
             None if self.status == Status::POLICY_MISMATCH && self.authenticated => write!(
                 f,
-                "{}: its lane is not configured here; compare cluster.link.lanes on both ends",
+                "{}: its lane is not configured here, or a reload during the handshake has required a feature that it lacks; \
+                 if this repeats, compare cluster.link.lanes on both ends",
                 self.status
             ),
             // An acceptor with authentication disabled has no key for a MAC (H-12).

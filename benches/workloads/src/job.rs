@@ -21,17 +21,34 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// Returns whether the base of this job's ratios is rustls on compio. No other base makes bare round trips.
-    pub(crate) fn is_compared_on_compio(&self) -> bool {
-        self.contender.is_on_compio() || matches!(self.workload, Workload::RoundTrip { .. })
+    pub(crate) fn base(&self) -> Base {
+        if self.contender.has_frames_on_tokio() {
+            Base::FramesOnTokio
+        } else if self.contender.is_on_compio() || matches!(self.workload, Workload::RoundTrip { .. }) {
+            // The bases with messages make no bare round trips.
+            Base::FramesOnCompio
+        } else if self.contender.is_multi_thread() {
+            Base::MessagesOnThreads
+        } else {
+            Base::Messages
+        }
     }
 
     /// Returns whether both jobs have the same workload and, unless it is idle, the same base for their ratios.
     pub(crate) fn is_compared_with(&self, other: &Self) -> bool {
-        let has_same_base = self.is_compared_on_compio() == other.is_compared_on_compio()
-            && self.contender.is_multi_thread() == other.contender.is_multi_thread();
-        self.workload == other.workload && (has_same_base || self.workload == Workload::Idle)
+        self.workload == other.workload && (self.base() == other.base() || self.workload == Workload::Idle)
     }
+}
+
+/// What rustls carries, and on which runtime, as the base of a job's ratios.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Base {
+    FramesOnCompio,
+    FramesOnTokio,
+    /// Length-delimited messages on tokio's current-thread runtime.
+    Messages,
+    /// The same on its multi-thread runtime.
+    MessagesOnThreads,
 }
 
 /// A library that encrypts for rustls. Which one is faster depends on the CPU and the workload.
@@ -148,10 +165,18 @@ pub(crate) enum Contender {
     Compio,
     /// A shard that a compio task waits for
     CompioShard,
-    /// rustls on compio with AES-128-GCM and large buffers, the base of the ratios on compio
+    /// rustls on compio with AES-128-GCM and large buffers, behind futures-rustls
     CompioTls,
-    /// Unencrypted TCP on compio
+    /// The same rustls with direct writes. The faster of the two is the base of the ratios on compio
+    CompioTlsDirect,
+    /// Unencrypted TCP on compio, with direct writes
     CompioTcp,
+    /// `replink-tokio`'s `FramedLink`
+    FramedLink,
+    /// The tuned tokio-rustls, with the same frames as `framed-link`
+    TokioTls,
+    /// The same rustls with direct writes. The faster of the two is the base of `framed-link`
+    TokioTlsDirect,
     /// tokio-rustls with its default cipher and buffers
     Rustls,
     /// tokio-rustls with AES-128-GCM and large buffers, the base of the ratios
@@ -180,7 +205,11 @@ impl Contender {
             Self::Compio => "replink-compio",
             Self::CompioShard => "replink, a shard on compio",
             Self::CompioTls => "rustls on compio, tuned",
+            Self::CompioTlsDirect => "rustls on compio, direct",
             Self::CompioTcp => "raw TCP on compio",
+            Self::FramedLink => "replink, `FramedLink`",
+            Self::TokioTls => "rustls on tokio, tuned",
+            Self::TokioTlsDirect => "rustls on tokio, direct",
             Self::Rustls => "tokio-rustls",
             Self::RustlsTuned => "tokio-rustls, tuned",
             Self::RustlsThreads => "tokio-rustls, tuned, multi-thread",
@@ -193,7 +222,16 @@ impl Contender {
 
     /// Returns whether the contender is rustls with no protocol above it.
     pub(crate) fn is_rustls(self) -> bool {
-        matches!(self, Self::CompioTls | Self::Rustls | Self::RustlsTuned | Self::RustlsThreads)
+        matches!(
+            self,
+            Self::CompioTls
+                | Self::CompioTlsDirect
+                | Self::TokioTls
+                | Self::TokioTlsDirect
+                | Self::Rustls
+                | Self::RustlsTuned
+                | Self::RustlsThreads
+        )
     }
 
     pub(crate) fn is_multi_thread(self) -> bool {
@@ -201,17 +239,30 @@ impl Contender {
     }
 
     pub(crate) fn is_on_compio(self) -> bool {
-        matches!(self, Self::Compio | Self::CompioShard | Self::CompioTls | Self::CompioTcp)
+        matches!(
+            self,
+            Self::Compio | Self::CompioShard | Self::CompioTls | Self::CompioTlsDirect | Self::CompioTcp
+        )
+    }
+
+    fn has_frames_on_tokio(self) -> bool {
+        matches!(self, Self::FramedLink | Self::TokioTls | Self::TokioTlsDirect)
     }
 
     pub(crate) fn supports(self, workload: Workload) -> bool {
         use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, Stream};
         match self {
             Self::Compio => matches!(workload, Stream { .. } | Quorum { .. } | RoundTrip { .. } | Idle),
-            Self::CompioShard | Self::CompioTls | Self::CompioTcp => {
+            Self::CompioShard
+            | Self::CompioTls
+            | Self::CompioTlsDirect
+            | Self::CompioTcp
+            | Self::FramedLink
+            | Self::TokioTls
+            | Self::TokioTlsDirect => {
                 matches!(workload, Stream { .. } | Quorum { .. } | RoundTrip { .. })
             }
-            // Only on compio does the base carry the same header.
+            // The base of the others carries no header.
             _ if workload == (Stream { size: 0 }) => false,
             Self::Async | Self::Rustls | Self::RustlsTuned => !matches!(workload, RoundTrip { .. } | Idle),
             Self::Shard => {

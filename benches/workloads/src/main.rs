@@ -11,6 +11,7 @@
 #![allow(clippy::cast_precision_loss, reason = "measurements are approximate")]
 
 mod chart;
+mod comparison;
 mod contenders;
 mod delay_line;
 mod exit;
@@ -49,7 +50,7 @@ fn main() -> Result<()> {
     } else if options.probe_delay_line {
         ShapedLink::with_delay()?;
     } else if let [first, second] = &options.compare[..] {
-        print!("{}", headlines::compare(&Results::load(first)?.series, &Results::load(second)?.series));
+        print!("{}", comparison::compare(&Results::load(first)?.series, &Results::load(second)?.series));
     } else if let Some(path) = &options.load {
         publish(&options, &Results::load(path)?)?;
     } else if let Some(path) = &options.rerun {

@@ -43,8 +43,9 @@ pub(crate) struct Options {
         short,
         long,
         value_delimiter = ',',
-        default_value = "compio,compio-shard,compio-tls,compio-tcp,async,messenger,shard,shard-poll,rustls-tuned,\
-                         async-threads,rustls-threads,tonic,tonic-stream,quinn,tcp"
+        default_value = "compio,compio-shard,compio-tls,compio-tls-direct,compio-tcp,framed-link,tokio-tls,\
+                         tokio-tls-direct,async,messenger,shard,shard-poll,rustls-tuned,async-threads,\
+                         rustls-threads,tonic,tonic-stream,quinn,tcp"
     )]
     pub(crate) contenders: Vec<Contender>,
     /// The libraries that encrypt for rustls. tonic, quinn and the workloads on a shaped link use only the first
@@ -107,7 +108,7 @@ pub(crate) struct Options {
     /// Reports a saved run, after measuring the selected cells again with that run's settings
     #[arg(long, value_name = "FILE", conflicts_with = "load", conflicts_with_all = SETTINGS)]
     pub(crate) rerun: Option<PathBuf>,
-    /// Lists the cells of the README's table that differ by more than 10 % between two saved runs
+    /// Lists the ratios of the README's table, and others on loopback, that differ by more than 10 % between two saved runs
     #[arg(long, value_names = ["FILE", "FILE"], num_args = 2, action = ArgAction::Set, exclusive = true)]
     pub(crate) compare: Vec<PathBuf>,
     /// Runs one window. The parent process passes this to its children

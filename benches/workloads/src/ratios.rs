@@ -4,7 +4,7 @@ use std::{iter, ptr};
 
 use replink_benches::Spread;
 
-use crate::job::{Contender, Outcome, Provider};
+use crate::job::{Contender, Outcome, Provider, Workload};
 use crate::results::Series;
 
 /// Returns whether `series` can be the base of ratios. The untuned tokio-rustls can only if the tuned one was not measured.
@@ -26,6 +26,13 @@ pub(crate) fn describe_base(all: &[Series]) -> String {
         (false, false) => "",
     };
     format!("{tuned}rustls{provider}")
+}
+
+/// Returns the ratio of `contender`'s rate on `workload`, if both it and a base were measured.
+pub(crate) fn of_rate(contender: Contender, workload: Workload, all: &[Series]) -> Option<Spread> {
+    let series =
+        all.iter().find(|series| series.job.workload == workload && series.job.contender == contender)?;
+    of(series, all, |outcome| outcome.rate)
 }
 
 /// Compares `series` with the base that has the highest median rate. Returns `None` for that base itself, and if no base

@@ -5,7 +5,7 @@ use std::iter;
 use replink_benches::Spread;
 
 use crate::delay_line::ROUND_TRIP;
-use crate::job::{Contender, Driver, IDLE_LINKS, Job, Outcome, Workload};
+use crate::job::{Base, Contender, Driver, IDLE_LINKS, Job, Outcome, Workload};
 use crate::results::{Results, Series};
 use crate::summary::{COLUMNS, Summary};
 use crate::{headlines, ratios, rounds};
@@ -20,14 +20,11 @@ pub(crate) struct Section {
 /// Returns a description of the run, a summary, and the tables of every workload in `results`.
 pub(crate) fn render(results: &Results) -> Vec<Section> {
     let all = &results.series[..];
-    let select_on = |is_on_compio: bool, wanted: fn(Workload) -> bool| -> Vec<_> {
-        let is_wanted = |job: &Job| job.is_compared_on_compio() == is_on_compio && wanted(job.workload);
+    let select_on = |bases: &[Base], wanted: fn(Workload) -> bool| -> Vec<_> {
+        let is_wanted = |job: &Job| bases.contains(&job.base()) && wanted(job.workload);
         all.iter().filter(|series| is_wanted(&series.job)).collect()
     };
-    let select = |wanted| select_on(false, wanted);
-    let frame_streams = select_on(true, |workload| matches!(workload, Workload::Stream { .. }));
-    let frame_quorums = select_on(true, |workload| matches!(workload, Workload::Quorum { .. }));
-    let round_trips = select_on(true, |workload| matches!(workload, Workload::RoundTrip { .. }));
+    let select = |wanted| select_on(&[Base::Messages, Base::MessagesOnThreads], wanted);
     let idlers: Vec<_> = all.iter().filter(|series| series.job.workload == Workload::Idle).collect();
     let streams = select(|workload| matches!(workload, Workload::Stream { .. }));
     let quorums = select(|workload| matches!(workload, Workload::Quorum { .. }));
@@ -39,6 +36,18 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
         let (p50, p99) = (series.median(|outcome| outcome.p50), series.median(|outcome| outcome.p99));
         format!("{} / {}", number(p50 * 1e6), number(p99 * 1e6))
     };
+    let frames = |base: Base, suffix: &str| {
+        let streams = select_on(&[base], |workload| matches!(workload, Workload::Stream { .. }));
+        let quorums = select_on(&[base], |workload| matches!(workload, Workload::Quorum { .. }));
+        let round_trips = select_on(&[base], |workload| matches!(workload, Workload::RoundTrip { .. }));
+        [
+            grid(&format!("Stream of frames{suffix}"), &streams, rate),
+            grid(&format!("CPU µs per frame{suffix}"), &streams, cpu),
+            grid(&format!("Commits of frames{suffix}"), &quorums, rate),
+            grid(&format!("Round trips{suffix}"), &round_trips, rate),
+            grid(&format!("CPU µs per round trip{suffix}"), &round_trips, cpu),
+        ]
+    };
     let shaped = select(|workload| matches!(workload, Workload::Bulk { .. }));
     let distant_replies =
         grid(&format!("Streamed reply, {} ms round trip", ROUND_TRIP.as_millis()), &replies, rate);
@@ -47,16 +56,8 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
         section("method", [Some(method(results))]),
         section("headlines", [headlines(results)]),
         section("summary", [summary(all)]),
-        section(
-            "compio",
-            [
-                grid("Stream of frames", &frame_streams, rate),
-                grid("CPU µs per frame", &frame_streams, cpu),
-                grid("Commits of frames", &frame_quorums, rate),
-                grid("Round trips", &round_trips, rate),
-                grid("CPU µs per round trip", &round_trips, cpu),
-            ],
-        ),
+        section("compio", frames(Base::FramesOnCompio, "")),
+        section("tokio", frames(Base::FramesOnTokio, " on tokio")),
         section("streams", [grid("Stream", &streams, rate), grid("CPU µs per message", &streams, cpu)]),
         section(
             "commits",
@@ -84,11 +85,10 @@ fn section(name: &'static str, parts: impl IntoIterator<Item = Option<String>>) 
 }
 
 fn headlines(results: &Results) -> Option<String> {
-    let rows = headlines::rows(&results.series).into_iter().map(|row| {
-        iter::once(row.title)
-            .chain(row.cells.map(|cell| cell.map(format_ratio).unwrap_or_default()))
-            .collect()
-    });
+    // A second decimal would be noise.
+    let cell = |ratio: Option<Spread>| ratio.map(|ratio| format!("{:.1}×", ratio.median)).unwrap_or_default();
+    let rows = headlines::rows(&results.series).into_iter();
+    let rows = rows.map(|row| iter::once(row.title).chain(row.cells.map(cell)).collect());
     let header: Vec<_> =
         iter::once("Rate relative to TLS").chain(headlines::COLUMNS.map(|(_, title)| title)).collect();
     Some(format!(
@@ -275,6 +275,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::comparison;
     use crate::job::{Provider, Tuning};
     use crate::results::Machine;
 
@@ -324,32 +325,32 @@ mod tests {
     }
 
     #[test]
-    fn each_cell_is_compared_with_its_faster_provider() {
+    fn each_cell_is_compared_with_its_fastest_tls() {
         let all = [
             stream(Contender::Compio, 0, [6.0; 3]),
             stream(Contender::CompioTls, 0, [4.0; 3]),
-            with_ring(stream(Contender::CompioTls, 0, [8.0; 3])),
-            stream(Contender::Compio, 64, [6.0; 3]),
-            stream(Contender::CompioTls, 64, [3.0; 3]),
-            with_ring(stream(Contender::CompioTls, 64, [2.0; 3])),
+            with_ring(stream(Contender::CompioTls, 0, [10.0; 3])),
+            stream(Contender::Compio, 4096, [6.0; 3]),
+            stream(Contender::CompioTls, 4096, [1.0; 3]),
+            stream(Contender::CompioTlsDirect, 4096, [3.0; 3]),
+            with_ring(stream(Contender::CompioTls, 4096, [2.0; 3])),
         ];
-        let expected =
-            ["headers | **0.75×**", "64 B | **2.00×**", "Some CPU", "the faster of aws-lc and ring"];
+        let expected = ["headers | 0.6× |", "4 KiB | 2.0× |", "Some CPU", "the faster of aws-lc and ring"];
         assert_contains("headlines", all, &expected);
     }
 
     #[test]
     fn the_summary_compares_runtimes_of_the_same_kind() {
-        let all = || {
-            [
-                stream(Contender::Async, 64, [6.0; 3]),
-                stream(Contender::RustlsTuned, 64, [4.0; 3]),
-                stream(Contender::AsyncThreads, 64, [1.0; 3]),
-                stream(Contender::RustlsThreads, 64, [2.0; 3]),
-            ]
-        };
-        assert_contains("summary", all(), &["| Stream of 64 B |  |  | 1.50× | 0.50× |  |  |\n"]);
-        assert_contains("headlines", all(), &["| **1.50×** (1.50–1.50) | **0.50×** (0.50–0.50) |\n"]);
+        let all = [
+            stream(Contender::FramedLink, 64, [1.0; 3]),
+            stream(Contender::TokioTls, 64, [0.5; 3]),
+            stream(Contender::CompioTls, 64, [9.0; 3]),
+            stream(Contender::Async, 64, [6.0; 3]),
+            stream(Contender::RustlsTuned, 64, [4.0; 3]),
+            stream(Contender::AsyncThreads, 64, [1.0; 3]),
+            stream(Contender::RustlsThreads, 64, [2.0; 3]),
+        ];
+        assert_contains("summary", all, &["| Stream of 64 B |  |  | 2.00× | 1.50× | 0.50× |  |  |\n"]);
     }
 
     #[test]
@@ -364,6 +365,6 @@ mod tests {
         let expected = "\
             1 of the 2 cells that both runs have differ by more than 10 %.\n\
             - Stream of 64 B; A shard on compio: 1.20× and 1.00× (20.0 %)\n";
-        assert_eq!(headlines::compare(&run(1.0, 1.2), &run(1.09, 1.0)), expected);
+        assert_eq!(comparison::compare(&run(1.0, 1.2), &run(1.09, 1.0)), expected);
     }
 }

@@ -85,13 +85,30 @@ fn requests_are_echoed() {
 
 #[test]
 fn every_contender_on_compio_carries_frames() {
-    let contenders = "--contenders=compio,compio-shard,compio-tls,compio-tcp";
+    let contenders = "--contenders=compio,compio-shard,compio-tls,compio-tls-direct,compio-tcp";
     let report = report(&["stream,quorum", contenders, "--sizes=0,20KiB", "--in-flight=64"]);
     for title in ["Stream of frames | headers | 20 KiB |", "Commits of frames | 20 KiB, 64 in flight |"] {
         let rows = rows(&report, title);
-        assert_eq!(rows.len(), 4, "{report}");
-        assert!(rows.iter().all(|row| row[1].contains('×') != row[0].starts_with("rustls")), "{report}");
+        assert_eq!(rows.len(), 5, "{report}");
+        assert_one_rustls_is_the_base(&rows);
     }
+}
+
+/// Frames with 100 B do not divide a TLS record, so some of their headers span two.
+#[test]
+fn every_contender_on_tokio_carries_frames() {
+    let contenders = "--contenders=framed-link,tokio-tls,tokio-tls-direct";
+    let report = report(&["stream,quorum,round-trip", contenders, "--sizes=100,1MiB", "--in-flight=1"]);
+    for title in ["Stream of frames", "Commits of frames", "Round trips"] {
+        let rows = rows(&report, &format!("{title} on tokio |"));
+        assert_eq!(rows.len(), 3, "{report}");
+        assert_one_rustls_is_the_base(&rows);
+    }
+}
+
+fn assert_one_rustls_is_the_base(rows: &[Vec<&str>]) {
+    let bases: Vec<_> = rows.iter().filter(|row| !row[1].contains('×')).collect();
+    assert!(matches!(bases[..], [base] if base[0].starts_with("rustls")), "{rows:?}");
 }
 
 #[cfg(feature = "aws-lc")]
@@ -108,7 +125,7 @@ fn round_trips_compare_compio_and_both_drivers() {
     let report = report(&["round-trip"]);
     for title in ["Round trips", "CPU µs per round trip"] {
         let rows = rows(&report, &format!("{title} | 128 B, 1 in flight | 128 B, 64 in flight |"));
-        assert_eq!(rows.len(), 6, "{report}");
+        assert_eq!(rows.len(), 7, "{report}");
     }
 }
 

@@ -35,6 +35,9 @@ pub(super) const SERVER_NAME: &str = "replica";
 /// for writing and reads 4 KiB at a time.
 pub(super) const TUNED_BUFFER_SIZE: usize = 256 << 10;
 
+/// Lets rustls encrypt a full buffer, and the message that overfilled it, before it writes to the socket.
+pub(super) const TUNED_WRITE_LIMIT: usize = 2 * TUNED_BUFFER_SIZE;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Tcp,
@@ -156,9 +159,8 @@ impl Server {
     }
 }
 
-/// Lets rustls encrypt a full codec buffer, and the message that overfilled it, before it writes to the socket.
 pub(super) fn raise_write_limit<Side>(tls: &mut ConnectionCommon<Side>) {
-    tls.set_buffer_limit(Some(2 * TUNED_BUFFER_SIZE));
+    tls.set_buffer_limit(Some(TUNED_WRITE_LIMIT));
 }
 
 async fn accept_tcp(

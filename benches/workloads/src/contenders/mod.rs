@@ -2,9 +2,9 @@
 
 mod callers;
 mod cluster;
-mod compio;
 mod connections;
 mod framed;
+mod frames;
 mod grpc;
 mod grpc_service;
 mod handshakes;
@@ -38,9 +38,14 @@ pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
         }
         Contender::ShardBatched => shard::start(testbed, workload, tuning, Proposals::AfterEachPoll),
         Contender::Messenger => messenger::start(testbed, workload, tuning),
-        Contender::Compio | Contender::CompioShard | Contender::CompioTls | Contender::CompioTcp => {
-            compio::start(testbed, job)
-        }
+        Contender::Compio
+        | Contender::CompioShard
+        | Contender::CompioTls
+        | Contender::CompioTlsDirect
+        | Contender::CompioTcp
+        | Contender::FramedLink
+        | Contender::TokioTls
+        | Contender::TokioTlsDirect => frames::start(testbed, job),
         Contender::Rustls if workload == Workload::Handshake => {
             handshakes::start_mutual_tls(testbed, Protocol::Tls, tuning)
         }

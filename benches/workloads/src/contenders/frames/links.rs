@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use compio::net::TcpStream;
 use replink_compio::{AsyncLink, AsyncSender, LinkEndpoint};
 use replink_transport::frame::{ClusterId, ReplicaId};
 use replink_transport::incarnation;
 use replink_transport::memory::OwnMemory;
 
+use super::sockets::CompioSocket;
 use super::traffic::{Connection, Receiver, Sender, Transport};
 use super::{Frame, header};
 use crate::contenders::replicas::Replica;
@@ -34,6 +34,7 @@ impl Links {
 }
 
 impl Transport for Links {
+    type Socket = CompioSocket;
     type Sender = LinkSender;
     type Receiver = LinkReceiver;
 
@@ -41,7 +42,7 @@ impl Transport for Links {
         replicas.iter().map(Self::new).collect()
     }
 
-    async fn accept(&self, socket: TcpStream) -> Result<Connection<Self>> {
+    async fn accept(&self, socket: CompioSocket) -> Result<Connection<Self>> {
         Ok(self.split(self.endpoint.accept(socket).await?.context("a probe has connected")?))
     }
 

@@ -1,26 +1,36 @@
-//! The contenders on compio, as a thread-per-core server would use them.
+//! The contenders that carry whole frames on connections of their own, as a thread-per-core server would.
 //!
 //! All carry the same frames: a 256-byte header and a body. Each received frame gets a `Vec` of its own, from the default
 //! allocator.
 
+mod direct_tls;
+mod framed_link;
 mod framing;
 mod links;
 mod shard;
-mod streams;
+mod sockets;
+mod tcp;
+mod tls_streams;
 mod traffic;
 
-use anyhow::{Result, anyhow};
-use compio::driver::ProactorBuilder;
-use compio::runtime::Runtime;
+use std::sync::Arc;
+
+use anyhow::Result;
 use replink_transport::Admitted;
 use replink_transport::frame::{ClusterId, Command, GenericHeader, HEADER_SIZE};
 use replink_transport::memory::OwnMemory;
+use rustls::{ClientConfig, ServerConfig};
 
+use self::direct_tls::DirectTls;
+use self::framed_link::FramedLinks;
 use self::links::Links;
-use self::streams::{Tcp, Tls};
+use self::sockets::{CompioSocket, TokioSocket};
+use self::tcp::Tcp;
+use self::tls_streams::{CompioTls, TokioTls};
+use super::connections::Protocol;
 use super::headers;
 use crate::job::{Contender, Job};
-use crate::testbed::{End, Testbed};
+use crate::testbed::Testbed;
 
 /// The size from which a body is not worth a copy from or into a shared buffer.
 const LARGE_BODY_MIN: usize = 16 << 10;
@@ -28,9 +38,28 @@ const LARGE_BODY_MIN: usize = 16 << 10;
 pub(super) fn start(testbed: &Testbed, job: Job) -> Result<()> {
     match job.contender {
         Contender::CompioShard => shard::start(testbed, job.workload, job.tuning),
-        Contender::CompioTls => traffic::start::<Tls>(testbed, job),
+        Contender::CompioTls => traffic::start::<CompioTls>(testbed, job),
+        Contender::CompioTlsDirect => traffic::start::<DirectTls<CompioSocket>>(testbed, job),
         Contender::CompioTcp => traffic::start::<Tcp>(testbed, job),
+        Contender::FramedLink => traffic::start::<FramedLinks>(testbed, job),
+        Contender::TokioTls => traffic::start::<TokioTls>(testbed, job),
+        Contender::TokioTlsDirect => traffic::start::<DirectTls<TokioSocket>>(testbed, job),
         _ => traffic::start::<Links>(testbed, job),
+    }
+}
+
+/// The configurations of a tuned TLS server, and of a client that trusts it.
+#[derive(Clone)]
+struct TlsConfigs {
+    server: Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
+}
+
+impl TlsConfigs {
+    fn new() -> Result<Self> {
+        let (server, certificate) = Protocol::TunedTls.server_config()?;
+        let client = Protocol::TunedTls.client_config(certificate)?;
+        Ok(Self { server: server.into(), client: client.into() })
     }
 }
 
@@ -65,18 +94,4 @@ impl Frame {
 #[inline]
 fn header(cluster: ClusterId, sequence: u64, body_len: usize) -> GenericHeader {
     headers::numbered(cluster, Command::PREPARE, sequence, body_len)
-}
-
-/// Runs `work` as a task on a new thread of `end`. A task is cheaper to wake than the future of `block_on`.
-fn spawn<F>(testbed: &Testbed, end: End, work: impl FnOnce() -> F + Send + 'static)
-where
-    F: Future<Output = Result<()>> + 'static,
-{
-    testbed.spawn(end, move || {
-        // These flags keep the kernel from interrupting the thread for each completion.
-        let mut proactor = ProactorBuilder::new();
-        proactor.coop_taskrun(true).taskrun_flag(true);
-        let runtime = Runtime::builder().with_proactor(proactor).build().or_else(|_| Runtime::new())?;
-        runtime.block_on(async { runtime.spawn(work()).await }).map_err(|_| anyhow!("a task has panicked"))?
-    });
 }

@@ -2,22 +2,21 @@
 
 use std::future::{pending, poll_fn};
 use std::net::{self, SocketAddr};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use compio::net::{TcpListener, TcpStream};
 use futures_util::StreamExt;
 use futures_util::future::try_join;
 use futures_util::stream::{self, Stream};
 use replink_transport::frame::ReplicaId;
 
-use super::{Frame, spawn};
+use super::Frame;
+use super::sockets::Socket;
 use crate::contenders::replicas::{self, Replica};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
-use crate::exit::exit_on_error;
 use crate::job::{IDLE_LINKS, Job, REQUEST_SIZE, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
@@ -28,13 +27,14 @@ const BEFORE_IDLE_SIZE: usize = 64 << 10;
 
 /// One replica's means to open connections.
 pub(super) trait Transport: Sized + Send + 'static {
+    type Socket: Socket;
     type Sender: Sender;
     type Receiver: Receiver;
 
     /// Returns the transport of each of `replicas`, in their order.
     fn of_each(replicas: &[Replica]) -> Result<Vec<Self>>;
 
-    async fn accept(&self, socket: TcpStream) -> Result<Connection<Self>>;
+    async fn accept(&self, socket: Self::Socket) -> Result<Connection<Self>>;
 
     async fn dial(&self, peer: ReplicaId, address: SocketAddr) -> Result<Connection<Self>>;
 }
@@ -64,9 +64,9 @@ pub(super) fn start<T: Transport>(testbed: &Testbed, Job { workload, tuning, .. 
         let id = replica.id();
         let listener = replica.into_listener();
         peers.push((id, listener.local_addr()?));
-        spawn(testbed, End::Receiver, move || serve(transport, listener, workload));
+        T::Socket::spawn_thread(testbed, End::Receiver, move || serve(transport, listener, workload));
     }
-    spawn(testbed, End::Sender, async move || {
+    T::Socket::spawn_thread(testbed, End::Sender, async move || {
         let dial = |index: usize| sender.dial(peers[index].0, peers[index].1);
         match workload {
             Workload::Stream { size } => send_stream::<T>(dial(0).await?, size).await,
@@ -76,7 +76,7 @@ pub(super) fn start<T: Transport>(testbed: &Testbed, Job { workload, tuning, .. 
             Workload::RoundTrip { in_flight } => make_round_trips::<T>(dial(0).await?, in_flight).await,
             Workload::Idle => {
                 for _ in 0..IDLE_LINKS {
-                    spawn_task(go_idle::<T>(dial(0).await?));
+                    T::Socket::spawn_task(go_idle::<T>(dial(0).await?));
                 }
                 pending().await
             }
@@ -87,20 +87,23 @@ pub(super) fn start<T: Transport>(testbed: &Testbed, Job { workload, tuning, .. 
 }
 
 async fn serve<T: Transport>(transport: T, listener: net::TcpListener, workload: Workload) -> Result<()> {
-    listener.set_nonblocking(true)?;
-    let listener = TcpListener::from_std(listener)?;
+    let listener = T::Socket::listen(listener)?;
     loop {
-        let connection = transport.accept(listener.accept().await?.0).await?;
+        let connection = transport.accept(T::Socket::accept_from(&listener).await?).await?;
         match workload {
-            Workload::Stream { size } => spawn_task(receive_stream::<T>(connection, size)),
-            Workload::RoundTrip { .. } => spawn_task(answer::<T>(connection, payload(REQUEST_SIZE))),
-            _ => spawn_task(answer::<T>(connection, Bytes::new())),
+            Workload::Stream { size } => T::Socket::spawn_task(receive_stream::<T>(connection, size)),
+            Workload::RoundTrip { .. } => {
+                T::Socket::spawn_task(answer::<T>(connection, payload(REQUEST_SIZE)))
+            }
+            _ => T::Socket::spawn_task(answer::<T>(connection, Bytes::new())),
         }
     }
 }
 
-fn spawn_task(task: impl Future<Output = Result<()>> + 'static) {
-    compio::runtime::spawn(async { exit_on_error(task.await) }).detach();
+/// Polls `future` once, with the waker of the current task.
+#[inline]
+async fn poll_once<F: Future + Unpin>(mut future: F) -> Poll<F::Output> {
+    poll_fn(|context| Poll::Ready(Pin::new(&mut future).poll(context))).await
 }
 
 /// Returns the output of `receive`. Runs `flush` first if that output is not there yet.
@@ -110,7 +113,7 @@ async fn flush_before_waiting<T>(
     flush: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<T> {
     let mut receive = pin!(receive);
-    if let Poll::Ready(received) = poll_fn(|context| Poll::Ready(receive.as_mut().poll(context))).await {
+    if let Poll::Ready(received) = poll_once(receive.as_mut()).await {
         return Ok(received);
     }
     flush().await?;
@@ -165,10 +168,13 @@ async fn lead<T: Transport>(followers: [Connection<T>; 2], size: usize, in_fligh
             first.send(sequence, &body).await?;
             second.send(sequence, &body).await?;
         }
-        let flush = async || try_join(first.flush(), second.flush()).await.map(drop);
-        let next = flush_before_waiting(acknowledgements.next(), flush).await?;
-        let (follower, frame) = next.context("the streams are endless")?;
-        quorum.acknowledge(follower, frame?.sequence())?;
+        try_join(first.flush(), second.flush()).await?;
+        // The entries that replace all acknowledged ones share a write.
+        let mut next = Poll::Ready(acknowledgements.next().await);
+        while let Poll::Ready(Some((follower, frame))) = next {
+            quorum.acknowledge(follower, frame?.sequence())?;
+            next = poll_once(acknowledgements.next()).await;
+        }
     }
 }
 

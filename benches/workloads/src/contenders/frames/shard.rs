@@ -9,7 +9,8 @@ use replink_transport::frame::ReplicaId;
 use replink_transport::memory::OwnMemory;
 use replink_transport::node::{Event, Handle};
 
-use super::{Frame, header, spawn};
+use super::sockets::{CompioSocket, Socket};
+use super::{Frame, header};
 use crate::contenders::replicas::{self, FOLLOWERS, RECEIVER, Replica, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
@@ -22,7 +23,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
     let (sender, receivers) = replicas::configure(testbed, workload, tuning)?;
     let peers = receivers.len();
     for receiver in receivers {
-        spawn(testbed, End::Receiver, async move || {
+        CompioSocket::spawn_thread(testbed, End::Receiver, async move || {
             let task = Task::new(receiver)?;
             match workload {
                 Workload::Stream { size } => task.receive_stream(size).await,
@@ -31,7 +32,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
             }
         });
     }
-    spawn(testbed, End::Sender, async move || {
+    CompioSocket::spawn_thread(testbed, End::Sender, async move || {
         let mut task = Task::new(sender)?;
         while task.links < peers {
             task.poll(|_, _, _| Ok(())).await?;

@@ -2,10 +2,11 @@
 //!
 //! Small frames share large reads and writes. A large body is written from the caller's buffer, and read into the frame's.
 
+use std::io::IoSlice;
 use std::mem;
 
-use anyhow::{Result, ensure};
-use bytes::{Bytes, BytesMut};
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use replink_transport::frame::{ClusterId, GenericHeader, HEADER_SIZE};
 use replink_transport::handshake::cluster_id;
 
@@ -13,47 +14,60 @@ use super::traffic::{Receiver, Sender};
 use super::{Frame, LARGE_BODY_MIN, header};
 use crate::contenders::connections::TUNED_BUFFER_SIZE;
 
-/// A byte stream. Each direction uses a clone.
-pub(super) trait ByteStream: Clone + 'static {
+/// The receiving direction of a byte stream.
+pub(super) trait Source: 'static {
     /// Reads into `buffer[offset..]`. Returns the number of bytes, and the buffer.
     async fn read_at(&mut self, buffer: Vec<u8>, offset: usize) -> Result<(usize, Vec<u8>)>;
-
-    /// Writes all `segments` to the socket, and returns them.
-    async fn write_segments(&mut self, segments: Vec<Bytes>) -> Result<Vec<Bytes>>;
 }
 
-pub(super) fn split<S: ByteStream>(stream: S) -> (FrameWriter<S>, FrameReader<S>) {
-    let writer = FrameWriter {
-        stream: stream.clone(),
-        cluster: cluster_id("workloads"),
-        segments: Vec::new(),
-        staging: BytesMut::new(),
-        queued: 0,
-    };
-    (
-        writer,
-        FrameReader { stream, buffer: vec![0; TUNED_BUFFER_SIZE], start: 0, end: 0, expects_large: false },
-    )
+/// The sending direction of a byte stream.
+pub(super) trait Sink: 'static {
+    /// Returns when the socket has accepted all `slices`.
+    async fn write_all(&mut self, slices: &mut [IoSlice<'_>]) -> Result<()>;
+}
+
+/// Returns the size of the frame that begins with `bytes`, if they hold its header.
+#[inline]
+pub(super) fn frame_size(bytes: &[u8]) -> Option<usize> {
+    bytes.first_chunk().map(|header| GenericHeader::view(header).size.get() as usize)
 }
 
 pub(super) struct FrameWriter<S> {
     stream: S,
     cluster: ClusterId,
-    segments: Vec<Bytes>,
-    /// The headers and small bodies that follow `segments`.
-    staging: BytesMut,
-    /// The bytes in `segments` and `staging`.
+    /// The headers and the small bodies.
+    staging: Vec<u8>,
+    large_bodies: Vec<LargeBody>,
+    /// The bytes in `staging` and `large_bodies`.
     queued: usize,
 }
 
-impl<S: ByteStream> Sender for FrameWriter<S> {
+struct LargeBody {
+    /// Where the body's header ends in `staging`.
+    offset: usize,
+    bytes: Bytes,
+}
+
+impl<S> FrameWriter<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self {
+            stream,
+            cluster: cluster_id("workloads"),
+            staging: Vec::new(),
+            large_bodies: Vec::new(),
+            queued: 0,
+        }
+    }
+}
+
+impl<S: Sink> Sender for FrameWriter<S> {
     #[inline]
     async fn send(&mut self, sequence: u64, body: &Bytes) -> Result<()> {
         self.staging.extend_from_slice(header(self.cluster, sequence, body.len()).bytes());
         if body.len() < LARGE_BODY_MIN {
             self.staging.extend_from_slice(body);
         } else {
-            self.segments.extend([self.staging.split().freeze(), body.clone()]);
+            self.large_bodies.push(LargeBody { offset: self.staging.len(), bytes: body.clone() });
         }
         self.queued += HEADER_SIZE + body.len();
         if self.queued < TUNED_BUFFER_SIZE { Ok(()) } else { self.flush().await }
@@ -63,16 +77,30 @@ impl<S: ByteStream> Sender for FrameWriter<S> {
         if mem::take(&mut self.queued) == 0 {
             return Ok(());
         }
-        let staged = self.staging.len();
-        if staged > 0 {
-            self.segments.push(self.staging.split().freeze());
+        if self.large_bodies.is_empty() {
+            self.stream.write_all(&mut [IoSlice::new(&self.staging)]).await?;
+        } else {
+            self.stream.write_all(&mut interleave(&self.staging, &self.large_bodies)).await?;
         }
-        self.segments = self.stream.write_segments(mem::take(&mut self.segments)).await?;
-        self.segments.clear();
-        // No segment refers to the allocation any longer, so this reuses it.
-        self.staging.reserve(staged);
+        self.staging.clear();
+        self.large_bodies.clear();
         Ok(())
     }
+}
+
+/// Returns the queued bytes in the order of the stream.
+fn interleave<'a>(staging: &'a [u8], large_bodies: &'a [LargeBody]) -> Vec<IoSlice<'a>> {
+    let mut slices = Vec::with_capacity(2 * large_bodies.len() + 1);
+    let mut start = 0;
+    for body in large_bodies {
+        slices.push(IoSlice::new(&staging[start..body.offset]));
+        slices.push(IoSlice::new(&body.bytes));
+        start = body.offset;
+    }
+    if start < staging.len() {
+        slices.push(IoSlice::new(&staging[start..]));
+    }
+    slices
 }
 
 pub(super) struct FrameReader<S> {
@@ -85,7 +113,13 @@ pub(super) struct FrameReader<S> {
     expects_large: bool,
 }
 
-impl<S: ByteStream> FrameReader<S> {
+impl<S> FrameReader<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self { stream, buffer: vec![0; TUNED_BUFFER_SIZE], start: 0, end: 0, expects_large: false }
+    }
+}
+
+impl<S: Source> FrameReader<S> {
     /// Reads until the buffer holds at least `len` bytes.
     async fn fill(&mut self, len: usize) -> Result<()> {
         let limit = if self.expects_large { LARGE_BODY_MIN + HEADER_SIZE } else { self.buffer.len() };
@@ -119,14 +153,13 @@ impl<S: ByteStream> FrameReader<S> {
     }
 }
 
-impl<S: ByteStream> Receiver for FrameReader<S> {
+impl<S: Source> Receiver for FrameReader<S> {
     #[inline]
     async fn receive(&mut self) -> Result<Frame> {
         if self.end - self.start < HEADER_SIZE {
             self.fill(HEADER_SIZE).await?;
         }
-        let header = self.buffer[self.start..].first_chunk().expect("the buffer holds a header");
-        let size = GenericHeader::view(header).size.get() as usize;
+        let size = frame_size(&self.buffer[self.start..]).context("the buffer holds no header")?;
         ensure!(size >= HEADER_SIZE, "a frame is shorter than its header");
         self.expects_large = size > HEADER_SIZE + LARGE_BODY_MIN;
         if self.end - self.start < size {

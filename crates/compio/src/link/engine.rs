@@ -38,11 +38,11 @@ const TICK_MAX: Duration = ARRIVING_INTERVAL;
 /// The longest that the reads stay with a caller who may have gone. The peer's pings get no answer meanwhile.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 
-/// The number of reads of a backlog after which the answers leave, and the next read goes through the runtime.
+/// The number of reads of a backlog after which the answers leave, and the next read waits for the runtime.
 const BACKLOG_READS_MAX: u8 = 12;
 
-/// The number of reads after which a link yields. It matters only if the reads through the runtime do not wait either, as
-/// with a busy socket on compio's polling driver. So it must exceed [`BACKLOG_READS_MAX`].
+/// The number of reads after which a link yields. It matters only for a stream that is no socket, whose reads may never wait.
+/// A socket must get to its wait first, so this exceeds [`BACKLOG_READS_MAX`].
 const READS_BEFORE_YIELD: u8 = BACKLOG_READS_MAX + 4;
 
 /// Ready when a frame has arrived, or the link has ended. The box lets each frame's result travel in registers.
@@ -250,7 +250,12 @@ impl Engine {
     /// Reads until `inbound` holds an application frame, or the link ends.
     fn poll_input(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Polled {
         loop {
-            if self.reader.poll(inbound, &mut self.rules, context).is_pending() {
+            if self.reader.poll(&self.stream, inbound, &mut self.rules, context).is_pending() {
+                // The timers were checked when this wait began, and the task checks them again when one is due. So a
+                // caller who polls the same read again need not read the clock.
+                if self.reads == 0 && self.mode == Mode::CallerReads && !self.rules.has_ended() {
+                    return Poll::Pending;
+                }
                 ready!(self.poll_idle(inbound));
             }
             let input = self.rules.input(inbound, Instant::now);
@@ -272,7 +277,7 @@ impl Engine {
                     ready!(self.poll_idle(inbound));
                 }
                 Input::Read => self.reader.start(&self.stream, inbound),
-                Input::Discard => self.reader.start_discarding(&self.stream),
+                Input::Discard => self.reader.start_discarding(&self.stream, inbound),
                 _ => ready!(self.poll_idle(inbound)),
             }
         }
@@ -442,16 +447,14 @@ impl Engine {
         self.task.wake_by_ref();
     }
 
-    /// Stops the operations in flight, and waits until they have returned their buffers and byte counts.
-    pub(super) fn poll_stopped(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Poll<()> {
+    /// Stops the operations on a socket, and waits until the write has returned its buffer and its byte count.
+    pub(super) fn poll_stopped(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.mode != Mode::Detaching {
             self.mode = Mode::Detaching;
-            self.reader.cancel();
+            self.reader.stop_waiting();
             self.writer.cancel();
         }
-        let read = self.reader.poll(inbound, &mut self.rules, context);
-        ready!(self.writer.poll_in_flight(&mut self.rules, context));
-        read
+        self.writer.poll_in_flight(&mut self.rules, context)
     }
 
     /// Closes the stream, unless its descriptor has a duplicate. Every party wakes up, and finds the engine gone.

@@ -10,7 +10,7 @@ use compio::runtime::{CancelToken, ErrorExt, FutureExt};
 use crate::Duplex;
 use crate::operation::{Operation, prepare_cancellation};
 
-/// A read or a write, which owns its buffer `B`.
+/// A write, which owns its buffer `B`.
 ///
 /// Dropping a compio operation loses its buffer, and whatever it has transferred. So the link stores each operation
 /// until it completes, and callers only poll it.

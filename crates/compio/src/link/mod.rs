@@ -4,6 +4,7 @@ mod engine;
 mod in_flight;
 mod mode;
 mod pace;
+mod readable;
 mod reader;
 mod receiving;
 mod sender;
@@ -32,6 +33,7 @@ use thiserror::Error;
 use crate::Duplex;
 use crate::duplex::fit_to_driver;
 use crate::settings::Current;
+use crate::turns::next_turn;
 use engine::{Engine, Parts};
 use receiving::Receiving;
 use shared::Shared;
@@ -217,11 +219,11 @@ impl AsyncLink {
             Err(source) => return Err(DetachError { link: self, source }),
         };
         poll_fn(|context| {
-            self.shared
-                .with(|engine, inbound| engine.poll_stopped(inbound, context))
-                .unwrap_or(Poll::Ready(()))
+            self.shared.with(|engine, _| engine.poll_stopped(context)).unwrap_or(Poll::Ready(()))
         })
         .await;
+        // The cancelled wait for input keeps the socket open until this runtime has seen it complete.
+        next_turn().await;
         match self.shared.take(SendCause::HandedOff) {
             Some((parts, inbound)) => {
                 let receiving = mem::replace(&mut self.receiving, Receiving::new(None));

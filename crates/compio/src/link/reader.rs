@@ -1,10 +1,15 @@
-//! [`Reader`]: the one read that a link has in flight.
+//! [`Reader`]: the one read that a link has in progress.
+//!
+//! On a socket, the link waits until it is [`Readable`], and then reads with a plain system call. Any other stream gets a
+//! read operation, which owns its buffer until it completes.
 
-use std::mem;
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
+use std::{io, mem};
 
 use compio::BufResult;
+use compio::net::TcpStream;
 use replink_transport::codec::Inbound;
 use replink_transport::internals::IDLE_READ_LEN;
 use replink_transport::live::LiveLink;
@@ -13,37 +18,62 @@ use replink_transport::own_links::internals::Traffic;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
-use super::in_flight::InFlight;
+use super::readable::Readable;
 use crate::duplex::Duplex;
+use crate::operation::Operation;
 use crate::sys::Room;
 
 #[derive(Default)]
 pub(super) struct Reader {
-    read: Option<InFlight<Room>>,
+    state: State,
     is_discarding: bool,
-    /// Whether the last read filled its buffer, so that the stream probably holds more.
+    /// Whether the last read of a socket filled its buffer, so that the socket probably holds more.
     has_backlog: bool,
     reads: u64,
     read_bytes: u64,
 }
 
+#[derive(Default)]
+enum State {
+    #[default]
+    Idle,
+    /// The stream is a socket.
+    Waiting(Readable),
+    /// The stream is no socket.
+    Reading(Operation<'static, BufResult<usize, Room>>),
+}
+
 impl Reader {
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
-        self.read.is_none()
+        matches!(self.state, State::Idle)
     }
 
     /// Starts a read into the codec's own buffers, so that nothing is copied.
     pub(super) fn start(&mut self, stream: &Duplex, inbound: &mut Inbound) {
-        let memory =
-            if inbound.holds_nothing() { ReceiveMemory::with_len(IDLE_READ_LEN) } else { inbound.lend() };
-        self.read = Some(InFlight::new(stream, stream.read(Room::new(memory))));
+        self.state = if let Some(socket) = stream.socket() {
+            State::Waiting(Readable::new(socket))
+        } else if self.needs_own_buffer(inbound) {
+            State::Reading(stream.read(Room::new(ReceiveMemory::with_len(IDLE_READ_LEN))))
+        } else {
+            State::Reading(stream.read(Room::new(inbound.lend())))
+        };
     }
 
-    /// Reads a socket's backlog with a plain system call. Returns whether that gave a result.
+    /// Starts a read whose bytes are dropped, as are those of all later reads.
+    pub(super) fn start_discarding(&mut self, stream: &Duplex, inbound: &mut Inbound) {
+        self.is_discarding = true;
+        self.start(stream, inbound);
+    }
+
+    /// Returns whether to read into a small buffer outside the codec. An idle link must not allocate a block for a heartbeat.
+    fn needs_own_buffer(&self, inbound: &Inbound) -> bool {
+        self.is_discarding || inbound.holds_nothing()
+    }
+
+    /// Reads a socket's backlog without a wait. Returns whether that gave a result.
     ///
-    /// The codec reads one large record at a time. With an operation for each, the link would wait after every such frame,
-    /// and write each answer alone.
+    /// The codec reads one large record at a time. With a wait before each, the link would write each answer alone.
     pub(super) fn read_backlog(
         &mut self,
         stream: &Duplex,
@@ -51,48 +81,90 @@ impl Reader {
         rules: &mut LiveLink,
     ) -> bool {
         let Some(socket) = stream.socket().filter(|_| self.has_backlog) else { return false };
-        let [body, ahead] = inbound.room();
-        let space = if body.is_empty() { ahead } else { body };
-        let result = recv(socket, &mut *space, RecvFlags::DONTWAIT).map(|(count, _)| count);
-        self.has_backlog = result == Ok(space.len());
-        if result == Err(Errno::WOULDBLOCK) {
-            return false;
-        }
-        inbound.received(result.unwrap_or(0));
-        self.count(result.unwrap_or(0));
-        rules.handle_read(result.map_err(Into::into), inbound, Instant::now);
-        true
+        let result = self.read_into_codec(socket, inbound);
+        self.handle_socket_result(result, inbound, rules)
     }
 
-    pub(super) fn start_discarding(&mut self, stream: &Duplex) {
-        self.is_discarding = true;
-        self.read =
-            Some(InFlight::new(stream, stream.read(Room::new(ReceiveMemory::with_len(IDLE_READ_LEN)))));
-    }
-
-    /// Waits for the read in flight, if there is one, and gives its result to the codec and the rules.
+    /// Waits for the read in progress, if there is one, and gives its result to the codec and the rules.
+    ///
+    /// A socket may turn out to have nothing. The rules then ask for another read.
     pub(super) fn poll(
         &mut self,
+        stream: &Duplex,
         inbound: &mut Inbound,
         rules: &mut LiveLink,
         context: &mut Context<'_>,
     ) -> Poll<()> {
-        let Some(read) = &mut self.read else { return Poll::Ready(()) };
-        let BufResult(result, mut room) = ready!(read.poll(context));
-        self.read = None;
-        self.has_backlog = result.as_ref().is_ok_and(|&count| count == room.space().len());
-        let count = *result.as_ref().unwrap_or(&0);
-        self.count(count);
-        if !self.is_discarding {
-            inbound.take_back(room.memory, count);
+        match &mut self.state {
+            State::Idle => {}
+            State::Waiting(readable) => {
+                let waited = ready!(readable.poll(context));
+                self.state = State::Idle;
+                if let Err(error) = waited {
+                    self.handle_result(Err(error), inbound, rules);
+                } else if let Some(socket) = stream.socket() {
+                    let result = self.read_socket(socket, inbound);
+                    self.handle_socket_result(result, inbound, rules);
+                }
+            }
+            State::Reading(read) => {
+                let BufResult(result, room) = ready!(Pin::new(read).poll(context));
+                self.state = State::Idle;
+                if !self.is_discarding {
+                    inbound.take_back(room.memory, *result.as_ref().unwrap_or(&0));
+                }
+                self.handle_result(result, inbound, rules);
+            }
         }
-        rules.handle_read(result, inbound, Instant::now);
         Poll::Ready(())
     }
 
-    fn count(&mut self, bytes: usize) {
-        self.reads += u64::from(bytes > 0);
-        self.read_bytes += bytes as u64;
+    fn read_socket(&mut self, socket: &TcpStream, inbound: &mut Inbound) -> Result<usize, Errno> {
+        if !self.needs_own_buffer(inbound) {
+            return self.read_into_codec(socket, inbound);
+        }
+        let mut bytes = [0; IDLE_READ_LEN];
+        let count = self.read_into(socket, &mut bytes)?;
+        if !self.is_discarding {
+            let taken = inbound.push(&bytes[..count]);
+            assert_eq!(taken, count, "a codec without a buffer takes a whole idle read");
+        }
+        Ok(count)
+    }
+
+    fn read_into_codec(&mut self, socket: &TcpStream, inbound: &mut Inbound) -> Result<usize, Errno> {
+        let [body, ahead] = inbound.room();
+        let count = self.read_into(socket, if body.is_empty() { ahead } else { body })?;
+        inbound.received(count);
+        Ok(count)
+    }
+
+    fn read_into(&mut self, socket: &TcpStream, space: &mut [u8]) -> Result<usize, Errno> {
+        let result = recv(socket, &mut *space, RecvFlags::DONTWAIT).map(|(count, _)| count);
+        self.has_backlog = result == Ok(space.len());
+        result
+    }
+
+    /// Returns `false` if the socket had nothing.
+    fn handle_socket_result(
+        &mut self,
+        result: Result<usize, Errno>,
+        inbound: &mut Inbound,
+        rules: &mut LiveLink,
+    ) -> bool {
+        if result == Err(Errno::WOULDBLOCK) {
+            return false;
+        }
+        self.handle_result(result.map_err(Into::into), inbound, rules);
+        true
+    }
+
+    fn handle_result(&mut self, result: io::Result<usize>, inbound: &mut Inbound, rules: &mut LiveLink) {
+        if let Ok(count @ 1..) = result {
+            self.reads += 1;
+            self.read_bytes += count as u64;
+        }
+        rules.handle_read(result, inbound, Instant::now);
     }
 
     /// Moves the counts since the last call into `traffic`.
@@ -101,9 +173,10 @@ impl Reader {
         traffic.read_bytes = mem::take(&mut self.read_bytes);
     }
 
-    pub(super) fn cancel(&self) {
-        if let Some(read) = &self.read {
-            read.cancel();
+    /// Ends the wait for a socket. No bytes are lost, because they are still in the socket.
+    pub(super) fn stop_waiting(&mut self) {
+        if let State::Waiting(_) = self.state {
+            self.state = State::Idle;
         }
     }
 }

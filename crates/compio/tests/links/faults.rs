@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use compio::runtime::{CancelToken, FutureExt};
 use compio::time::sleep;
 use futures_lite::future::poll_once;
 use replink_compio::{AsyncLink, LinkEnd};
@@ -194,5 +195,21 @@ fn a_panic_in_the_task_of_a_link_ends_that_link() {
         send(&dialed.sender(), sized(0, 1 << 20)).await;
         assert!(!dialed.receive().await.unwrap_err().is_graceful());
         assert!(matches!(accepted.receive().await, Err(LinkEnd::Io(_))));
+    });
+}
+
+#[test]
+fn a_callers_cancel_token_does_not_end_the_link() {
+    on_each_driver(async |_| {
+        let (mut link, peer) = pair("heartbeat_interval = \"0s\"").await;
+        send(&peer.sender(), numbered(0)).await;
+        assert!(link.receive().await.unwrap() == numbered(0));
+        // The link has no read in progress now, so this receive starts one.
+        let token = CancelToken::new();
+        assert!(poll_once(link.receive().with_cancel(token.clone())).await.is_none());
+        token.cancel();
+        sleep(Duration::from_millis(1)).await;
+        send(&peer.sender(), numbered(1)).await;
+        assert!(link.receive().await.unwrap() == numbered(1));
     });
 }

@@ -1,15 +1,17 @@
 //! Links that change threads.
 
 use std::thread;
+use std::time::Duration;
 
 use compio::driver::DriverType;
 use compio::runtime::spawn;
+use compio::time::sleep;
 use futures_lite::future::{poll_once, yield_now};
 use replink_compio::{AsyncLink, DetachedLink, LinkEnd};
 use replink_transport::SendCause;
 use replink_transport::frame::GoodbyeReason;
 
-use crate::support::{PATIENT, join, numbered, on_each_driver, pair, runtime, send, sized};
+use crate::support::{PATIENT, join, numbered, on_each_driver, pair, pair_by_hand, runtime, send, sized};
 
 /// Attaches `link` to a runtime on a new thread, and runs `work` there.
 async fn elsewhere<T: Send + 'static>(
@@ -108,5 +110,22 @@ fn a_closing_link_moves_with_its_last_frames() {
             assert!(matches!(link.receive().await, Err(LinkEnd::Left(GoodbyeReason::OPERATOR))));
         })
         .await;
+    });
+}
+
+#[test]
+fn a_dropped_detached_link_closes_without_the_help_of_its_old_runtime() {
+    on_each_driver(async |_| {
+        let (mut link, _peer_sender, mut peer) = pair_by_hand("heartbeat_interval = \"0s\"").await;
+        assert!(poll_once(link.receive()).await.is_none());
+        sleep(Duration::from_millis(1)).await; // The driver takes the link's wait for input.
+        drop(link.detach().await.unwrap());
+        // This blocks the runtime.
+        let end = loop {
+            if let Err(end) = peer.receive() {
+                break end;
+            }
+        };
+        assert!(matches!(end, LinkEnd::Closed), "{end}");
     });
 }

@@ -7,7 +7,7 @@
 //! Yielding does not help, because compio runs up to 61 ready tasks before it polls its driver. Only a timer shows that it
 //! has done so: a timer fires in that poll, and never merely because its time has come. But the `io_uring` driver leaves
 //! out its ring if a job of the blocking pool has finished, so there an operation must have completed too. We call a poll that
-//! does both a *turn*.
+//! does both a *turn*. A caller who has waited for a socket to become readable has seen one too.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -48,6 +48,15 @@ impl Turns {
             return false;
         }
         self.is_slice_over()
+    }
+
+    /// Records that a caller has just waited through a turn, so that the next [`FREE_CALLS`] need no check.
+    ///
+    /// A link that carries one frame at a time then starts no slice. The timer of a slice is nearly always the CPU's next
+    /// one, so the kernel would reprogram the hardware's timer each time that the thread sleeps.
+    #[inline]
+    pub(crate) fn handle_turn(&self) {
+        self.free_calls.set(FREE_CALLS);
     }
 
     /// Like [`Turns::is_due`], but always checks.

@@ -242,6 +242,11 @@ impl Engine {
         result
     }
 
+    /// See [`Reader::take_wake_up`].
+    pub(super) fn take_wake_up(&mut self) -> bool {
+        self.reader.take_wake_up()
+    }
+
     /// See [`LiveLink::succession`].
     pub(super) fn succession(&self) -> Option<GoodbyeReason> {
         self.rules.succession()

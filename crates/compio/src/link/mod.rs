@@ -160,7 +160,7 @@ impl AsyncLink {
         }
         let found = match self.shared.find_buffered() {
             Poll::Ready(found) => found,
-            Poll::Pending => poll_fn(|context| self.shared.poll_frame(context)).await,
+            Poll::Pending => self.shared.next_frame().await,
         };
         if let Err(end) = found {
             self.receiving.handle_end(end, &self.peer);
@@ -168,7 +168,7 @@ impl AsyncLink {
         }
         match self.shared.inbound.borrow_mut().as_mut().and_then(Inbound::take) {
             Some(Received::Frame(frame)) => Ok(take(frame)),
-            _ => Err(LinkEnd::Over), // Unreachable: `poll_frame` has just found a frame.
+            _ => Err(LinkEnd::Over), // Unreachable: a frame has just been found.
         }
     }
 

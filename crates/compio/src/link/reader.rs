@@ -29,6 +29,8 @@ pub(super) struct Reader {
     is_discarding: bool,
     /// Whether the last read of a socket filled its buffer, so that the socket probably holds more.
     has_backlog: bool,
+    /// Whether the driver has reported the socket as readable since the last [`Reader::take_wake_up`].
+    was_woken: bool,
     reads: u64,
     read_bytes: u64,
 }
@@ -103,6 +105,7 @@ impl Reader {
                 if let Err(error) = waited {
                     self.handle_result(Err(error), inbound, rules);
                 } else if let Some(socket) = stream.socket() {
+                    self.was_woken = true;
                     let result = self.read_socket(socket, inbound);
                     self.handle_socket_result(result, inbound, rules);
                 }
@@ -165,6 +168,11 @@ impl Reader {
             self.read_bytes += count as u64;
         }
         rules.handle_read(result, inbound, Instant::now);
+    }
+
+    /// Returns whether the driver has reported the socket as readable since the last call.
+    pub(super) fn take_wake_up(&mut self) -> bool {
+        mem::take(&mut self.was_woken)
     }
 
     /// Moves the counts since the last call into `traffic`.

@@ -67,9 +67,22 @@ impl Shared {
     }
 
     /// Waits until `inbound` holds an application frame.
-    ///
+    #[inline]
+    pub(super) fn next_frame(&self) -> impl Future<Output = Result<(), Box<LinkEnd>>> {
+        let mut has_waited = false;
+        poll_fn(move |context| {
+            let polled = self.poll_frame(context);
+            // Only a wake-up between two polls of this future shows that the caller has given up the thread.
+            if self.with(|engine, _| engine.take_wake_up()) == Some(true) && has_waited {
+                self.turns.handle_turn();
+            }
+            has_waited = true;
+            polled
+        })
+    }
+
     /// A replaced link has no more frames after the peer's goodbye, although its task may still be writing.
-    pub(super) fn poll_frame(&self, context: &mut Context<'_>) -> Polled {
+    fn poll_frame(&self, context: &mut Context<'_>) -> Polled {
         match self.with(|engine, inbound| engine.poll_frame(inbound, context)) {
             Some(Poll::Ready(result)) => Poll::Ready(result.inspect_err(|end| self.release(end))),
             Some(Poll::Pending) => match self.with(|engine, _| engine.succession()).flatten() {

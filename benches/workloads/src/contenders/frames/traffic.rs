@@ -93,7 +93,7 @@ async fn serve<T: Transport>(transport: T, listener: net::TcpListener, workload:
         match workload {
             Workload::Stream { size } => T::Socket::spawn_task(receive_stream::<T>(connection, size)),
             Workload::RoundTrip { .. } => {
-                T::Socket::spawn_task(answer::<T>(connection, payload(REQUEST_SIZE)))
+                T::Socket::spawn_task(answer::<T>(connection, payload(REQUEST_SIZE)));
             }
             _ => T::Socket::spawn_task(answer::<T>(connection, Bytes::new())),
         }

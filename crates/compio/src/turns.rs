@@ -26,6 +26,9 @@ const SLICE: Duration = Duration::from_millis(2);
 /// The calls between two readings of the clock.
 const FREE_CALLS: u8 = 3;
 
+/// The shortest time between two of a thread's [forced entries](enter_ring) into its ring, however many links it has.
+const FORCED_ENTRY_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Tells when the runtime has gone without a turn for [`SLICE`].
 #[derive(Default)]
 pub(crate) struct Turns {
@@ -124,6 +127,28 @@ pub(crate) async fn next_turn() {
     let io = next_io();
     next_poll().await;
     io.await;
+}
+
+/// Makes the `io_uring` driver submit and complete its operations now. A link calls this when its timer fires.
+///
+/// Tasks that never call a link cannot be made to wait for a turn. If one of their blocking jobs finishes before every poll,
+/// the ring is never entered. Timers still fire, so the link would find its peer silent although input waits.
+pub(crate) fn enter_ring() {
+    thread_local! {
+        static LAST_ENTRY: Cell<Option<Instant>> = const { Cell::new(None) };
+    }
+    Runtime::with_current(|runtime| {
+        let is_recent = |at: Instant| at.elapsed() < FORCED_ENTRY_INTERVAL;
+        if !runtime.driver_type().is_iouring() || LAST_ENTRY.get().is_some_and(is_recent) {
+            return;
+        }
+        LAST_ENTRY.set(Some(Instant::now()));
+        // The first poll may only collect the finished jobs.
+        for _ in 0..2 {
+            runtime.poll_with(Some(Duration::ZERO));
+        }
+        runtime.waker().wake(); // The polls may have consumed a wake-up that was meant for the runtime.
+    });
 }
 
 /// Returns a future that is ready once the driver has entered its ring after this call, or at once if it has no ring.

@@ -46,8 +46,8 @@ pub use sender::AsyncSender;
 /// frame. While that frame waits for you, this end pings at least once a second in place of its pongs, but it cannot tell whether the
 /// peer is alive.
 ///
-/// A task may compute between two calls. After about 2 ms, the next receive, send or flush waits until the runtime has run
-/// its I/O and timers, even if the link has ended.
+/// A task may compute between two calls. After about 2 ms, a receive, send or flush waits until the runtime has run
+/// its I/O and timers, even if the link has ended. The link does not read the clock in every call, so up to four more calls may pass first.
 ///
 /// Every future of a link and of its senders may be dropped without losing a frame, apart from those that consume the
 /// link. Dropping the link itself closes it gracefully, as long as the runtime keeps running.

@@ -14,7 +14,7 @@ use replink_transport::codec::Inbound;
 use replink_transport::live::LinkEnd;
 
 use super::engine::{Engine, Parts, Polled};
-use crate::turns::Turns;
+use crate::turns::{Turns, enter_ring};
 
 pub(super) struct Shared {
     /// It has a cell of its own, so that the caller can send while it borrows a received frame. `None` once the link is
@@ -128,6 +128,11 @@ impl Task {
         // Most wake-ups are for writes, and leave the timer as it is.
         let mut timer_at = None;
         poll_fn(|context| {
+            // This comes first, so that the tick sees any input that has arrived.
+            if timer_at.is_some() && timer.as_mut().poll(context).is_ready() {
+                timer_at = None;
+                enter_ring();
+            }
             let tick_at = match self.0.with(|engine, inbound| engine.run_task(inbound, context)) {
                 Some(Ok(tick_at)) => tick_at,
                 Some(Err(end)) => {

@@ -48,3 +48,27 @@ fn a_link_reads_while_its_sender_computes_and_jobs_keep_finishing() {
 fn a_link_reads_while_its_sender_waits_only_for_timers_and_jobs_keep_finishing() {
     check_that_a_frame_arrives(true);
 }
+
+/// These tasks never call the link, so it cannot make them wait. Its timer must get the runtime to enter the ring.
+#[test]
+fn a_link_reads_while_other_tasks_compute_and_their_jobs_keep_finishing() {
+    /// These take at least four seconds, in which the link's timer fires several times.
+    const ROUNDS_MAX: u32 = 400;
+    on_each_driver(async |_| {
+        let (mut link, mut peer, _peer_receiver) = pair_by_hand("heartbeat_interval = \"0s\"").await;
+        let receiving = spawn(async move { (link.receive().await, link) });
+        for round in 0..ROUNDS_MAX {
+            if round == ROUNDS / 4 {
+                peer.send(&sized(0, 1).header, sized(0, 1).body).unwrap();
+            }
+            if receiving.is_finished() {
+                break;
+            }
+            spawn_blocking(|| ()).detach();
+            spawn(async { thread::sleep(COMPUTING) }).detach();
+            sleep(COMPUTING / 2).await;
+        }
+        assert!(receiving.is_finished(), "the link has read nothing in {ROUNDS_MAX} rounds");
+        assert!(receiving.await.unwrap().0.unwrap() == sized(0, 1));
+    });
+}

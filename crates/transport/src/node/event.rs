@@ -44,8 +44,9 @@ pub enum Event<'a> {
     },
     /// A link is down and yields nothing more.
     ///
-    /// If either end closed it gracefully, all of the peer's frames have been delivered and queued frames are
-    /// still written. Otherwise frames in both directions may be lost.
+    /// If the peer's goodbye has arrived, all of its frames have been delivered and queued frames are still written.
+    /// Otherwise frames in both directions may be lost. A close for a shutdown or a removal is reported as
+    /// [`DownReason::Ended`] even if the peer has not answered it in time.
     Down(LinkDown),
     /// A link was replaced without loss, because of its key or its age. This takes the place of
     /// [`Event::Down`].
@@ -134,8 +135,8 @@ pub struct LinkDown {
     pub reason: DownReason,
     /// The number of queued frames that will never be written, including pings and pongs.
     ///
-    /// Frames that were written may be lost too, unless the link closed gracefully. In that case this is 0,
-    /// the queue is still written, and [`Warning::Undelivered`] reports any failure. Everything that a
+    /// Frames that were written may be lost too, unless the peer has read up to this end's goodbye. After a graceful close
+    /// this is 0, the queue is still written, and [`Warning::Undelivered`] counts what remains of it. Everything that a
     /// previous process had sealed before a hand-off counts as one frame, both here and in that warning.
     pub undelivered: u64,
 }

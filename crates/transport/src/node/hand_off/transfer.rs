@@ -129,6 +129,10 @@ impl Handle {
     /// consider complete gets up to half a second to finish, and other handshakes are cancelled. Links that a
     /// reload has retired close with a goodbye instead.
     ///
+    /// A link that is still draining after a key rotation stays with this process, and gets at most `heartbeat_timeout`. The
+    /// result does not cover it. If it loses frames, it goes down here and its replacement goes down at the successor, which
+    /// may have delivered later frames by then.
+    ///
     /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
     /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
     /// quarters of that time, or for so long that the other links would time out. Their peers reconnect. In

@@ -1,10 +1,14 @@
 //! Busy callers beside jobs of compio's blocking pool. `tests/guarantees` covers busy callers on every kind of link.
 
+use std::cell::OnceCell;
+use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
 
 use compio::runtime::{spawn, spawn_blocking};
 use compio::time::sleep;
+use replink_compio::AsyncLink;
+use replink_transport::OwnedFrame;
 
 use crate::support::{on_each_driver, pair_by_hand, send, sized};
 
@@ -14,12 +18,25 @@ const COMPUTING: Duration = Duration::from_millis(10);
 /// Far more rounds than a read needs, but too few to fill the send queue, which would make the sender wait.
 const ROUNDS: u32 = 40;
 
+/// Returns a cell that gets the link's first frame. The link stays open until the runtime stops.
+fn receive_in_a_task(mut link: AsyncLink) -> Rc<OnceCell<OwnedFrame>> {
+    let arrival = Rc::new(OnceCell::new());
+    let first = Rc::clone(&arrival);
+    let receiving = async move {
+        while let Ok(frame) = link.receive().await {
+            first.get_or_init(|| frame);
+        }
+    };
+    spawn(receiving).detach();
+    arrival
+}
+
 /// A job finishes in each round of the sender, which makes the `io_uring` driver skip its ring in the next poll.
 fn check_that_a_frame_arrives(sender_sleeps: bool) {
     on_each_driver(async move |_| {
-        let (mut link, mut peer, _peer_receiver) = pair_by_hand("heartbeat_interval = \"0s\"").await;
+        let (link, mut peer, _peer_receiver) = pair_by_hand("heartbeat_interval = \"0s\"").await;
         let sender = link.sender();
-        let receiving = spawn(async move { (link.receive().await, link) });
+        let arrival = receive_in_a_task(link);
         for round in 0..ROUNDS {
             if round == ROUNDS / 4 {
                 peer.send(&sized(0, 1).header, sized(0, 1).body).unwrap();
@@ -34,8 +51,7 @@ fn check_that_a_frame_arrives(sender_sleeps: bool) {
             }
             send(&sender, sized(round, 1)).await;
         }
-        assert!(receiving.is_finished(), "the link has read nothing in {ROUNDS} rounds");
-        assert!(receiving.await.unwrap().0.unwrap() == sized(0, 1));
+        assert!(arrival.get() == Some(&sized(0, 1)), "the link has not read the frame in {ROUNDS} rounds");
     });
 }
 
@@ -55,20 +71,22 @@ fn a_link_reads_while_other_tasks_compute_and_their_jobs_keep_finishing() {
     /// These take at least four seconds, in which the link's timer fires several times.
     const ROUNDS_MAX: u32 = 400;
     on_each_driver(async |_| {
-        let (mut link, mut peer, _peer_receiver) = pair_by_hand("heartbeat_interval = \"0s\"").await;
-        let receiving = spawn(async move { (link.receive().await, link) });
+        let (link, mut peer, _peer_receiver) = pair_by_hand("heartbeat_interval = \"0s\"").await;
+        let arrival = receive_in_a_task(link);
         for round in 0..ROUNDS_MAX {
             if round == ROUNDS / 4 {
                 peer.send(&sized(0, 1).header, sized(0, 1).body).unwrap();
             }
-            if receiving.is_finished() {
+            if arrival.get().is_some() {
                 break;
             }
             spawn_blocking(|| ()).detach();
             spawn(async { thread::sleep(COMPUTING) }).detach();
             sleep(COMPUTING / 2).await;
         }
-        assert!(receiving.is_finished(), "the link has read nothing in {ROUNDS_MAX} rounds");
-        assert!(receiving.await.unwrap().0.unwrap() == sized(0, 1));
+        assert!(
+            arrival.get() == Some(&sized(0, 1)),
+            "the link has not read the frame in {ROUNDS_MAX} rounds"
+        );
     });
 }

@@ -212,7 +212,7 @@ impl LinkRecord {
             }
             self.set_phase(phase);
         }
-        // A notice that came before the registry had this waker has woken nobody.
+        // If a notice came before the registry had this waker, the registry could not wake the task.
         if self.notices.are_new.load(Ordering::Acquire) {
             task.wake_by_ref();
         }

@@ -23,7 +23,7 @@ use crate::node::{Randomness, Role};
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a replaced link may wait for its peer to read, and how long a retired one may take to close (D-14).
+/// How long a closing link may wait for its peer to read, and how long a close for a key may take without a replacement (D-14).
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
 /// How long a retired link waits for its replacement at most (C-4).
@@ -99,8 +99,10 @@ struct End {
     leaving_since: Option<Instant>,
     /// Since when the settings have not accepted the link's key.
     retired_since: Option<Instant>,
-    /// When this end learned of a replacement, or last wrote a byte since.
-    replaced_and_wrote_at: Option<Instant>,
+    /// When this end last wrote a byte.
+    wrote_at: Instant,
+    /// When this end last learned of a replacement.
+    replaced_at: Option<Instant>,
     fails_next_write: bool,
     end: Option<LinkEnd>,
 }
@@ -203,7 +205,7 @@ impl World {
         }
         for end in &mut self.ends {
             end.rules.handle_replacement(self.now);
-            end.replaced_and_wrote_at = Some(self.now);
+            end.replaced_at = Some(self.now);
         }
     }
 
@@ -223,10 +225,37 @@ impl World {
                 break;
             }
         }
-        for end in &mut self.ends {
-            end.check_deadlines(self.version, self.now);
-        }
+        self.check_deadlines(&self.ends[0], &self.ends[1]);
+        self.check_deadlines(&self.ends[1], &self.ends[0]);
         self.now += TICK;
+    }
+
+    /// Checks that `end` has not missed a deadline, if it runs.
+    fn check_deadlines(&self, end: &End, peer: &End) {
+        if end.end.is_some() || end.health != Health::Running {
+            return;
+        }
+        let is_within = |limit: Duration, since: Instant| {
+            self.now < since.max(end.running_since) + limit + TIMEOUT + LINGER_TIME_MAX + 2 * TICK
+        };
+        let Some(leaving_since) = end.leaving_since else {
+            if let Some(since) = end.retired_since {
+                assert!(is_within(RENEW_MAX, since), "C-4: a retired link stays open");
+            }
+            if end.has_heartbeats && self.version == Version::V2 {
+                assert!(is_within(Duration::ZERO, end.heard_at), "C-1: a silent peer is not noticed");
+            }
+            return;
+        };
+
+        let began_at = end.replaced_at.map_or(leaving_since, |at| at.max(leaving_since));
+        let progress_at = began_at.max(end.heard_at).max(end.wrote_at);
+        let stall = if peer.has_said_goodbye { DRAIN_MAX } else { Duration::ZERO };
+        assert!(is_within(stall, progress_at), "D-14: a close without progress does not end");
+        if end.replaced_at.is_none() {
+            let extension = if self.has_retired_key { DRAIN_MAX } else { Duration::ZERO };
+            assert!(is_within(extension, leaving_since), "C-3: a close does not end");
+        }
     }
 
     fn finish(mut self) -> Reached {
@@ -237,7 +266,8 @@ impl World {
         // A busy end does not cut a replaced link short, as long as no limit of D-14 is reached.
         let is_patient =
             !self.has_retired_key && self.replaced_at.is_some_and(|at| self.now + TIMEOUT < at + DRAIN_MAX);
-        let run_time = 3 * TIMEOUT + if self.renews { RENEW_MAX + DRAIN_MAX } else { Duration::ZERO };
+        let may_drain = self.renews || self.has_retired_key;
+        let run_time = 3 * TIMEOUT + if may_drain { RENEW_MAX + DRAIN_MAX } else { Duration::ZERO };
         (0..run_time.as_millis() / TICK.as_millis()).for_each(|_| self.tick());
 
         let was_closed = self.ends.iter().any(|end| end.leaving_since.is_some());
@@ -307,7 +337,8 @@ impl End {
             running_since: now,
             leaving_since: None,
             retired_since: None,
-            replaced_and_wrote_at: None,
+            wrote_at: now,
+            replaced_at: None,
             fails_next_write: false,
             end: None,
         }
@@ -394,44 +425,13 @@ impl End {
         self.outbound.advance(count);
         if count > 0 {
             self.rules.handle_send_progress(now);
-            self.replaced_and_wrote_at = self.replaced_and_wrote_at.map(|_| now);
+            self.wrote_at = now;
         }
         while let Some(received) = self.witness.next().expect("an end writes only valid frames") {
             assert!(!self.has_said_goodbye, "C-3: a frame follows the goodbye");
             self.has_said_goodbye = matches!(received, Received::Control(ControlMessage::Goodbye(_)));
         }
         count > 0
-    }
-
-    /// Checks that an end which runs has not missed a deadline.
-    fn check_deadlines(&self, version: Version, now: Instant) {
-        if self.end.is_some() || self.health != Health::Running {
-            return;
-        }
-        let limit = TIMEOUT + LINGER_TIME_MAX + 2 * TICK;
-        if let (Some(since), None) = (self.retired_since, self.leaving_since) {
-            assert!(
-                now < since.max(self.running_since) + RENEW_MAX + limit,
-                "C-4: a retired link stays open"
-            );
-        }
-        match (self.leaving_since, self.replaced_and_wrote_at) {
-            (Some(since), Some(wrote_at)) => {
-                let progress_at = since.max(self.running_since).max(self.heard_at).max(wrote_at);
-                let limit = if self.rules.succession().is_some() { DRAIN_MAX + limit } else { limit };
-                assert!(now < progress_at + limit, "D-14: a close without progress does not end");
-            }
-            (Some(since), None) => {
-                assert!(now < since.max(self.running_since) + limit, "C-3: a close does not end")
-            }
-            (None, _) if self.has_heartbeats && version == Version::V2 => {
-                assert!(
-                    now < self.heard_at.max(self.running_since) + limit,
-                    "C-1: a silent peer is not noticed"
-                );
-            }
-            (None, _) => {}
-        }
     }
 }
 

@@ -187,7 +187,12 @@ impl Host {
         limit.args(["rate", &format!("{megabits}mbit")]).status_guarded().is_ok_and(|status| status.success())
     }
 
-    /// Sets the MTU for traffic to this host.
+    /// Sets the MTU of the host's interface, which new connections announce to their peers.
+    pub fn set_own_mtu(&self, bytes: u32) {
+        self.ip(&format!("link set eth0 mtu {bytes}"));
+    }
+
+    /// Sets the MTU of the router's port for this host. The host does not learn of it.
     pub fn set_mtu(&self, bytes: u32) {
         assert!(ip(&format!("link set {} mtu {bytes}", self.port)));
     }

@@ -135,18 +135,22 @@ fn links_recover_after_a_firewall_loses_its_state() {
     });
 }
 
-/// Large packets to one host are dropped, and the sender gets no ICMP error.
+/// Drops packets of more than `mtu` bytes on the target replica's cable, without an ICMP error. Waits until that has stalled its link with
+/// replica 0, which carries the load.
+fn open_mtu_black_hole(router: &Router, cluster: &mut Deployment, mtu: u32) {
+    router
+        .filter("chain hush { type filter hook output priority 0; icmp type destination-unreachable drop; }");
+    cluster.target_host().set_mtu(mtu);
+    cluster.expect_down(TARGET, 0, &["silent"]);
+}
+
 #[test]
 fn mtu_black_hole_is_reported_and_fixed_by_mtu_probing() {
     in_network(|router| {
         let mut cluster = Deployment::start(router, &Plan::default());
-        router.filter(
-            "chain hush { type filter hook output priority 0; icmp type destination-unreachable drop; }",
-        );
-        cluster.target_host().set_mtu(1100);
+        // This is the least that IPv6 allows. The handshake fits, so the link comes up and then times out again.
+        open_mtu_black_hole(router, &mut cluster, 1280);
         let pair = [(0, TARGET)];
-        cluster.expect_down(TARGET, 0, &["silent"]);
-        // The handshake uses small packets, so the link comes up and then times out again.
         cluster.expect_links(&pair);
         // Apply the remedy from `docs/operating.md` on the sending host. It affects only new connections.
         let probing = || fs::write("/proc/sys/net/ipv4/tcp_mtu_probing", "2").unwrap();
@@ -156,6 +160,23 @@ fn mtu_black_hole_is_reported_and_fixed_by_mtu_probing() {
         let (report, outputs) = cluster.end(&pair);
         assert_eq!(report.downs.len(), 2, "{:?}", report.downs);
         assert_logged(&outputs[&TARGET].stderr, &["WARN", "peer=0", "tcp_mtu_probing"]);
+    });
+}
+
+#[test]
+fn mtu_black_hole_for_kem_records_is_reported_and_fixed_by_a_lower_mtu() {
+    in_network(|router| {
+        let mut cluster = Deployment::start(router, &Plan::default());
+        open_mtu_black_hole(router, &mut cluster, 1100);
+        cluster.wait_until("a handshake has timed out", |all| {
+            all.metrics(TARGET).get("replink_handshakes_broken_total") > 0.0
+        });
+        // This is the remedy from `docs/operating.md`.
+        cluster.target_host().set_own_mtu(1100);
+        let pair = [(0, TARGET)];
+        cluster.expect_links(&pair);
+        let (_, outputs) = cluster.end(&pair);
+        assert_logged(&outputs[&TARGET].stderr, &["WARN", "ML-KEM", "MTU"]);
     });
 }
 

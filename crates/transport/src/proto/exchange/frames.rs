@@ -104,7 +104,16 @@ impl<const LEN: usize> Outgoing<LEN> {
 impl StreamError {
     /// Returns the error for a connection that failed while the KEM records were exchanged.
     pub(super) fn in_kem_records(cause: Cause) -> Self {
-        Self::KemRecords { source: cause.into_error() }
+        let source = match cause {
+            // The three frames have passed, and these records are four times as large.
+            Cause::TimedOut => io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out; the peer's process is slow or hangs, or the path's MTU is below 1,280 bytes and \
+                 the network drops larger packets",
+            ),
+            other => other.into_error(),
+        };
+        Self::KemRecords { source }
     }
 }
 

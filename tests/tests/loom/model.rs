@@ -68,9 +68,7 @@ impl Model {
         at_once: usize,
         without_room: io::ErrorKind,
     ) -> Arc<Self> {
-        // A handshake needs more stack than loom's threads have.
-        let ends = std::thread::spawn(move || Ends::new(kind)).join().unwrap();
-        let (sending, receiving) = ends.direction(true);
+        let (sending, receiving) = Ends::new(kind).direction(true);
         let asked = Arc::<StdMutex<OwnerRequests>>::default();
         let wire = Wire {
             busy: AtomicBool::new(false),
@@ -131,9 +129,12 @@ impl Model {
         count
     }
 
-    pub(crate) fn spawn(self: &Arc<Self>, run: impl FnOnce(&Self) -> u8 + 'static) -> thread::JoinHandle<u8> {
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        run: impl FnOnce(&Self) -> u8 + Send + 'static,
+    ) -> thread::JoinHandle<u8> {
         let model = Arc::clone(self);
-        thread::spawn(move || run(&model))
+        spawn_with_large_stack(move || run(&model))
     }
 
     /// Acts as the owner: flushes if a flush was requested.
@@ -247,11 +248,18 @@ impl Model {
     }
 }
 
+/// Starts a loom thread that can run a handshake or sign a control frame. Both wipe more stack than such a thread has by default.
+fn spawn_with_large_stack<T: Send + 'static>(
+    run: impl FnOnce() -> T + Send + 'static,
+) -> thread::JoinHandle<T> {
+    thread::Builder::new().stack_size(512 * 1024).spawn(run).unwrap()
+}
+
 /// The maximum number of times that loom preempts a runnable thread in one execution.
 const PREEMPTIONS: usize = 5;
 
 /// Runs `model` in every interleaving with at most [`PREEMPTIONS`] preemptions.
-pub(crate) fn check(model: impl Fn() + Sync + Send + 'static) {
+pub(crate) fn check(model: impl Fn() + Copy + Sync + Send + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(PREEMPTIONS);
     builder.max_branches = 10_000;
@@ -260,7 +268,7 @@ pub(crate) fn check(model: impl Fn() + Sync + Send + 'static) {
     let began = std::time::Instant::now();
     builder.check(move || {
         counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        model();
+        spawn_with_large_stack(model).join().unwrap();
     });
     println!("{runs:?} interleavings in {:?}", began.elapsed());
 }

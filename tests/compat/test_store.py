@@ -53,15 +53,25 @@ class StoreTest(support.TestCase):
     def status(self, http: str) -> dict[str, Any]:
         return json.loads(request(http, "GET", "/cluster")[1])
 
+    def wait_until_voting(self, config: Path, replica: int, http: str) -> None:
+        """Waits for the end of any probation. That needs a leader, so it must come before the other voters are lost."""
+        wait_for(lambda: request(http, "GET", "/cluster")[0] == 200, f"the start of replica {replica}")
+        marker = self.directory / f"{config.stem}-{replica}/probation"
+        wait_for(lambda: not marker.exists(), f"the end of the probation of replica {replica}")
+
     def elect(self, http: str, rival: Process) -> None:
-        """Makes the replica at `http` the leader of a cluster of two. It needs the vote of `rival`."""
+        """Makes the replica at `http` the leader of a cluster of two. It needs the vote of `rival`, which may be restarted."""
 
         def leads() -> bool:
+            nonlocal rival
             status = self.status(http)
             if status["leader"] not in (None, status["replica"]):
+                # The oldest stores resume their term after a restart, so their follower must begin a later one first.
                 rival.child.send_signal(signal.SIGSTOP)
                 wait_for(lambda: self.status(http)["leader"] is None, "an election")
-                rival.child.send_signal(signal.SIGCONT)
+                # With pre-vote it begins none, and a leader that was only stopped would go on leading.
+                rival.kill()
+                rival = self.start(*rival.child.args)
             return status["leader"] == status["replica"]
 
         wait_for(leads, f"{http} to lead")
@@ -140,6 +150,7 @@ class MixedStores(StoreTest):
         snapshots = (self.directory / "joining-1").glob("*snapshot*")
         self.assertGreater(max(file.stat().st_size for file in snapshots), 3 * 2**20)
 
+        self.wait_until_voting(joining, 1, https[1])
         for leader, rival in [(0, second), (1, first)]:
             self.elect(https[leader], rival)
             for replica, http in enumerate(https):
@@ -192,12 +203,6 @@ class MixedStores(StoreTest):
 
 @for_each_release("cluster")
 class ChangedMembers(StoreTest):
-    def wait_until_voting(self, config: Path, replica: int, http: str) -> None:
-        """Waits for the end of any probation. That needs a leader, so it must come before the other voters are lost."""
-        wait_for(lambda: request(http, "GET", "/cluster")[0] == 200, f"the start of replica {replica}")
-        marker = self.directory / f"{config.stem}-{replica}/probation"
-        wait_for(lambda: not marker.exists(), f"the end of the probation of replica {replica}")
-
     def test_todays_store_finds_released_members_that_only_its_file_names(self) -> None:
         addresses = free_addresses(10)
         config, https = self.write_config(addresses[:3]), addresses[5:]

@@ -69,7 +69,7 @@ class StoreTest(support.TestCase):
                 # The oldest stores resume their term after a restart, so their follower must begin a later one first.
                 rival.child.send_signal(signal.SIGSTOP)
                 wait_for(lambda: self.status(http)["leader"] is None, "an election")
-                # With pre-vote it begins none, and a leader that was only stopped would go on leading.
+                # A follower with pre-vote begins no later term, so a leader that was only stopped would go on leading.
                 rival.kill()
                 rival = self.start(*rival.child.args)
             return status["leader"] == status["replica"]

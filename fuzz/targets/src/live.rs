@@ -235,9 +235,10 @@ impl World {
         if end.end.is_some() || end.health != Health::Running {
             return;
         }
-        let is_within = |limit: Duration, since: Instant| {
-            self.now < since.max(end.running_since) + limit + TIMEOUT + LINGER_TIME_MAX + 2 * TICK
-        };
+        // Every wait gets the ordinary limit, and some get `extra` time on top of it.
+        let limit = TIMEOUT + LINGER_TIME_MAX + 2 * TICK;
+        let is_within =
+            |extra: Duration, since: Instant| self.now < since.max(end.running_since) + limit + extra;
         let Some(leaving_since) = end.leaving_since else {
             if let Some(since) = end.retired_since {
                 assert!(is_within(RENEW_MAX, since), "C-4: a retired link stays open");

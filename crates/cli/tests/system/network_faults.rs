@@ -148,7 +148,7 @@ fn open_mtu_black_hole(router: &Router, cluster: &mut Deployment, mtu: u32) {
 fn mtu_black_hole_is_reported_and_fixed_by_mtu_probing() {
     in_network(|router| {
         let mut cluster = Deployment::start(router, &Plan::default());
-        // This is the least that IPv6 allows. The handshake fits, so the link comes up and then times out again.
+        // The handshake fits into the smallest MTU of IPv6, so the link comes up and then times out again.
         open_mtu_black_hole(router, &mut cluster, 1280);
         let pair = [(0, TARGET)];
         cluster.expect_links(&pair);

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from relay import Connection, Relay
 from replicas import SCRIPTED, ClusterTest, Replica
-from support import for_each_release, free_addresses, secret
+from support import for_each_release, free_addresses, needs, secret
 
 OLD = Path("compat-node")
 NEW = SCRIPTED / "compat-node"
@@ -146,6 +146,13 @@ class Scenarios:
         for first in [DIALER, ACCEPTOR]:
             self.rotate(first)
             self.assert_lossless()
+
+    @needs("named-renewals")
+    def test_both_builds_name_a_renewal_and_fail_it_with_its_predecessor(self) -> None:
+        self.check_reset(self.OWN)
+        for replica in [DIALER, ACCEPTOR]:
+            self.assertIn("renewal", self.lines(replica, "link")[1])
+            self.assert_loss_reported(self.OWN, replica)
 
     def check_hand_offs(self, peer: Path) -> None:
         """Each build renews a link that the other has opened. Then today's renews its own, after the release has held it."""

@@ -24,8 +24,12 @@ fn receiving_does_not_wait_for_a_write_that_is_stuck() {
         let (header, body) = plain(48 << 20, 5);
         let sending = thread::spawn(move || sender.send(&header, body));
         // Once part of the frame has arrived, the sender holds the write side until the peer reads on.
-        while !peer_receiver.is_arriving() {
-            peer_receiver.receive().unwrap();
+        // `is_arriving` would not show that, because it is also true of a ping that has been read ahead.
+        let mut last_ping_end = 0;
+        while peer_receiver.received_bytes() < last_ping_end + (1 << 20) {
+            if peer_receiver.receive().unwrap().is_some() {
+                last_ping_end = peer_receiver.received_bytes();
+            }
         }
         for fill in 0..200 {
             peer_sender.ping().unwrap();

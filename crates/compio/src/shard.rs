@@ -1,10 +1,10 @@
 //! [`AsyncShard`], which waits for a node's shard on a compio runtime.
 
 use std::future::poll_fn;
-use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::task::Poll;
 use std::time::Duration;
+use std::{io, mem};
 
 use compio::runtime::fd::PollFd;
 use compio::time::timeout;
@@ -34,6 +34,8 @@ pub struct AsyncShard {
     shard: Shard,
     descriptor: PollFd<OwnedFd>,
     turns: Turns,
+    /// Set during the wait of a poll. So a new poll finds it set if the last one's future was dropped.
+    is_waiting: bool,
 }
 
 impl AsyncShard {
@@ -47,13 +49,15 @@ impl AsyncShard {
             tracing::warn!("cluster.link.busy_poll has no effect: compio waits for this shard");
         }
         let descriptor = PollFd::new(shard.as_fd().try_clone_to_owned()?)?;
-        Ok(Self { shard, descriptor, turns: Turns::default() })
+        Ok(Self { shard, descriptor, turns: Turns::default(), is_waiting: false })
     }
 
     /// Waits until the shard has work or `wait_max` has passed, performs the work, and returns the events.
     ///
     /// With a `Messenger`, pass the result of its `flush`. Events that the caller does not take are returned by the next
-    /// call. The future may be dropped, because all work happens after the wait.
+    /// call, which then does not wait: see [backpressure](Events#backpressure).
+    ///
+    /// The future may be dropped, as in a `select`. That loses no event, and the next call keeps its turn.
     ///
     /// # Errors
     ///
@@ -65,15 +69,28 @@ impl AsyncShard {
     pub async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Events<'_>> {
         self.shard.write_queued();
         let wait_max = wait_max.into_iter().chain(self.shard.timeout()).min().unwrap_or_default();
-        if wait_max.is_zero() && self.turns.is_slice_over() {
-            self.turns.wait().await;
-        } else if wait_max.is_zero() {
-            yield_now().await; // A busy shard must still let the thread's other tasks run.
-        } else if let Ok(result) = timeout(wait_max, self.descriptor.read_ready()).await {
-            result?;
-        }
+        // A dropped future has already let others go first. If this one did so again, it would lose every select against a busy inbox.
+        // Such a caller may also keep the runtime from reporting the descriptor.
+        let was_dropped = mem::replace(&mut self.is_waiting, true);
+        let is_due = was_dropped && (wait_max.is_zero() || self.turns.is_slice_over());
+        let waited = if is_due { Ok(()) } else { self.wait(wait_max).await };
+        self.is_waiting = false;
+        waited?;
         // The runtime has done the waiting, so this poll must not block the thread.
         self.shard.poll(Some(Duration::ZERO))
+    }
+
+    async fn wait(&self, wait_max: Duration) -> io::Result<()> {
+        if !wait_max.is_zero() {
+            return timeout(wait_max, self.descriptor.read_ready()).await.unwrap_or(Ok(()));
+        }
+        // A busy shard must still let the thread's other tasks run.
+        if self.turns.is_slice_over() {
+            self.turns.wait().await;
+        } else {
+            yield_now().await;
+        }
+        Ok(())
     }
 
     /// Returns the shard, for sending and for its handle.
@@ -85,7 +102,7 @@ impl AsyncShard {
 async fn yield_now() {
     let mut has_yielded = false;
     poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) {
+        if mem::replace(&mut has_yielded, true) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use compio::runtime::spawn;
+use compio::time::sleep;
+use futures_lite::future::poll_once;
 use replink_compio::AsyncShard;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::ClusterFixture;
+use replink_tests::nodes::{ClusterFixture, prepare};
 use replink_tests::warnings::Warnings;
 use replink_transport::{Event, Node, NodeOptions, ReplicaId};
 
@@ -38,6 +40,45 @@ fn a_shard_shares_its_thread_with_other_tasks() {
             check_echo(endpoint(&config, 0).dial(ReplicaId(1), [fixture.address(1)]).await.unwrap()).await;
             handle.shutdown();
             echo.await.unwrap();
+        }
+    });
+}
+
+/// Beside a busy inbox, a select polls each future once and drops it. The inbox's work may or may not give the runtime a turn.
+#[test]
+fn a_shard_whose_futures_are_dropped_keeps_its_turn() {
+    on_each_driver(async |_| {
+        for gives_turns in [true, false] {
+            let fixture = ClusterFixture::new(2, "");
+            let mut shards = [0, 1].map(|id| {
+                let options = NodeOptions::new(ReplicaId(id));
+                let node = Node::with_listener(fixture.config(AUTH, PATIENT), options, fixture.listener(id));
+                AsyncShard::new(node.unwrap().into_shards(1).unwrap().remove(0)).unwrap()
+            });
+            let mut received = 0;
+            for index in (0..20_000).map(|round| round % 2) {
+                let node = shards[index].shard().handle();
+                let Some(polled) = poll_once(shards[index].poll(None)).await else {
+                    let work = Duration::from_millis(1);
+                    if gives_turns {
+                        sleep(work).await
+                    } else {
+                        std::thread::sleep(work)
+                    }
+                    continue;
+                };
+                let mut events = polled.unwrap();
+                while let Some(event) = events.next() {
+                    received += u32::from(matches!(event, Event::Frame { .. }));
+                    if let Event::Up(_) | Event::Frame { .. } = event {
+                        node.queue(ReplicaId(1 - node.replica().0), &prepare(0, 0), "").unwrap();
+                    }
+                }
+                if received >= 100 {
+                    break;
+                }
+            }
+            assert!(received >= 100, "only {received} frames have arrived");
         }
     });
 }

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, heartbeats, prepare};
 use replink_tests::timeouts::{timed_out, with_growing_times};
@@ -84,6 +85,27 @@ async fn connected() -> [(Handle, UnboundedReceiver<Seen>); 2] {
 
 fn queue(handle: &Handle, to: u8, view: u32) {
     handle.queue(ReplicaId(to), &prepare(view, 5), "hello").unwrap();
+}
+
+/// Beside a busy inbox, a select polls each future once and drops it.
+#[test]
+fn a_shard_whose_futures_are_dropped_keeps_its_turn() {
+    on_one_thread(async || {
+        let fixture = ClusterFixture::new(2, "");
+        let mut both = [0, 1].map(|replica| shards(&fixture, replica, 1, SILENT).remove(0));
+        let mut received = 0;
+        while received < 100 {
+            for (shard, peer) in both.iter_mut().zip([1, 0]) {
+                let _ = shard.handle().queue(ReplicaId(peer), &prepare(0, 0), ""); // The link may not be up yet.
+                let Some(polled) = shard.poll().now_or_never() else { continue };
+                let mut events = polled.unwrap();
+                while let Some(event) = events.next() {
+                    received += u32::from(matches!(event, Event::Frame { .. }));
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
 }
 
 /// Runs a shard with `busy_poll` until `runtime` has polled it `wanted` times. Returns the warnings.

@@ -137,11 +137,13 @@ pub enum Defect {
     FrozenPeerStopsReading,
     /// A drain waits for a moment in which no request is open.
     DrainAwaitsIdle,
+    /// A server with a full inbox stops polling.
+    FullInboxStopsPolls,
 }
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 66] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -207,6 +209,7 @@ impl Defect {
         Self::VotesWaitForBulk,
         Self::FrozenPeerStopsReading,
         Self::DrainAwaitsIdle,
+        Self::FullInboxStopsPolls,
     ];
 
     /// Returns the scenario that can have this defect.
@@ -216,6 +219,7 @@ impl Defect {
                 Scenario::Messengers
             }
             Self::DialsRepeated => Scenario::Reconnects,
+            Self::FullInboxStopsPolls => Scenario::Pace,
             Self::VotesWaitForBulk => Scenario::MessengerLoad,
             Self::FrozenPeerStopsReading | Self::DrainAwaitsIdle => Scenario::ClusterLoad,
             _ if self.breaks() < Rule::Order => Scenario::Links,
@@ -276,6 +280,7 @@ impl Defect {
             Self::CaughtUpEarly => Rule::Serving,
             Self::VotesWaitForBulk | Self::FrozenPeerStopsReading => Rule::Urgency,
             Self::DrainAwaitsIdle => Rule::DrainTime,
+            Self::FullInboxStopsPolls => Rule::Pace,
         }
     }
 }

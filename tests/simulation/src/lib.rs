@@ -26,6 +26,7 @@ mod membership;
 mod messages;
 mod messengers;
 mod migration;
+mod pace;
 mod path;
 mod plan;
 mod process;
@@ -119,6 +120,9 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
             load::Script::<load::MessengerEndpoint>::new(&network, seed, options.defect),
             load::Script::run,
         ),
+        Scenario::Pace => {
+            leak_on_failure(pace::Script::new(&network, seed, options.defect), pace::Script::run)
+        }
         Scenario::Reconnects => {
             leak_on_failure(reconnects::Script::new(&network, seed, options.defect), reconnects::Script::run)
         }

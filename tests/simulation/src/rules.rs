@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A property that every run is checked for. Those from [`Rule::Order`] on concern the message layer,
-/// those from [`Rule::Healing`] on the membership, and those from [`Rule::Urgency`] on the message layer's timing.
+/// those from [`Rule::Healing`] on the membership, and those from [`Rule::Urgency`] on timing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Rule {
     /// A link's peer is the replica and incarnation that it claims to be, and reports of duplicates are true.
@@ -101,6 +101,8 @@ pub enum Rule {
     /// Under steady load, a drain takes at most 500 ms plus twice the time for one answer and one full queue. With a
     /// frozen peer, it takes at most 500 ms plus its grace period.
     DrainTime = 47,
+    /// Within the manual's limits, no pace of a server ends a link, loses a frame or prevents a renewal.
+    Pace = 48,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -120,7 +122,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 48] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -168,6 +170,7 @@ impl Rule {
         Self::Serving,
         Self::Urgency,
         Self::DrainTime,
+        Self::Pace,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

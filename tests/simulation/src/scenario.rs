@@ -18,4 +18,6 @@ pub enum Scenario {
     ClusterLoad,
     /// The same load on a `Messenger` for each shard.
     MessengerLoad,
+    /// Two nodes whose servers poll seldom, take long for each frame, or leave their events for later.
+    Pace,
 }

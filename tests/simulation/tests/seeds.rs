@@ -29,7 +29,10 @@ const RECONNECTS_SEED: &str = "REPLINK_RECONNECTS_SEED";
 const CLUSTER_LOAD_SEED: &str = "REPLINK_CLUSTER_LOAD_SEED";
 const MESSENGER_LOAD_SEED: &str = "REPLINK_MESSENGER_LOAD_SEED";
 
-const SCENARIOS: [Scenario; 7] = [
+/// Like [`SEED`], for the scenario of the server's pace.
+const PACE_SEED: &str = "REPLINK_PACE_SEED";
+
+const SCENARIOS: [Scenario; 8] = [
     Scenario::Links,
     Scenario::Messages,
     Scenario::Membership,
@@ -37,6 +40,7 @@ const SCENARIOS: [Scenario; 7] = [
     Scenario::Reconnects,
     Scenario::ClusterLoad,
     Scenario::MessengerLoad,
+    Scenario::Pace,
 ];
 
 /// Set to the number of seeds to run, or to `from..to`.
@@ -62,6 +66,9 @@ const DEFECT_SEEDS: u64 = 1_000;
 
 /// The number of failures after which the remaining seeds are skipped.
 const FAILURES_MAX: usize = 5;
+
+/// Like [`TO_MEET`], for the scenario of the server's pace.
+const PACE_TO_MEET: &[&str] = &["a full link is renewed", "link moved", "slow frames"];
 
 /// Coverage labels that must occur within [`COVERAGE_SEEDS`] seeds. A fault that never happens tests nothing.
 const TO_MEET: &[&str] = &[
@@ -327,6 +334,11 @@ fn clusters_of_every_size_reconnect_with_few_dials() {
 }
 
 #[test]
+fn no_pace_of_a_server_ends_a_link_or_hides_a_loss() {
+    check_seeds(Scenario::Pace, PACE_TO_MEET);
+}
+
+#[test]
 fn cluster_under_load_silences_no_peer_and_drains_in_time() {
     check_seeds(Scenario::ClusterLoad, LOAD_TO_MEET);
 }
@@ -345,7 +357,8 @@ fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
         | Scenario::Messages
         | Scenario::Messengers
         | Scenario::ClusterLoad
-        | Scenario::MessengerLoad => 1,
+        | Scenario::MessengerLoad
+        | Scenario::Pace => 1,
     };
     let met = run_all(scenario, from, from + to.saturating_sub(from).div_ceil(share));
     // Some labels of the membership are too rare for its share of the seeds.
@@ -424,6 +437,7 @@ fn seed_variable(scenario: Scenario) -> &'static str {
         Scenario::Reconnects => RECONNECTS_SEED,
         Scenario::ClusterLoad => CLUSTER_LOAD_SEED,
         Scenario::MessengerLoad => MESSENGER_LOAD_SEED,
+        Scenario::Pace => PACE_SEED,
     }
 }
 

@@ -13,7 +13,7 @@ use replink_tests::timeouts::{timed_out, with_growing_times};
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::exchange::{Dialing, Exchange, Want};
-use replink_transport::node::NodeOptions;
+use replink_transport::node::{Node, NodeOptions};
 use replink_transport::{InboundError, Link, OutboundLimits, fresh};
 
 const PATIENT: &str = "heartbeat_interval = '0s'\nheartbeat_timeout = '1h'\n";
@@ -230,6 +230,38 @@ fn frequent_renewals_lose_and_reorder_no_frame() {
         for node in &nodes {
             assert_eq!(node.downs().next(), None);
             assert!(node.ups().all(|up| up.peer.flags.contains(Flags::POST_QUANTUM)));
+        }
+    });
+}
+
+/// Returns how often each of two nodes is polled until both have all of their eight links.
+fn polls_until_linked(post_quantum: &str) -> usize {
+    let fixture = ClusterFixture::new(2, "");
+    let auth = format!("{AUTH}\nhandshake_timeout = '1h'\nmax_pending_per_address = 64");
+    let config = fixture.config(&auth, &format!("{PATIENT}lanes = 8\npost_quantum = '{post_quantum}'"));
+    // This avoids the driver that injects faults, which cost polls.
+    let mut nodes = [1, 0].map(|id| {
+        let node = Node::with_listener(config.clone(), NodeOptions::new(ReplicaId(id)), fixture.listener(id));
+        Replica::of(ReplicaId(id), node.unwrap().into_shards(1).unwrap())
+    });
+    let mut polls = 0;
+    while nodes.iter().any(|node| node.links() < 8) {
+        for node in &mut nodes {
+            node.poll(Duration::ZERO);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        polls += 1;
+    }
+    polls
+}
+
+#[test]
+fn a_handshake_takes_a_poll_for_each_round_trip() {
+    with_watchdog(|| {
+        for (post_quantum, polls_max) in [("off", 4), ("required", 5)] {
+            // A busy kernel may deliver a packet only after the next poll.
+            let is_quick = (0..20).any(|_| polls_until_linked(post_quantum) <= polls_max);
+            assert!(is_quick, "{} polls with post_quantum {post_quantum}", polls_until_linked(post_quantum));
         }
     });
 }

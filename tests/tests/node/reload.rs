@@ -117,13 +117,6 @@ fn two_step_key_rotation_loses_no_accepted_frame() {
     });
 }
 
-/// Lets the handshakes of a slow reader proceed. It takes no event, and so reads no frame.
-///
-/// A handshake needs a dozen polls, and more if the driver injects short reads. The timers of a renewal do not grow with a test's.
-fn poll_without_reading(replica: &mut Replica) {
-    let _events = replica.shards[0].poll(Some(Duration::ZERO)).unwrap();
-}
-
 /// The peer reads so slowly that draining the queue takes longer than the time limit for a graceful close.
 #[test]
 #[ignore = "slow: .ci/run full runs it"]
@@ -160,7 +153,6 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
             expect_no_timeout(&replicas);
             replicas[0].poll(Duration::from_millis(1));
             replicas[2].poll(Duration::from_millis(1));
-            poll_without_reading(&mut replicas[1]);
             if Instant::now() >= next_poll {
                 replicas[1].poll(Duration::ZERO);
                 next_poll = Instant::now() + Duration::from_millis(150) * scale;
@@ -226,7 +218,6 @@ fn successive_renewals_are_reported_in_order() {
                 while Instant::now() < next {
                     replicas[0].poll(Duration::from_millis(1));
                     replicas[2].poll(Duration::from_millis(1));
-                    poll_without_reading(&mut replicas[1]);
                 }
             }
         }

@@ -65,6 +65,8 @@ pub enum Event<'a> {
         by: LinkId,
     },
     /// A send queue that returned [`Backpressure`](crate::codec::SendCause::Backpressure) is empty again.
+    ///
+    /// If that link is renewed first, this event follows [`Event::Renewed`] and names the new link. If it goes down, none follows.
     Drained {
         /// The link whose queue is empty.
         link: LinkId,

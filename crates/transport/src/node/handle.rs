@@ -148,7 +148,7 @@ impl<S: Socket> Handle<S> {
     /// # Errors
     ///
     /// Returns the cause that `queue` would return now. As with `queue`, backpressure is counted and is
-    /// followed by [`Event::Drained`](super::Event::Drained).
+    /// followed by [`Event::Drained`](super::Event::Drained), unless the link goes down.
     pub fn check_send(
         &self,
         to: impl Into<To>,

@@ -32,6 +32,9 @@ const OVERRUN_NANOS_MIN: u64 = 50_000_000;
 /// Extra driver polls after the embedder was busy. Older kernels report readiness first and data later.
 const CATCH_UP_POLLS: u32 = 4;
 
+/// How long control waits for a shard that it has woken to confirm a peer's silence. It waits again if the shard has not polled by then.
+const CONFIRMATION_WAIT: Duration = Duration::from_millis(100);
+
 /// The keepalive thread's longest sleep. A reload may enable heartbeats or shorten their interval.
 const KEEPALIVE_SLEEP_MAX: Duration = Duration::from_secs(1);
 
@@ -153,8 +156,9 @@ impl Activity {
         }
     }
 
-    /// Records that a shard has adopted the link.
+    /// Records that a shard has adopted the link. Until that shard begins to read it, the peer cannot be heard (C-2).
     pub(super) fn adopted(&self, now: u64) {
+        self.input_pending(now);
         self.adopted_at.store(now, Ordering::Release);
     }
 
@@ -176,7 +180,7 @@ impl Activity {
         partial_frame && self.should_report_partial_frame()
     }
 
-    /// Records that a whole frame waits for an older link to finish. Returns whether to report it to control.
+    /// Records that a whole frame waits for the embedder or for an older link. Returns whether to report it to control.
     ///
     /// The peer's pings may be stuck behind that frame, so control treats it as partial and pings (C-2).
     pub(super) fn frame_held(&self, shows_liveness: bool, now: u64) -> bool {
@@ -230,24 +234,35 @@ impl Activity {
         if pending_since == 0 { heard_at } else { heard_at.saturating_add(now.saturating_sub(paused_at)) }
     }
 
-    /// Decides how long the peer counts as silent, given that shard `owner` may not have been watching (C-1).
+    /// Decides how long the peer counts as silent, given that shard `owner` may not have been watching (C-1). Control's
+    /// timer is `late_by` this much.
     pub(super) fn assess_silence(
         &self,
         clocks: &[ShardClock],
         owner: usize,
         settings: &MeshSettings,
+        late_by: Duration,
         now: u64,
     ) -> Silence {
-        let (timeout, window) = (settings.heartbeat_timeout, settings.alive_window());
-        // If shard 0 was away for long enough to explain the silence, the whole process may have been
-        // suspended, including shards that appear to be waiting.
+        let timeout = settings.heartbeat_timeout;
+        let lead = timeout.saturating_sub(settings.alive_window());
+        let explains_silence = |away_since| Duration::from_nanos(now.saturating_sub(away_since)) >= lead;
+        // If shard 0 has missed a timer, the whole machine may have been suspended, including shards that appear to be waiting. Without
+        // a missed timer, shard 0 may merely have waited in an outer loop.
         let away_since = clocks[0].away_since.load(Ordering::Relaxed);
-        let maybe_suspended = Duration::from_nanos(now.saturating_sub(away_since)) + window >= timeout;
-        let unobserved = self.timed_out_unobserved(&clocks[owner], timeout, now)
-            || owner != 0 && maybe_suspended && self.timed_out_after(away_since, timeout, now);
-        let grace = self.grace(unobserved, timeout.saturating_sub(window), now);
-        let observed = self.observed_silence(&clocks[owner], timeout, now);
-        Silence { since: grace.max(observed.unwrap_or(0)), wake_owner: unobserved }
+        let maybe_suspended = as_nanos(late_by) >= OVERRUN_NANOS_MIN
+            && explains_silence(away_since)
+            && self.timed_out_after(away_since, timeout, now);
+        let owner = &clocks[owner];
+        let unobserved = self.timed_out_unobserved(owner, timeout, now);
+        // After a long absence the peer gets time to answer a ping. After a short one the owner only has to check its sockets.
+        let needs_ping = maybe_suspended || (unobserved && owner.busy_since().is_some_and(explains_silence));
+        let mut since = self.grace(needs_ping, lead, now);
+        if unobserved {
+            since = since.max(self.grace(true, lead.max(timeout.saturating_sub(CONFIRMATION_WAIT)), now));
+        }
+        let observed = self.observed_silence(owner, timeout, now);
+        Silence { since: since.max(observed.unwrap_or(0)), wake_owner: maybe_suspended || unobserved }
     }
 
     /// Returns whether the peer timed out after its owner last checked for input.

@@ -41,8 +41,11 @@ pub struct NodeOptions {
     /// alive.
     ///
     /// After that the pings stop, and peers declare this replica dead once `heartbeat_timeout` has passed.
-    /// Zero disables the thread. Time spent on other shards ends no link, because shard 0 pings for all. The exception is
-    /// a peer whose `heartbeat_timeout` is shorter than this replica's interval: it too depends on the thread.
+    /// Zero disables the thread. While another shard is busy, shard 0 pings for it. Only a peer whose `heartbeat_timeout` is shorter
+    /// than this replica's interval then depends on the thread.
+    ///
+    /// No ping can pass a send that has filled its socket. That link ends unless its shard is polled within the peer's
+    /// `heartbeat_timeout`. To wait for room in an inbox, [keep polling and leave the events](super::Events#backpressure).
     pub busy_max: Duration,
     /// The allocator for received frames. See [`FrameMemory`].
     pub memory: Option<Arc<dyn FrameMemory>>,

@@ -25,6 +25,8 @@ pub struct Conditions {
     pub connect_drops: usize,
     /// `(n, max)`: one in `n` operations (0 for none) is late by up to `max` nanoseconds.
     pub lateness: (usize, usize),
+    /// Whether a driver may keep a completion back until its next call.
+    pub drivers_pause: bool,
     /// One in this many connection registrations fails; 0 for none.
     pub register_errors: usize,
     pub names: NameServer,
@@ -42,6 +44,7 @@ impl Conditions {
             connect_errors: 0,
             connect_drops: 0,
             lateness: NORMAL_LATENESS,
+            drivers_pause: true,
             register_errors: 0,
             names: NameServer::Answers,
         }

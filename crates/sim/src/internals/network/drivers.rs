@@ -605,7 +605,7 @@ impl Drivers {
         let table = self.table(driver);
         let (ended, pauses) = (table.ended.clone(), table.profile.pauses);
         let ended: Vec<_> = ended.into_iter().filter(|&operation| table.is_long(operation) == long).collect();
-        if ended.is_empty() || happens(env.random, pauses) {
+        if ended.is_empty() || (env.conditions.drivers_pause && happens(env.random, pauses)) {
             return None;
         }
         let which = env.random.below(ended.len());

@@ -38,6 +38,8 @@ pub(super) struct Handshakes<S> {
     in_flight: HashMap<Token, (Instant, Handshake<S>)>,
     deadlines: BTreeSet<(Instant, Token)>,
     last_token: Token,
+    /// Whether the driver has been given an operation since [`Handshakes::take_new_io`].
+    has_new_io: bool,
 }
 
 /// The result of a handshake.
@@ -173,7 +175,13 @@ impl<S: Socket> Handshakes<S> {
             in_flight: HashMap::new(),
             deadlines: BTreeSet::new(),
             last_token: Token(0), // The listener's.
+            has_new_io: false,
         }
+    }
+
+    /// Returns whether the driver has been given an operation since the last call.
+    pub(super) fn take_new_io(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_io)
     }
 
     /// Returns a token that has never been used.
@@ -559,6 +567,7 @@ impl<S: Socket> Handshakes<S> {
                 Want::Done => return self.finish(token, handshake),
             }
         }
+        self.has_new_io = true;
         self.insert(token, handshake);
         None
     }

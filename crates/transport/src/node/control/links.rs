@@ -129,6 +129,11 @@ impl<S: Socket> LinkTable<S> {
         self.order.has_capacity(target, true)
     }
 
+    /// Returns whether `target` may be dialed. The resulting link may have no key, so every link counts.
+    pub(super) fn has_capacity_for_dial(&self, target: PeerLane) -> bool {
+        self.order.has_capacity(target, false)
+    }
+
     /// Adds a link that has come up. Returns whether it may deliver at once.
     pub(super) fn insert(&mut self, link: &Arc<SharedLink<S>>) -> bool {
         let entry = LinkEntry {

@@ -253,10 +253,10 @@ impl<D: Driver> Control<D> {
         for id in self.written.take_due(now) {
             self.handle_report(id, LinkReport::Disconnected(DownReason::Lost(Loss::Ended)), driver);
         }
-        if self.mesh.next_timeout().is_some_and(|due| due <= now) {
+        if let Some(due) = self.mesh.next_timeout().filter(|&due| due <= now) {
             // The mesh judges silence, so it must first learn what the owners have heard.
             self.sync_all_activity(now);
-            self.discount_unobserved_silence(now);
+            self.discount_unobserved_silence(now - due, now);
             self.mesh.handle_timeout(now, driver.random());
         }
         if self.own_address.as_mut().is_some_and(|watch| watch.poll_lookup(now)) {
@@ -317,6 +317,11 @@ impl<D: Driver> Control<D> {
             self.mesh.next_timeout(),
         ];
         timeouts.into_iter().flatten().min()
+    }
+
+    /// Returns whether a handshake has given the driver an operation since the last call.
+    pub(super) fn take_new_handshake_io(&mut self) -> bool {
+        self.handshakes.take_new_io()
     }
 
     /// Returns the next event for shard 0's embedder.
@@ -424,6 +429,7 @@ impl<D: Driver> Control<D> {
         // The mesh also dials a departing member, and may have queued this dial just before that departure ended.
         if !self.settings.mesh.has_place(target.peer, target.lane)
             || self.settings.lacks_secret_for(target.peer)
+            || !self.links.has_capacity_for_dial(target)
         {
             return self.mesh.handle_dial_failure(
                 target.peer,
@@ -798,13 +804,13 @@ impl<D: Driver> Control<D> {
         }
     }
 
-    /// Keeps the mesh from counting time as silence during which no shard watched a link (C-1).
-    fn discount_unobserved_silence(&mut self, now: Instant) {
+    /// Keeps the mesh from counting time as silence during which no shard watched a link (C-1). The mesh's timer is `late_by` this much.
+    fn discount_unobserved_silence(&mut self, late_by: Duration, now: Instant) {
         let nanos = self.shared.nanos(now);
         for link in self.links.iter() {
             let owner = link.shard();
             let silence =
-                link.activity.assess_silence(&self.shared.clocks, owner, &self.settings.mesh, nanos);
+                link.activity.assess_silence(&self.shared.clocks, owner, &self.settings.mesh, late_by, nanos);
             if silence.wake_owner {
                 self.shared.mailboxes.wake(owner);
             }

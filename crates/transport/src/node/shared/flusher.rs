@@ -20,9 +20,28 @@ impl<S: Socket> Flusher<S> {
 
     /// Asks the owner of `link` to notify senders once its queue is empty, which it may already be.
     pub(in crate::node) fn request_drained(&self, link: &SharedLink<S>) {
-        link.drain_requested.store(true, Ordering::Release);
+        // This races with `handle_renewed`. Each sets its flag and then reads the other's, so at least one sees both.
+        link.drain_requested.store(true, Ordering::SeqCst);
+        if link.is_renewed.load(Ordering::SeqCst) {
+            self.pass_on_drained(link);
+        }
         if link.owner.force_flush_request() {
             self.send_flush(link);
+        }
+    }
+
+    /// Makes the replacement of `link` owe the `Drained` that `link` owes. Call it once the embedder has taken `Renewed`.
+    pub(in crate::node) fn handle_renewed(&self, link: &SharedLink<S>) {
+        link.is_renewed.store(true, Ordering::SeqCst);
+        self.pass_on_drained(link);
+    }
+
+    #[cold]
+    fn pass_on_drained(&self, link: &SharedLink<S>) {
+        if link.drain_requested.swap(false, Ordering::SeqCst)
+            && let Some(replacement) = link.successor()
+        {
+            self.request_drained(&replacement);
         }
     }
 

@@ -187,6 +187,11 @@ impl MeshLink {
         matches!(self.phase, LinkPhase::AwaitingReplacement(_))
     }
 
+    /// Whether `Down` or `Renewed` has been emitted.
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.phase, LinkPhase::Down(_) | LinkPhase::Finished)
+    }
+
     pub(super) fn is_finished(&self) -> bool {
         matches!(self.phase, LinkPhase::Finished)
     }
@@ -274,7 +279,7 @@ impl MeshLink {
 
     /// Stops delivery. Returns true the first time, when the caller must emit `Down` or `Renewed`.
     pub(super) fn end(&mut self) -> bool {
-        let is_first = !matches!(self.phase, LinkPhase::Down(_) | LinkPhase::Finished);
+        let is_first = !self.has_ended();
         self.phase = match mem::replace(&mut self.phase, LinkPhase::Finished) {
             LinkPhase::Closing(close)
             | LinkPhase::AwaitingReplacement(LocalEnd::Closed(close))

@@ -983,13 +983,22 @@ impl Mesh {
         // A dialer says `SUPERSEDED` only once it has the replacement, so only an acceptor can still be
         // waiting for one.
         let expects_replacement = !close.has_replacement() && !self.stopping;
-        match (dialer_reason, self.link(replica, lane)) {
+        match (dialer_reason, self.link(replica, lane).or_else(|| self.closing_renewal(id))) {
             (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_replaced(id, by, now, jitter),
             (GoodbyeReason::SUPERSEDED, None) if expects_replacement => {
                 self.await_replacement(id, reason, now);
             }
             _ => self.emit_closed(id, now, jitter),
         }
+    }
+
+    /// Returns a renewal of `id` that is itself closing for its key. An acceptor has no link up until the dialer has renewed that one too.
+    fn closing_renewal(&self, id: LinkId) -> Option<LinkId> {
+        let chain = self.chains.get(&self.links.get(&id)?.lane_key())?;
+        let newest =
+            chain.ids().last().filter(|&newest| newest != id && chain.tie(id, newest) != Tie::None)?;
+        let link = self.links.get(&newest)?;
+        (link.drain.is_extensible() && !link.has_ended()).then_some(newest)
     }
 
     fn await_replacement(&mut self, id: LinkId, peer_goodbye: GoodbyeReason, now: Instant) {
@@ -1048,7 +1057,10 @@ impl Mesh {
 
     /// Emits the end of a fully delivered link whose lane has gone to link `by`, unless it has already been emitted.
     fn emit_replaced(&mut self, id: LinkId, by: LinkId, now: Instant, jitter: &mut Jitter) {
-        debug_assert!(self.links.get(&by).is_some_and(MeshLink::is_up), "the replacement of {id} is not up");
+        debug_assert!(
+            self.links.get(&by).is_some_and(|by| !by.has_ended()),
+            "the replacement of {id} has ended"
+        );
         let chain = self.links.get(&id).and_then(|link| self.chains.get(&link.lane_key()));
         if chain.is_none_or(|chain| chain.tie(id, by) == Tie::None) {
             // The dialer may have sent frames on a link in between, which never came up here.

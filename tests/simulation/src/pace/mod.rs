@@ -1,0 +1,11 @@
+//! The scenario of the server's pace: two nodes with the default timeouts, whose servers poll seldom, take long for each frame, or
+//! leave their events for later. Unlike in the other scenarios, time passes within a poll.
+
+mod pair;
+mod script;
+mod server;
+#[cfg(test)]
+mod tests;
+mod thread;
+
+pub(crate) use script::Script;

@@ -1,0 +1,173 @@
+//! [`PacedPair`]: two nodes and their servers.
+
+use std::cell::{RefCell, RefMut};
+use std::rc::Rc;
+
+use replink_sim::internals::network::{HostId, Identity, Network, ProcessId, SECOND, address_of};
+use replink_sim::internals::scheduler::Scheduler;
+use replink_sim::internals::thread::{Site, no_names};
+use replink_transport::{Config, NodeOptions, ReplicaId};
+
+use super::server::{Pace, Server};
+use super::thread::Thread;
+use crate::keys;
+use crate::rules::{Broken, broken};
+
+pub(super) const DIALER: ReplicaId = ReplicaId(0);
+pub(super) const ACCEPTOR: ReplicaId = ReplicaId(1);
+pub(super) const ENDS: [ReplicaId; 2] = [DIALER, ACCEPTOR];
+
+/// Returns the default settings with the numbered `keys`, of which the first is offered.
+pub(super) fn config(keys: &[u32]) -> Config {
+    let mut builder = Config::builder("orders").shared_secret(keys::shared(keys[0]));
+    for &key in &keys[1..] {
+        builder = builder.accept_secret(keys::shared(key));
+    }
+    ENDS.into_iter().fold(builder, |builder, id| builder.node(id, address_of(HostId(id.0)))).build().unwrap()
+}
+
+pub(super) struct PacedPair {
+    pub(super) network: Network,
+    /// A task is the index of a thread.
+    scheduler: Scheduler<usize>,
+    threads: Vec<Thread>,
+    servers: Vec<Rc<RefCell<Server>>>,
+    /// The number of the current key.
+    key: u32,
+}
+
+impl PacedPair {
+    /// Starts both nodes. `config` must have key 0.
+    pub(super) fn new(network: &Network, config: &Config, shards: usize) -> Self {
+        // An operation that is late by a millisecond would cost a whole tick. A kernel completes it at once if its data is there.
+        network.lock().conditions.lateness = (0, 0);
+        network.lock().conditions.drivers_pause = false;
+        network.lock().set_capacity(256 * 1024);
+        let mut threads = Vec::new();
+        let mut servers = Vec::new();
+        for id in ENDS {
+            let process = ProcessId(1 + u32::from(id.0));
+            let site = Site { network, host: HostId(id.0), process, shards };
+            let shards = site
+                .start(Identity::new(id, process), config.clone(), NodeOptions::new(id), no_names())
+                .unwrap();
+            let server = Rc::new(RefCell::new(Server::new(shards[0].shard.handle(), network)));
+            threads.extend(shards.into_iter().map(|shard| Thread::new(shard, &server, network)));
+            servers.push(server);
+        }
+        Self { network: network.clone(), scheduler: Scheduler::new(network), threads, servers, key: 0 }
+    }
+
+    pub(super) fn server(&self, id: ReplicaId) -> RefMut<'_, Server> {
+        self.servers[usize::from(id.0)].borrow_mut()
+    }
+
+    pub(super) fn wait(&mut self, time: u64) -> Result<(), Broken> {
+        let deadline = self.network.lock().now() + time;
+        while let Some(index) = self.next_task(deadline) {
+            self.threads[index].run();
+        }
+        ENDS.into_iter().find_map(|id| self.server(id).broken.take()).map_or(Ok(()), Err)
+    }
+
+    fn next_task(&mut self, deadline: u64) -> Option<usize> {
+        self.scheduler.next(deadline, |agenda| {
+            for (index, thread) in self.threads.iter_mut().enumerate() {
+                agenda.add(index, thread.due_at());
+            }
+        })
+    }
+
+    /// Waits for `seconds`, while each server produces `rate` frames a second on each lane.
+    pub(super) fn exchange(&mut self, seconds: usize, rate: u32) -> Result<(), Broken> {
+        for _ in 0..seconds {
+            for id in ENDS {
+                self.server(id).produce(rate);
+            }
+            self.wait(SECOND)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps all threads of a replica from running for `time`.
+    pub(super) fn suspend(&mut self, id: ReplicaId, time: u64) {
+        let until = self.network.lock().now() + time;
+        for thread in self.threads.iter_mut().filter(|thread| thread.replica == id) {
+            thread.suspended_until = until;
+        }
+    }
+
+    pub(super) fn reload(&self, id: ReplicaId, change: impl FnOnce(&mut Config)) {
+        let handle = self.server(id).handle.clone();
+        let mut config = handle.config();
+        change(&mut config);
+        handle.reload(config).unwrap();
+    }
+
+    pub(super) fn set_keys(&self, id: ReplicaId, keys: &[u32]) {
+        self.reload(id, |present| present.auth = config(keys).auth);
+    }
+
+    /// Takes the steps of a rotation. `first` drops the old key, and its peer does so after `gap`.
+    pub(super) fn rotate(&mut self, first: ReplicaId, gap: u64) -> Result<(), Broken> {
+        let old = self.key;
+        self.key += 1;
+        for keys in [[old, self.key], [self.key, old]] {
+            for id in ENDS {
+                self.set_keys(id, &keys);
+            }
+            self.wait(2 * SECOND)?;
+        }
+        let second = self.server(first).peer();
+        self.set_keys(first, &[self.key]);
+        self.wait(gap)?;
+        self.set_keys(second, &[self.key]);
+        Ok(())
+    }
+
+    pub(super) fn check_linked(&self) -> Result<(), Broken> {
+        for id in ENDS {
+            let server = self.server(id);
+            if server.handle.stats().links.len() != server.lanes.len() {
+                return Err(broken!(Pace, "replica {id} lacks a link at {:?}", server.pace));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets both servers catch up. Checks that each rotation has renewed each lane, and that nothing was lost.
+    pub(super) fn catch_up(&mut self) -> Result<(), Broken> {
+        for id in ENDS {
+            self.server(id).pace = Pace::PROMPT;
+        }
+        self.wait(10 * SECOND)?;
+        for id in ENDS {
+            let server = self.server(id);
+            if let Some(reason) = server.downs.first() {
+                return Err(broken!(Pace, "a link of replica {id} went down: {reason}"));
+            }
+            for (own, peers) in server.lanes.iter().zip(&self.server(server.peer()).lanes) {
+                if own.sent < own.produced {
+                    return Err(broken!(Drained, "replica {id} still waits to send: {own:?}"));
+                }
+                if own.received != peers.sent || own.renewals != self.key {
+                    return Err(broken!(
+                        Pace,
+                        "after {} rotations, replica {id} has {own:?}, and its peer {peers:?}",
+                        self.key
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for PacedPair {
+    /// The shards are not polled again. This only keeps them from logging an error.
+    fn drop(&mut self) {
+        for id in ENDS {
+            self.server(id).handle.shutdown();
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! [`Server`]: an embedder that exchanges numbered frames with one peer, at some [`Pace`].
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use replink_sim::Handle;
+use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
+use replink_transport::mesh::LinkId;
+use replink_transport::{Bytes, Command, DownReason, Event, GenericHeader, ReplicaId};
+
+use crate::rules::{Broken, broken};
+
+static BODY: [u8; 1024] = [7; 1024];
+
+/// How each shard of a server is polled. Times are in nanoseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Pace {
+    /// The time from the start of one poll to that of the next. With zero, the server polls whenever the shard has work.
+    pub(super) tick: u64,
+    pub(super) frame_time: u64,
+    pub(super) events_per_poll: usize,
+    /// The argument of each poll.
+    pub(super) timeout: Option<Duration>,
+}
+
+impl Pace {
+    pub(super) const PROMPT: Self =
+        Self { tick: 0, frame_time: 0, events_per_poll: usize::MAX, timeout: Some(Duration::ZERO) };
+
+    // The limits that the manual states under "Polling".
+    pub(super) const SELDOM: Self = Self { tick: 600 * MILLISECOND, ..Self::PROMPT };
+    pub(super) const SLOW_FRAMES: Self = Self { frame_time: SECOND, ..Self::PROMPT };
+    pub(super) const NO_EVENTS: Self = Self { tick: 100 * MILLISECOND, events_per_poll: 0, ..Self::PROMPT };
+}
+
+/// The frames of one lane, in both directions.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Lane {
+    /// The number of frames that the server has produced. It keeps those that the node has not accepted.
+    pub(super) produced: u32,
+    pub(super) sent: u32,
+    pub(super) received: u32,
+    pub(super) renewals: u32,
+    /// The server retries a refused frame only after this event, so a missing event stops the lane.
+    awaits: Option<Awaited>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Awaited {
+    Drained,
+    Up,
+}
+
+pub(super) struct Server {
+    pub(super) handle: Handle,
+    pub(super) pace: Pace,
+    pub(super) lanes: Vec<Lane>,
+    pub(super) downs: Vec<DownReason>,
+    pub(super) longest_poll: u64,
+    /// The first rule that an event has broken.
+    pub(super) broken: Option<Broken>,
+    /// The links between their `Up` and their final event.
+    links: BTreeSet<LinkId>,
+    network: Network,
+}
+
+impl Server {
+    pub(super) fn new(handle: Handle, network: &Network) -> Self {
+        Self {
+            lanes: vec![Lane::default(); handle.config().link.lanes.into()],
+            handle,
+            pace: Pace::PROMPT,
+            downs: Vec::new(),
+            longest_poll: 0,
+            broken: None,
+            links: BTreeSet::new(),
+            network: network.clone(),
+        }
+    }
+
+    pub(super) fn peer(&self) -> ReplicaId {
+        ReplicaId(1 - self.handle.replica().0)
+    }
+
+    /// Produces `frames` more on each lane.
+    pub(super) fn produce(&mut self, frames: u32) {
+        for lane in &mut self.lanes {
+            lane.produced += frames;
+        }
+        self.send();
+    }
+
+    fn send(&mut self) {
+        let peer = self.peer();
+        for (number, lane) in (0_u16..).zip(&mut self.lanes) {
+            while lane.awaits.is_none() && lane.sent < lane.produced {
+                let mut header = GenericHeader::new(self.handle.cluster(), Command::PREPARE, BODY.len());
+                header.view = lane.sent.into();
+                match self.handle.queue((peer, number), &header, Bytes::from_static(&BODY)) {
+                    Ok(()) => lane.sent += 1,
+                    Err(refused) if refused.is_backpressure() => lane.awaits = Some(Awaited::Drained),
+                    Err(_) => lane.awaits = Some(Awaited::Up),
+                }
+            }
+        }
+    }
+
+    fn retry(&mut self, lane: u16, event: Awaited) {
+        self.lanes[usize::from(lane)].awaits.take_if(|awaited| *awaited == event);
+        self.send();
+    }
+
+    pub(super) fn handle_poll(&mut self, duration: u64) {
+        self.longest_poll = self.longest_poll.max(duration);
+    }
+
+    pub(super) fn handle_event(&mut self, event: &Event<'_>) {
+        match *event {
+            Event::Up(up) => {
+                self.note(format_args!("{} is up on lane {}", up.link, up.peer.lane));
+                self.links.insert(up.link);
+                self.retry(up.peer.lane, Awaited::Up);
+            }
+            Event::Frame { link, lane, ref frame, .. } => {
+                self.check_open(link);
+                self.receive(lane, frame.header().view.get());
+            }
+            Event::Drained { link, lane, .. } => {
+                self.check_open(link);
+                self.retry(lane, Awaited::Drained);
+            }
+            Event::Renewed { link, lane, by, .. } => {
+                self.note(format_args!("{link} is renewed by {by}"));
+                self.links.remove(&link);
+                let lane = &mut self.lanes[usize::from(lane)];
+                lane.renewals += 1;
+                if lane.awaits == Some(Awaited::Drained) {
+                    self.network.lock().trace.count("a full link is renewed");
+                }
+            }
+            Event::Down(down) => {
+                self.note(format_args!("{} is down: {}", down.link, down.reason));
+                self.links.remove(&down.link);
+                self.downs.push(down.reason);
+                self.retry(down.peer.lane, Awaited::Drained);
+            }
+            Event::Adopted { link, .. } => {
+                self.check_open(link);
+                self.network.lock().trace.count("link moved");
+            }
+            Event::Reloaded(_) => self.note(format_args!("reloaded")),
+            _ => {}
+        }
+    }
+
+    fn receive(&mut self, lane: u16, number: u32) {
+        let expected = std::mem::replace(&mut self.lanes[usize::from(lane)].received, number + 1);
+        let is_excused = self.downs.iter().any(|reason| matches!(reason, DownReason::Lost(_)));
+        if number < expected || (number > expected && !is_excused) {
+            self.broken.get_or_insert(broken!(
+                Losses,
+                "lane {lane} has delivered frame {number} in place of {expected}"
+            ));
+        }
+    }
+
+    fn check_open(&mut self, link: LinkId) {
+        if !self.links.contains(&link) {
+            self.broken.get_or_insert(broken!(Events, "an event names {link}, which is not up"));
+        }
+    }
+
+    fn note(&self, what: std::fmt::Arguments<'_>) {
+        self.network.lock().note(format_args!("replica {}: {what}", self.handle.replica()));
+    }
+}

@@ -132,6 +132,11 @@ impl Replication {
                     self.add_to_backlog(peer, To::back(link, peer, lane), answer);
                 }
             }
+            // The peer may have restarted, and then takes no answer to an older link. It resends its Prepares on the next one.
+            Event::Down(down) => {
+                let backlog = self.backlogs.entry(down.peer.replica).or_default();
+                backlog.retain(|waiting| waiting.frame.header.command == Command::PREPARE);
+            }
             _ => {}
         }
     }
@@ -155,9 +160,7 @@ impl Replication {
                 match shard.queue(destination, &frame.header, frame.body) {
                     Ok(()) => {}
                     Err(error) if error.is_misuse() => return Err(error.into()),
-                    // Drop the frame. Both ends resend their Prepares when the next link is up.
-                    Err(error) if error.is_gone() => {}
-                    // The send queue is full. `Event::Drained` wakes the loop when there is space.
+                    // The queue is full, or the lane has no link, as for a moment in a key rotation. `Drained` or `Up` wakes the loop.
                     Err(error) => {
                         let (header, body) = error.into_frame();
                         let frame = OutgoingFrame { header, body };

@@ -1,4 +1,4 @@
-"""Key rotations and hand-offs between a released node and today's. All run `replica/node.rs`.
+"""Key rotations, shutdowns and hand-offs between a released node and today's. All run `replica/node.rs`.
 
 Without a backlog, they lose no frame. With one, a release up to 0.1.5 may, and today's end must then report the loss.
 """
@@ -81,12 +81,12 @@ class NodeTest(ClusterTest):
             self.node(replica).wait_for_lines("link", count + 1)
         self.reload(1 - first, self.key)
 
-    def hand_off(self, program: Path) -> None:
+    def hand_off(self, program: Path, seconds: int = 3600) -> None:
         predecessor = self.node(self.OWN)
         path = self.directory / f"{predecessor.child.pid}.sock"
         successor = self.start_node(program, self.OWN, path)
         successor.wait_for_lines("waiting")
-        predecessor.run("hand-over", path)
+        predecessor.run("hand-over", path, seconds)
         predecessor.wait_for_lines("stopped")
         successor.run("repeat")
 
@@ -188,6 +188,19 @@ class Scenarios:
             connection.is_fast.set()
             self.assert_lossless()
 
+    def test_a_shutdown_of_either_build_loses_nothing_of_both_backlogs(self) -> None:
+        for stopping in [DIALER, ACCEPTOR]:
+            self.start_pair(NEW, OLD)
+            for sender in [DIALER, ACCEPTOR]:
+                connection = self.build_backlog(sender)
+            self.node(stopping).run("shutdown")
+            connection.is_fast.set()
+            for replica in [DIALER, ACCEPTOR]:
+                self.assertRegex(self.node(replica).wait_for_lines("down")[0], "^(Left|Ended)")
+            for sender in [DIALER, ACCEPTOR]:
+                self.assertTrue(self.lines(sender, "sent-ordered") == self.lines(1 - sender, "received"), "frames were lost")
+            self.node(1 - stopping).kill()
+
     def check_reset(self, sender: int) -> None:
         self.start_pair(NEW, OLD)
         connection = self.build_backlog(sender)
@@ -202,11 +215,11 @@ class Scenarios:
         self.check_reset(1 - self.OWN)
 
     def cut_by_hand_off(self, sender: int, predecessor: Path, successor: Path, peer: Path, frames: int = QUEUED) -> None:
-        """A hand-off waits only `heartbeat_timeout` for a draining link, so this uses the default."""
+        """A draining link gets half of the hand-off's time and `heartbeat_timeout` at most, so both are short here."""
         self.start_pair(predecessor, peer, link="")
         connection = self.build_backlog(sender, frames)
         self.rotate()
-        self.hand_off(successor)
+        self.hand_off(successor, seconds=12)
         connection.is_fast.set()
 
     def check_rollback_during_a_drain(self, sender: int) -> None:

@@ -31,6 +31,7 @@ pub fn enqueue(outbound: &mut Outbound, header: &GenericHeader, body: &mut Bytes
 
 // For `replink-compio` and `replink-tokio`.
 pub use crate::codec::inbound::IDLE_READ_LEN;
+pub use crate::live::losses::is_answer;
 #[cfg(feature = "sockets")]
 pub use crate::os::link::{enable_keepalive, unacknowledged_for};
 

@@ -50,12 +50,17 @@ impl Replica {
                 }
             }
             "reload" => self.handle.reload(Config::load(command.arguments()[0]).unwrap()).unwrap(),
+            "shutdown" => self.handle.shutdown(),
             "hand-over" => {
                 let successor = UnixStream::connect(command.arguments()[0]).unwrap();
                 let handle = self.handle.clone();
+                let limit = command
+                    .arguments()
+                    .get(1)
+                    .map_or(FOREVER, |seconds| Duration::from_secs(seconds.parse().unwrap()));
                 // The call waits for the shard, which this thread must keep polling.
                 thread::spawn(move || {
-                    handle.hand_over(&successor, Instant::now() + FOREVER).unwrap();
+                    handle.hand_over(&successor, Instant::now() + limit).unwrap();
                     command.finish("ok");
                 });
                 return;

@@ -21,7 +21,7 @@ use replink_transport::frame::GoodbyeReason;
 use replink_transport::internals::{Place, enqueue, unacknowledged_for};
 use replink_transport::live::{Input, LinkEnd, LiveLink};
 use replink_transport::mesh::ARRIVING_INTERVAL;
-use replink_transport::own_links::internals::{LinkRecord, Traffic};
+use replink_transport::own_links::internals::{Acknowledgements, LinkRecord, Traffic};
 use replink_transport::{Bytes, GenericHeader, SendCause};
 
 use super::mode::Mode;
@@ -133,6 +133,7 @@ impl Engine {
         while self.mode.is_read_by_task() && self.poll_input(inbound, context)?.is_ready() {
             if self.mode == Mode::Abandoned {
                 inbound.take();
+                self.handle_discard();
             } else {
                 self.mode = Mode::FrameWaits;
                 self.wake_caller();
@@ -151,7 +152,12 @@ impl Engine {
         let settings = self.settings.get();
         self.rules.reload(&settings.endpoint, settings.endpoint.heartbeat(), now);
         if let Some(record) = &self.record {
-            record.update(&mut self.rules, &settings.endpoint, self.stream.connection(), now);
+            record.update(
+                &mut self.rules,
+                &settings.endpoint,
+                || self.stream.connection().map(Acknowledgements::of),
+                now,
+            );
         }
         let traffic = self.take_traffic();
         if traffic.written_bytes > 0 {
@@ -445,10 +451,24 @@ impl Engine {
         self.tick_by(now);
     }
 
+    /// Begins to close a link whose further frames the server does not want.
+    pub(super) fn give_up(&mut self) {
+        if let Some(record) = &mut self.record {
+            record.give_up(&self.rules);
+        }
+        self.leave(GoodbyeReason::SHUTDOWN);
+    }
+
+    pub(super) fn handle_discard(&mut self) {
+        if let Some(record) = &mut self.record {
+            record.handle_discard(&mut self.rules);
+        }
+    }
+
     /// Leaves the link to its task, which closes it gracefully.
     pub(super) fn abandon(&mut self) {
         self.mode = Mode::Abandoned;
-        self.leave(GoodbyeReason::SHUTDOWN);
+        self.give_up();
         self.task.wake_by_ref();
     }
 

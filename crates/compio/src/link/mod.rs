@@ -22,7 +22,7 @@ use std::{fmt, io, mem};
 
 use compio::net::TcpStream;
 use replink_transport::codec::{Inbound, Outbound, Received};
-use replink_transport::frame::{ClusterId, GoodbyeReason};
+use replink_transport::frame::ClusterId;
 use replink_transport::handshake::{Authenticated, Peer};
 use replink_transport::live::{LinkEnd, LiveLink};
 use replink_transport::memory::FrameMemory;
@@ -50,7 +50,8 @@ pub use sender::AsyncSender;
 /// its I/O and timers, even if the link has ended. The link does not read the clock in every call, so up to four more calls may pass first.
 ///
 /// Every future of a link and of its senders may be dropped without losing a frame, apart from those that consume the
-/// link. Dropping the link itself closes it gracefully, as long as the runtime keeps running.
+/// link. Dropping the link itself closes it gracefully, as long as the runtime keeps running. Like [`AsyncLink::close`], that discards
+/// the frames which still arrive.
 pub struct AsyncLink {
     shared: Rc<Shared>,
     peer: Peer,
@@ -178,6 +179,8 @@ impl AsyncLink {
     /// Queued frames are sent first, also those of a link that this one has renewed. Frames that still arrive are discarded. To get them, call [`AsyncSender::leave`] and
     /// receive until the link ends.
     ///
+    /// The next link is no [renewal](AsyncLink::is_renewal) of this one. A renewal that is already up fails if a frame is discarded.
+    ///
     /// To wait less for a peer that hangs, put the call in a timeout. The link then goes on closing until its runtime stops.
     ///
     /// # Errors
@@ -186,12 +189,13 @@ impl AsyncLink {
     /// receive has returned such an end. Queued frames may then have been lost.
     pub async fn close(mut self) -> Result<(), LinkEnd> {
         let sender = self.sender();
-        sender.leave(GoodbyeReason::SHUTDOWN);
+        self.shared.with(|engine, _| engine.give_up());
         self.receiving.give_up_order();
         let end = loop {
             if let Err(end) = self.receive_with(|_| ()).await {
                 break end;
             }
+            self.shared.with(|engine, _| engine.handle_discard());
         };
         if !self.receiving.has_ended_well() {
             return Err(end);

@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 
-use replink_transport::frame::Version;
 use replink_transport::handshake::Peer;
+use replink_transport::internals::is_answer;
 use replink_transport::live::LinkEnd;
 use replink_transport::own_links::internals::Delivery;
 
@@ -83,9 +83,7 @@ impl Receiving {
     }
 
     pub(super) fn handle_end(&mut self, end: Box<LinkEnd>, peer: &Peer) {
-        // Version 1 has no goodbye (H-13).
-        let is_plain_close = matches!(*end, LinkEnd::Closed) && peer.version == Version::V1;
-        self.phase = if end.is_graceful() || is_plain_close { Phase::EndedWell } else { Phase::Failed };
+        self.phase = if is_answer(&end, peer) { Phase::EndedWell } else { Phase::Failed };
         self.end = Some(end);
         if let Some(delivery) = &self.delivery {
             delivery.finish();

@@ -159,6 +159,24 @@ fn a_retired_link_without_a_replacement_closes() {
 }
 
 #[test]
+fn an_acceptor_that_has_asked_for_a_replacement_waits_until_the_timeout() {
+    on_each_driver(async |_| {
+        let mut pair = Pair::new([PATIENT, ""]);
+        let (dialed, mut accepted) = pair.link().await;
+        pair.acceptor.reload(&pair.with_other_key("")).unwrap();
+        pair.dialer.link_needed(ONE).await;
+        // A twin of the acceptor takes the replacement, so the acceptor itself sees only the dialer's goodbye (D-13).
+        let incarnation = dialed.peer().incarnation;
+        pair.acceptor = LinkEndpoint::new(&pair.with_other_key(""), ONE, incarnation).unwrap().with_renewal();
+        let start = Instant::now();
+        let _newer = pair.link().await;
+        let end = accepted.receive().await.unwrap_err();
+        assert!(matches!(end, LinkEnd::Left(GoodbyeReason::SUPERSEDED)), "{end}");
+        assert!(start.elapsed() >= Duration::from_secs(4));
+    });
+}
+
+#[test]
 fn a_replacement_on_another_thread_waits_for_the_older_link() {
     on_each_driver(async |driver| {
         let pair = Pair::new([PATIENT; 2]);

@@ -4,6 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use replink_transport::frame::GoodbyeReason;
+use replink_transport::handshake::Peer;
+use replink_transport::internals::is_answer;
 use replink_transport::live;
 use replink_transport::{InboundError, SendError};
 use thiserror::Error;
@@ -49,6 +51,15 @@ impl LinkEnd {
     /// After a goodbye such as `frame_too_large`, the peer has discarded a frame of this end and all that followed it.
     pub fn is_graceful(&self) -> bool {
         matches!(self, Self::Left(reason) if live::LinkEnd::Left(*reason).is_graceful())
+    }
+
+    /// See [`is_answer`].
+    pub(super) fn is_answer(&self, peer: &Peer) -> bool {
+        match *self {
+            Self::Left(reason) => is_answer(&live::LinkEnd::Left(reason), peer),
+            Self::Closed => is_answer(&live::LinkEnd::Closed, peer),
+            _ => false,
+        }
     }
 
     pub(super) fn of(end: live::LinkEnd) -> Self {

@@ -492,12 +492,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                 break end;
             }
         };
-        match end {
-            end if end.is_graceful() => {}
-            LinkEnd::Over => {}
-            // H-13: version 1 has no goodbye.
-            LinkEnd::Closed if version == Version::V1 => {}
-            end => return Err(end),
+        if !matches!(end, LinkEnd::Over) && !end.is_answer(self.peer()) {
+            return Err(end);
         }
         // An unsent goodbye is harmless. Any other unsent frame is a loss.
         let waiting = self.outbound.queued_frames() + self.unflushed.unwrap_or(0);

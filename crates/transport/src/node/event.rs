@@ -45,8 +45,9 @@ pub enum Event<'a> {
     /// A link is down and yields nothing more.
     ///
     /// If the peer's goodbye has arrived, all of its frames have been delivered and queued frames are still written.
-    /// Otherwise frames in both directions may be lost. A close for a shutdown or a removal is reported as
-    /// [`DownReason::Ended`] even if the peer has not answered it in time.
+    /// Otherwise frames in both directions may be lost. A close for a shutdown or a removal is [`DownReason::Lost`] if it ends
+    /// while the peer's frames are unread or still arriving, or if the link's shard has stopped polling. It is [`DownReason::Ended`] if the
+    /// peer has merely stayed silent, or has closed without a goodbye.
     Down(LinkDown),
     /// A link was replaced without loss, because of its key or its age. This takes the place of
     /// [`Event::Down`].

@@ -131,6 +131,10 @@ pub(super) struct Activity {
     partial_frame: AtomicBool,
     /// Whether a partial frame was reported since control last saw that there was none.
     partial_frame_reported: AtomicBool,
+    /// The number of frames that had been delivered when the input was last decoded to its end.
+    frames: AtomicU64,
+    /// When that number last grew, or 0.
+    frames_at: AtomicU64,
     /// The counter echoed by the latest pong, or 0 once control has taken it.
     pong: AtomicU64,
 }
@@ -152,6 +156,8 @@ impl Activity {
             adopted_at: AtomicU64::new(now),
             partial_frame: AtomicBool::new(false),
             partial_frame_reported: AtomicBool::new(false),
+            frames: AtomicU64::new(0),
+            frames_at: AtomicU64::new(0),
             pong: AtomicU64::new(0),
         }
     }
@@ -194,6 +200,29 @@ impl Activity {
         if shows_liveness {
             self.heard_at.store(now, Ordering::Relaxed);
         }
+    }
+
+    /// Records the number of frames that have been `delivered`, once all input has been decoded.
+    #[inline]
+    pub(super) fn record_frames(&self, delivered: u64, now: u64) {
+        if self.frames.load(Ordering::Relaxed) != delivered {
+            self.frames_at.store(now, Ordering::Relaxed);
+            self.frames.store(delivered, Ordering::Release);
+        }
+    }
+
+    /// Returns when the latest of the `delivered` frames was taken. That is `now` while the embedder is still at that input.
+    pub(super) fn last_frame(&self, delivered: u64, now: u64) -> Option<u64> {
+        let is_recorded = self.frames.load(Ordering::Acquire) == delivered;
+        (delivered > 0).then(|| if is_recorded { self.frames_at.load(Ordering::Relaxed) } else { now })
+    }
+
+    /// Returns whether a frame waits or has arrived in part. That must be assumed if the `owner` has not looked for `window`.
+    pub(super) fn has_unread_frame(&self, owner: &ShardClock, window: Duration, now: u64) -> bool {
+        let pending_since = Some(self.pending_since.load(Ordering::Acquire)).filter(|&since| since != 0);
+        let mut unseen_since = pending_since.into_iter().chain(owner.busy_since());
+        self.partial_frame.load(Ordering::Acquire)
+            || unseen_since.any(|since| now.saturating_sub(since) >= as_nanos(window))
     }
 
     fn should_report_partial_frame(&self) -> bool {

@@ -32,6 +32,8 @@ pub(super) struct Entry {
     pub(super) reported_at: Instant,
     pub(super) phase: Phase,
     pub(super) delivery: DeliveryPhase,
+    /// Whether the server has given the link up, and the peer's last frame has yet to arrive.
+    pub(super) may_discard: bool,
     pub(super) notices: Arc<Notices>,
     /// Wakes the link's task.
     pub(super) task: Option<Waker>,
@@ -124,14 +126,14 @@ impl Lane {
             && self.before(id).any(|link| !matches!(link.phase, Phase::Written | Phase::Ended))
     }
 
-    /// Returns whether a link that `id` has renewed may still deliver a frame (C-3).
+    /// Returns whether a link that `id` has renewed may still deliver a frame (C-3), or discard one.
     pub(super) fn holds_back(&self, id: LinkId) -> bool {
-        self.before(id).any(|link| link.delivery == DeliveryPhase::Frames)
+        self.before(id).any(|link| link.delivery == DeliveryPhase::Frames || link.may_discard)
     }
 
     /// Records that a link has lost frames. Returns the tasks of the links that fail with it.
-    pub(super) fn fail(&mut self, id: LinkId, has_peer_goodbye: bool) -> Vec<Waker> {
-        let later = self.chain.fail(id, has_peer_goodbye);
+    pub(super) fn fail(&mut self, id: LinkId, at_least: Tie) -> Vec<Waker> {
+        let later = self.chain.fail(id, at_least);
         let abort = |link: &Entry| {
             link.notices.has_older_failed.store(true, Ordering::Release);
             link.notify()

@@ -27,7 +27,7 @@ use registry::Registry;
 
 /// For `replink-compio` and `replink-ops`. It may change in any release.
 pub mod internals {
-    pub use super::record::{Delivery, LinkRecord, NewLink, Traffic};
+    pub use super::record::{Acknowledgements, Delivery, LinkRecord, NewLink, Traffic};
     pub use super::registry::Registry;
     pub use super::reload_warnings::ReloadWarnings;
 

@@ -357,6 +357,7 @@ impl Registry {
             reported_at: now,
             phase: Phase::Open,
             delivery: DeliveryPhase::Frames,
+            may_discard: false,
             notices: Arc::clone(&notices),
             task: None,
         });

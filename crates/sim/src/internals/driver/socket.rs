@@ -95,7 +95,12 @@ impl Socket for SimSocket {
     }
 
     fn finish(&self) {
-        self.network.lock().finish(self.end);
+        let mut state = self.network.lock();
+        if state.conditions.passes_half_close {
+            state.finish(self.end)
+        } else {
+            state.close_after_data(self.end)
+        }
     }
 
     fn shutdown(&self) {

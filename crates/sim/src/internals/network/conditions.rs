@@ -27,6 +27,8 @@ pub struct Conditions {
     pub lateness: (usize, usize),
     /// Whether a driver may keep a completion back until its next call.
     pub drivers_pause: bool,
+    /// If not, the end of one direction also ends the other, as it does behind some proxies.
+    pub passes_half_close: bool,
     /// One in this many connection registrations fails; 0 for none.
     pub register_errors: usize,
     pub names: NameServer,
@@ -45,6 +47,7 @@ impl Conditions {
             connect_drops: 0,
             lateness: NORMAL_LATENESS,
             drivers_pause: true,
+            passes_half_close: true,
             register_errors: 0,
             names: NameServer::Answers,
         }

@@ -297,6 +297,12 @@ impl State {
         tcp.finish(env, end);
     }
 
+    /// Like [`State::finish`], but nothing more is read at `end`.
+    pub fn close_after_data(&mut self, end: EndId) {
+        let (env, tcp, drivers) = &mut self.split();
+        tcp.close_after_data(env, *drivers, end);
+    }
+
     pub fn shutdown(&mut self, end: EndId) {
         let (env, tcp, drivers) = &mut self.split();
         tcp.shutdown(env, *drivers, end);

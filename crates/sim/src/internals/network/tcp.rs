@@ -516,12 +516,13 @@ impl Tcp {
 
     /// Shuts down both directions. This resets the connection, losing data in flight, if there is unread
     /// data. It sometimes does so without unread data too, because more may arrive unless the peer has sent
-    /// its FIN.
+    /// its FIN. After a half-close, only data that does arrive causes the reset.
     pub(super) fn shutdown(&mut self, env: &mut Environment<'_>, ready: &mut dyn Readiness, end: EndId) {
         let abortive = env.random.once_in(4);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         let unread = !connection.pipes[1 - end.side].arrived.is_empty();
-        let abortive = abortive && !connection.pipes[1 - end.side].end_arrived;
+        let abortive =
+            abortive && !connection.pipes[1 - end.side].end_arrived && !connection.pipes[end.side].ended;
         let this = &mut connection.ends[end.side];
         if this.shut || this.gone {
             return;
@@ -533,6 +534,19 @@ impl Tcp {
         } else {
             self.finish(env, end);
         }
+    }
+
+    /// Shuts down both directions without a reset, so the data that `end` has written still arrives.
+    pub(super) fn close_after_data(
+        &mut self,
+        env: &mut Environment<'_>,
+        ready: &mut dyn Readiness,
+        end: EndId,
+    ) {
+        self.finish(env, end);
+        let Some(connection) = self.connections.get_mut(&end.connection) else { return };
+        connection.ends[end.side].shut = true;
+        self.report(env, ready, end, true, true);
     }
 
     /// Closes `end`.

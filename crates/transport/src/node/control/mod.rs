@@ -38,7 +38,7 @@ mod run_state;
 mod scheduled_mesh;
 mod written;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::mem;
 use std::net::SocketAddr;
@@ -65,6 +65,7 @@ use crate::exchange::{AcceptFailure, DialFailure};
 use crate::gate::Terms;
 use crate::live::chain::Names;
 use crate::live::drain::{holds_frames, is_host_answering};
+use crate::live::losses::{Unsent, arriving_window};
 use crate::live::pulse::pings_faster_when_stuck;
 use crate::membership::internals::{CallError, Contact, Reply};
 use crate::mesh::{
@@ -79,7 +80,7 @@ use handshakes::{Candidate, Connection, Handshakes, Introduction, Outcome, Pendi
 use links::{LinkCommand, LinkEntry, LinkTable};
 use listener::Listener;
 use resolver::{AddressBook, Resolver};
-use run_state::RunState;
+use run_state::{LeftoverWait, RunState};
 use scheduled_mesh::{CachedTimeout, ScheduledMesh};
 use written::WrittenLinks;
 
@@ -88,6 +89,9 @@ const BUSY_RETRY_MS: u32 = 250;
 
 /// The longest time that a hand-off waits for handshakes that the peer may already consider complete.
 const HAND_OFF_GRACE_MAX: Duration = Duration::from_millis(500);
+
+/// How often a hand-off checks whether the links that stay behind have finished.
+const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The node's control plane. Shard 0 drives it:
 ///
@@ -108,8 +112,7 @@ pub(super) struct Control<D: Driver> {
     handshakes: Handshakes<D::Socket>,
     links: LinkTable<D::Socket>,
     written: WrittenLinks,
-    /// The links that have gone to a successor while an older link was closing. They are shut down if that link fails.
-    exported: BTreeMap<LinkId, Arc<SharedLink<D::Socket>>>,
+    leftover_wait: Option<LeftoverWait<D::Socket>>,
     departures: Departures,
     introductions: Introductions<D::Socket>,
     addresses: AddressBook,
@@ -175,7 +178,7 @@ impl<D: Driver> Control<D> {
             handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
             links: LinkTable::new(),
             written: WrittenLinks::default(),
-            exported: BTreeMap::new(),
+            leftover_wait: None,
             departures: Departures::default(),
             introductions: Introductions::new(Arc::clone(&shared), &settings),
             addresses,
@@ -271,6 +274,7 @@ impl<D: Driver> Control<D> {
         self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
         // Every step above, and every report since the last tick, may have queued actions.
         self.run_mesh_actions(None, driver);
+        self.check_leftovers(now);
         self.run_introductions(driver);
         self.diagnostics.report_suppressed(now);
         self.publish_pending();
@@ -297,7 +301,8 @@ impl<D: Driver> Control<D> {
         let hand_off = match self.state {
             RunState::Stopped => return None,
             RunState::AwaitingHandshakes { deadline, .. } => Some(deadline),
-            RunState::Running | RunState::Stopping { .. } => None,
+            RunState::Stopping { .. } => self.leftover_wait.as_ref().map(|wait| wait.next_check),
+            RunState::Running => None,
         };
         // Nothing is accepted or dialed before the first tick, so no I/O would trigger it.
         let first_tick = self.inherited.is_some().then_some(now);
@@ -317,6 +322,11 @@ impl<D: Driver> Control<D> {
             self.mesh.next_timeout(),
         ];
         timeouts.into_iter().flatten().min()
+    }
+
+    /// Returns whether a tick at `now` may give up on a closing link.
+    pub(super) fn has_overdue_close(&self, now: Instant) -> bool {
+        self.mesh.has_overdue_close(now)
     }
 
     /// Returns whether a handshake has given the driver an operation since the last call.
@@ -630,6 +640,10 @@ impl<D: Driver> Control<D> {
         driver: &mut D,
     ) {
         let names = Names::new(&open.inbound, &open.outbound, predecessor);
+        // A link from a new process ends those of the old one, whatever they still hold.
+        for link in self.links.iter().filter(|link| link.peer().replica == open.peer().replica) {
+            sync_losses(&mut self.mesh, link, &self.shared, driver.now());
+        }
         self.mesh.add_link(id, open.peer(), names, address, driver.now(), driver.random());
         self.run_mesh_actions(Some((id, open)), driver);
     }
@@ -768,9 +782,17 @@ impl<D: Driver> Control<D> {
                         self.diagnostics.rejected_late(link.peer().into(), link.address, reject, flags, now);
                     }
                     sync_activity(&mut self.mesh, link, &self.shared, &self.settings.mesh, now);
+                    if let Some(losses) = self.mesh.losses_mut(id) {
+                        // The owner has read to the end, however late.
+                        losses.set_unread(link.activity.poll_partial_frame());
+                    }
                 }
                 self.mesh.handle_closed(id, reason, now, random);
                 self.links.handle_disconnect(id);
+            }
+            LinkReport::WriteFailed => {
+                self.unroute(id);
+                self.mesh.handle_write_failure(id, now, random);
             }
             LinkReport::DownSeen => self.links.handle_down_seen(id),
         }
@@ -836,9 +858,6 @@ impl<D: Driver> Control<D> {
 
     /// Closes a link's connection at once.
     fn close_link(&mut self, id: LinkId) {
-        if let Some(exported) = self.exported.remove(&id) {
-            exported.socket().shutdown();
-        }
         // The connection may have ended between the mesh's decision and this call.
         if let Some(link) = self.links.get_connected(id) {
             self.disconnect(Arc::clone(link));
@@ -862,9 +881,6 @@ impl<D: Driver> Control<D> {
             return debug_assert!(false, "only connected links are exported, and only in a hand-off");
         };
         let (link, pending) = (Arc::clone(link), PendingLink::for_link(collector, link));
-        if self.mesh.has_older_link(id, link.peer()) {
-            self.exported.insert(id, Arc::clone(&link));
-        }
         self.unroute(id);
         self.shared.mailboxes.send(link.shard(), ShardCommand::Export { link, pending });
         self.links.handle_disconnect(id);
@@ -1235,12 +1251,27 @@ impl<D: Driver> Control<D> {
         };
         self.handshakes.cancel_all();
         self.publish_pending();
-        // The extra count keeps the collector waiting until the links that stay behind have sent goodbyes.
-        collector.expect(self.mesh.hand_over(driver.now()) + 1);
-        let goodbyes_sent = PendingLink::new(&collector);
+        // The extra count is that of the links that stay behind.
+        let now = driver.now();
+        collector.expect(self.mesh.hand_over(now) + 1);
+        self.leftover_wait = Some(LeftoverWait { _pending: PendingLink::new(&collector), next_check: now });
+        // The collector must know of these lanes before any shard can export a link.
+        self.sync_all_activity(now);
+        collector.set_unfinished(self.mesh.poll_unfinished_lanes());
         self.state = RunState::Stopping { hand_off: Some(collector) };
         self.run_mesh_actions(None, driver);
-        drop(goodbyes_sent);
+        self.check_leftovers(now);
+    }
+
+    /// Updates the lanes on which a hand-off would lose frames now, and lets it proceed once that can no longer change.
+    fn check_leftovers(&mut self, now: Instant) {
+        let Some(wait) = self.leftover_wait.take() else { return };
+        self.sync_all_activity(now);
+        let RunState::Stopping { hand_off: Some(collector) } = &self.state else { return };
+        collector.set_unfinished(self.mesh.poll_unfinished_lanes());
+        if self.mesh.has_open_leftovers() {
+            self.leftover_wait = Some(LeftoverWait { next_check: now + LEFTOVER_CHECK_INTERVAL, ..wait });
+        }
     }
 
     fn is_ready_to_stop(&self) -> bool {
@@ -1253,7 +1284,6 @@ impl<D: Driver> Control<D> {
 
     fn stop(&mut self, driver: &mut D) {
         self.state = RunState::Stopped;
-        self.exported.clear(); // The peers would not notice if the successor died.
         self.close_listener(driver);
         self.handshakes.cancel_all();
         self.publish_pending();
@@ -1287,6 +1317,29 @@ fn has_frames_in_socket<S: Socket>(mesh: &Mesh, link: &SharedLink<S>) -> bool {
     mesh.awaits_acknowledgements(link.id()) && holds_frames(link.socket().unacknowledged_bytes())
 }
 
+/// Records what a closing link would lose if it ended now, and returns where its unsent frames are. Returns `None` for any other link.
+fn sync_losses<S: Socket>(
+    mesh: &mut Mesh,
+    link: &SharedLink<S>,
+    shared: &Shared<S>,
+    now: Instant,
+) -> Option<Unsent> {
+    if !mesh.is_leaving(link.id()) {
+        return None;
+    }
+    let unsent =
+        Unsent { in_queue: link.outbound.undelivered() > 0, in_socket: has_frames_in_socket(mesh, link) };
+    let window = arriving_window(mesh.settings().leave_max());
+    let nanos = shared.nanos(now);
+    let losses = mesh.losses_mut(link.id())?;
+    losses.unsent = unsent;
+    losses.set_unread(link.activity.has_unread_frame(&shared.clocks[link.shard()], window, nanos));
+    if let Some(at) = link.activity.last_frame(link.received.stats().frames, nanos) {
+        losses.handle_frame(shared.instant(at));
+    }
+    Some(unsent)
+}
+
 /// Passes what a link's owner has observed on to the mesh.
 fn sync_activity<S: Socket>(
     mesh: &mut Mesh,
@@ -1297,10 +1350,8 @@ fn sync_activity<S: Socket>(
 ) {
     let id = link.id();
     mesh.handle_activity(id, shared.instant(link.activity.last_heard(shared.nanos(now))));
-    if mesh.is_leaving(id) {
-        let in_socket = has_frames_in_socket(mesh, link);
-        mesh.handle_unsent(id, in_socket || link.outbound.undelivered() > 0);
-        let is_sending = in_socket || !link.outbound.is_empty();
+    if let Some(unsent) = sync_losses(mesh, link, shared, now) {
+        let is_sending = unsent.in_socket || !link.outbound.is_empty();
         if is_sending && is_host_answering(link.socket().unacknowledged_for(), settings.leave_max()) {
             mesh.handle_send_progress(id, now);
         }

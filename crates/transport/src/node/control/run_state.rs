@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::node::hand_off::collector::Collector;
+use crate::node::hand_off::collector::{Collector, PendingLink};
 
 /// How far the node is on its way to stopping.
 ///
@@ -24,6 +24,13 @@ pub(super) enum RunState<S> {
         hand_off: Option<Arc<Collector<S>>>,
     },
     Stopped,
+}
+
+/// Keeps a hand-off from sending its links while those that stay behind are still closing, because it must report their losses.
+pub(super) struct LeftoverWait<S> {
+    pub(super) _pending: PendingLink<S>,
+    /// No report says that a queue has been written, so control checks periodically.
+    pub(super) next_check: Instant,
 }
 
 impl<S> RunState<S> {

@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::Link;
 use crate::codec::{Inbound, Outbound};
 use crate::driver::{Socket, Waker};
-use crate::mesh::{DownReason, Loss};
+use crate::mesh::{DownReason, Loss, UnfinishedLanes};
 use crate::node::link::{OpenLink, SharedLink};
 
 /// A link that its shard has given up, with both codecs.
@@ -16,6 +16,9 @@ pub(in crate::node) struct ExportedLink<S> {
     pub(in crate::node) shared: Arc<SharedLink<S>>,
     pub(in crate::node) inbound: Inbound,
     pub(in crate::node) outbound: Outbound,
+    /// Whether an older link of its lane has not delivered its frames. This link's connection must then end before the successor reads
+    /// it. The successor still gets the link, so that its embedder sees a `Down` before any later frame.
+    pub(in crate::node) follows_gap: bool,
 }
 
 impl<S> fmt::Debug for ExportedLink<S> {
@@ -36,10 +39,22 @@ pub(in crate::node) struct Collector<S> {
     pub(in crate::node) deadline: Option<Instant>,
 }
 
-struct State<S> {
-    exported: Vec<ExportedLink<S>>,
+/// What a [`Collector`] has gathered.
+pub(in crate::node) struct Collected<S> {
+    pub(in crate::node) exported: Vec<ExportedLink<S>>,
     /// Every link that a shard was asked to export.
-    requested: Vec<Arc<SharedLink<S>>>,
+    pub(in crate::node) requested: Vec<Arc<SharedLink<S>>>,
+    pub(in crate::node) unfinished: UnfinishedLanes,
+}
+
+impl<S> Default for Collected<S> {
+    fn default() -> Self {
+        Self { exported: Vec::new(), requested: Vec::new(), unfinished: UnfinishedLanes::new() }
+    }
+}
+
+struct State<S> {
+    collected: Collected<S>,
     /// How many links are still to come. `None` until control has announced the number.
     outstanding: Option<usize>,
     /// Whether the caller has taken the links. Any that come later are closed.
@@ -48,7 +63,7 @@ struct State<S> {
 
 impl<S> Collector<S> {
     pub(in crate::node) fn new(on_done: Waker, deadline: Option<Instant>) -> Self {
-        let state = State { exported: Vec::new(), requested: Vec::new(), outstanding: None, taken: false };
+        let state = State { collected: Collected::default(), outstanding: None, taken: false };
         Self { state: Mutex::new(state), changed: Condvar::new(), on_done, deadline }
     }
 
@@ -56,6 +71,11 @@ impl<S> Collector<S> {
     pub(in crate::node) fn expect(&self, links: usize) {
         self.lock().outstanding = Some(links);
         self.changed.notify_all();
+    }
+
+    /// Records the lanes that lose frames if the caller takes the links now.
+    pub(in crate::node) fn set_unfinished(&self, lanes: UnfinishedLanes) {
+        self.lock().collected.unfinished = lanes;
     }
 
     /// Returns whether every expected link has been delivered or given up.
@@ -70,8 +90,8 @@ impl<S> Collector<S> {
         state.taken || state.outstanding == Some(0)
     }
 
-    /// Waits for all links until `deadline`. Returns those that were exported, and all that were requested.
-    pub(in crate::node) fn wait(&self, deadline: Instant) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
+    /// Waits for all links until `deadline`.
+    pub(in crate::node) fn wait(&self, deadline: Instant) -> Collected<S> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let waited =
             self.changed.wait_timeout_while(self.lock(), timeout, |state| state.outstanding != Some(0));
@@ -79,20 +99,27 @@ impl<S> Collector<S> {
     }
 
     /// Takes the links that have been exported so far, without waiting.
-    pub(in crate::node) fn take(&self) -> Vec<ExportedLink<S>> {
-        self.finish(self.lock()).0
+    pub(in crate::node) fn take(&self) -> Collected<S> {
+        self.finish(self.lock())
     }
 
     /// Empties the collector. A link left here would keep a connection open that now belongs to the
     /// successor.
-    fn finish(&self, mut state: MutexGuard<'_, State<S>>) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
+    fn finish(&self, mut state: MutexGuard<'_, State<S>>) -> Collected<S> {
         let gives_up = !mem::replace(&mut state.taken, true) && state.outstanding != Some(0);
-        let links = (mem::take(&mut state.exported), mem::take(&mut state.requested));
+        let mut collected = mem::take(&mut state.collected);
         drop(state);
         if gives_up {
             (self.on_done)();
         }
-        links
+        for link in &mut collected.exported {
+            link.follows_gap =
+                collected.unfinished.values().any(|&renewal| renewal == Some(link.shared.owner.link));
+            if link.follows_gap {
+                link.inbound.discard_input();
+            }
+        }
+        collected
     }
 
     fn count_down(&self, mut state: MutexGuard<'_, State<S>>) {
@@ -121,7 +148,7 @@ impl<S: Socket> PendingLink<S> {
 
     /// Like [`PendingLink::new`], and records that `link` was requested.
     pub(in crate::node) fn for_link(collector: &Arc<Collector<S>>, link: &Arc<SharedLink<S>>) -> Self {
-        collector.lock().requested.push(Arc::clone(link));
+        collector.lock().collected.requested.push(Arc::clone(link));
         Self::new(collector)
     }
 
@@ -130,7 +157,7 @@ impl<S: Socket> PendingLink<S> {
         let collector = self.0.take().expect("only `deliver` and `drop` take the collector");
         let mut state = collector.lock();
         if !state.taken {
-            state.exported.push(link);
+            state.collected.exported.push(link);
             return collector.count_down(state);
         }
         let ExportedLink { shared, outbound, .. } = link;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use replink_handshake::{Nonce, TicketIssuer, TicketRedeemer};
 use zeroize::Zeroizing;
 
-use super::collector::{Collector, ExportedLink};
-use super::transfer::export_links;
+use super::collector::{Collected, Collector, ExportedLink};
+use super::transfer::{errors_of, export_links};
 use crate::config::Config;
 use crate::driver::{Driver, Socket};
 use crate::hand_off::HandOffError;
@@ -108,13 +108,13 @@ impl<S: Socket> SimulatedExport<S> {
     }
 
     /// Takes the links that have been exported. If the message layers are late, the node stops without exporting any.
-    fn take_links(&self) -> Vec<ExportedLink<S>> {
+    fn take_links(&self) -> Collected<S> {
         match &*lock(&self.stage) {
             Stage::Exporting(collector) => return collector.take(),
             Stage::Draining | Stage::Preparing => self.node.shutdown(),
             Stage::Cancelled => {}
         }
-        Vec::new()
+        Collected::default()
     }
 
     /// Serializes each exported link for the process that chose `nonce`, and passes it to `give`.
@@ -127,14 +127,18 @@ impl<S: Socket> SimulatedExport<S> {
         name: impl Fn(&S) -> Vec<u8>,
         mut give: impl FnMut(&S, &[u8]) -> Result<(), HandOffError>,
     ) -> (usize, Vec<HandOffError>) {
-        let (mut issuer, mut given, mut lost) = (TicketIssuer::new(*nonce), 0, Vec::new());
-        for ExportedLink { shared, inbound, outbound } in self.take_links() {
+        let Collected { exported, unfinished, .. } = self.take_links();
+        let mut issuer = TicketIssuer::new(*nonce);
+        let mut given = 0;
+        let mut lost: Vec<_> = errors_of(unfinished).collect();
+        for ExportedLink { shared, inbound, outbound, follows_gap } in exported {
             let (socket, codecs) = (shared.socket(), (inbound, outbound));
             let endpoint = &self.settings.endpoint;
             let taken = link_state::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {
                 give(socket, &Zeroizing::new(parts.concat()))
             });
             match taken {
+                Ok(()) if follows_gap => socket.shutdown(),
                 Ok(()) => given += 1,
                 Err(error) => {
                     socket.shutdown();
@@ -214,7 +218,7 @@ impl<S: Socket> SimulatedImport<S> {
 
 impl<S: Socket> Drop for SimulatedExport<S> {
     fn drop(&mut self) {
-        self.take_links().iter().for_each(|link| link.shared.socket().shutdown());
+        self.take_links().exported.iter().for_each(|link| link.shared.socket().shutdown());
     }
 }
 

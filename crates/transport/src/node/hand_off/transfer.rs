@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
-use super::collector::{Collector, ExportedLink, InheritedLinks};
+use super::collector::{Collected, Collector, ExportedLink, InheritedLinks};
 use crate::codec::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
 use crate::driver::{Socket, SystemDriver};
 use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
-use crate::mesh::MeshSettings;
+use crate::mesh::{MeshSettings, UnfinishedLanes};
 use crate::node::handle::Handle;
 use crate::node::kit::layer::hand_off::LayerHandOff;
 use crate::node::link::{OpenLink, SharedLink};
@@ -42,7 +42,7 @@ const LAYER_STEP_MAX: Duration = Duration::from_secs(2);
 pub struct HandedOver {
     /// The number of links that the successor has taken.
     pub links: usize,
-    /// One error for each link that was closed instead. The peers reconnect those.
+    /// One error for each link that was closed instead, and may have lost frames. The peers reconnect those.
     pub lost: Vec<HandOffError>,
     /// The number of messages, requests and replies that a `Messenger` or `Cluster` had accepted, and that may not
     /// arrive. That includes those in the link to a peer that has fallen silent or is too slow for the drain, which
@@ -120,7 +120,7 @@ impl Handle {
     /// Passes the node's listener and links to the process that calls [`Node::take_over`] at the other
     /// end of `stream`.
     ///
-    /// The peers notice nothing and no frame is lost. The successor gets all input not yet yielded and all
+    /// Apart from the links in [`HandedOver::lost`], the peers notice nothing and no frame is lost. The successor gets all input not yet yielded and all
     /// frames not yet written. **`stream` must be private, because session keys pass over it.**
     ///
     /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
@@ -129,9 +129,8 @@ impl Handle {
     /// consider complete gets up to half a second to finish, and other handshakes are cancelled. Links that a
     /// reload has retired close with a goodbye instead.
     ///
-    /// A link that is still draining after a key rotation stays with this process, and gets at most `heartbeat_timeout`. The
-    /// result does not cover it. If it loses frames, it goes down here and its replacement goes down at the successor, which
-    /// may have delivered later frames by then.
+    /// A link that is still draining after a key rotation cannot move, so this first waits for it, for at most half of the time. If it does
+    /// not finish, its lane is lost ([`HandOffError::Unfinished`]). The successor then sees that lane's link go down without a frame.
     ///
     /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
     /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
@@ -139,7 +138,7 @@ impl Handle {
     /// that case exit the process once the other shards have stopped, because a stuck shard 0 keeps accepting
     /// connections.
     ///
-    /// If shards have a `Messenger`, this first lets those drain for at most half of the time. The successor waits
+    /// If shards have a `Messenger`, that half of the time goes to their drain instead. The successor waits
     /// meanwhile, so its deadline must allow for that.
     ///
     /// Afterwards, drop every [`LinkSender`](crate::node::LinkSender) or exit soon. A sender keeps its connection
@@ -163,9 +162,13 @@ impl Handle {
         let drain_until = now + time_left / 2;
         let step_max = LAYER_STEP_MAX.min(time_left / 8);
 
+        // A layer's own drain covers the older links, and a layer may have stopped reading by now.
+        if self.shared.layer.removal_grace().is_none() {
+            wait_until(drain_until, || !has_draining_link(&self.shared));
+        }
         // The layers drain before the listener is sent, so the node keeps running if the successor fails meanwhile.
         let layers = LayerHandOff::begin(&self.shared, drain_until).ok_or(HandOverError::Stopping)?;
-        wait_for_step(&layers, drain_until + step_max);
+        wait_until(drain_until + step_max, || layers.is_step_over());
         // Duplicate the listener only now. A copy held while waiting would keep the port open through a shutdown.
         let listener = self.shared.listener.try_clone().map_err(HandOverError::Listener)?;
         if let Some(listener) = &listener {
@@ -176,20 +179,37 @@ impl Handle {
         if !layers.begin_export() {
             return Err(HandOverError::Stopping);
         }
-        wait_for_step(&layers, Instant::now() + step_max);
+        wait_until(Instant::now() + step_max, || layers.is_step_over());
         let up = self.shared.routes.all();
         // Read the settings again, because a reload may have happened while waiting for the successor.
         let until = export_deadline(&self.shared.settings.current().mesh, deadline);
         let collector = export_links(&self.shared, Some(until)).ok_or(HandOverError::Stopping)?;
-        let (links, requested) = collector.wait(until);
+        let Collected { exported: links, requested, unfinished } = collector.wait(until);
         // The successor keeps no link unless the whole transfer succeeds, so nothing counts as delivered yet.
         let undelivered = self.shared.layer.undelivered(&[]);
         // A reload may also have changed the links' keys.
         let reloaded = self.shared.settings.current();
-        let lost = abort_late_links(up.into_iter().chain(requested), &links);
+        let mut lost = abort_late_links(up.into_iter().chain(requested), &links);
+        lost.extend(errors_of(unfinished));
         let done = HandedOver { links: 0, lost, undelivered };
         send_links(&self.shared, predecessor, &reloaded.endpoint, links, done)
     }
+}
+
+/// Returns whether a link is still closing although its lane has a newer one.
+fn has_draining_link(node: &Shared<Link>) -> bool {
+    node.closing.all().iter().any(|(link, _)| node.routes.find(link.peer().into()).is_some())
+}
+
+pub(super) fn errors_of(unfinished: UnfinishedLanes) -> impl Iterator<Item = HandOffError> {
+    unfinished.into_keys().map(|(peer, lane)| HandOffError::Unfinished { peer, lane })
+}
+
+/// Ends a connection for every process that has it, and drops the bytes that its socket has received.
+fn end_and_discard(link: &Link) {
+    // After the shutdown, a read never waits, and further data resets the connection.
+    link.shutdown();
+    let _ = io::copy(&mut link.stream(), &mut io::sink());
 }
 
 /// Aborts each of the `expected` links that is still open although its shard has not exported it. Returns an error for each.
@@ -223,7 +243,7 @@ fn send_links<'a>(
     predecessor.set_endpoint(endpoint);
     let mut transferred = Vec::new();
     let mut links = links.into_iter();
-    while let Some(ExportedLink { shared, inbound, outbound }) = links.next() {
+    while let Some(ExportedLink { shared, inbound, outbound, follows_gap }) = links.next() {
         let given = match shared.socket().try_clone() {
             Ok(link) => predecessor.link(link, inbound, outbound),
             Err(error) => {
@@ -232,6 +252,8 @@ fn send_links<'a>(
             }
         };
         match given {
+            // The successor would have refused a dead socket. It reads no link before the transfer has finished.
+            Ok(()) if follows_gap => end_and_discard(shared.socket()),
             Ok(()) => {
                 done.links += 1;
                 transferred.push(shared.id());
@@ -289,9 +311,9 @@ pub(in crate::node) fn take_over(
     Ok(node)
 }
 
-/// Blocks until the layers have finished their current step, or `deadline` has passed.
-fn wait_for_step<S: Socket>(layers: &LayerHandOff<S>, deadline: Instant) {
-    while !layers.is_step_over() && Instant::now() < deadline {
+/// Blocks until `is_done` holds, or `deadline` has passed.
+fn wait_until(deadline: Instant, is_done: impl Fn() -> bool) {
+    while !is_done() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(1));
     }
 }

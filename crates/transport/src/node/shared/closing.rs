@@ -1,4 +1,4 @@
-//! [`ClosingLinks`]: the links that accept no more frames and have not finished, for the statistics.
+//! [`ClosingLinks`]: the links that accept no more frames and have not finished, for the statistics and a hand-off.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -11,7 +11,7 @@ use crate::report::stats::Tally;
 /// Each link, with the part of its traffic that is already in the totals. A `Handle` that outlives control must keep no socket open.
 type Table<S> = BTreeMap<LinkId, (Weak<SharedLink<S>>, Tally)>;
 
-/// Change or read it only under the lock of the totals, so that a snapshot counts each frame once.
+/// Change it, and read its tallies, only under the lock of the totals, so that a snapshot counts each frame once.
 pub(in crate::node) struct ClosingLinks<S>(Mutex<Table<S>>);
 
 impl<S: Socket> ClosingLinks<S> {

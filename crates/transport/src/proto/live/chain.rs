@@ -7,6 +7,9 @@
 //! '────────────── one stream ────────────'          '──── another stream ───'
 //! ```
 //!
+//! A link's *name* is a value that only its two ends can derive from its session keys (R-1). A handshake in which both refer to that name
+//! proves that the new link continues that very link.
+//!
 //! A node's `Mesh` and an endpoint's `Registry` each keep one chain for every peer and lane.
 
 use replink_frame::Flags;
@@ -50,14 +53,14 @@ impl Names {
 /// The links of one peer and lane that have not finished.
 pub(crate) struct Chain<Id> {
     /// The oldest is first.
-    links: Vec<Member<Id>>,
+    links: Vec<ChainLink<Id>>,
     /// The link that the next one may continue, unless it has failed. It stays after a graceful end, because the two ends do
     /// not see that end at the same moment, and a handshake may be in progress.
-    newest: Option<Member<Id>>,
+    newest: Option<ChainLink<Id>>,
 }
 
 #[derive(Clone, Copy)]
-struct Member<Id> {
+struct ChainLink<Id> {
     id: Id,
     peer: Peer,
     name: Option<LinkName>,
@@ -67,7 +70,7 @@ struct Member<Id> {
     named_start: Id,
 }
 
-impl<Id: Eq> Member<Id> {
+impl<Id: Eq> ChainLink<Id> {
     fn tie(&self, other: &Self) -> Tie {
         if self.named_start == other.named_start {
             Tie::Named
@@ -89,7 +92,8 @@ impl<Id: Copy + Eq> Chain<Id> {
     /// Returns what a handshake on this lane offers to continue. `is_unheard` says whether a link is open and has received nothing.
     #[cfg(feature = "node")]
     pub(crate) fn newest_link(&self, is_unheard: impl FnOnce(Id) -> bool) -> NewestLink {
-        let Some(Member { id, peer, name: Some(name), .. }) = self.newest else { return NewestLink::None };
+        let Some(ChainLink { id, peer, name: Some(name), .. }) = self.newest else { return NewestLink::None };
+        // The acceptor may not have read that link's last handshake message yet, and would then name the link before it (R-2).
         if peer.side == Side::Dialer && is_unheard(id) {
             NewestLink::Unconfirmed { name, incarnation: peer.incarnation }
         } else {
@@ -109,8 +113,9 @@ impl<Id: Copy + Eq> Chain<Id> {
     /// a link that is no worse than the one which this end still has.
     #[cfg(feature = "node")]
     pub(crate) fn excuses(&self, peer: &Peer, predecessor: Option<LinkName>, standing: Standing) -> bool {
-        let is_no_worse = |older: Member<Id>| {
-            self.member(older.id).is_some() && (peer.flags | Flags::RENEWAL).contains(older.peer.flags)
+        // `RENEWAL` is no protection, so a new link without that flag is no worse.
+        let is_no_worse = |older: ChainLink<Id>| {
+            self.link(older.id).is_some() && (peer.flags | Flags::RENEWAL).contains(older.peer.flags)
         };
         standing.is_member
             && self.tie_of_new(peer, predecessor) != Tie::None
@@ -133,15 +138,15 @@ impl<Id: Copy + Eq> Chain<Id> {
     pub(crate) fn add(&mut self, id: Id, peer: &Peer, names: Names) {
         let tie = self.tie_of_new(peer, names.predecessor);
         let tied_by = |at_least| self.newest.filter(|_| tie >= at_least);
-        let member = Member {
+        let link = ChainLink {
             id,
             peer: *peer,
             name: names.own,
             stream_start: tied_by(Tie::Assumed).map_or(id, |older| older.stream_start),
             named_start: tied_by(Tie::Named).map_or(id, |older| older.named_start),
         };
-        self.links.push(member);
-        self.newest = Some(member);
+        self.links.push(link);
+        self.newest = Some(link);
     }
 
     /// Removes a link that has finished. The ties between the others stay as they are.
@@ -149,13 +154,15 @@ impl<Id: Copy + Eq> Chain<Id> {
         self.links.retain(|link| link.id != id);
     }
 
-    /// Records that a link has lost frames, and returns the later links that must be aborted with it (R-3).
-    ///
-    /// An assumed renewal may really be a reconnection, which must survive the dead link before it. So it is aborted only
-    /// if the link `has_peer_goodbye`: the application may then have seen a graceful end, and has no other way to learn of the loss.
-    pub(crate) fn fail(&mut self, id: Id, has_peer_goodbye: bool) -> Vec<Id> {
-        let Some(&failed) = self.member(id) else { return Vec::new() };
-        let at_least = if has_peer_goodbye { Tie::Assumed } else { Tie::Named };
+    /// Keeps any further link from continuing `id`, which is about to lose frames (R-2).
+    #[cfg(feature = "node")]
+    pub(crate) fn forget(&mut self, id: Id) {
+        self.newest.take_if(|newest| newest.id == id);
+    }
+
+    /// Records that a link has lost frames. Returns the later links that are tied to it `at_least` so firmly, and must be aborted (R-3).
+    pub(crate) fn fail(&mut self, id: Id, at_least: Tie) -> Vec<Id> {
+        let Some(&failed) = self.link(id) else { return Vec::new() };
         self.newest.take_if(|newest| failed.tie(newest) >= at_least);
         let later = self.links.iter().skip_while(|link| link.id != id).skip(1);
         later.filter(|link| failed.tie(link) >= at_least).map(|link| link.id).collect()
@@ -163,7 +170,7 @@ impl<Id: Copy + Eq> Chain<Id> {
 
     /// Returns the weakest tie on the way from one link to another.
     pub(crate) fn tie(&self, one: Id, other: Id) -> Tie {
-        self.member(one).zip(self.member(other)).map_or(Tie::None, |(one, other)| one.tie(other))
+        self.link(one).zip(self.link(other)).map_or(Tie::None, |(one, other)| one.tie(other))
     }
 
     /// Returns the links that `id` continues.
@@ -178,7 +185,7 @@ impl<Id: Copy + Eq> Chain<Id> {
         self.links.iter().map(|link| link.id)
     }
 
-    fn member(&self, id: Id) -> Option<&Member<Id>> {
+    fn link(&self, id: Id) -> Option<&ChainLink<Id>> {
         self.links.iter().find(|link| link.id == id)
     }
 }
@@ -235,10 +242,10 @@ mod tests {
     }
 
     #[test]
-    fn assumed_renewals_fail_only_with_a_link_that_had_its_goodbye() {
-        assert!(chain(4).fail(2, false).is_empty());
+    fn a_failure_spreads_only_along_ties_that_are_firm_enough() {
+        assert!(chain(4).fail(2, Tie::Named).is_empty());
         let mut chain = chain(4);
-        assert_eq!(chain.fail(2, true), [3, 4]);
+        assert_eq!(chain.fail(2, Tie::Assumed), [3, 4]);
         chain.add(5, &peer(|_| ()), Names::default());
         assert_eq!(chain.tie(1, 5), Tie::None);
     }

@@ -49,7 +49,7 @@ pub enum Loss {
     /// This end could not serve the link: the socket could not be registered for polling, or the owning shard
     /// is gone or missed the hand-off deadline. The log says which. The peer is not at fault.
     Unserved,
-    /// The link was closing for a new key or a newer link, and ran out of time with frames still on their way
+    /// The link was closing, and ran out of time with frames still on their way
     /// ([D-14](crate::protocol#d-14)).
     Unfinished,
     /// This link has renewed an older one, which has since lost frames. It was aborted so that both ends learn of the gap
@@ -74,6 +74,20 @@ impl Loss {
 }
 
 impl DownReason {
+    /// Returns the reason that corresponds to the `end` of a link without a node.
+    #[cfg(feature = "node")]
+    pub(crate) fn of(end: &LinkEnd) -> Self {
+        match end {
+            LinkEnd::Left(reason) => Self::Left(*reason),
+            LinkEnd::Violation(InboundError::LateReject(reject)) => Self::Rejected(*reject),
+            LinkEnd::Violation(error) => Self::Lost(Loss::Violation(*error)),
+            LinkEnd::Silent(silence) => Self::Lost(Loss::Silent(*silence)),
+            LinkEnd::Io(error) => Self::Lost(Loss::of(error.kind())),
+            LinkEnd::Unanswered(_) => Self::Lost(Loss::Unfinished),
+            LinkEnd::Closed | LinkEnd::Truncated | LinkEnd::Over => Self::Lost(Loss::Ended),
+        }
+    }
+
     /// Returns the reason's stable name, as used in events and in the `reason` label of metrics. The
     /// `Display` text has the details.
     pub fn name(&self) -> &'static str {

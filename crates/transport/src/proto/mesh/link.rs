@@ -34,7 +34,8 @@ use super::pings::Pings;
 use super::redial::Jitter;
 use super::renewal::{Renewal, RenewalStep};
 use super::{DownReason, Loss, MeshSettings};
-use crate::live::drain::{Drain, Progress, is_for_key};
+use crate::live::drain::{Drain, Progress};
+use crate::live::losses::Losses;
 use crate::live::renewal::replacement_wait;
 use crate::live::round_trip::{RoundTrip, RoundTrips};
 
@@ -46,10 +47,7 @@ pub(super) struct MeshLink {
     began: Instant,
     phase: LinkPhase,
     pub(super) drain: Drain,
-    /// Whether the peer's goodbye has arrived, and so all of its frames.
-    pub(super) has_peer_goodbye: bool,
-    /// Whether the link is closing, and had frames left to send when the caller last said.
-    pub(super) has_unsent_frames: bool,
+    pub(super) losses: Losses,
     liveness: Liveness,
     pings: Pings,
     round_trips: RoundTrips,
@@ -142,8 +140,7 @@ impl MeshLink {
         drain.set_standing(settings.link_standing(&peer), &peer, settings.leave_max(), began);
         Self {
             drain,
-            has_peer_goodbye: false,
-            has_unsent_frames: false,
+            losses: Losses::new(&peer),
             peer,
             address,
             began,
@@ -213,28 +210,14 @@ impl MeshLink {
     pub(super) fn begin_close(&mut self, goodbye: GoodbyeReason, settings: &MeshSettings, now: Instant) {
         debug_assert!(self.is_up());
         self.drain.handle_goodbye(goodbye, &self.peer, now);
+        self.losses.handle_own_goodbye(goodbye);
+        self.losses.unsent.in_queue = false; // Until the caller reports otherwise.
         self.phase = LinkPhase::Closing(GracefulClose::new(goodbye, now + settings.leave_max()));
     }
 
-    /// Whether each direction has carried all of its frames. Otherwise the link *fails* if its connection ends now.
-    pub(super) fn is_complete(&self) -> bool {
-        !self.is_up() && self.has_peer_goodbye && !self.has_unsent_frames
-    }
-
     /// Returns the reason to report if the connection ends now because of `failure`.
-    ///
-    /// A link that closes for a shutdown or a removal is reported as such, however that close ends. A close for a key promises
-    /// that the frames arrive, so it must not look graceful if they have not (D-14).
-    fn reason_for(&self, failure: DownReason) -> DownReason {
-        // Version 1 has no goodbye, so the end of the stream is its answer (H-13).
-        let is_plain_close =
-            !self.has_goodbye() && !self.has_unsent_frames && failure == DownReason::Lost(Loss::Ended);
-        match self.sent_goodbye() {
-            Some(goodbye) if !is_for_key(goodbye) || self.is_complete() || is_plain_close => {
-                down_reason(goodbye)
-            }
-            _ => failure,
-        }
+    fn reported_reason(&self, failure: DownReason) -> DownReason {
+        self.losses.graceful_reason().map_or(failure, down_reason)
     }
 
     /// Records a goodbye from the peer after which a replacement is expected, and starts the wait for it.
@@ -262,17 +245,19 @@ impl MeshLink {
     /// Records that the connection has ended, for `reason`. Returns the reason to take the link down with, or
     /// `None` if the link is kept until its replacement arrives.
     pub(super) fn handle_disconnect(&mut self, reason: DownReason) -> Option<DownReason> {
-        let is_complete = self.is_complete();
+        if reason == DownReason::Lost(Loss::Ended) {
+            self.losses.handle_end_of_stream();
+        }
         match mem::replace(&mut self.phase, LinkPhase::Finished) {
             LinkPhase::AwaitingReplacement(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
-                if is_complete =>
+                if !self.losses.has_failed() =>
             {
                 self.phase = LinkPhase::AwaitingReplacement(LocalEnd::Disconnected(close));
                 None
             }
             other => {
                 self.phase = other;
-                Some(self.reason_for(reason))
+                Some(self.reported_reason(reason))
             }
         }
     }
@@ -344,9 +329,10 @@ impl MeshLink {
             }
             LinkPhase::Closing(_)
             | LinkPhase::AwaitingReplacement(LocalEnd::Closed(_))
-            | LinkPhase::Down(_) => {
-                is_due.then(|| LinkTimeout::Abort(self.reason_for(DownReason::Lost(Loss::Unfinished))))
-            }
+            | LinkPhase::Down(_) => is_due.then(|| {
+                self.losses.handle_timeout(settings.leave_max(), now);
+                LinkTimeout::Abort(self.reported_reason(DownReason::Lost(Loss::Unfinished)))
+            }),
             LinkPhase::Finished => None,
         }
     }

@@ -23,6 +23,7 @@
 mod action;
 mod close;
 mod down;
+mod leftovers;
 mod limits;
 mod link;
 mod liveness;
@@ -49,15 +50,20 @@ pub use action::{Action, LinkId, MeshWarning, Verdict};
 #[cfg(feature = "node")]
 pub(crate) use close::has_goodbye;
 pub use down::{DownReason, Loss};
+#[cfg(feature = "node")]
+pub(crate) use leftovers::UnfinishedLanes;
 pub use limits::{RETRY_AFTER_MAX, WARN_AGAIN};
 pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 #[cfg(feature = "node")]
 pub(crate) use warnings::Warned;
 
 use crate::live::chain::{Chain, Names, Tie};
-use crate::live::drain::{Replacement, is_for_key};
+use crate::live::drain::Replacement;
+#[cfg(feature = "node")]
+use crate::live::losses::Losses;
 use crate::live::reports_fault;
 use close::down_reason;
+use leftovers::{Leftover, Leftovers};
 use link::{LinkTimeout, MeshLink};
 use liveness::OtherProcesses;
 pub(crate) use redial::Jitter;
@@ -123,8 +129,9 @@ pub struct Mesh {
     /// The dial schedule of each peer and lane that this replica dials (H-1).
     redials: BTreeMap<(ReplicaId, u16), Redial>,
     links: BTreeMap<LinkId, MeshLink>,
-    /// Which links continue which, by peer and lane. A link that was handed off stays in its chain, and may fail with it.
+    /// Which links continue which, by peer and lane.
     chains: BTreeMap<(ReplicaId, u16), Chain<LinkId>>,
+    leftovers: Leftovers,
     lanes: LaneMonitor,
     warnings: PeerWarnings,
     actions: VecDeque<Action>,
@@ -148,6 +155,7 @@ impl Mesh {
             redials: BTreeMap::new(),
             links: BTreeMap::new(),
             chains: BTreeMap::new(),
+            leftovers: Leftovers::default(),
             lanes: LaneMonitor::default(),
             warnings: PeerWarnings::default(),
             actions: VecDeque::new(),
@@ -347,7 +355,7 @@ impl Mesh {
     }
 
     /// Returns whether a link that `id` continues is still closing.
-    pub(crate) fn has_older_link(&self, id: LinkId, peer: &Peer) -> bool {
+    fn has_older_link(&self, id: LinkId, peer: &Peer) -> bool {
         self.chain(peer.replica, peer.lane).is_some_and(|chain| chain.before(id).next().is_some())
     }
 
@@ -611,18 +619,37 @@ impl Mesh {
         }
     }
 
-    /// Reports whether a closing link has frames left to send. Call it before [`Mesh::handle_timeout`] and [`Mesh::handle_closed`].
+    /// Returns the record in which the caller notes the unsent and unread frames of a closing link. It must do so before any call that
+    /// can end that link.
     #[cfg(feature = "node")]
-    pub(crate) fn handle_unsent(&mut self, link: LinkId, has_unsent_frames: bool) {
-        if let Some(link) = self.links.get_mut(&link) {
-            link.has_unsent_frames = has_unsent_frames;
+    pub(crate) fn losses_mut(&mut self, link: LinkId) -> Option<&mut Losses> {
+        self.links.get_mut(&link).map(|link| &mut link.losses)
+    }
+
+    /// Returns whether [`Mesh::handle_timeout`] may give up on a closing link.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_overdue_close(&self, now: Instant) -> bool {
+        self.links
+            .values()
+            .any(|link| !link.is_up() && link.due(&self.settings).is_some_and(|due| due <= now))
+    }
+
+    /// Reports that a link can no longer be written, although it still has frames to deliver. Its lane is dialed again meanwhile.
+    #[cfg(feature = "node")]
+    pub(crate) fn handle_write_failure(&mut self, link: LinkId, now: Instant, random: u64) {
+        let Some(state) = self.links.get(&link).filter(|state| state.is_up()) else { return };
+        if let Some(chain) = self.chains.get_mut(&state.lane_key()) {
+            chain.forget(link);
         }
+        self.schedule_redial(link, now, &mut Jitter::new(random));
     }
 
     /// Returns whether the frames in the socket of `link` count as unsent until the peer's host has acknowledged them (D-14).
     #[cfg(feature = "node")]
     pub(crate) fn awaits_acknowledgements(&self, link: LinkId) -> bool {
-        self.links.get(&link).is_some_and(|link| link.has_peer_goodbye && link.drain.is_continued())
+        self.links
+            .get(&link)
+            .is_some_and(|link| link.losses.peer_goodbye().is_some() && link.drain.is_continued())
     }
 
     /// Reports whether a frame is partly received on a link. While it is, the peer is pinged at least
@@ -664,11 +691,11 @@ impl Mesh {
     pub fn handle_goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
         let Some(state) = self.links.get_mut(&link) else { return };
         state.handle_heard(now);
-        state.has_peer_goodbye = true;
+        state.losses.handle_peer_goodbye(reason);
         let mut jitter = Jitter::new(random);
         if reports_fault(reason) {
-            // The peer has discarded frames of this end, so the link cannot count as renewed.
-            if state.sent_goodbye().is_some_and(is_for_key) {
+            // The peer has discarded frames of this end, so a close that this end has begun is not graceful.
+            if !state.is_up() {
                 self.emit_down(link, DownReason::Left(reason), now, &mut jitter);
             }
             self.fail(link, now, &mut jitter);
@@ -700,7 +727,8 @@ impl Mesh {
     /// peer gets a goodbye if one is [owed](DownReason::owed) ([C-3](crate::protocol#c-3)); the caller
     /// discards its further bytes until the stream ends.
     pub fn handle_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
-        let Some(state) = self.links.get(&link) else { return };
+        let Some(state) = self.links.get_mut(&link) else { return };
+        state.losses.handle_fault();
         let mut jitter = Jitter::new(random);
         let (peer, address) = (*state.peer(), state.address());
         match reason.owed() {
@@ -881,6 +909,10 @@ impl Mesh {
     /// Links that the current settings no longer accept are closed instead, because the other process has the
     /// same settings and would refuse them. So are the links of learned members, which it does not know.
     pub fn hand_over(&mut self, now: Instant) -> usize {
+        let draining = self.links.iter().filter(|(_, link)| link.drain.is_extensible());
+        for id in draining.map(|(&id, _)| id).collect::<Vec<_>>() {
+            self.leave_behind(id);
+        }
         self.begin_stopping();
         let close_reason = |peer: &Peer| {
             let is_learned = self.settings.learned.contains(&peer.replica);
@@ -898,16 +930,17 @@ impl Mesh {
                     reason => reason,
                 };
                 self.close_gracefully(id, reason, now, &mut Jitter::new(0));
+                self.leave_behind(id);
                 continue;
             }
             handed_off += 1;
             self.actions.push_back(Action::HandOver { link: id });
-            // The link stays in its chain, because an older link may still fail.
-            if let Some(link) = self.links.remove(&id) {
-                let (peer, lane) = link.lane_key();
-                self.actions.push_back(Action::Down { link: id, peer, lane, reason: DownReason::HandedOver });
-                self.update_lane_count(peer, now);
-            }
+            self.end_link(id, now, |peer, lane| Action::Down {
+                link: id,
+                peer,
+                lane,
+                reason: DownReason::HandedOver,
+            });
         }
         // The new process reads no frames until this one has finished, so the exported links are silent in
         // the meantime. Closing links must therefore end before the peers time out the exported ones.
@@ -918,6 +951,29 @@ impl Mesh {
         }
         self.stop_awaiting_replacements(now, &mut Jitter::new(0));
         handed_off
+    }
+
+    fn leave_behind(&mut self, id: LinkId) {
+        let Some(lane) = self.links.get(&id).map(MeshLink::lane_key) else { return };
+        let continues =
+            |&up: &LinkId| self.chains.get(&lane).is_some_and(|chain| chain.tie(id, up) != Tie::None);
+        let renewal = self.link(lane.0, lane.1).filter(continues);
+        self.leftovers.insert(id, Leftover { lane, renewal });
+    }
+
+    /// Returns the lanes on which [`Mesh::hand_over`] has left a link that has not carried all of its frames.
+    #[cfg(feature = "node")]
+    pub(crate) fn poll_unfinished_lanes(&mut self) -> UnfinishedLanes {
+        for (&id, _) in self.links.iter().filter(|(_, link)| !link.losses.has_failed()) {
+            self.leftovers.handle_complete(id);
+        }
+        self.leftovers.lanes()
+    }
+
+    /// Returns whether one of those links may still finish.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_open_leftovers(&self) -> bool {
+        self.leftovers.ids().any(|id| self.links.contains_key(&id))
     }
 
     /// Reports that `link` was imported from another process. The link is renewed if it lacks flags that this
@@ -1033,7 +1089,7 @@ impl Mesh {
         self.hurry(id);
         let Some(link) = self.links.get(&id) else { return };
         let Some(chain) = self.chains.get_mut(&link.lane_key()) else { return };
-        for later in chain.fail(id, link.has_peer_goodbye) {
+        for later in chain.fail(id, link.losses.failing_tie()) {
             self.actions.push_back(Action::Close { link: later });
             self.emit_down(later, DownReason::Lost(Loss::OlderLinkFailed), now, jitter);
             self.remove_link(later, now);
@@ -1083,11 +1139,16 @@ impl Mesh {
         self.end_link(id, now, |peer, lane| Action::Down { link: id, peer, lane, reason });
     }
 
-    /// Like [`Self::emit_down`] for a closing link, with the reason for which this end closed it.
+    /// Like [`Self::emit_down`] for a closing link, with the reason for which this end closed it, unless that would hide unread frames.
     fn emit_closed(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
-        if let Some(goodbye) = self.links.get(&id).and_then(MeshLink::sent_goodbye) {
-            self.emit_down(id, down_reason(goodbye), now, jitter);
-        }
+        let Some(link) = self.links.get(&id) else { return };
+        let Some(goodbye) = link.sent_goodbye() else { return };
+        let reason = if link.losses.has_unread_frames() {
+            DownReason::Lost(Loss::Unfinished)
+        } else {
+            down_reason(goodbye)
+        };
+        self.emit_down(id, reason, now, jitter);
     }
 
     /// Emits the `report` of a link's end, at most once. Removes the link unless it is closing gracefully.
@@ -1233,7 +1294,7 @@ impl Mesh {
 
     /// Takes down and removes a link whose connection is over.
     fn end_connection(&mut self, id: LinkId, reason: DownReason, now: Instant, jitter: &mut Jitter) {
-        if self.links.get(&id).is_some_and(|link| !link.is_complete()) {
+        if self.links.get(&id).is_some_and(|link| link.losses.has_failed()) {
             self.fail(id, now, jitter);
         }
         self.emit_down(id, reason, now, jitter);
@@ -1243,6 +1304,9 @@ impl Mesh {
     /// Removes a link whose end has been emitted.
     fn remove_link(&mut self, id: LinkId, now: Instant) {
         if let Some(link) = self.links.remove(&id) {
+            if !link.losses.has_failed() {
+                self.leftovers.handle_complete(id);
+            }
             if let Some(chain) = self.chains.get_mut(&link.lane_key()) {
                 chain.remove(id);
             }

@@ -321,6 +321,16 @@ impl Inbound {
         self.take_liveness()
     }
 
+    /// Drops all input that has not been taken. Further bytes would make no sense, so the stream must end.
+    #[cfg(feature = "node")]
+    pub(crate) fn discard_input(&mut self) {
+        self.release_taken();
+        self.ready = None;
+        self.direct = None;
+        self.ahead = ReadAhead::default();
+        *self.input_buffer() = ReadAhead::default();
+    }
+
     /// Releases the storage of the frame that was returned last.
     #[inline]
     fn release_taken(&mut self) {

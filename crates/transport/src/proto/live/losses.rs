@@ -1,0 +1,266 @@
+//! [`Losses`]: whether a link has lost frames, and whether its close may be reported as graceful (D-14).
+//!
+//! Every kind of link records its facts here, and takes the answers from here:
+//!
+//! | When the link ends | It has failed | A close for a key looks | Any other close looks |
+//! |---|---|---|---|
+//! | The peer has answered, and every frame is sent | no | graceful | graceful |
+//! | The same, but the server has discarded input | yes | graceful | graceful |
+//! | Frames of this end are unsent | yes | lost | graceful, and the sender counts them |
+//! | The peer has stayed silent, or closed without a goodbye | yes | lost | graceful |
+//! | The peer's frames are unread or still arriving | yes | lost | lost |
+//! | The peer's goodbye reports a fault | yes | lost | lost |
+//!
+//! A link that has *failed* is continued by no other. A close *for a key* only changes the connection, so it promises more than a
+//! shutdown or a removal does, whose peer may well be dead.
+
+use std::time::{Duration, Instant};
+
+use replink_frame::GoodbyeReason;
+use replink_handshake::Peer;
+
+use super::chain::Tie;
+use super::drain::is_for_key;
+use super::end::{LinkEnd, reports_fault};
+use super::renewal::has_goodbye;
+
+/// What one end of a link knows about the frames of both directions.
+#[derive(Debug)]
+pub(crate) struct Losses {
+    /// Without goodbyes, the end of the stream stands in for the peer's (H-13).
+    has_goodbyes: bool,
+    /// The reason in this end's goodbye, if this end began the close.
+    own_goodbye: Option<GoodbyeReason>,
+    peer: PeerState,
+    input: InputState,
+    /// When a frame for the application last arrived.
+    frame_at: Option<Instant>,
+    pub(crate) unsent: Unsent,
+}
+
+/// Where frames of this end may be that would be lost if the link ended now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unsent {
+    /// Set until the link is closing, and its queue holds nothing but the goodbye.
+    pub(crate) in_queue: bool,
+    /// Set from the link's replacement until the peer's host has acknowledged the last frame, if the caller can see that.
+    pub(crate) in_socket: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum PeerState {
+    Sending,
+    /// Its goodbye has arrived, and so have all of its frames.
+    Left(GoodbyeReason),
+    /// Its stream has ended without a goodbye.
+    Closed,
+    /// It has broken the protocol, so the rest of its stream is ignored.
+    Faulted,
+}
+
+/// What has become of the input that has arrived so far.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum InputState {
+    Taken,
+    Unread,
+    /// The server has chosen to discard it. That leaves a gap, but is no news to the server.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only an endpoint's links discard"))]
+    Discarded,
+}
+
+impl Losses {
+    pub(crate) fn new(peer: &Peer) -> Self {
+        Self {
+            has_goodbyes: has_goodbye(peer),
+            own_goodbye: None,
+            peer: PeerState::Sending,
+            input: InputState::Taken,
+            frame_at: None,
+            unsent: Unsent { in_queue: true, in_socket: false },
+        }
+    }
+
+    // The facts.
+
+    pub(crate) fn handle_own_goodbye(&mut self, reason: GoodbyeReason) {
+        if self.peer == PeerState::Sending {
+            self.own_goodbye = Some(reason);
+        }
+    }
+
+    pub(crate) fn handle_peer_goodbye(&mut self, reason: GoodbyeReason) {
+        self.peer = PeerState::Left(reason);
+    }
+
+    pub(crate) fn handle_end_of_stream(&mut self) {
+        if self.peer == PeerState::Sending {
+            self.peer = PeerState::Closed;
+        }
+    }
+
+    pub(crate) fn handle_fault(&mut self) {
+        self.peer = PeerState::Faulted;
+    }
+
+    #[cfg(feature = "node")]
+    pub(crate) fn handle_discard(&mut self) {
+        self.input = InputState::Discarded;
+    }
+
+    /// Records that a frame for the application has arrived, or has been taken, `at` that time.
+    pub(crate) fn handle_frame(&mut self, at: Instant) {
+        self.frame_at = Some(at);
+    }
+
+    /// Records whether a frame waits for the application, or has arrived in part.
+    pub(crate) fn set_unread(&mut self, is_unread: bool) {
+        if self.input != InputState::Discarded {
+            self.input = if is_unread { InputState::Unread } else { InputState::Taken };
+        }
+    }
+
+    /// Records that this end gives up on a close, whose ordinary time is `leave_max`.
+    pub(crate) fn handle_timeout(&mut self, leave_max: Duration, now: Instant) {
+        if self.frame_at.is_some_and(|at| now < at + arriving_window(leave_max)) {
+            self.set_unread(true);
+        }
+    }
+
+    pub(crate) fn own_goodbye(&self) -> Option<GoodbyeReason> {
+        self.own_goodbye
+    }
+
+    pub(crate) fn peer_goodbye(&self) -> Option<GoodbyeReason> {
+        match self.peer {
+            PeerState::Left(reason) => Some(reason),
+            _ => None,
+        }
+    }
+
+    // The answers, for a link that ends now.
+
+    /// Returns whether the link fails.
+    pub(crate) fn has_failed(&self) -> bool {
+        !self.is_answered() || self.has_unsent_frames() || self.input == InputState::Discarded
+    }
+
+    /// Returns the weakest tie by which a later link fails with this one.
+    ///
+    /// An assumed renewal may really be a reconnection, which must survive the dead link before it. But a link that has brought the peer's
+    /// goodbye, or frames to discard, may look graceful. The application then has no other way to learn of the loss.
+    pub(crate) fn failing_tie(&self) -> Tie {
+        if self.peer_goodbye().is_some() || self.input == InputState::Discarded {
+            Tie::Assumed
+        } else {
+            Tie::Named
+        }
+    }
+
+    /// Returns the goodbye with which this end began the close, if that is the reason to report. Otherwise the caller reports whatever
+    /// has ended the link.
+    pub(crate) fn graceful_reason(&self) -> Option<GoodbyeReason> {
+        self.own_goodbye.filter(|&goodbye| match self.peer {
+            _ if is_for_key(goodbye) => self.is_answered() && !self.has_unsent_frames(),
+            PeerState::Sending | PeerState::Closed => !self.has_unread_frames(),
+            PeerState::Left(_) | PeerState::Faulted => self.is_answered(),
+        })
+    }
+
+    /// Returns whether the peer's goodbye must not be reported, because the close was for a key and has left frames unsent. After a
+    /// graceful end, the application would go on with its next frame on another link.
+    pub(crate) fn has_lost_backlog(&self) -> bool {
+        let mut goodbyes = self.own_goodbye.into_iter().chain(self.peer_goodbye());
+        self.is_answered() && self.has_unsent_frames() && goodbyes.any(is_for_key)
+    }
+
+    pub(crate) fn has_unsent_frames(&self) -> bool {
+        self.unsent.in_queue || self.unsent.in_socket
+    }
+
+    /// Returns whether the peer has sent frames that the application would still have taken.
+    pub(crate) fn has_unread_frames(&self) -> bool {
+        self.input == InputState::Unread && self.peer_goodbye().is_none()
+    }
+
+    /// Returns whether all of the peer's frames have arrived, and it has refused none of this end's.
+    fn is_answered(&self) -> bool {
+        match self.peer {
+            PeerState::Left(reason) => !reports_fault(reason),
+            PeerState::Closed => !self.has_goodbyes && !self.has_unread_frames(),
+            PeerState::Sending | PeerState::Faulted => false,
+        }
+    }
+}
+
+/// Returns for how long after its last frame a peer counts as still sending (D-14). The frames of the first half of a close may have been
+/// on their way when it began.
+pub(crate) fn arriving_window(leave_max: Duration) -> Duration {
+    leave_max / 2
+}
+
+/// Returns whether `end` shows that all frames of `peer` have arrived, and that it has refused none of this end's.
+pub fn is_answer(end: &LinkEnd, peer: &Peer) -> bool {
+    let mut losses = Losses::new(peer);
+    match *end {
+        LinkEnd::Left(reason) => losses.handle_peer_goodbye(reason),
+        LinkEnd::Closed => losses.handle_end_of_stream(),
+        _ => {}
+    }
+    losses.is_answered()
+}
+
+#[cfg(all(test, feature = "node"))]
+mod tests {
+    use replink_frame::{KeyId, ReplicaId, Version};
+    use replink_handshake::{Authentication, Side};
+
+    use super::*;
+
+    /// Returns the three columns of the module's table for a link that has written everything, and then sees `events`.
+    fn row(version: Version, events: impl Fn(&mut Losses)) -> [bool; 3] {
+        let peer =
+            Peer::new(ReplicaId(1), Side::Dialer, version, Authentication::PreSharedKey(KeyId([1; 8])));
+        let [for_key, other] = [GoodbyeReason::KEY_RETIRED, GoodbyeReason::SHUTDOWN].map(|goodbye| {
+            let mut losses = Losses::new(&peer);
+            losses.handle_own_goodbye(goodbye);
+            losses.unsent.in_queue = false;
+            events(&mut losses);
+            losses
+        });
+        [other.has_failed(), for_key.graceful_reason().is_some(), other.graceful_reason().is_some()]
+    }
+
+    #[test]
+    fn an_answered_close_fails_only_for_unsent_frames_discarded_input_or_a_fault() {
+        let answered = |goodbye, event: fn(&mut Losses)| {
+            row(Version::V2, |losses| {
+                event(losses);
+                losses.handle_peer_goodbye(goodbye);
+            })
+        };
+        let polite = GoodbyeReason::SHUTDOWN;
+        assert_eq!(answered(polite, |losses| losses.set_unread(true)), [false, true, true]);
+        assert_eq!(answered(polite, Losses::handle_discard), [true, true, true]);
+        assert_eq!(answered(polite, |losses| losses.unsent.in_socket = true), [true, false, true]);
+        assert_eq!(answered(GoodbyeReason::FRAME_TOO_LARGE, |_| ()), [true, false, false]);
+        assert_eq!(row(Version::V1, Losses::handle_end_of_stream), [false, true, true]);
+    }
+
+    #[test]
+    fn an_unanswered_shutdown_is_lost_only_if_wanted_frames_are_unread_or_still_arriving() {
+        let start = Instant::now();
+        let limit = Duration::from_secs(5);
+        let timed_out = |last_frame, event: fn(&mut Losses)| {
+            row(Version::V2, |losses| {
+                event(losses);
+                losses.handle_frame(start + Duration::from_secs(last_frame));
+                losses.handle_timeout(limit, start + limit);
+            })
+        };
+        assert_eq!(row(Version::V2, Losses::handle_end_of_stream), [true, false, true]);
+        assert_eq!(timed_out(1, |_| ()), [true, false, true]);
+        assert_eq!(timed_out(4, Losses::handle_discard), [true, false, true]);
+        assert_eq!(timed_out(4, |_| ()), [true, false, false]);
+        assert_eq!(timed_out(1, |losses| losses.set_unread(true)), [true, false, false]);
+    }
+}

@@ -1,0 +1,48 @@
+//! [`Leftovers`]: the closing links that a hand-off leaves with this process.
+
+use std::collections::BTreeMap;
+
+use replink_frame::ReplicaId;
+
+use super::LinkId;
+
+/// The lanes on which a hand-off loses frames, each with the exported link that would continue beyond that gap.
+#[cfg(feature = "node")]
+pub(crate) type UnfinishedLanes = BTreeMap<(ReplicaId, u16), Option<LinkId>>;
+
+/// A link stays here until it has carried all of its frames. So one that has failed stays forever.
+#[derive(Default)]
+pub(super) struct Leftovers(BTreeMap<LinkId, Leftover>);
+
+#[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node reads it"))]
+pub(super) struct Leftover {
+    pub(super) lane: (ReplicaId, u16),
+    /// The link that continues this one.
+    pub(super) renewal: Option<LinkId>,
+}
+
+impl Leftovers {
+    pub(super) fn insert(&mut self, id: LinkId, leftover: Leftover) {
+        self.0.insert(id, leftover);
+    }
+
+    pub(super) fn handle_complete(&mut self, id: LinkId) {
+        self.0.remove(&id);
+    }
+}
+
+#[cfg(feature = "node")]
+impl Leftovers {
+    pub(super) fn ids(&self) -> impl Iterator<Item = LinkId> {
+        self.0.keys().copied()
+    }
+
+    pub(super) fn lanes(&self) -> UnfinishedLanes {
+        let mut lanes = UnfinishedLanes::new();
+        for leftover in self.0.values() {
+            let renewal = lanes.entry(leftover.lane).or_default();
+            *renewal = renewal.or(leftover.renewal);
+        }
+        lanes
+    }
+}

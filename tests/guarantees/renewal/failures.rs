@@ -37,6 +37,20 @@ pub(super) fn both_ends_learn_that_a_replacement_has_failed_during_a_drain(cast:
     check_reset(cast, Backlog::LARGE_FRAMES, Relay::reset_newest);
 }
 
+pub(super) fn a_failed_replacement_is_redialed_during_a_drain(cast: Cast) {
+    let (pair, relay) = Pair::relayed(cast, &Settings::defaults());
+    pair.build_up(Backlog::LARGE_FRAMES);
+    pair.renew(&Settings::defaults().with_next_key());
+    use_the_replacement(&pair);
+    relay.reset_newest();
+    // At this pace the old link would outlast the test.
+    pair.receiver.state().work = Duration::from_millis(200);
+    for replica in pair.both() {
+        pair.until("the third link is up", || replica.links() >= 3);
+    }
+    pair.reported_losses();
+}
+
 /// The acceptor has never had the second link, and must not take the third for the replacement of the first.
 pub(super) fn both_ends_learn_that_a_replacement_has_failed_between_its_kem_records(cast: Cast) {
     let (pair, relay) = Pair::relayed(cast, &Settings::defaults());

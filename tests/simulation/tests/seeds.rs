@@ -68,7 +68,14 @@ const DEFECT_SEEDS: u64 = 1_000;
 const FAILURES_MAX: usize = 5;
 
 /// Like [`TO_MEET`], for the scenario of the server's pace.
-const PACE_TO_MEET: &[&str] = &["a full link is renewed", "link moved", "slow frames"];
+const PACE_TO_MEET: &[&str] = &[
+    "a close loses frames",
+    "a full link is renewed",
+    "a hand-off loses frames",
+    "a proxy passes no half-close",
+    "link moved",
+    "slow frames",
+];
 
 /// Coverage labels that must occur within [`COVERAGE_SEEDS`] seeds. A fault that never happens tests nothing.
 const TO_MEET: &[&str] = &[

@@ -2,26 +2,22 @@
 //!
 //! The first byte chooses the kind of link, each end's heartbeat, and whether the ends renew the link. Every later pair of bytes is a step for one end:
 //! see `World::step`. At the end, all stalls and delays are lifted, and the link runs until its fate is certain.
+//!
+//! If the first byte has the bit [`WHOLE_LANE`], the steps are those of `lane.rs`, which runs successive links through `own_links`.
 
-use std::collections::VecDeque;
-use std::io::{self, IoSlice};
-use std::sync::Arc;
+mod end;
+mod lane;
+mod setup;
+
 use std::time::{Duration, Instant};
 
-use replink_frame::{Command, Flags, GenericHeader, GoodbyeReason, ReplicaId, Version};
-use replink_handshake::{
-    Acceptor, AcceptorConfig, App, Authenticated, Availability, ChannelBinding, ControlMessage, DialTarget,
-    Dialer, DialerConfig, FlagPolicy, Key, KeyRing, Local, Secret, cluster_id,
-};
-use replink_transport::codec::{Inbound, Outbound, OutboundLimits, Received};
+use replink_frame::{Flags, GoodbyeReason, Version};
+use replink_handshake::NewestLink;
 use replink_transport::exchange::LINGER_TIME_MAX;
-use replink_transport::live::{Input, LinkEnd, LiveLink, Output};
-use replink_transport::{Endpoint, EndpointSettings, Heartbeat};
+use replink_transport::live::LinkEnd;
 
-use crate::node::{Randomness, Role};
-
-const INTERVAL: Duration = Duration::from_secs(1);
-const TIMEOUT: Duration = Duration::from_secs(5);
+use end::{End, Health, Pipe};
+use setup::{TICK, TIMEOUT, endpoint, handshake, heartbeat};
 
 /// How long a closing link may wait for its peer to read, and how long a close for a key may take without a replacement (D-14).
 const DRAIN_MAX: Duration = Duration::from_secs(60);
@@ -29,11 +25,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(60);
 /// How long a retired link waits for its replacement at most (C-4).
 const RENEW_MAX: Duration = Duration::from_secs(7);
 
-/// The time between two turns of each end.
-const TICK: Duration = Duration::from_millis(250);
-
-/// The bytes that one direction of the connection holds. It is less than the largest frame.
-const PIPE_MAX: usize = 4096;
+/// Selects the script with several links.
+pub const WHOLE_LANE: u8 = 64;
 
 /// The steps that an input may have.
 const STEPS_MAX: usize = 128;
@@ -51,60 +44,25 @@ pub struct Reached {
     pub lost: usize,
     pub write_errors: usize,
     pub survived: usize,
+    pub renewals: usize,
+    pub reconnections: usize,
+    pub discards: usize,
 }
 
 /// Runs one input.
 pub fn run(data: &[u8]) -> Reached {
     let Some((&kind, steps)) = data.split_first() else { return Reached::default() };
+    let steps =
+        steps.chunks_exact(2).take(STEPS_MAX).map(|step| (usize::from(step[0] & 1), step[0] >> 1, step[1]));
+    if kind & WHOLE_LANE != 0 {
+        let lane::Counts { renewals, reconnections, discards } = lane::run(steps);
+        return Reached { renewals, reconnections, discards, ..Reached::default() };
+    }
     let mut world = World::new(kind);
-    for step in steps.chunks_exact(2).take(STEPS_MAX) {
-        world.step(usize::from(step[0] & 1), step[0] >> 1, step[1]);
+    for (index, action, argument) in steps {
+        world.step(index, action, argument);
     }
     world.finish()
-}
-
-/// One direction of the connection.
-#[derive(Default)]
-struct Pipe {
-    bytes: VecDeque<u8>,
-    is_closed: bool,
-}
-
-/// What the script has done to one end.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum Health {
-    #[default]
-    Running,
-    /// The application takes no frame, but the caller's timer and its writes run.
-    Busy,
-    /// The process does not run at all.
-    Stopped,
-}
-
-struct End {
-    rules: LiveLink,
-    inbound: Inbound,
-    outbound: Outbound,
-    /// Decodes what this end writes, before the script can damage it.
-    witness: Inbound,
-    has_said_goodbye: bool,
-    has_heartbeats: bool,
-    health: Health,
-    sent: u32,
-    received: u32,
-    /// When this end last read a byte, or took a frame.
-    heard_at: Instant,
-    /// Since when this end has run without a pause.
-    running_since: Instant,
-    leaving_since: Option<Instant>,
-    /// Since when the settings have not accepted the link's key.
-    retired_since: Option<Instant>,
-    /// When this end last wrote a byte.
-    wrote_at: Instant,
-    /// When this end last learned of a replacement.
-    replaced_at: Option<Instant>,
-    fails_next_write: bool,
-    end: Option<LinkEnd>,
 }
 
 struct World {
@@ -118,7 +76,7 @@ struct World {
     has_busy_end: bool,
     has_retired_key: bool,
     renews: bool,
-    /// When both ends learned of a replacement, if the link was open until then.
+    /// When an end learned of a replacement, if the link was open at both until then.
     replaced_at: Option<Instant>,
     reached: Reached,
 }
@@ -131,10 +89,13 @@ impl World {
             _ => (Version::V2, Flags::SEALED),
         };
         let now = Instant::now();
-        // The handshake is deterministic, so a second one has the same keys.
-        let [first_witness, second_witness] = handshake(version, flags);
-        let [first, second] = handshake(version, flags);
         let renews = kind & 16 != 0 && version == Version::V2;
+        // A peer up to 0.1.5 renews its links without the flag.
+        let newest = (renews && kind & 32 == 0).then_some([NewestLink::None; 2]);
+        // The handshake is deterministic, so a second one has the same keys.
+        let shake_hands = || handshake(version, flags, 1, newest).expect("a first link");
+        let [first_witness, second_witness] = shake_hands();
+        let [first, second] = shake_hands();
         let ends = [
             End::new(first, second_witness, kind & 4 == 0, renews, now),
             End::new(second, first_witness, kind & 8 == 0, renews, now),
@@ -160,7 +121,7 @@ impl World {
         match action % 12 {
             0..=2 => end.send(usize::from(argument) * 32),
             3..=5 => (0..=argument % 32).for_each(|_| self.tick()),
-            6 if self.renews && argument & 1 == 1 => self.replace(),
+            6 if self.renews && argument & 1 == 1 => self.replace(index),
             6 => end.rules.leave(GoodbyeReason::SHUTDOWN, self.now),
             7 => {
                 let is_retired = argument & 1 == 1;
@@ -187,7 +148,7 @@ impl World {
             _ => {
                 // Only a sealed link notices every change.
                 let is_sealed = end.outbound.peer().flags.contains(Flags::SEALED);
-                end.write(&mut self.pipes[index], self.now, &mut self.reached);
+                end.write(&mut self.pipes[index], self.now);
                 if let Some(byte) =
                     self.pipes[index].bytes.get_mut(usize::from(argument)).filter(|_| is_sealed)
                 {
@@ -198,15 +159,14 @@ impl World {
         }
     }
 
-    /// Tells both ends that a replacement is up.
-    fn replace(&mut self) {
+    /// Tells one end that a replacement is up. The other may learn that much later, or never.
+    fn replace(&mut self, index: usize) {
         if self.ends.iter().all(|end| end.rules.refusal().is_none()) {
             self.replaced_at = Some(self.now);
         }
-        for end in &mut self.ends {
-            end.rules.handle_replacement(self.now);
-            end.replaced_at = Some(self.now);
-        }
+        let end = &mut self.ends[index];
+        end.rules.handle_replacement(self.now);
+        end.replaced_at = Some(self.now);
     }
 
     /// Lets both ends run until neither has anything to do, and advances the time.
@@ -217,7 +177,7 @@ impl World {
                 let end = &mut self.ends[own];
                 if end.health != Health::Stopped && end.end.is_none() {
                     has_progress |= end.read(&mut self.pipes[other], self.now);
-                    has_progress |= end.write(&mut self.pipes[own], self.now, &mut self.reached);
+                    has_progress |= end.write(&mut self.pipes[own], self.now);
                     self.pipes[own].is_closed |= end.end.is_some();
                 }
             }
@@ -254,7 +214,8 @@ impl World {
         let stall = if peer.has_said_goodbye { DRAIN_MAX } else { Duration::ZERO };
         assert!(is_within(stall, progress_at), "D-14: a close without progress does not end");
         if end.replaced_at.is_none() {
-            let extension = if self.has_retired_key { DRAIN_MAX } else { Duration::ZERO };
+            let extension =
+                if self.has_retired_key || peer.replaced_at.is_some() { DRAIN_MAX } else { Duration::ZERO };
             assert!(is_within(extension, leaving_since), "C-3: a close does not end");
         }
     }
@@ -267,6 +228,7 @@ impl World {
         // A busy end does not cut a replaced link short, as long as no limit of D-14 is reached.
         let is_patient =
             !self.has_retired_key && self.replaced_at.is_some_and(|at| self.now + TIMEOUT < at + DRAIN_MAX);
+        let is_patient = is_patient && self.ends.iter().all(|end| end.replaced_at == self.replaced_at);
         let may_drain = self.renews || self.has_retired_key;
         let run_time = 3 * TIMEOUT + if may_drain { RENEW_MAX + DRAIN_MAX } else { Duration::ZERO };
         (0..run_time.as_millis() / TICK.as_millis()).for_each(|_| self.tick());
@@ -275,11 +237,13 @@ impl World {
         let is_undisturbed = !self.has_faults && (is_patient || !self.has_busy_end);
         for (end, peer) in [(&self.ends[0], &self.ends[1]), (&self.ends[1], &self.ends[0])] {
             self.reached.frames += end.received as usize;
+            self.reached.write_errors += end.write_errors;
             let counter = match &end.end {
                 Some(LinkEnd::Left(reason)) => {
                     assert_eq!(end.received, peer.sent, "C-3: a goodbye overtook a frame");
                     let is_retired = *reason == GoodbyeReason::KEY_RETIRED;
-                    assert!(!is_retired || self.has_retired_key);
+                    // A dialer that has no replacement answers `superseded` in this way too.
+                    assert!(!is_retired || self.has_retired_key || end.replaced_at.is_some());
                     match *reason {
                         GoodbyeReason::KEY_RETIRED => &mut self.reached.retired,
                         GoodbyeReason::SUPERSEDED => &mut self.reached.renewed,
@@ -310,165 +274,4 @@ impl World {
         }
         self.reached
     }
-}
-
-impl End {
-    fn new(
-        link: Authenticated<()>,
-        peers_link: Authenticated<()>,
-        has_heartbeats: bool,
-        renews: bool,
-        now: Instant,
-    ) -> Self {
-        let limits = OutboundLimits { queue_frames: 4, ..OutboundLimits::default() };
-        let rules = LiveLink::new(link.peer(), heartbeat(has_heartbeats), now);
-        let rules = if renews { rules.with_renewal() } else { rules };
-        let (receiving, sending) = link.into_parts().1.split();
-        Self {
-            rules,
-            inbound: Inbound::new(receiving, limits.frame_size),
-            outbound: Outbound::new(sending, limits),
-            witness: Inbound::new(peers_link.into_parts().1.split().0, limits.frame_size),
-            has_said_goodbye: false,
-            has_heartbeats,
-            health: Health::Running,
-            sent: 0,
-            received: 0,
-            heard_at: now,
-            running_since: now,
-            leaving_since: None,
-            retired_since: None,
-            wrote_at: now,
-            replaced_at: None,
-            fails_next_write: false,
-            end: None,
-        }
-    }
-
-    fn send(&mut self, len: usize) {
-        let mut header = GenericHeader::new(cluster_id("orders"), Command::PREPARE, len);
-        header.view = self.sent.into();
-        if self.rules.refusal().is_none() && self.outbound.push(&header, vec![0; len]).is_ok() {
-            self.sent += 1;
-        }
-    }
-
-    /// Does what the receiving side of a caller does. Returns whether anything has happened.
-    fn read(&mut self, pipe: &mut Pipe, now: Instant) -> bool {
-        let is_discarding = match self.rules.input(&mut self.inbound, || now) {
-            Input::Frame if self.health == Health::Busy => {
-                self.rules.handle_timer(now);
-                return false;
-            }
-            Input::Frame => {
-                let Some(Received::Frame(frame)) = self.inbound.take() else { panic!("no frame was found") };
-                assert_eq!(frame.header().view.get(), self.received, "frames arrive once, and in order");
-                self.received += 1;
-                self.heard_at = now;
-                return true;
-            }
-            Input::End(end) => {
-                assert!(matches!(self.rules.input(&mut self.inbound, || now), Input::End(LinkEnd::Over)));
-                assert!(self.rules.refusal().is_some() && !self.rules.has_output());
-                assert!(self.has_heartbeats || !matches!(end, LinkEnd::Silent(_)));
-                self.end = Some(end);
-                return true;
-            }
-            Input::Wait => return self.wait(now),
-            Input::Read => false,
-            Input::Discard => true,
-        };
-        if pipe.bytes.is_empty() && !pipe.is_closed {
-            return self.wait(now);
-        }
-        let bytes = pipe.bytes.make_contiguous();
-        let count = if is_discarding { bytes.len() } else { self.inbound.push(bytes) };
-        pipe.bytes.drain(..count);
-        self.heard_at = now;
-        self.rules.handle_read(Ok(count), &mut self.inbound, || now);
-        true
-    }
-
-    /// Returns whether waiting has ended the link.
-    fn wait(&mut self, now: Instant) -> bool {
-        let due = self.rules.handle_idle(&mut self.inbound, now);
-        assert!(self.rules.has_ended() || due.is_none_or(|due| due > now), "the caller would spin");
-        self.rules.has_ended()
-    }
-
-    /// Does what the sending side of a caller does. Returns whether anything has happened.
-    fn write(&mut self, pipe: &mut Pipe, now: Instant, reached: &mut Reached) -> bool {
-        let output = self.rules.output(&mut self.outbound);
-        if output != Output::Write {
-            self.leaving_since.get_or_insert(now);
-        }
-        match (output, self.outbound.is_empty()) {
-            (Output::Stop, _) | (Output::Write, true) => return false,
-            (_, _) if self.fails_next_write || pipe.is_closed => {
-                reached.write_errors += 1;
-                self.rules.handle_write_error(io::ErrorKind::BrokenPipe, now);
-                return true;
-            }
-            (Output::Finish, true) => {
-                assert_eq!(self.has_said_goodbye, self.outbound.peer().version == Version::V2);
-                pipe.is_closed = true;
-                self.rules.handle_finished();
-                return true;
-            }
-            (_, false) => {}
-        }
-        let mut slices = [IoSlice::new(&[])];
-        self.outbound.slices(&mut slices);
-        let bytes = &slices[0][..slices[0].len().min(PIPE_MAX - pipe.bytes.len())];
-        pipe.bytes.extend(bytes);
-        assert_eq!(self.witness.push(bytes), bytes.len());
-        let count = bytes.len();
-        self.outbound.advance(count);
-        if count > 0 {
-            self.rules.handle_send_progress(now);
-            self.wrote_at = now;
-        }
-        while let Some(received) = self.witness.next().expect("an end writes only valid frames") {
-            assert!(!self.has_said_goodbye, "C-3: a frame follows the goodbye");
-            self.has_said_goodbye = matches!(received, Received::Control(ControlMessage::Goodbye(_)));
-        }
-        count > 0
-    }
-}
-
-fn heartbeat(is_on: bool) -> Heartbeat {
-    Heartbeat::new(if is_on { INTERVAL } else { Duration::ZERO }, TIMEOUT)
-}
-
-fn local(index: usize) -> Local {
-    Local::new(App::default(), cluster_id("orders"), ReplicaId(index as u8)).incarnation(7)
-}
-
-/// Returns a ring of the keys whose secrets repeat these bytes.
-fn ring(offered: u8, accepted: Option<u8>) -> Arc<KeyRing> {
-    let key = |byte| Key::derive(&App::default(), &Secret::new(vec![byte; 32]).expect("long enough"));
-    Arc::new(KeyRing::new(key(offered), accepted.map(key)))
-}
-
-/// Returns an endpoint that offers a new key, and still accepts that of the link unless it `is_retired`.
-fn endpoint(index: usize, is_retired: bool) -> Endpoint {
-    let keys = ring(2, (!is_retired).then_some(1));
-    let mut settings = EndpointSettings::new(local(index), Some(keys), (0..2).map(ReplicaId).collect());
-    settings.min_version = Version::V1;
-    Endpoint::new(settings).expect("valid settings")
-}
-
-fn handshake(version: Version, flags: Flags) -> [Authenticated<()>; 2] {
-    let flags = FlagPolicy::new(flags, Flags::NONE);
-    let dialer = Dialer::new(DialerConfig::new(local(0), ring(1, None)).version(version).flags(flags));
-    let acceptor = AcceptorConfig::new(local(1), ring(1, None), (0..2).map(ReplicaId).collect());
-    let acceptor = Acceptor::new(acceptor.min_version(version).flags(flags));
-    let fresh = |role| Randomness::new(role, 1).fresh();
-    let begun = dialer.begin((), DialTarget::new(ReplicaId(1)), ChannelBinding::None, fresh(Role::Dialer));
-    let (dialing, hello) = begun.expect("a target to dial");
-    let answering = acceptor.begin((), ChannelBinding::None);
-    let answered = answering.receive(hello.bytes(), Availability::Open, fresh(Role::Acceptor));
-    let (answering, challenge) = answered.expect("a genuine Hello");
-    let (dialed, finish) = dialing.receive(challenge.bytes()).expect("a genuine challenge");
-    [dialed, answering.receive(finish.bytes()).expect("a genuine Finish").admit()]
 }

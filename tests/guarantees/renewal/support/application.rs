@@ -33,6 +33,14 @@ impl Backlog {
     pub(crate) const IN_THE_SOCKETS: Self = Self { frames: 4000, body_len: 64 };
 }
 
+/// Which link an application on compio gives up, and how.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct GiveUp {
+    pub(crate) link: u64,
+    /// Whether it calls `close`. Otherwise it drops the link.
+    pub(crate) closes: bool,
+}
+
 /// One replica's application. It outlives a restart, as if its state were on disk.
 #[derive(Clone, Default)]
 pub(super) struct Application(Arc<Mutex<State>>);
@@ -58,6 +66,12 @@ pub(crate) struct State {
     pub(crate) gaps: Vec<Range<u32>>,
     /// The value of `sent` when the application was last told that frames may be lost. It would then resend those before.
     pub(crate) sent_at_report: Option<u32>,
+    /// The number of links that have ended, or come up, without a renewal.
+    pub(crate) reports: usize,
+    /// The number of times that the application has learned of a loss, or has caused one. A graceful close is none.
+    pub(crate) losses: usize,
+    /// Asks an application on compio to give up one of its links.
+    pub(crate) give_up: Option<GiveUp>,
     /// The first delivery that has broken a promise.
     pub(super) fault: Option<String>,
     /// What has happened, for the output of a failed test.
@@ -125,6 +139,21 @@ impl State {
         self.note("frames may be lost");
         self.sent_at_report = Some(self.sent);
         self.expects_gap = true;
+        self.reports += 1;
+    }
+
+    /// Like [`State::handle_report`], for an end that is not graceful.
+    pub(super) fn handle_loss(&mut self) {
+        self.handle_report();
+        self.losses += 1;
+    }
+
+    /// Records that a successor takes over. It has seen none of the events so far.
+    #[cfg(target_os = "linux")]
+    pub(super) fn handle_hand_off(&mut self, has_lost_links: bool) {
+        self.note(format_args!("has handed off, and lost links: {has_lost_links}"));
+        self.losses += usize::from(has_lost_links);
+        self.expects_gap &= !has_lost_links;
     }
 
     pub(crate) fn note(&mut self, what: impl Display) {

@@ -1,6 +1,6 @@
 //! An application on compio, which does the three duties of `LinkEndpoint::with_renewal`.
 //!
-//! It learns of a loss from a link that does not end gracefully, or from a new link that is no renewal.
+//! It learns of a possible gap from a link that ends for any other reason than a renewal, or from a new link that is no renewal.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -14,6 +14,8 @@ use compio::time::sleep;
 use futures_lite::future::or;
 use replink_compio::{AsyncLink, AsyncSender, LinkEndpoint};
 use replink_transport::ReplicaId;
+use replink_transport::frame::GoodbyeReason;
+use replink_transport::live::LinkEnd;
 
 use super::application::{Application, TRICKLE_INTERVAL};
 use crate::support::threads::Stop;
@@ -94,7 +96,7 @@ impl Bus {
             for (older, _task) in self.receiving.take() {
                 state.handle_end(older, "dropped");
             }
-            state.handle_report();
+            state.handle_loss();
         }
         self.receiving.borrow_mut().push((id, spawn(receive(id, link, self.application.clone()))));
     }
@@ -102,6 +104,15 @@ impl Bus {
 
 async fn receive(id: u64, mut link: AsyncLink, application: Application) {
     let end = loop {
+        let give_up = application.state().give_up.take_if(|give_up| give_up.link == id);
+        if let Some(give_up) = give_up {
+            // This excuses no gap. The library must still fail the next link, or say that it is no renewal.
+            application.state().handle_end(id, format_args!("{give_up:?}"));
+            if give_up.closes {
+                let _ = link.close().await;
+            }
+            return;
+        }
         let work = match link.receive().await {
             Ok(frame) => application.state().handle_frame(id, &frame),
             Err(end) => break end,
@@ -112,7 +123,9 @@ async fn receive(id: u64, mut link: AsyncLink, application: Application) {
     };
     let mut state = application.state();
     state.handle_end(id, format_args!("{end:?}"));
-    if !end.is_graceful() {
-        state.handle_report();
+    match end {
+        LinkEnd::Left(GoodbyeReason::SUPERSEDED | GoodbyeReason::KEY_RETIRED) => {}
+        end if end.is_graceful() => state.handle_report(),
+        _ => state.handle_loss(),
     }
 }

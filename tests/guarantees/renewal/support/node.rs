@@ -1,24 +1,15 @@
 //! An application on a node. `Event::Down` tells it of a loss.
 
-use std::net::TcpListener;
 use std::thread;
 
 use replink_tests::drivers;
-use replink_transport::node::{Event, Handle, Node, NodeOptions, Shard};
-use replink_transport::{Config, ReplicaId};
+use replink_transport::node::{Event, Handle, Node, Shard, Warning};
+use replink_transport::{DownReason, ReplicaId};
 
 use super::application::{Application, TRICKLE_INTERVAL};
 use crate::support::threads::{Stop, Workers};
 
-pub(super) fn start(
-    config: Config,
-    replica: ReplicaId,
-    listener: TcpListener,
-    shards: usize,
-    application: &Application,
-    workers: &mut Workers,
-) -> Handle {
-    let node = Node::with_listener(config, NodeOptions::new(replica), listener).unwrap();
+pub(super) fn start(node: Node, shards: usize, application: &Application, workers: &mut Workers) -> Handle {
     let shards = drivers::shards(node, shards);
     let handle = shards[0].handle();
     for shard in shards {
@@ -31,7 +22,7 @@ pub(super) fn start(
 fn run(mut shard: Shard, application: &Application, stop: &Stop) {
     let handle = shard.handle();
     let peer = ReplicaId(1 - handle.replica().0);
-    while !stop.is_requested() {
+    while !stop.is_requested() && !shard.is_stopped() {
         application.state().send(|frame| handle.queue(peer, &frame.header, frame.body));
         let mut events = shard.poll(Some(TRICKLE_INTERVAL)).unwrap();
         while !stop.is_requested()
@@ -48,8 +39,13 @@ fn run(mut shard: Shard, application: &Application, stop: &Stop) {
                 Event::Renewed { link, .. } => state.handle_end(link.0, "renewed"),
                 Event::Down(down) => {
                     state.handle_end(down.link.0, format_args!("{:?}", down.reason));
-                    state.handle_report();
+                    match down.reason {
+                        DownReason::HandedOver => {}
+                        DownReason::Left(_) | DownReason::Ended(_) => state.handle_report(),
+                        _ => state.handle_loss(),
+                    }
                 }
+                Event::Warning(Warning::Undelivered { .. }) => state.losses += 1,
                 Event::Warning(warning) => state.note(warning),
                 Event::Rejected(refusal) => state.note(refusal.explanation),
                 _ => {}

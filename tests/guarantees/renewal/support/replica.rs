@@ -5,7 +5,7 @@ use std::sync::MutexGuard;
 
 use ::compio::driver::DriverType;
 use replink_compio::LinkEndpoint;
-use replink_transport::node::{Handle, NodeStats};
+use replink_transport::node::{Handle, Node, NodeOptions, NodeStats};
 use replink_transport::{ReplicaId, incarnation};
 
 use super::application::{Application, State};
@@ -69,7 +69,8 @@ impl Replica {
         let library = match self.kind {
             Kind::Node | Kind::NodeWithTwoShards => {
                 let shards = if self.kind == Kind::Node { 1 } else { 2 };
-                Library::Node(node::start(config, replica, listener, shards, &application, &mut workers))
+                let node = Node::with_listener(config, NodeOptions::new(replica), listener).unwrap();
+                Library::Node(node::start(node, shards, &application, &mut workers))
             }
             Kind::Compio | Kind::Impostor(_) => {
                 let incarnation =
@@ -92,8 +93,39 @@ impl Replica {
         for link in open {
             self.state().handle_end(link, "restart");
         }
-        self.state().handle_report();
+        self.state().handle_loss();
         self.process = Some(self.launch(settings));
+    }
+
+    /// Passes the links of a node to a successor, which starts when the node has delivered its last frame.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn hand_off(&mut self) {
+        use std::os::unix::net::UnixStream;
+        use std::thread;
+        use std::time::{Duration, Instant};
+
+        let Library::Node(handle) = self.library() else { panic!("only a node hands off") };
+        let (giving, taking) = UnixStream::pair().unwrap();
+        // A drain gets half of this, which is too little for the longest backlogs.
+        let deadline = Instant::now() + Duration::from_secs(12);
+        let (successor, result) = thread::scope(|scope| {
+            let result = scope.spawn(|| handle.hand_over(&giving, deadline).unwrap());
+            let successor =
+                Node::take_over(handle.config(), NodeOptions::new(handle.replica()), &taking, deadline);
+            (successor.unwrap(), result.join().unwrap())
+        });
+        while !handle.is_stopped() || !self.state().open.is_empty() {
+            thread::sleep(Duration::from_millis(10));
+        }
+        self.process = None;
+        self.state().handle_hand_off(!result.lost.is_empty());
+        let mut workers = Workers::default();
+        let library = Library::Node(node::start(successor, 1, &self.application, &mut workers));
+        self.process = Some(Process { library, _workers: workers });
+    }
+
+    pub(crate) fn is_node(&self) -> bool {
+        matches!(self.library(), Library::Node(_))
     }
 
     pub(crate) fn reload(&self, settings: &Settings) {

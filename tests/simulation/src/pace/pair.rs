@@ -3,13 +3,17 @@
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 
-use replink_sim::internals::network::{HostId, Identity, Network, ProcessId, SECOND, address_of};
+use replink_sim::Random;
+use replink_sim::internals::network::{
+    HostId, Identity, MILLISECOND, Network, ProcessId, SECOND, address_of,
+};
 use replink_sim::internals::scheduler::Scheduler;
 use replink_sim::internals::thread::{Site, no_names};
 use replink_transport::{Config, NodeOptions, ReplicaId};
 
 use super::server::{Pace, Server};
 use super::thread::Thread;
+use crate::hand_off::{Export, faithfully};
 use crate::keys;
 use crate::rules::{Broken, broken};
 
@@ -24,6 +28,10 @@ pub(super) fn config(keys: &[u32]) -> Config {
         builder = builder.accept_secret(keys::shared(key));
     }
     ENDS.into_iter().fold(builder, |builder, id| builder.node(id, address_of(HostId(id.0)))).build().unwrap()
+}
+
+fn first_process(id: ReplicaId) -> ProcessId {
+    ProcessId(1 + u32::from(id.0))
 }
 
 pub(super) struct PacedPair {
@@ -46,7 +54,7 @@ impl PacedPair {
         let mut threads = Vec::new();
         let mut servers = Vec::new();
         for id in ENDS {
-            let process = ProcessId(1 + u32::from(id.0));
+            let process = first_process(id);
             let site = Site { network, host: HostId(id.0), process, shards };
             let shards = site
                 .start(Identity::new(id, process), config.clone(), NodeOptions::new(id), no_names())
@@ -125,6 +133,36 @@ impl PacedPair {
         Ok(())
     }
 
+    /// Hands the links of a replica's first process to a successor, which starts once that process has stopped. The successor keeps the
+    /// server's counts, but knows of no earlier `Down`. Returns whether the hand-off has reported a loss.
+    pub(super) fn hand_off(&mut self, id: ReplicaId, random: &mut Random) -> Result<bool, Broken> {
+        let network = self.network.clone();
+        let handle = self.server(id).handle.clone();
+        let export = Export::begin(&network, HostId(id.0), first_process(id), &handle).unwrap();
+        self.wait_until(|_| export.is_complete())?;
+        let site = Site { network: &network, host: HostId(id.0), process: ProcessId(3), shards: 1 };
+        let successor = export.give(site, handle.config(), NodeOptions::new(id), random, faithfully);
+        let has_reported_loss = !successor.lost.is_empty();
+        self.wait_until(|pair| {
+            pair.threads.iter().all(|thread| thread.replica != id || thread.is_stopped())
+        })?;
+        let shard = successor.start(no_names()).remove(0);
+        self.server(id).handle = shard.shard.handle();
+        self.server(id).downs.clear();
+        self.threads.push(Thread::new(shard, &self.servers[usize::from(id.0)], &network));
+        Ok(has_reported_loss)
+    }
+
+    fn wait_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Broken> {
+        for _ in 0..500 {
+            if is_done(self) {
+                return Ok(());
+            }
+            self.wait(10 * MILLISECOND)?;
+        }
+        Err(broken!(Termination, "a step of a hand-off has taken five seconds"))
+    }
+
     pub(super) fn check_linked(&self) -> Result<(), Broken> {
         for id in ENDS {
             let server = self.server(id);
@@ -135,12 +173,17 @@ impl PacedPair {
         Ok(())
     }
 
-    /// Lets both servers catch up. Checks that each rotation has renewed each lane, and that nothing was lost.
-    pub(super) fn catch_up(&mut self) -> Result<(), Broken> {
+    /// Makes both servers prompt, and gives them time for all that waits.
+    pub(super) fn settle(&mut self) -> Result<(), Broken> {
         for id in ENDS {
             self.server(id).pace = Pace::PROMPT;
         }
-        self.wait(10 * SECOND)?;
+        self.wait(10 * SECOND)
+    }
+
+    /// Settles, and checks that each rotation has renewed each lane, and that nothing was lost.
+    pub(super) fn catch_up(&mut self) -> Result<(), Broken> {
+        self.settle()?;
         for id in ENDS {
             let server = self.server(id);
             if let Some(reason) = server.downs.first() {

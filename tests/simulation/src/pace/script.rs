@@ -1,13 +1,14 @@
-//! [`Script`]: rotations between servers whose paces the seed chooses.
+//! [`Script`]: rotations between servers whose paces the seed chooses, and then a close or a hand-off that may lose frames.
 
 use replink_sim::Random;
 use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
+use replink_transport::ReplicaId;
 
 use super::pair::{ENDS, PacedPair, config};
 use super::server::Pace;
 use crate::defects::Defect;
 use crate::faults::record;
-use crate::rules::Broken;
+use crate::rules::{Broken, broken};
 
 pub(crate) struct Script {
     pair: PacedPair,
@@ -23,6 +24,10 @@ impl Script {
         config.link.lanes = random.pick(&[1, 1, 2, 4]);
         if random.once_in(2) {
             config.link.send_queue_frames = 16;
+        }
+        if random.once_in(3) {
+            record(network, "a proxy passes no half-close");
+            network.lock().conditions.passes_half_close = false;
         }
         let shards = random.between(1, 2);
         Self { pair: PacedPair::new(network, &config, shards), random, shards, defect }
@@ -41,7 +46,67 @@ impl Script {
             self.pair.check_linked()?;
             self.choose_paces();
         }
-        self.pair.catch_up()
+        self.pair.catch_up()?;
+        let id = self.random.pick(&ENDS);
+        if self.random.once_in(2) { self.close(id) } else { self.hand_off_during_a_drain(id) }
+    }
+
+    /// Shuts a replica down, or removes its peer. It must report a loss if it misses frames, and none if the peer has sent none.
+    fn close(&mut self, id: ReplicaId) -> Result<(), Broken> {
+        self.choose_paces();
+        let peer = self.pair.server(id).peer();
+        let frames = self.random.pick(&[0, 10, 100]);
+        self.pair.server(peer).produce(frames);
+        self.pair.server(id).produce(self.random.pick(&[0, 100]));
+        self.pair.wait(SECOND)?;
+        if self.random.once_in(2) {
+            self.pair.server(id).handle.shutdown();
+        } else {
+            self.pair.reload(id, |config| config.nodes.retain(|node| node.id == id));
+        }
+        let sent: u32 = self.pair.server(peer).lanes.iter().map(|lane| lane.sent).sum();
+        self.pair.wait(10 * SECOND)?;
+        self.pair.settle()?;
+
+        let server = self.pair.server(id);
+        let missing = sent.saturating_sub(server.lanes.iter().map(|lane| lane.received).sum());
+        if missing > 0 {
+            self.pair.network.lock().trace.count("a close loses frames");
+        }
+        let is_wrong = if server.has_lost_a_link() { frames == 0 } else { missing > 0 };
+        if is_wrong {
+            return Err(broken!(
+                Losses,
+                "replica {id} misses {missing} frames, and has reported {:?}",
+                server.downs
+            ));
+        }
+        Ok(())
+    }
+
+    /// The result must report a gap, and no loss without one. The successor must see a lost link before any frame beyond the gap.
+    fn hand_off_during_a_drain(&mut self, id: ReplicaId) -> Result<(), Broken> {
+        let peer = self.pair.server(id).peer();
+        self.pair.server(id).pace = Pace { frame_time: 50 * MILLISECOND, ..Pace::PROMPT };
+        self.pair.server(peer).produce(self.random.pick(&[0, 40, 160, 400]));
+        self.pair.rotate(id, 0)?;
+        self.pair.exchange(3, 1)?;
+        let has_reported_loss = self.pair.hand_off(id, &mut self.random)?;
+        self.pair.settle()?;
+        self.pair.exchange(1, 1)?;
+        self.pair.check_linked()?;
+
+        let has_gap = self.pair.server(id).lanes.iter().any(|lane| lane.has_gap);
+        if has_gap {
+            self.pair.network.lock().trace.count("a hand-off loses frames");
+        }
+        if has_gap != has_reported_loss {
+            return Err(broken!(
+                Losses,
+                "the hand-off has left a gap: {has_gap}, and has reported one: {has_reported_loss}"
+            ));
+        }
+        Ok(())
     }
 
     fn rotate_under_load(&mut self) -> Result<(), Broken> {

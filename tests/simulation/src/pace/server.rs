@@ -40,6 +40,7 @@ pub(super) struct Lane {
     pub(super) produced: u32,
     pub(super) sent: u32,
     pub(super) received: u32,
+    pub(super) has_gap: bool,
     pub(super) renewals: u32,
     /// The server retries a refused frame only after this event, so a missing event stops the lane.
     awaits: Option<Awaited>,
@@ -153,10 +154,15 @@ impl Server {
         }
     }
 
+    pub(super) fn has_lost_a_link(&self) -> bool {
+        self.downs.iter().any(|reason| matches!(reason, DownReason::Lost(_)))
+    }
+
     fn receive(&mut self, lane: u16, number: u32) {
-        let expected = std::mem::replace(&mut self.lanes[usize::from(lane)].received, number + 1);
-        let is_excused = self.downs.iter().any(|reason| matches!(reason, DownReason::Lost(_)));
-        if number < expected || (number > expected && !is_excused) {
+        let state = &mut self.lanes[usize::from(lane)];
+        let expected = std::mem::replace(&mut state.received, number + 1);
+        state.has_gap |= number > expected;
+        if number < expected || (number > expected && !self.has_lost_a_link()) {
             self.broken.get_or_insert(broken!(
                 Losses,
                 "lane {lane} has delivered frame {number} in place of {expected}"

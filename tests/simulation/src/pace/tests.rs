@@ -191,3 +191,28 @@ fn every_shard_drops_a_silent_peer_at_the_heartbeat_timeout() {
         "{downs:?}"
     );
 }
+
+#[test]
+fn a_replacement_that_is_reset_during_a_drain_is_redialed() {
+    let mut pair = with_backlog(DIALER, Pace::SLOW_FRAMES);
+    pair.rotate(DIALER, 0).unwrap();
+    pair.exchange(10, 1).unwrap();
+    let replacement = *pair.network.lock().established().last().unwrap();
+    pair.network.lock().cut(replacement);
+    pair.exchange(10, 1).unwrap();
+    pair.wait(2 * SECOND).unwrap();
+    assert_eq!(pair.server(ACCEPTOR).lanes[0].received, pair.server(DIALER).lanes[0].produced);
+}
+
+#[test]
+fn a_link_is_renewed_although_its_replacement_is_closing_for_the_next_key() {
+    let mut pair = with_backlog(ACCEPTOR, Pace::NO_EVENTS);
+    pair.rotate(DIALER, 0).unwrap();
+    pair.wait(5 * SECOND).unwrap();
+    // A frame hides the acceptor's next goodbye from the dialer, while the acceptor finishes the first link.
+    pair.server(DIALER).pace = Pace::NO_EVENTS;
+    pair.server(ACCEPTOR).produce(1);
+    pair.server(ACCEPTOR).pace = Pace { frame_time: 20 * MILLISECOND, ..Pace::PROMPT };
+    pair.rotate(ACCEPTOR, 20 * SECOND).unwrap();
+    pair.catch_up().unwrap();
+}

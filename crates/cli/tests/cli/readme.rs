@@ -13,7 +13,7 @@ fn readme_quick_start_works() {
     let scripts: Vec<_> =
         readme.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let [install, cluster] = scripts[..] else { panic!("two blocks, not {}", scripts.len()) };
-    let expected = "cargo install --profile dist --path crates/cli\nreplink demo\n";
+    let expected = "cargo install --locked --profile dist --path crates/cli\nreplink demo\n";
     assert_eq!(install, expected, "the demo has tests of its own");
     let folder = tempfile::tempdir().unwrap();
     let command = Path::new(env!("CARGO_BIN_EXE_replink"));

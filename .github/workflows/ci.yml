@@ -33,7 +33,7 @@ jobs:
           - tools raft_seeds slow_guarantees store_mistakes workloads
           - tools packaging documentation compatible_source oldest_programs
           - tools platforms loom models lowest_compio
-          - simulation
+          - simulation optimized_wiping
           - sanitizer
     steps:
       - uses: actions/checkout@v5.0.0
@@ -105,7 +105,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [aarch64, benchmark_features, container, minimal_versions, proof, verifpal_models]
+        step: [aarch64, benchmark_features, container, minimal_versions, newest_dependencies, proof, verifpal_models]
     steps:
       - uses: actions/checkout@v5.0.0
         with:

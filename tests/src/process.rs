@@ -1,6 +1,40 @@
-//! Process statistics from `/proc`. They are `None` without `/proc`.
+//! Process statistics from `/proc`, which are `None` without `/proc`, and the signals that a process may meet.
 
-use std::fs;
+use std::process::Command;
+use std::sync::mpsc::channel;
+use std::{fs, thread};
+
+use replink_transport::internals::start_thread;
+
+use crate::children::Guard;
+use crate::shard_threads::wait_until;
+
+/// Runs `work` while this process is stopped and continued again and again, as by `cpulimit`. On Linux, that interrupts
+/// each socket call that has a timeout. Call it inside [`alone`](crate::alone::alone).
+///
+/// # Panics
+///
+/// If `work` panics, or does not end.
+pub fn throttled<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let worker = thread::spawn(work);
+    wait_until("the throttled work has ended", || {
+        let script = "kill -s STOP $PPID; sleep 0.05; kill -s CONT $PPID";
+        assert!(Command::new("sh").args(["-c", script]).status_guarded().unwrap().success());
+        worker.is_finished()
+    });
+    worker.join().unwrap()
+}
+
+/// Runs `work` on a thread that blocks signals. A process that it starts inherits that mask.
+///
+/// # Panics
+///
+/// If `work` panics.
+pub fn with_blocked_signals<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, result) = channel();
+    start_thread("blocks signals", move || drop(sender.send(work()))).unwrap();
+    result.recv().unwrap()
+}
 
 /// Returns the number of file descriptors that this process has open.
 pub fn open_files() -> Option<usize> {

@@ -105,12 +105,12 @@ fn start(config: Config, options: NodeOptions, socket: &Path) -> Result<(Node, L
 }
 
 fn take_over(config: Config, options: NodeOptions, socket: &Path) -> Result<(Node, Ledger), Failure> {
-    let mut stream = UnixStream::connect(socket)?;
+    let stream = UnixStream::connect(socket)?;
     let deadline = Instant::now() + HAND_OFF_TIMEOUT;
     let node = Node::take_over(config, options, &stream, deadline).map_err(|error| error.to_string())?;
-    stream.set_read_timeout(Some(HAND_OFF_TIMEOUT))?;
+    let mut reader = socket::TimedReader { stream, deadline: Instant::now() + HAND_OFF_TIMEOUT };
     // The ledger must arrive before this process handles any frame.
-    let ledger = Ledger::read_from(&mut stream)?;
+    let ledger = Ledger::read_from(&mut reader)?;
     Ok((node, ledger))
 }
 

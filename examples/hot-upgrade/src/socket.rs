@@ -4,13 +4,13 @@
 //! before it changes anything.
 
 use std::fs::{self, Permissions};
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
@@ -38,9 +38,39 @@ pub(crate) fn accept(listener: &UnixListener) -> UnixStream {
     }
 }
 
+/// Reads from a stream until a deadline. With only a read timeout, `read_exact` would begin its wait again after each signal.
+pub(crate) struct TimedReader {
+    pub(crate) stream: UnixStream,
+    pub(crate) deadline: Instant,
+}
+
+impl Read for TimedReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        self.stream.set_read_timeout(Some(left))?;
+        self.stream.read(buffer)
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use replink_tests::alone::alone;
+    use replink_tests::process::throttled;
+
     use super::*;
+
+    #[test]
+    fn a_throttled_successor_gives_up_on_a_silent_predecessor() {
+        alone(None, || {
+            let (stream, _predecessor) = UnixStream::pair().unwrap();
+            let mut reader = TimedReader { stream, deadline: Instant::now() + Duration::from_secs(1) };
+            let error = throttled(move || reader.read_exact(&mut [0])).unwrap_err();
+            assert!(matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock), "{error}");
+        });
+    }
 
     #[test]
     fn socket_is_private_to_its_user() {

@@ -11,11 +11,13 @@ use replink_frame::{Flags, GoodbyeReason, ReplicaId, Status, Version};
 use replink_handshake::{
     Authenticated, Authentication, Availability, ControlMessage, DialError, DialTarget, Side,
 };
+use replink_tests::alone::alone;
 use replink_tests::frames::{Ends, LinkKind, plain, wire};
 use replink_tests::links::{
     ACCEPTOR, AUTH, Event, Server, endpoint, endpoint_with, listen, open_link, read_from, receive,
     shake_hands, sockets,
 };
+use replink_tests::process::throttled;
 use replink_tests::random::Random;
 use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd, SendFailure};
@@ -721,5 +723,29 @@ fn initiate_offers_the_next_key_after_a_refusal() {
         let acceptor = endpoint(1, AUTH);
         let has_link = [(); 3].map(|()| shake_hands(&dialer, &acceptor).0.is_ok());
         assert_eq!(has_link, [false, true, false]);
+    });
+}
+
+#[test]
+#[expect(deprecated, reason = "released callers still use these methods")]
+fn read_from_and_write_to_time_out_in_a_throttled_process() {
+    alone(None, || {
+        let [(sender, receiver), _peer] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
+        let (_, mut outbound) = sender.into_parts();
+        let (link, mut inbound) = receiver.into_parts();
+        link.stream().set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+        link.stream().set_write_timeout(Some(Duration::from_secs(1))).unwrap();
+        throttled(move || {
+            assert_eq!(inbound.read_from(&link).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+            let error = loop {
+                // The peer reads nothing, so this fills the socket's buffers.
+                while link.stream().write(&vec![0; 1 << 20]).is_ok() {}
+                outbound.ping();
+                if let Err(error) = outbound.write_to(&link) {
+                    break error;
+                }
+            };
+            assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+        });
     });
 }

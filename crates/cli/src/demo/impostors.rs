@@ -1,6 +1,6 @@
 //! Shows that a replica rejects three unauthorized clients.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -64,7 +64,7 @@ fn prepare_without_handshake(cluster: &Cluster) -> Result<String, DemoError> {
     let unexpected = |what: String| DemoError::Impostor { impostor, what };
     let body = b"not from a replica";
     let prepare = GenericHeader::new(cluster_id(NAME), Command::PREPARE, body.len());
-    let answer = exchange(cluster.address(1), &[&prepare.bytes()[..], body].concat())
+    let answer = exchange(cluster.address(1), &[&prepare.bytes()[..], body].concat(), TIMEOUT)
         .map_err(|error| unexpected(error.to_string()))?;
     match Challenge::parse(&answer) {
         Ok(reject) if reject.fields().status == Status::UNKNOWN_COMMAND => {
@@ -76,16 +76,27 @@ fn prepare_without_handshake(cluster: &Cluster) -> Result<String, DemoError> {
 }
 
 /// Sends `bytes`, then reads exactly one frame followed by the end of the stream.
-fn exchange(address: SocketAddr, bytes: &[u8]) -> std::io::Result<[u8; HEADER_SIZE]> {
-    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+fn exchange(address: SocketAddr, bytes: &[u8], timeout: Duration) -> std::io::Result<[u8; HEADER_SIZE]> {
+    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
     stream.write_all(bytes)?;
-    let mut answer = [0; HEADER_SIZE];
-    stream.read_exact(&mut answer)?;
-    match stream.read(&mut [0])? {
-        0 => Ok(answer),
-        _ => Err(std::io::Error::other("the reject was followed by more data")),
+    let deadline = Instant::now() + timeout;
+    let mut answer = Vec::new();
+    let mut buffer = [0; HEADER_SIZE];
+    // `read_exact` would begin its wait again after each signal.
+    while answer.len() <= HEADER_SIZE {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(ErrorKind::TimedOut.into());
+        }
+        stream.set_read_timeout(Some(left))?;
+        match stream.read(&mut buffer) {
+            Ok(0) => return answer.try_into().map_err(|_| ErrorKind::UnexpectedEof.into()),
+            Ok(len) => answer.extend(&buffer[..len]),
+            Err(error) if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
+            Err(error) => return Err(error),
+        }
     }
+    Err(std::io::Error::other("the reject was followed by more data"))
 }
 
 /// Reads secret files but hides the environment, which may hold the secret of a real cluster.
@@ -101,5 +112,25 @@ impl replink_transport::config::Sources for WithoutEnvironment {
         path: &Path,
     ) -> Result<zeroize::Zeroizing<Vec<u8>>, replink_transport::config::SecretFileError> {
         replink_transport::config::SystemSources.secret_file(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use replink_tests::alone::alone;
+    use replink_tests::process::throttled;
+
+    use super::*;
+
+    #[test]
+    fn a_throttled_demo_gives_up_on_a_silent_replica() {
+        alone(None, || {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap();
+            let answer = throttled(move || exchange(address, b"hello", Duration::from_secs(1)));
+            assert_eq!(answer.unwrap_err().kind(), ErrorKind::TimedOut);
+        });
     }
 }

@@ -211,7 +211,7 @@ impl Reloader {
                  cluster settings with ConfigLoader::build_for_file"
             );
         }
-        requests.set_timeout(self.is_watching.then_some(self.poll_interval))?;
+        let poll_interval = self.is_watching.then_some(self.poll_interval);
         let worker = Worker {
             monitor: monitor.clone(),
             reload,
@@ -224,7 +224,7 @@ impl Reloader {
         let (running, is_running) = mpsc::channel::<()>();
         start_thread(name, move || {
             drop(running);
-            worker.run(requests);
+            worker.run(requests, poll_interval);
         })?;
         // A thread sets its own name. `replink rotate` looks for that name once the metrics show the file.
         let _ = is_running.recv();
@@ -309,9 +309,9 @@ struct Worker<F> {
 }
 
 impl<F: FnMut() -> Result<(), ReloadFailure>> Worker<F> {
-    fn run(mut self, mut requests: Requests) {
+    fn run(mut self, mut requests: Requests, poll_interval: Option<Duration>) {
         loop {
-            match requests.wait() {
+            match requests.wait(poll_interval) {
                 Wake::Requested => self.reload(),
                 Wake::TimedOut if self.monitor.source().node().is_some_and(Handle::is_stopped) => {}
                 Wake::TimedOut => self.poll_files(),

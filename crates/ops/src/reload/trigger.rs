@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::sighup::Sighup;
 
@@ -60,13 +60,17 @@ pub(super) enum Wake {
 }
 
 impl Requests {
-    pub(super) fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-        self.0.set_read_timeout(timeout)
-    }
-
-    /// Waits for a request. Requests that have queued up count as one.
-    pub(super) fn wait(&mut self) -> Wake {
+    /// Waits for a request, for at most `timeout`. Requests that have queued up count as one.
+    pub(super) fn wait(&mut self, timeout: Option<Duration>) -> Wake {
+        let began = Instant::now();
         loop {
+            // SIGSTOP and SIGCONT interrupt the read whatever the thread's mask, so it gets only the time that is left.
+            let left = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
+            if left == Some(Duration::ZERO) {
+                return Wake::TimedOut;
+            }
+            // macOS refuses the option once the other end has closed, and then the read does not block.
+            let _ = self.0.set_read_timeout(left);
             return match self.0.read(&mut [0; 1024]) {
                 Ok(1..) => Wake::Requested,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,

@@ -8,7 +8,9 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use replink_ops::{Reloader, RunningReloader, Value};
+use replink_tests::alone::alone;
 use replink_tests::fixtures::{OTHER_SECRET, SECRET, key};
+use replink_tests::process::throttled;
 use replink_tests::shard_threads::wait_until;
 use replink_tests::watchdog::TEST_TIME_MAX;
 use replink_transport::config::Config;
@@ -54,6 +56,19 @@ fn changes_to_the_configuration_and_to_the_key_files_that_it_names_are_loaded() 
     wait_for_key(&server, OTHER_SECRET);
     write_private(&cluster.path("old.key"), THIRD_SECRET);
     wait_for_key(&server, THIRD_SECRET);
+}
+
+#[test]
+fn a_throttled_process_loads_a_new_key() {
+    alone(None, || {
+        throttled(|| {
+            let cluster = Cluster::new(1);
+            let server = cluster.start(0);
+            let _reloader = start(Reloader::new().on_file_change(), &cluster, &server);
+            write_private(&cluster.path("cluster.key"), OTHER_SECRET);
+            wait_for_key(&server, OTHER_SECRET);
+        });
+    });
 }
 
 /// Kubernetes links each file through `..data`, and updates a volume by replacing that link.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
 
@@ -286,12 +286,8 @@ impl Inbound {
     #[doc(hidden)]
     #[deprecated(note = "use `Link::receive` with `Inbound::room` and `Inbound::received`")]
     pub fn read_from(&mut self, link: &Link) -> io::Result<usize> {
-        loop {
-            match link.receive(self.room()) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result.inspect(|&len| self.received(len)),
-            }
-        }
+        retry_interrupted(|| link.receive(self.room()), || link.stream.read_timeout())
+            .inspect(|&len| self.received(len))
     }
 }
 
@@ -304,16 +300,31 @@ impl Outbound {
     #[doc(hidden)]
     #[deprecated(note = "use `GatherWrite::write_gathered` with `Outbound::slices` and `Outbound::advance`")]
     pub fn write_to(&mut self, link: &Link) -> io::Result<usize> {
-        loop {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let count = self.slices(&mut slices);
-            if count == 0 {
-                return Ok(0);
-            }
-            match link.write_gathered(&slices[..count]) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result.inspect(|&len| self.advance(len)),
-            }
+        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+        let count = self.slices(&mut slices);
+        if count == 0 {
+            return Ok(0);
+        }
+        retry_interrupted(|| link.write_gathered(&slices[..count]), || link.stream.write_timeout())
+            .inspect(|&len| self.advance(len))
+    }
+}
+
+/// Repeats an interrupted `operation` until the socket's `timeout` has passed since the first attempt.
+///
+/// The last attempt may wait for a whole timeout, because the option belongs to the caller and must not be changed.
+fn retry_interrupted(
+    mut operation: impl FnMut() -> io::Result<usize>,
+    timeout: impl Fn() -> io::Result<Option<Duration>>,
+) -> io::Result<usize> {
+    let began = Instant::now();
+    loop {
+        match operation() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+        if timeout()?.is_some_and(|timeout| began.elapsed() >= timeout) {
+            return Err(io::ErrorKind::WouldBlock.into()); // The kernel reports an expired timeout in this way.
         }
     }
 }

@@ -5,20 +5,22 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
+use replink_transport::internals::unblock_signals;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::{flag, iterator};
 
 /// Whether the handlers of [`emulate_default_actions`] are in effect.
 static IS_DEFAULT_ACTION: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
 
-/// Makes SIGINT and SIGTERM end this process if it is process 1, as a container's entry point is. The kernel
-/// does not apply default signal actions to process 1, so it would ignore both.
+/// Makes SIGINT and SIGTERM end this process, even if its parent had blocked them, or if it is process 1, as a container's
+/// entry point is. The kernel does not apply default signal actions to process 1, so it would ignore both.
 pub(crate) fn emulate_default_actions() -> io::Result<()> {
     if std::process::id() == 1 {
         for signal in [SIGINT, SIGTERM] {
             flag::register_conditional_shutdown(signal, exit_code(signal), Arc::clone(&IS_DEFAULT_ACTION))?;
         }
     }
+    unblock_signals(&[SIGINT, SIGTERM]);
     Ok(())
 }
 
@@ -32,6 +34,7 @@ pub(crate) fn exit_code(signal: c_int) -> c_int {
 pub(crate) fn intercept(others: &[c_int]) -> io::Result<iterator::Signals> {
     let signals = iterator::Signals::new([SIGINT, SIGTERM].iter().chain(others))?;
     IS_DEFAULT_ACTION.store(false, Ordering::SeqCst);
+    unblock_signals(others); // One may be pending, so the handlers come first.
     Ok(signals)
 }
 

@@ -51,6 +51,10 @@ pub use crate::sys::start_thread;
 #[cfg(feature = "node")]
 pub use crate::sys::{SignalHandler, signal_handler};
 
+// For the CLI and the example store.
+#[cfg(feature = "node")]
+pub use crate::sys::unblock_signals;
+
 // For `replink rotate` and the file watcher of `replink-ops`.
 #[cfg(feature = "node")]
 pub use crate::config::mounts::is_mount_point;

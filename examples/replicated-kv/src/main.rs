@@ -13,6 +13,8 @@ use replicated_kv::local::{LOG_VARIABLE, local};
 use replicated_kv::replace::{ReplaceArguments, replace};
 use replicated_kv::restore::{RestoreArguments, restore};
 use replicated_kv::serve::{ServeArguments, serve_with};
+use replink_transport::internals::unblock_signals;
+use rustix::process::Signal;
 use tracing_subscriber::EnvFilter;
 
 /// A replicated key-value store: openraft over replink.
@@ -53,6 +55,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // A process inherits the signals that its parent has blocked.
+    let handled = [Signal::HUP, Signal::INT, Signal::TERM, Signal::CHILD];
+    unblock_signals(&handled.map(Signal::as_raw));
     let command = Arguments::parse().command;
     // The benchmark kills replicas on purpose, so their errors would be noise.
     let default_filter = if matches!(command, Command::Bench { .. }) { "off" } else { "warn,openraft=off" };

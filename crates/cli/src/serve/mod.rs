@@ -33,8 +33,9 @@ const CANNOT_LISTEN: u8 = 3;
 
 pub(crate) fn run(options: &ServeOptions) -> ExitCode {
     // Install the handlers first: no signal may be missed, and an early SIGHUP must not kill the process.
+    // `Signals` unblocks SIGHUP, which the reloader then checks.
     let (reloader, signals) =
-        match Reloader::new().on_sighup().and_then(|reloader| Ok((reloader, Signals::new()?))) {
+        match Signals::new().and_then(|signals| Ok((Reloader::new().on_sighup()?, signals))) {
             Ok(handlers) => handlers,
             Err(error) => return fail(format_args!("can't listen for signals: {error}")),
         };

@@ -4,6 +4,7 @@
 #[cfg(target_os = "linux")]
 mod addresses;
 mod bench;
+mod blocked_signals;
 mod c_programs;
 mod check;
 mod completions;

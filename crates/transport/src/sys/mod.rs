@@ -18,7 +18,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 #[cfg(all(feature = "config", target_os = "linux"))]
 pub(crate) use environment::take_variable;
 #[cfg(feature = "node")]
-pub use signal::{SignalHandler, signal_handler};
+pub use signal::{SignalHandler, signal_handler, unblock_signals};
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub(crate) use socket::peer_name;
 #[cfg(feature = "node")]

@@ -282,3 +282,11 @@ fn requests_get_503_without_a_leader() {
     cluster.leader();
     assert_eq!(cluster.send(left, "PUT", "/kv/b", b"3").status, 204);
 }
+
+#[test]
+fn replica_stops_although_its_parent_had_blocked_signals() {
+    let _exclusive = exclusive();
+    let mut cluster = replink_tests::process::with_blocked_signals(|| Cluster::start(1));
+    cluster.stop(0);
+    assert!(!cluster.log(0).contains("SIGHUP"), "{}", cluster.log(0));
+}

@@ -41,11 +41,12 @@ type FailureHandler = Box<dyn FnMut(&str) + Send>;
 /// Decides when to reload, and reports the results to the metrics, the log and systemd.
 ///
 /// The caller supplies the function that loads and applies the configuration. It runs on the reloader's own
-/// thread, so it may block, and a hanging file system or resolver holds up nothing else. That thread blocks signals, and
-/// a child process that it starts inherits its mask.
+/// thread, so it may block, and a hanging file system or resolver holds up nothing else. That thread blocks signals.
 ///
 /// Create the reloader before loading the configuration for the first time. A SIGHUP or a file change during
 /// startup then causes a reload after [`Self::start`].
+///
+#[doc = include_str!("child_processes.md")]
 ///
 /// # Examples
 ///

@@ -2,14 +2,18 @@
 #![cfg(target_os = "linux")]
 
 use std::fs;
+use std::process::Command;
 use std::sync::Arc;
+use std::sync::mpsc::channel;
 
 use replink_ops::{MetricsServer, Reloader};
 use replink_tests::alone::alone;
+use replink_tests::children::Guard;
 use replink_tests::shard_threads::wait_until;
+use replink_tests::watchdog::TEST_TIME_MAX;
 
 use crate::server::Cluster;
-use crate::sys::{block_sighup, handle_sighup, ignore_sighup};
+use crate::sys::{block_sighup, handle_sighup, ignore_sighup, unblock_signals};
 
 fn chain_sighup() {
     signal_hook::flag::register(libc::SIGHUP, Arc::default()).unwrap();
@@ -83,4 +87,32 @@ fn background_threads_leave_sigterm_to_the_server() {
             assert_ne!(blocked_by(name).unwrap() & (1 << (libc::SIGTERM - 1)), 0, "{name}");
         }
     });
+}
+
+/// Returns the exit code of a program that a reload function starts as the README shows.
+fn exit_code_in_a_reload(program: &'static str, arguments: &'static [&str]) -> Option<i32> {
+    let cluster = Cluster::new(1);
+    let server = cluster.start(0);
+    let (sender, children) = channel();
+    let reloader = Reloader::new().start(&server.monitor, move |_| {
+        let mut command = Command::new(program);
+        unblock_signals(&mut command);
+        Ok(sender.send(command.args(arguments).spawn_guarded())?)
+    });
+    let reloader = reloader.unwrap();
+    reloader.request();
+    let mut child = children.recv_timeout(TEST_TIME_MAX).unwrap().unwrap();
+    wait_until("the program has ended", || child.try_wait().unwrap().is_some());
+    child.wait().unwrap().code()
+}
+
+#[test]
+fn timeout_ends_a_program_of_a_reload_function() {
+    // Without `--foreground`, the program would leave the process group that the test kills.
+    assert_eq!(exit_code_in_a_reload("timeout", &["--foreground", "0.1", "sleep", "600"]), Some(124));
+}
+
+#[test]
+fn a_shell_of_a_reload_function_can_wait_for_its_job() {
+    assert_eq!(exit_code_in_a_reload("sh", &["-c", "sleep 0.5 & wait"]), Some(0));
 }

@@ -1,4 +1,4 @@
-//! What a server can do with SIGHUP without `signal-hook`.
+//! What a server can do with signals without `signal-hook`.
 #![cfg(target_os = "linux")]
 #![allow(unsafe_code, reason = "these calls have no safe wrapper")]
 
@@ -24,5 +24,21 @@ pub(crate) fn block_sighup() {
         let mut set = mem::zeroed();
         libc::sigaddset(&raw mut set, libc::SIGHUP);
         libc::pthread_sigmask(libc::SIG_BLOCK, &raw const set, ptr::null_mut());
+    }
+}
+
+/// The README and the documentation of `Reloader` quote this function.
+pub(crate) fn unblock_signals(command: &mut std::process::Command) {
+    use std::os::unix::process::CommandExt;
+    // SAFETY: both calls are async-signal-safe, and the first initializes the set that the second reads.
+    unsafe {
+        command.pre_exec(|| {
+            let mut none = std::mem::MaybeUninit::uninit();
+            libc::sigemptyset(none.as_mut_ptr());
+            match libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut()) {
+                0 => Ok(()),
+                _ => Err(std::io::Error::last_os_error()),
+            }
+        });
     }
 }

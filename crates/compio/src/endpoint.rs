@@ -378,6 +378,7 @@ impl LinkEndpoint {
             }
             accepting.answer(availability, fresh()?, Instant::now());
             drive(&mut accepting).await;
+            self.registry.record_if_unfinished(&accepting);
         }
         let present = self.settings.get();
         let authenticated = match accepting.finish_under(&present.endpoint, Instant::now()) {

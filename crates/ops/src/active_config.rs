@@ -17,6 +17,7 @@ pub(crate) struct ActiveConfig {
     /// The result of [`configuration_hash`].
     pub(crate) hash: String,
     pub(crate) criteria: Criteria,
+    pub(crate) heartbeat_interval: Duration,
     /// The number of successful and of failed reloads.
     pub(crate) reloads: (u64, u64),
     /// Whether the last reload failed. The file then differs from this configuration, and a restart would fail.

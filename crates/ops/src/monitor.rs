@@ -31,8 +31,8 @@ pub(crate) type ReloaderFn = dyn Fn() -> ReloaderInfo + Send + Sync;
 /// A monitor reads the node's counters only when it is scraped. Clones share their state, but call the
 /// `with_*` methods before cloning.
 ///
-/// Only events tell why a link is missing. Pass them to [`Monitor::observe`] to fill
-/// `replink_peer_last_refusal_seconds`, `replink_peer_last_down_seconds` and `replink_peer_recent_losses`.
+/// Only events tell why a link has ended. Pass them to [`Monitor::observe`] to fill
+/// `replink_peer_last_down_seconds` and `replink_peer_recent_losses`.
 ///
 /// # Examples
 ///
@@ -227,7 +227,7 @@ impl Monitor {
         let config = self.source.config();
         let replica = self.source.replica();
         let failures = match &self.source {
-            Source::Node(_) => self.observer.failures(&stats.peers),
+            Source::Node(node) => self.observer.failures(node, &stats.peers),
             Source::Endpoint(endpoint) => failures::of_endpoint(endpoint),
         };
         let loaded_at = self.observer.reloaded_at().unwrap_or(UNIX_EPOCH).max(reloads.loaded_at);
@@ -240,6 +240,7 @@ impl Monitor {
                 reloader: reloads.reloader(),
                 hash: configuration_hash(&config),
                 criteria: Criteria::new(&config, replica),
+                heartbeat_interval: config.link.heartbeat_interval,
                 reloads: (reloads.succeeded, reloads.failed),
                 has_failed_reload: reloads.has_last_failed,
                 since: loaded_at.duration_since(UNIX_EPOCH).unwrap_or_default(),

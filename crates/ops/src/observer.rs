@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use replink_transport::frame::Status;
-use replink_transport::node::{Event, PeerStats};
+use replink_transport::node::{Event, Handle, PeerStats};
 use replink_transport::own_links::internals::failures::{self, Failures};
 
 /// Returns the name of `status` as the metrics spell it, or `status_N` if the code is unknown.
@@ -13,7 +13,7 @@ pub fn status_name(status: Status) -> String {
     failures::status_name(status)
 }
 
-/// Records the few facts that only a node's events provide: why links are missing, and when the configuration
+/// Records the few facts that only a node's events provide: why links have ended, and when the configuration
 /// last changed. Clones share their state.
 ///
 /// Every [`Monitor`](crate::Monitor) has one. Create your own only if the event hook must exist before the
@@ -28,21 +28,20 @@ struct State {
 }
 
 impl Observer {
-    /// Records an event of any shard. Only failures and reloads take a lock; a frame costs one comparison.
+    /// Records an event of any shard. Only the ends of links and reloads take a lock; a frame costs one comparison.
     #[inline]
     pub fn observe(&self, event: &Event<'_>) {
         match event {
-            Event::Down(_) | Event::Rejected(_) | Event::Unreachable(_) => {
-                self.lock().failures.record(event, Instant::now());
-            }
+            Event::Down(_) => self.lock().failures.record(event, Instant::now()),
             Event::Reloaded(_) => self.lock().reloaded_at = Some(SystemTime::now()),
             _ => {}
         }
     }
 
-    /// Returns the failures of the configured `peers`, and forgets all others.
-    pub(crate) fn failures(&self, peers: &[PeerStats]) -> Failures {
+    /// Returns the failures of the configured `peers` of `node`, and forgets all others.
+    pub(crate) fn failures(&self, node: &Handle, peers: &[PeerStats]) -> Failures {
         let failures = &mut self.lock().failures;
+        failures.add_attempts_of(node);
         failures.retain(peers);
         failures.clone()
     }

@@ -26,6 +26,12 @@ const LABEL_BYTES_MAX: usize = 64;
 /// The longest plausible duration, about a century.
 const SECONDS_MAX: f64 = 3.2e9;
 
+/// A link is silent once its peer has not been heard for this many heartbeat intervals.
+const SILENT_HEARTBEATS: u32 = 3;
+
+/// The shortest silence that counts. Links without a node update their metrics only about once a second.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
+
 /// The page has more entries of one kind than this program keeps.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("the page lists more than {limit} {what}")]
@@ -54,6 +60,10 @@ pub(crate) struct ReplicaMetrics {
     pub(crate) ended_links: BTreeMap<(u8, String), u64>,
     /// The last failed connection attempt, by peer.
     pub(crate) last_refusals: BTreeMap<u8, Failure>,
+    /// The incoming connections that have ended in mid-handshake, or were closed unread.
+    pub(crate) failed_connections: u64,
+    /// A replica before 0.1.7 does not report it.
+    heartbeat_interval: Option<Duration>,
     pub(crate) keys: Vec<Key>,
     pub(crate) membership: Membership,
     /// The kinds of the security warnings that apply, in the order of the page.
@@ -124,6 +134,9 @@ pub(crate) struct Link {
     pub(crate) last_down: Option<Failure>,
     /// How often the link was lost in the last five minutes, and the latest reason.
     pub(crate) recent_losses: Option<(u64, String)>,
+    /// The time since the peer was last heard.
+    last_life: Option<Duration>,
+    version: Option<u8>,
     /// Whether the page has `replink_peer_up` for this link. Samples of other links are discarded at the end.
     is_listed: bool,
 }
@@ -172,6 +185,15 @@ impl ReplicaMetrics {
         self.config_path = sample.parsed("config");
     }
 
+    /// Returns for how long the peer has not been heard, if `link` is up and has missed several heartbeats.
+    pub(crate) fn silence(&self, link: &Link) -> Option<Duration> {
+        // Without pings, which version 1 never has, a healthy link may be quiet for any time.
+        let interval =
+            self.heartbeat_interval.filter(|interval| !interval.is_zero() && link.version > Some(1))?;
+        let limit = (interval * SILENT_HEARTBEATS).max(SILENCE_MIN);
+        link.last_life.filter(|&silence| link.is_up && silence > limit)
+    }
+
     /// Returns the IDs of the keys that the replica offers: one, or with pair secrets one for each peer.
     pub(crate) fn keys_offered(&self) -> Vec<&str> {
         self.keys.iter().filter(|key| key.is_offered == Some(true)).map(|key| key.id.as_str()).collect()
@@ -204,6 +226,11 @@ impl Collector {
             "replink_own_links_info" => metrics.has_own_links = boolean(value) == Some(true),
             "replink_ready" => metrics.ready = boolean(value),
             "replink_links" => metrics.link_count = count(value),
+            "replink_heartbeat_interval_seconds" => metrics.heartbeat_interval = duration(value),
+            "replink_handshakes_broken_total" | "replink_closed_unread_total" => {
+                metrics.failed_connections =
+                    metrics.failed_connections.saturating_add(count(value).unwrap_or(0));
+            }
             "replink_roster_version" | "replink_membership_events_total" => metrics.membership.add(sample),
             "replink_other_history_peers" => metrics.membership.other_history_peers = count(value),
             "replink_learned_peer_up" => {
@@ -268,6 +295,7 @@ impl Collector {
                 (link.is_listed, link.is_up) = (true, boolean(sample.value) == Some(true));
             },
             "replink_link_info" => |link, sample| {
+                link.version = sample.parsed("version");
                 link.is_sealed = sample.parsed("sealed");
                 link.is_forward_secret = sample.parsed("forward_secret");
                 link.is_post_quantum = sample.parsed("post_quantum");
@@ -276,6 +304,7 @@ impl Collector {
             "replink_link_inside_tls" => {
                 |link, sample| link.is_inside_tls = boolean(sample.value) == Some(true)
             }
+            "replink_peer_last_life_seconds" => |link, sample| link.last_life = duration(sample.value),
             "replink_link_up_seconds" => |link, sample| link.up_for = duration(sample.value),
             "replink_link_round_trip_seconds" => |link, sample| link.round_trip = duration(sample.value),
             "replink_link_queue_frames" => |link, sample| link.queue_frames = count(sample.value),

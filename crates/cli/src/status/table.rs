@@ -27,6 +27,8 @@ const ROWS_MAX: usize = 4096;
 /// From this many recent losses, a link keeps failing. A peer that crashes or is killed causes only one.
 const LOSSES_MIN: u64 = 3;
 
+const SILENCE_CAUSES: &str = "the peer is stalled, or the network drops all packets or only large ones";
+
 /// The width and colour settings of the output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Style {
@@ -73,6 +75,7 @@ pub(super) fn text(metrics: &ReplicaMetrics, style: Style) -> Text {
     // Problems come first, so that they are visible in a small window.
     let notes = membership_notes(&metrics.membership)
         .chain(problems(metrics))
+        .chain(silent_links(metrics))
         .chain(failing_links(&metrics.links))
         .chain(closing_notes(&metrics.closing_links))
         .chain(reload_warning(metrics))
@@ -243,17 +246,26 @@ fn failing_links(links: &[Link]) -> impl Iterator<Item = String> {
     })
 }
 
+/// Returns one line per peer with a link that is up but silent, for the lane that has been silent longest.
+fn silent_links(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
+    metrics.links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
+        let link = lanes.iter().max_by_key(|link| metrics.silence(link))?;
+        let heard = ago(metrics.silence(link)?);
+        let lane = if lanes.len() > 1 { format!(" on lane {}", link.lane) } else { String::new() };
+        Some(format!(
+            "the link to replica {}{lane} is up, but silent: the peer was last heard {heard} ({SILENCE_CAUSES})",
+            link.peer
+        ))
+    })
+}
+
 /// Returns one line per peer that has a link down. Several lanes usually fail for the same reason.
 fn problems(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
     metrics.links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
         let down = lanes.iter().find(|link| !link.is_up)?;
         let is_one_of_several = lanes.iter().any(|link| link.is_up);
         let lane = if is_one_of_several { format!(" on lane {}", down.lane) } else { String::new() };
-        Some(format!(
-            "no link to replica {}{lane}: {}",
-            down.peer,
-            problem(down, metrics.last_refusals.get(&down.peer))
-        ))
+        Some(format!("no link to replica {}{lane}: {}", down.peer, problem(metrics, down)))
     })
 }
 
@@ -267,6 +279,10 @@ fn summary(metrics: &ReplicaMetrics) -> (String, Option<Color>) {
         0 => {}
         1 => states.push("1 KEEPS FAILING".to_owned()),
         failing => states.push(format!("{failing} KEEP FAILING")),
+    }
+    match metrics.links.iter().filter_map(|link| metrics.silence(link)).count() {
+        0 => {}
+        silent => states.push(format!("{silent} SILENT")),
     }
     match metrics.ready {
         Some(true) => states.push("linked with a majority".to_owned()),
@@ -334,7 +350,8 @@ fn has_ended_since(link: &Link, failure: &Failure) -> bool {
 }
 
 /// Explains why a link is down, with a hint where one is known.
-fn problem(link: &Link, last_refusal: Option<&Failure>) -> String {
+fn problem(metrics: &ReplicaMetrics, link: &Link) -> String {
+    let last_refusal = metrics.last_refusals.get(&link.peer);
     let last_down = &link.last_down;
     let ended = last_down
         .as_ref()
@@ -344,6 +361,7 @@ fn problem(link: &Link, last_refusal: Option<&Failure>) -> String {
         let who = match refused.by.as_deref() {
             Some("us") => "this replica rejects it",
             Some(_) => "it rejects this replica",
+            None if unfinished_advice(&refused.reason).is_some() => "its handshake has stalled or ended",
             None => "it can't be reached",
         };
         let advice = advice(&refused.reason).map(|advice| format!(" ({advice})")).unwrap_or_default();
@@ -355,17 +373,38 @@ fn problem(link: &Link, last_refusal: Option<&Failure>) -> String {
         format!("{who}: {}{advice}{keys}", refused.reason)
     });
     let parts: Vec<_> = refused.into_iter().chain(ended).collect();
-    if parts.is_empty() {
-        return "no connection attempt has been seen yet".to_owned();
+    // The peer with the lower ID dials (H-1). A connection that fails before its Hello names no replica.
+    let may_have_dialed = Some(link.peer) < metrics.replica && metrics.failed_connections > 0;
+    if !parts.is_empty() {
+        parts.join("; ")
+    } else if may_have_dialed {
+        format!(
+            "no attempt is known to be from it; connections from anywhere that have failed or were turned away: {}; \
+             see its status, and this replica's log",
+            metrics.failed_connections
+        )
+    } else {
+        "no connection attempt has been seen yet".to_owned()
     }
-    parts.join("; ")
 }
 
-/// Returns the library's hint for a reject status or an unreachable reason.
+/// Returns the hint for an incoming handshake that neither end has rejected.
+fn unfinished_advice(reason: &str) -> Option<&'static str> {
+    match reason {
+        "unfinished" => Some("it has not answered this replica's challenge; see its status"),
+        "kem_unfinished" => Some(
+            "in the ML-KEM exchange; one end is overloaded, or the path's MTU is below 1,280 bytes and the network \
+             drops larger packets",
+        ),
+        _ => None,
+    }
+}
+
+/// Returns the hint for the reason of a failed attempt.
 fn advice(reason: &str) -> Option<&'static str> {
     let unreachable = UnreachableReason::ALL.into_iter().find(|known| known.name() == reason);
     let status = (0..=u8::MAX).map(Status).find(|known| known.name() == Some(reason));
-    unreachable.map(UnreachableReason::advice).or(status.map(Status::advice))
+    unreachable.map(UnreachableReason::advice).or(status.map(Status::advice)).or(unfinished_advice(reason))
 }
 
 /// Returns the reason word of a lost link, with its meaning if that is known.
@@ -374,7 +413,7 @@ fn explain(reason: &str) -> String {
         "ended" => Loss::Ended.to_string(),
         "reset" => Loss::Reset.to_string(),
         "timed_out" => Loss::TimedOut.to_string(),
-        "silent" => "the peer is stalled, or the network drops all packets or only large ones".to_owned(),
+        "silent" => SILENCE_CAUSES.to_owned(),
         "stalled" => "the thread that runs the link in this server is blocked".to_owned(),
         "superseded" => "a new connection from the peer's ID replaced it".to_owned(),
         "broken_record" => "data was corrupted or altered in transit".to_owned(),

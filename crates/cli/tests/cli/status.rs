@@ -9,13 +9,14 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::support::cluster::Cluster;
-use crate::support::peer::{connect, read_frame};
+use crate::support::peer::{self, connect, read_frame};
 use crate::support::process::{Running, TEST_TIMEOUT, finish, replink, send_signal};
 use crate::support::terminal::Terminal;
 use replink_tests::children::Guard;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::raw_peer::RawPeer;
+use replink_transport::frame::Status;
 use serde_json::Value;
 
 fn status(metrics: SocketAddr) -> Command {
@@ -396,7 +397,7 @@ fn a_link_that_keeps_failing_is_reported_while_it_is_up() {
     let cluster = Cluster::new("", "heartbeat_timeout = '1h'");
     let (mut serve, metrics) = serve_one(&cluster);
     for losses in 0..4 {
-        let peer = crate::support::peer::dial(cluster.addresses[1], 0, 2);
+        let peer = peer::dial(cluster.addresses[1], 0, 2);
         serve.event("up");
         let shown = finish(&mut status(metrics)).stdout;
         assert!(shown.contains(" 1 of 2 links up"), "{shown}");
@@ -463,4 +464,99 @@ fn closing_links_and_tls_are_shown() {
         serde_json::json!({"peer": 1, "lane": 0, "key_id": "aa", "count": 2})
     );
     assert_eq!(shown["links"][0]["inside_tls"], true);
+}
+
+#[test]
+fn a_handshake_that_its_dialer_does_not_finish_is_the_cause() {
+    let cluster = Cluster::new("", "");
+    let (_serve, metrics) = serve_one(&cluster);
+    let mut stream = connect(cluster.addresses[1]);
+    stream.write_all(&peer::replica(0, 2).hello()).unwrap();
+    read_frame(&mut stream);
+    drop(stream);
+    json_when(metrics, |shown| shown["links"][0]["last_refusal"]["reason"] == "unfinished");
+    let shown = finish(&mut status(metrics)).stdout;
+    assert!(shown.contains("no link to replica 0: its handshake has stalled or ended"), "{shown}");
+}
+
+#[test]
+fn connections_that_name_no_replica_are_not_denied() {
+    let cluster = Cluster::new("", "");
+    let (_serve, metrics) = serve_one(&cluster);
+    let shown = finish(&mut status(metrics)).stdout;
+    assert!(shown.contains("no link to replica 0: no connection attempt"), "{shown}");
+    let mut stream = connect(cluster.addresses[1]);
+    stream.write_all(b"PROXY UNKNOWN\r\n").unwrap();
+    replink_tests::shard_threads::wait_until("the status tells of that connection", || {
+        finish(&mut status(metrics)).stdout.contains("have failed or were turned away: 1;")
+    });
+}
+
+/// The events report the same refusal only once a minute.
+#[test]
+fn a_refusal_that_continues_after_a_link_is_the_cause() {
+    let cluster = Cluster::new("handshake_timeout = '1h'", "reconnect_min = '1ms'\nreconnect_max = '2ms'");
+    let listener = peer::listen(cluster.addresses[2]);
+    let (mut serve, metrics) = serve_one(&cluster);
+    let refuse = || {
+        let mut stream = peer::accept(&listener);
+        read_frame(&mut stream);
+        stream.write_all(&peer::replica(2, 2).reject(Status::NOT_ALLOWED.0)).unwrap();
+    };
+    refuse();
+    drop(peer::answer(peer::accept(&listener), 2));
+    serve.event("down");
+    refuse();
+    // The next dial shows that the replica has seen the refusal.
+    let _next = peer::accept(&listener);
+    let shown = finish(&mut status(metrics)).stdout;
+    assert!(shown.contains("no link to replica 2: it rejects this replica: not_allowed"), "{shown}");
+    assert!(!shown.contains("earlier:"), "{shown}");
+}
+
+#[test]
+fn a_late_refusal_is_not_earlier_than_the_link_that_it_ends() {
+    let auth = "handshake_timeout = '1h'\nversion = 1\nmin_version = 1";
+    let cluster = Cluster::new(auth, "");
+    let listener = peer::listen(cluster.addresses[2]);
+    let (mut serve, metrics) = serve_one(&cluster);
+    let mut acceptor = peer::answer(peer::accept(&listener), 2);
+    acceptor.send(&peer::replica(2, 1).reject(Status::MAC_MISMATCH.0), &[]);
+    assert_eq!(serve.event("down")["reason"], "late_reject");
+    let shown = finish(&mut status(metrics)).stdout;
+    assert!(shown.contains("  mac_mismatch by peer"), "{shown}");
+}
+
+#[test]
+fn a_frozen_peer_is_shown_as_silent() {
+    let cluster = Cluster::new("", "heartbeat_timeout = '1h'");
+    let (_serve, metrics) = serve_one(&cluster);
+    let _frozen = peer::dial(cluster.addresses[1], 0, 2);
+    json_when(metrics, |shown| shown["links"][0]["silent_seconds"].is_number());
+    let shown = finish(&mut status(metrics)).stdout;
+    assert!(shown.contains("1 of 2 links up, 1 SILENT"), "{shown}");
+}
+
+#[test]
+fn only_a_link_that_has_missed_heartbeats_is_silent() {
+    for (up, version, interval, last_life, is_silent) in [
+        (1, 2, "1", 20, true),
+        (1, 2, "10", 20, false),
+        (1, 2, "0.01", 2, false),
+        (1, 2, "0", 20, false),
+        (1, 2, "NaN", 20, false),
+        (1, 1, "1", 20, false),
+        (0, 2, "1", 20, false),
+    ] {
+        let samples = format!(
+            r#"replink_peer_up{{peer="1",lane="0"}} {up}
+            replink_link_info{{peer="1",lane="0",version="{version}"}} 1
+            replink_peer_last_life_seconds{{peer="1",lane="0"}} {last_life}
+            replink_heartbeat_interval_seconds {interval}"#
+        );
+        let shown = status_of(samples.clone(), &[]);
+        let line =
+            format!("the link to replica 1 is up, but silent: the peer was last heard {last_life}s ago");
+        assert_eq!(shown.contains(&line), is_silent, "{samples}\n{shown}");
+    }
 }

@@ -1,5 +1,7 @@
 //! What an endpoint tells its operator.
 
+use std::io::Write;
+use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
@@ -8,10 +10,13 @@ use compio::driver::DriverType;
 use futures_lite::future::zip;
 use replink_compio::LinkEndpoint;
 use replink_tests::alone::alone;
+use replink_tests::fixtures::SECRET;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::ClusterFixture;
+use replink_tests::raw_peer::RawPeer;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::handshake::DialTarget;
+use replink_transport::own_links::internals::failures;
 use replink_transport::{Config, ReplicaId};
 
 use crate::support::{PATIENT, accept, endpoint, link, next_socket, on_each_driver, runtime, wait_until};
@@ -21,6 +26,19 @@ const NEW: &str = "shared_secret = 'another-secret-which-is-as-long-as-it-must-b
 /// Returns the lanes that `endpoint` reports, and whether each is up.
 fn lanes(endpoint: &LinkEndpoint) -> Vec<(u16, bool)> {
     endpoint.handle().stats().peers.iter().map(|peer| (peer.lane, peer.up)).collect()
+}
+
+#[test]
+fn a_handshake_that_its_dialer_does_not_finish_is_recorded_for_that_peer() {
+    on_each_driver(async |_| {
+        let fixture = ClusterFixture::new(2, "");
+        let one = endpoint(&fixture.config(AUTH, ""), 1);
+        let mut dialer = TcpStream::connect(fixture.address(1)).unwrap();
+        dialer.write_all(&RawPeer::new(0, SECRET).hello()).unwrap();
+        dialer.shutdown(Shutdown::Write).unwrap();
+        assert!(one.accept(next_socket(&fixture).await).await.is_err());
+        assert_eq!(failures::of_endpoint(&one.handle()).refused[&ReplicaId(0)].reason, "unfinished");
+    });
 }
 
 #[test]

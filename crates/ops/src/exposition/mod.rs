@@ -146,6 +146,11 @@ impl Snapshot {
             .iter()
             .filter_map(|link| Some((lane_labels(link.peer, link.lane), link.last_life?.as_secs_f64())));
         page.gauge("replink_peer_last_life_seconds", "Time since the peer was last heard from.", last_heard);
+        page.gauge(
+            "replink_heartbeat_interval_seconds",
+            "The configured time between pings; 0 if they are disabled.",
+            single(self.active.heartbeat_interval.as_secs_f64()),
+        );
         let peers: BTreeSet<_> = stats.peers.iter().map(|peer| peer.peer).collect();
 
         // H-1: a replica dials only peers with higher IDs.

@@ -10,7 +10,7 @@ use crate::codec::Admitted;
 use crate::exchange::UnreachableReason;
 use crate::membership::{JoinRequest, MembershipEvent};
 use crate::mesh::{DownReason, LinkId};
-use crate::report::failures::{FailedAttempt, Failures, status_name};
+use crate::report::failures::Failures;
 use crate::report::stats::RejectedBy;
 use crate::report::warning::Warning;
 
@@ -248,26 +248,10 @@ impl Refusal {
 }
 
 impl Failures {
-    /// Records an event of a node, if it reports a failure.
+    /// Records an event of a node, if it reports the end of a link.
     pub fn record(&mut self, event: &Event<'_>, at: Instant) {
-        match event {
-            Event::Down(LinkDown { peer, reason, .. }) => {
-                self.record_down(peer.replica, peer.lane, *reason, at);
-            }
-            Event::Rejected(Refusal { peer: Some(peer), status, by, .. }) => {
-                self.record_reject(*peer, *status, *by, at);
-            }
-            // `Unreachable` repeats while the rejects continue, but only `Rejected` names the side. Keep it.
-            Event::Unreachable(Unreachable { peer, status: Some(status), .. }) => {
-                let reason = status_name(*status);
-                let known = self.refused.get(peer).filter(|known| known.reason == reason);
-                let by = known.map_or("", |known| known.by);
-                self.refused.insert(*peer, FailedAttempt { by, reason, at });
-            }
-            Event::Unreachable(Unreachable { peer, reason, .. }) => {
-                self.record_unreachable(*peer, *reason, at);
-            }
-            _ => {}
+        if let Event::Down(LinkDown { peer, reason, .. }) = event {
+            self.record_down(peer.replica, peer.lane, *reason, at);
         }
     }
 }

@@ -27,6 +27,7 @@ use crate::driver::Socket;
 use crate::membership::{CommittedRoster, Findings, LogRosters, NotServing, Standing};
 use crate::mesh::LinkId;
 use crate::proto::peer_lane::PeerLane;
+use crate::report::failures::Failures;
 use crate::report::stats::{LinkStats, MembershipStats, NodeStats, PeerStats, ShardStats};
 use crate::security::SecurityStatus;
 use crate::sync::lock;
@@ -57,6 +58,13 @@ pub struct Handle<S = Link> {
     pub(super) shared: Arc<Shared<S>>,
     /// The lane used when [`To`] names none.
     pub(super) lane: u16,
+}
+
+impl Failures {
+    /// Adds the failed connection attempts that `node` has recorded.
+    pub fn add_attempts_of(&mut self, node: &Handle) {
+        self.merge_attempts(&lock(&node.shared.attempts));
+    }
 }
 
 impl<S: Socket> Handle<S> {

@@ -186,6 +186,13 @@ impl Registry {
         }
     }
 
+    /// Records `accepting` as the last failure of its peer, if it has stalled or ended after its Hello.
+    pub fn record_if_unfinished<L>(&self, accepting: &Accepting<L>) {
+        if let Some(handshake) = accepting.unfinished() {
+            self.lock().failures.record_unfinished(handshake, Instant::now());
+        }
+    }
+
     /// Records why a dial of `target` has failed.
     pub fn dial_failed(&self, target: DialTarget, failure: &DialFailure) {
         self.counters.dial_failures.count((target.peer, failure.reason()));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use replink_frame::{ReplicaId, Status};
 
 use super::stats::{PeerStats, RejectedBy};
-use crate::exchange::UnreachableReason;
+use crate::exchange::{Unfinished, UnreachableReason};
 use crate::mesh::DownReason;
 
 /// How long a lost link counts in `replink_peer_recent_losses`.
@@ -38,9 +38,9 @@ pub struct Failures {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "only replink's own crates see it")]
 pub struct FailedAttempt {
-    /// The side that rejected the handshake, `us` or `peer`. Empty if the peer was unreachable.
+    /// The side that rejected the handshake, `us` or `peer`. Empty if neither did.
     pub by: &'static str,
-    /// The name of the reject status, or of the reason why the peer was unreachable.
+    /// The name of the reject status, or of the reason why the peer was unreachable or its handshake is unfinished.
     pub reason: String,
     /// When it failed.
     pub at: Instant,
@@ -67,6 +67,10 @@ impl Failures {
             losses.push_back(down.clone());
         }
         self.ended.insert((peer, lane), down);
+        // A late reject is a failed attempt too (H-9), and must not look older than the link that it has ended.
+        if let DownReason::Rejected(reject) = reason {
+            self.record_reject(peer, reject.status, RejectedBy::Peer, at);
+        }
     }
 
     pub(crate) fn record_reject(&mut self, peer: ReplicaId, status: Status, by: RejectedBy, at: Instant) {
@@ -75,6 +79,20 @@ impl Failures {
 
     pub(crate) fn record_unreachable(&mut self, peer: ReplicaId, reason: UnreachableReason, at: Instant) {
         self.refused.insert(peer, FailedAttempt { by: "", reason: reason.name().to_owned(), at });
+    }
+
+    pub(crate) fn record_unfinished(&mut self, handshake: Unfinished, at: Instant) {
+        let reason = if handshake.is_in_kem { "kem_unfinished" } else { "unfinished" };
+        self.refused.insert(handshake.claimed, FailedAttempt { by: "", reason: reason.to_owned(), at });
+    }
+
+    /// Adds the failed attempts of `other`, and keeps the newest of each peer.
+    pub(crate) fn merge_attempts(&mut self, other: &Self) {
+        for (&peer, attempt) in &other.refused {
+            if self.refused.get(&peer).is_none_or(|known| known.at < attempt.at) {
+                self.refused.insert(peer, attempt.clone());
+            }
+        }
     }
 
     /// Forgets the failures of all but the configured `peers`. A removed peer's links go down after the reload, and a

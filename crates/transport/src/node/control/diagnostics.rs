@@ -7,15 +7,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::mem;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{DialError, Peer, PeerReject, Rejection};
 
 use crate::LOGGED_EVENT;
-use crate::exchange::{AcceptFailure, Declined, DialFailure, Step, StreamError, UnreachableReason};
+use crate::exchange::{
+    AcceptFailure, Declined, DialFailure, Step, StreamError, Unfinished, UnreachableReason,
+};
 use crate::gate::{Refused, Source};
 use crate::membership::internals::{CallError, Contact};
 use crate::membership::{JoinRequest, MembershipEvent};
@@ -23,9 +25,11 @@ use crate::mesh::{DownReason, MeshSettings, Warned};
 use crate::node::event::{Event, Refusal, Reloaded, Unreachable};
 use crate::node::settings::Settings;
 use crate::proto::peer_lane::PeerLane;
+use crate::report::failures::Failures;
 use crate::report::reload_checks::{DroppedKeyCheck, removed_voters};
 use crate::report::stats::{Counters, RejectedBy};
 use crate::report::warning::Warning;
+use crate::sync::lock;
 
 /// The period over which refusals are rate-limited. Suppressed ones are reported as one total at its end.
 const REFUSAL_WINDOW: Duration = Duration::from_secs(60);
@@ -43,7 +47,7 @@ const ROSTER_REPORTS_MAX: u32 = 20;
 const MEMBERSHIP_REPORTS_MAX: u32 = 20;
 
 /// How often a configured peer's rejects are still reported once its address has used up
-/// [`ROSTER_REPORTS_MAX`]. Replicas can share an address, and a peer's status is built from these events.
+/// [`ROSTER_REPORTS_MAX`]. Replicas can share an address, and one must not hide another.
 const PEER_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a link must stay up to end an outage. A link that gets a late reject (H-9) is briefly up on
@@ -61,6 +65,8 @@ pub(super) struct Diagnostics {
     /// Those of them that have no pair secret, and have been reported.
     without_secret: BTreeSet<ReplicaId>,
     counters: Arc<Counters>,
+    /// The last failed connection attempt of each peer.
+    attempts: Arc<Mutex<Failures>>,
     events: VecDeque<Event<'static>>,
     refusals: RefusalLimiter,
     outages: Outages,
@@ -82,12 +88,13 @@ pub(super) enum Origin {
 }
 
 impl Diagnostics {
-    pub(super) fn new(replica: ReplicaId, counters: Arc<Counters>) -> Self {
+    pub(super) fn new(replica: ReplicaId, counters: Arc<Counters>, attempts: Arc<Mutex<Failures>>) -> Self {
         Self {
             replica,
             peers: BTreeSet::new(),
             without_secret: BTreeSet::new(),
             counters,
+            attempts,
             events: VecDeque::new(),
             refusals: RefusalLimiter::default(),
             outages: Outages::default(),
@@ -100,6 +107,7 @@ impl Diagnostics {
     /// Sets the configured peers, at startup and after each reload.
     pub(super) fn set_peers(&mut self, settings: &MeshSettings) {
         self.peers = settings.members.keys().copied().filter(|&id| id != self.replica).collect();
+        lock(&self.attempts).refused.retain(|peer, _| self.peers.contains(peer));
     }
 
     /// Warns once of each member that gets no link because its pair secret is missing.
@@ -364,6 +372,13 @@ impl Diagnostics {
         }
     }
 
+    /// Records an unfinished handshake as the last failure of its peer. [`Self::accept_failed`] reports it.
+    pub(super) fn unfinished(&self, handshake: Unfinished, now: Instant) {
+        if self.peers.contains(&handshake.claimed) {
+            lock(&self.attempts).record_unfinished(handshake, now);
+        }
+    }
+
     /// Reports a failed dial. `flags` are the link features that this node supports.
     pub(super) fn dial_failed(
         &mut self,
@@ -424,6 +439,11 @@ impl Diagnostics {
         let (PeerLane { peer, lane }, OutageCause { reason, status, .. }) = (target, cause);
         if let Some(refusal) = &refusal {
             self.counters.count_handshake(refusal.status, refusal.by);
+            lock(&self.attempts).record_reject(peer, refusal.status, refusal.by, now);
+        } else if let Some(status) = status {
+            lock(&self.attempts).record_reject(peer, status, RejectedBy::Us, now);
+        } else {
+            lock(&self.attempts).record_unreachable(peer, reason, now);
         }
         self.counters.dial_failures.count((peer, reason));
         let Some(OutageReport { since, attempts }) = self.outages.dial_failed(target, cause, now) else {
@@ -461,7 +481,10 @@ impl Diagnostics {
         self.counters.count_handshake(status, by);
         let cause = Cause::Rejected(status, by);
         match claimed.filter(|peer| self.peers.contains(peer)) {
-            Some(peer) => self.refusals.allow_for_peer(origin, peer, cause, now),
+            Some(peer) => {
+                lock(&self.attempts).record_reject(peer, status, by, now);
+                self.refusals.allow_for_peer(origin, peer, cause, now)
+            }
             None => self.refusals.allow(origin, cause, now),
         }
     }

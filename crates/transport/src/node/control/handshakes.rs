@@ -18,7 +18,8 @@ use replink_handshake::{
 use crate::Endpoint;
 use crate::driver::{Driver, Registration, Socket, Token};
 use crate::exchange::{
-    AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Leaving, VersionOneKeys, Want,
+    AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Leaving, Unfinished, VersionOneKeys,
+    Want,
 };
 use crate::gate::{Gate, Refused, Slot, Terms};
 use crate::membership::Conversation;
@@ -57,7 +58,7 @@ pub(super) enum Outcome<S> {
     /// An incoming handshake must be rejected. Pass it to [`Handshakes::send_reject`].
     Rejected(PendingReject<S>),
     /// An incoming handshake has failed, and no reject is to be sent.
-    AcceptFailed { address: SocketAddr, failure: AcceptFailure },
+    AcceptFailed { address: SocketAddr, failure: AcceptFailure, unfinished: Option<Unfinished> },
     /// An introduction has made progress.
     Introduction(Introduction),
 }
@@ -292,7 +293,7 @@ impl<S: Socket> Handshakes<S> {
             Ok(fresh) => fresh,
             Err(error) => {
                 self.gate.release(slot);
-                return Some(Outcome::AcceptFailed { address, failure: error.into() });
+                return Some(Outcome::AcceptFailed { address, failure: error.into(), unfinished: None });
             }
         };
         let now = driver.now();
@@ -604,22 +605,25 @@ impl<S: Socket> Handshakes<S> {
                     Err(failure) => Outcome::DialFailed { target, address, failure },
                 }
             }
-            Stage::Accepting { exchange, slot, address } => match exchange.finish() {
-                Accepted::Proved(verified) => {
-                    Outcome::Verified(Candidate { verified, slot, connection: connection(address) })
+            Stage::Accepting { exchange, slot, address } => {
+                let unfinished = exchange.unfinished();
+                match exchange.finish() {
+                    Accepted::Proved(verified) => {
+                        Outcome::Verified(Candidate { verified, slot, connection: connection(address) })
+                    }
+                    Accepted::Rejected(exchange) => {
+                        Outcome::Rejected(PendingReject { exchange, slot, connection: connection(address) })
+                    }
+                    Accepted::Unproved(link) => {
+                        self.gate.release(slot);
+                        Outcome::Unauthenticated(link, connection(address))
+                    }
+                    Accepted::Failed(failure) => {
+                        self.gate.release(slot);
+                        Outcome::AcceptFailed { address, failure, unfinished }
+                    }
                 }
-                Accepted::Rejected(exchange) => {
-                    Outcome::Rejected(PendingReject { exchange, slot, connection: connection(address) })
-                }
-                Accepted::Unproved(link) => {
-                    self.gate.release(slot);
-                    Outcome::Unauthenticated(link, connection(address))
-                }
-                Accepted::Failed(failure) => {
-                    self.gate.release(slot);
-                    Outcome::AcceptFailed { address, failure }
-                }
-            },
+            }
             Stage::Rejecting { slot, .. } => {
                 self.gate.release(slot);
                 return None;

@@ -162,7 +162,8 @@ impl<D: Driver> Control<D> {
             mailboxes.send_to_control(ControlCommand::Resolved(Box::new(resolution)));
         });
         addresses.configure(&settings.config, &[], own_address.is_some());
-        let mut diagnostics = Diagnostics::new(shared.replica, Arc::clone(&shared.counters));
+        let mut diagnostics =
+            Diagnostics::new(shared.replica, Arc::clone(&shared.counters), Arc::clone(&shared.attempts));
         diagnostics.set_peers(&settings.mesh);
         for warning in warnings {
             diagnostics.warn(warning);
@@ -541,7 +542,10 @@ impl<D: Driver> Control<D> {
                 let origin = self.note_failure_from(reject.connection.address, now);
                 self.reject(reject, origin, driver);
             }
-            Outcome::AcceptFailed { address, failure } => {
+            Outcome::AcceptFailed { address, failure, unfinished } => {
+                if let Some(handshake) = unfinished {
+                    self.diagnostics.unfinished(handshake, now);
+                }
                 let origin = match &failure {
                     AcceptFailure::Stream(error) if diagnostics::is_port_check(error) => self.origin(address),
                     _ => self.note_failure_from(address, now),

@@ -13,7 +13,7 @@ pub(super) mod routes;
 pub(super) mod spare_listener;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -35,6 +35,7 @@ use crate::driver::{Clock, Socket};
 use crate::memory::FrameMemory;
 use crate::mesh::{DownReason, Loss};
 use crate::proto::peer_lane::PeerLane;
+use crate::report::failures::Failures;
 use crate::report::stats::{Counters, Tally};
 
 /// The state behind every `Shard` and `Handle` of one node.
@@ -59,6 +60,8 @@ pub(super) struct Shared<S> {
     /// One clock per shard.
     pub(super) clocks: Vec<ShardClock>,
     pub(super) counters: Arc<Counters>,
+    /// The last failed connection attempt of each peer. Unlike the events, this record is not rate-limited.
+    pub(super) attempts: Arc<Mutex<Failures>>,
     pub(super) layer: LayerState,
 }
 
@@ -85,6 +88,7 @@ impl<S: Socket> Shared<S> {
             closing: ClosingLinks::new(),
             clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
             counters: Arc::default(),
+            attempts: Arc::default(),
             layer: LayerState::new(mailboxes.shard_count()),
             mailboxes,
         }

@@ -31,6 +31,9 @@ pub struct Accepting<L> {
     /// Set while this node is migrating (H-12): the identity and roster with which it accepts a Hello without
     /// a key.
     migrating: Option<(Local, Roster)>,
+    /// The replica that the Hello names, once this end has answered it.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes and endpoints record failures"))]
+    claimed: Option<ReplicaId>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "boxing a state would allocate for an unauthenticated peer")]
@@ -116,7 +119,7 @@ impl<L> Accepting<L> {
         };
         let state = State::Hello { waiting, incoming: Incoming::new(Step::Hello) };
         let migrating = endpoint.is_migrating().then(|| (endpoint.local().clone(), endpoint.roster()));
-        Self { state, deadline, keys: None, key_index: 0, migrating }
+        Self { state, deadline, keys: None, key_index: 0, migrating, claimed: None }
     }
 
     /// Lets `keys` choose the key for a version 1 dialer, whose Hello names none
@@ -137,6 +140,7 @@ impl<L> Accepting<L> {
             }
             State::AwaitingAnswer { waiting: Hello::Authenticated(waiting), incoming: hello } => {
                 let claimed = GenericHeader::view(hello.bytes()).replica;
+                self.claimed = Some(claimed);
                 self.key_index = self.keys.as_ref().map_or(0, |keys| keys.index(claimed));
                 match waiting.trying_key(self.key_index).receive(hello.bytes(), availability, fresh) {
                     Ok((waiting, challenge)) => State::Finish {
@@ -180,6 +184,18 @@ impl<L> Accepting<L> {
             State::Hello { waiting, .. } => matches!(waiting, Hello::Disabled(_)) || self.migrating.is_some(),
             State::AwaitingAnswer { .. } | State::Done(_) => false,
         }
+    }
+
+    /// If the connection has stalled or ended after its Hello, returns whose it claims to be, and how far it got.
+    #[cfg(feature = "node")]
+    pub(crate) fn unfinished(&self) -> Option<super::Unfinished> {
+        let State::Done(Accepted::Failed(failure)) = &self.state else { return None };
+        let is_in_kem = match failure {
+            AcceptFailure::Stream(StreamError::KemRecords { .. }) => true,
+            AcceptFailure::Stream(_) | AcceptFailure::Left(_) => false,
+            _ => return None,
+        };
+        Some(super::Unfinished { claimed: self.claimed?, is_in_kem })
     }
 
     /// Returns the outcome. An unfinished exchange is treated as timed out.

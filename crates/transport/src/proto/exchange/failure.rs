@@ -160,6 +160,16 @@ fn why_outdated(status: Status) -> String {
     }
 }
 
+/// An incoming handshake that has stalled or ended after its Hello, without a reject.
+#[cfg(feature = "node")]
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unfinished {
+    /// The replica that the Hello named.
+    pub(crate) claimed: ReplicaId,
+    /// Whether it had reached the ML-KEM exchange.
+    pub(crate) is_in_kem: bool,
+}
+
 /// The flags that this end declined before the peer disconnected. None of this is authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -275,7 +285,9 @@ impl UnreachableReason {
                  replica that has too many connections, does not allow this address or was sent a PROXY \
                  protocol header; see its log"
             }
-            Self::Silent => "the peer's process hangs, or something else listens there",
+            Self::Silent => {
+                "the peer's process hangs, something else listens there, or the path drops large packets"
+            }
             Self::NotAReplica => "something else listens there; check the address in cluster.nodes",
             Self::Name => "the peer's name does not resolve; check cluster.nodes and DNS",
             Self::Descriptors => "raise this process's limit of open files",

@@ -61,3 +61,9 @@ pub use crate::config::mounts::is_mount_point;
 
 /// For `replink serve`, which prints an event for each log line with this `tracing` name. On a terminal it omits those lines.
 pub const LOGGED_EVENT: &str = crate::LOGGED_EVENT;
+
+/// For `replink probe`: the written bytes that the peer's host has not acknowledged, or 0 if the system cannot tell.
+#[cfg(feature = "node")]
+pub fn unacknowledged_bytes(link: &crate::Link) -> u64 {
+    crate::sys::unacknowledged_bytes(link)
+}

@@ -12,6 +12,7 @@ use replink_transport::config::{Address, Config, NodeConfig};
 use replink_transport::exchange::{DialFailure, UnreachableReason};
 use replink_transport::frame::{Flags, GoodbyeReason, ReplicaId, Status, Version};
 use replink_transport::handshake::{Authentication, ControlMessage, DialError, DialTarget, Peer};
+use replink_transport::internals::unacknowledged_bytes;
 use replink_transport::membership::CommittedRoster;
 use replink_transport::mesh::PROBE_LANE;
 use replink_transport::{Endpoint, InboundError, Received, incarnation};
@@ -108,10 +109,7 @@ fn probe_node(config: &Config, node: &NodeConfig, options: &ProbeOptions) -> Exi
     };
     // Resolve first, so that DNS time does not count against the handshake timeout.
     let (outcome, address) = match dns::resolve(&node.address) {
-        Ok(addresses) => {
-            let deadline = Instant::now() + config.auth.handshake_timeout;
-            probe(&endpoint, peer, &addresses, deadline)
-        }
+        Ok(addresses) => probe(&endpoint, peer, &addresses, config.auth.handshake_timeout),
         Err(error) => (unresolved(&node.address, &error), None),
     };
     outcome.print(Some(peer), address, options)
@@ -132,16 +130,17 @@ fn probe(
     endpoint: &Endpoint,
     peer: ReplicaId,
     addresses: &[SocketAddr],
-    deadline: Instant,
+    timeout: Duration,
 ) -> (Outcome, Option<SocketAddr>) {
     let began = Instant::now();
+    let deadline = began + timeout;
     let lane = if endpoint.version() == Version::V2 { PROBE_LANE } else { 0 };
     let target = DialTarget::new(peer).lane(lane);
     let (dialed, address) = blocking::connect_with_address(endpoint, target, addresses, deadline);
     let handshake = began.elapsed();
     let outcome = match dialed {
         Ok(authenticated) => match blocking::open(authenticated, endpoint.outbound_limits()) {
-            Ok((sender, receiver)) => confirm(handshake, sender, receiver, deadline),
+            Ok((sender, receiver)) => confirm(handshake, sender, receiver, deadline, timeout),
             Err(error) => ended(error.to_string()),
         },
         Err(failure) if failure.reason() != UnreachableReason::Rejected => unreachable(&failure),
@@ -178,19 +177,41 @@ fn ended(explanation: String) -> Outcome {
     Outcome::Unreachable { reason: UnreachableReason::Ended, explanation }
 }
 
-/// How long to wait for a pong. A peer that completes the handshake but sends no pong still counts as up.
-const PONG_WAIT: Duration = Duration::from_secs(1);
+/// How long to wait for a pong on a link without a key, where the probe displaces the running replica's link.
+const KEYLESS_PONG_WAIT: Duration = Duration::from_secs(1);
 
 /// How long to wait for a late reject on a version 1 link, which has no pings.
 const LATE_REJECT_WAIT: Duration = Duration::from_millis(200);
 
-/// Confirms that the acceptor accepted the Finish. It may still reject it (H-9), so only a pong is proof.
-fn confirm(handshake: Duration, mut sender: Sender, mut receiver: Receiver, deadline: Instant) -> Outcome {
+const UNACKNOWLEDGED: &str = "the peer's host has not acknowledged the handshake's last message or the ping; it has \
+                              vanished, or the path's MTU is below 1,280 bytes and the network drops larger packets";
+
+const NO_PONG: &str = "the handshake has succeeded, but no pong has arrived within handshake_timeout; the peer's \
+                       server may be holding back its input, or may hang; run replink status there";
+
+/// Returns whether the probe has its own lane to `peer`, on which it can wait without disturbing a running replica.
+fn has_own_lane(peer: &Peer) -> bool {
+    peer.version == Version::V2 && peer.authentication != Authentication::Disabled
+}
+
+/// Confirms that the acceptor has a link too. It may reject the handshake's last message (H-9), or never receive it, so
+/// only a pong is proof.
+fn confirm(
+    handshake: Duration,
+    mut sender: Sender,
+    mut receiver: Receiver,
+    handshake_deadline: Instant,
+    timeout: Duration,
+) -> Outcome {
     let peer = *receiver.peer();
     let is_authenticated = peer.authentication != Authentication::Disabled;
-    let wait = if peer.version == Version::V2 { PONG_WAIT } else { LATE_REJECT_WAIT };
-    let deadline = deadline.min(Instant::now() + wait);
     let pinged = Instant::now();
+    let deadline = if has_own_lane(&peer) {
+        pinged + timeout
+    } else {
+        let wait = if peer.version == Version::V2 { KEYLESS_PONG_WAIT } else { LATE_REJECT_WAIT };
+        handshake_deadline.min(pinged + wait)
+    };
     let counter = match sender.ping() {
         Ok(counter) => counter,
         Err(error) => return ended(format!("connection failed after the handshake: {error}")),
@@ -224,9 +245,18 @@ fn confirm(handshake: Duration, mut sender: Sender, mut receiver: Receiver, dead
             }
             // The running replica has reclaimed its only link. The Challenge already authenticated the peer.
             Err(end) if peer.version == Version::V1 && !matches!(end, LinkEnd::Violation(_)) => break None,
+            // A healthy acceptor also closes a probe's connection after `handshake_timeout`, so that end proves nothing.
+            Err(LinkEnd::Closed | LinkEnd::Io(_)) if Instant::now() >= handshake_deadline => break None,
             Err(end) => return ended(format!("after the handshake: {end}")),
         }
     };
+    // A peer that only holds back its input still has its host acknowledge these few bytes.
+    if round_trip.is_none() && has_own_lane(&peer) && unacknowledged_bytes(receiver.link()) > 0 {
+        return Outcome::Unreachable {
+            reason: UnreachableReason::Silent,
+            explanation: UNACKNOWLEDGED.to_owned(),
+        };
+    }
     let _ = sender.goodbye(GoodbyeReason::OPERATOR);
     Outcome::Up { peer, handshake, round_trip }
 }
@@ -271,6 +301,7 @@ impl Outcome {
                 "release": (peer.version == Version::V2).then_some(peer.release),
                 "handshake_ms": milliseconds(*handshake),
                 "round_trip_ms": round_trip.map(milliseconds),
+                "warning": (round_trip.is_none() && has_own_lane(peer)).then_some(NO_PONG),
             }),
             Self::Member { peer, roster } => json!({
                 "result": "up",
@@ -339,6 +370,8 @@ mod tests {
 
     use super::*;
 
+    const TIMEOUT: Duration = Duration::from_secs(120);
+
     fn endpoint(replica: u8) -> Endpoint {
         let (app, replica) = (App::default(), ReplicaId(replica));
         let key = Key::derive(&app, &Secret::new(vec![7; 32]).unwrap());
@@ -359,7 +392,7 @@ mod tests {
             {
                 let [other, replica] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
                 let addresses = [&other, &replica].map(|listener| listener.local_addr().unwrap());
-                let deadline = Instant::now() + Duration::from_secs(120);
+                let deadline = Instant::now() + TIMEOUT;
                 thread::scope(|scope| {
                     scope.spawn(|| {
                         let mut stream = other.accept().unwrap().0;
@@ -379,7 +412,7 @@ mod tests {
                             }
                         }
                     });
-                    let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &addresses, deadline);
+                    let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &addresses, TIMEOUT);
                     let report = outcome.report(Some(ReplicaId(1)), address);
                     assert_eq!(report["result"], result, "{report}");
                     assert_eq!(report["address"], addresses[1].to_string());
@@ -404,8 +437,7 @@ mod tests {
                     let _ = stream.shutdown(std::net::Shutdown::Write); // the probe may have closed already
                     let _ = stream.read(&mut [0]);
                 });
-                let deadline = Instant::now() + Duration::from_secs(120);
-                let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &[address], deadline);
+                let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &[address], TIMEOUT);
                 let report = outcome.report(Some(ReplicaId(1)), address);
                 assert_eq!(
                     (&report["result"], &report["reason"]),

@@ -1,4 +1,4 @@
-//! Tests `replink probe` with version 1 peers, policy mismatches, migration and slow DNS.
+//! Tests `replink probe` with version 1 peers, peers that send no pong, policy mismatches, migration and slow DNS.
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -8,12 +8,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
+use crate::support::peer::{self, Peer};
 use crate::support::process::{Running, finish, replink};
 use crate::support::scrape::http;
 use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::skip::{has_other_loopback_addresses, skipped};
 use replink_tests::timeouts::{timed_out, with_growing_times};
+use replink_transport::config::Config;
+use replink_transport::frame::ReplicaId;
+use replink_transport::node::{Node, NodeOptions};
 use serde_json::Value;
 
 /// The DNS server's delay, which exceeds the handshake timeout.
@@ -177,4 +181,58 @@ fn probe_by_address_is_no_refusal_for_a_replica_without_a_log() {
     serve.signal("TERM");
     let output = serve.finish();
     assert!(!(output.stdout + &output.stderr).contains("directional_rule"));
+}
+
+/// Probes a scripted replica, which completes the handshake and then calls `act`. The result of `act` outlives the probe.
+fn probe_scripted<T>(timeout: &str, act: impl FnOnce(Peer) -> T) -> (Option<i32>, Value) {
+    let cluster = Cluster::new("", "");
+    let listener = peer::listen(cluster.addresses[1]);
+    thread::scope(|scope| {
+        let probing =
+            scope.spawn(|| probe(&cluster, &format!("{SHARED}\nhandshake_timeout = '{timeout}'"), ""));
+        let _kept = act(peer::answer(peer::accept(&listener), 1));
+        probing.join().unwrap()
+    })
+}
+
+/// How long a slow peer lets the probe wait.
+const DELAY: Duration = Duration::from_secs(2);
+
+#[test]
+fn a_late_pong_is_awaited() {
+    let (code, report) = probe_scripted("1h", |mut peer| {
+        thread::sleep(DELAY);
+        peer.receive_goodbye();
+    });
+    assert_eq!(code, Some(0), "{report}");
+    assert!(report["round_trip_ms"].is_number() && report["warning"].is_null(), "{report}");
+}
+
+#[test]
+fn a_connection_that_ends_without_a_pong_is_unreachable() {
+    let (code, report) = probe_scripted("1h", |_peer| thread::sleep(DELAY));
+    assert_eq!((code, &report["reason"]), (Some(3), &"ended".into()), "{report}");
+}
+
+#[test]
+fn a_peer_that_reads_nothing_is_up_with_a_warning() {
+    let (code, report) = probe_scripted("5s", |peer| peer);
+    assert_eq!((code, &report["result"]), (Some(0), &"up".into()), "{report}");
+    assert!(report["warning"].as_str().is_some_and(|text| text.contains("no pong")), "{report}");
+}
+
+/// The node closes the probe's connection after `handshake_timeout`, just when the probe stops waiting.
+#[test]
+fn a_node_that_takes_no_events_is_up() {
+    let cluster = Cluster::new("", "");
+    let node = Node::bind(Config::load(cluster.config()).unwrap(), NodeOptions::new(ReplicaId(1))).unwrap();
+    let mut shard = node.into_shards(1).unwrap().remove(0);
+    let probing = thread::spawn(move || probe(&cluster, SHARED, ""));
+    while !probing.is_finished() {
+        let _ = shard.poll(Some(Duration::ZERO)).unwrap();
+        thread::sleep(Duration::from_millis(1));
+    }
+    let (code, report) = probing.join().unwrap();
+    assert_eq!((code, &report["result"]), (Some(0), &"up".into()), "{report}");
+    assert_eq!(report["warning"].is_string(), report["round_trip_ms"].is_null(), "{report}");
 }

@@ -77,7 +77,9 @@ pub fn dial(address: SocketAddr, id: u8, version: u8) -> Peer {
 pub fn answer(mut stream: TcpStream, id: u8) -> Peer {
     let hello = read_frame(&mut stream);
     let raw = replica(id, if hello[at::VERSION] == 0 { 1 } else { 2 });
-    let challenge = raw.challenge(&hello);
+    let mut challenge = raw.challenge(&hello);
+    challenge[at::LANE..][..2].copy_from_slice(&hello[at::LANE..][..2]);
+    let challenge = raw.sign_challenge(&hello, challenge);
     stream.write_all(&challenge).unwrap();
     let finish = read_frame(&mut stream);
     assert_eq!(raw.sign_finish(&hello, &challenge, finish), finish, "wrong MAC");

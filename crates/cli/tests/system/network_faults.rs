@@ -7,15 +7,17 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use crate::support::cluster::Cluster;
 use crate::support::deployment::{
     Deployment, HEARTBEAT_TIMEOUT, Plan, TARGET, TARGET_LINKS, assert_logged, in_network,
 };
 use crate::support::hosts::Router;
 use crate::support::load::Shape;
-use crate::support::process::{Finished, Running};
+use crate::support::process::{Finished, Running, finish, replink, serve_command};
 use crate::support::random_faults::{self, ALL_LINKS};
 use crate::support::sandbox::Sandbox;
 use replink_tests::random::for_each_seed;
+use replink_tests::shard_threads::wait_until;
 use replink_tests::skip::skipped;
 
 /// The ends of the target replica's links, as (reporting replica, peer). Replica 0 prints no events.
@@ -177,6 +179,32 @@ fn mtu_black_hole_for_kem_records_is_reported_and_fixed_by_a_lower_mtu() {
         cluster.expect_links(&pair);
         let (_, outputs) = cluster.end(&pair);
         assert_logged(&outputs[&TARGET].stderr, &["WARN", "ML-KEM", "MTU"]);
+    });
+}
+
+/// The dialer's handshake completes, because only its last message is lost.
+#[test]
+fn probe_and_status_report_a_black_hole_towards_the_acceptor() {
+    in_network(|router| {
+        let [dialer, acceptor] = [1, 2].map(|last| router.host(last));
+        let cluster = Cluster::of(vec![(dialer.address, 7400).into(), (acceptor.address, 7400).into()]);
+        cluster.write_for_hosts("shared_secret_file = \"cluster.key\"", "");
+        router.filter(&format!(
+            "chain lose {{ type filter hook forward priority 0; ip daddr {} meta length > 1100 drop; }}",
+            acceptor.address
+        ));
+        let metrics = ["--metrics", &format!("{}:9400", acceptor.address)];
+        let _serve =
+            Running::listening(&mut acceptor.command(serve_command(&cluster.config(), 1).args(metrics)));
+
+        let arguments = ["probe", "--replica-id", "0", "--peer", "1", "--config"];
+        let probe = finish(&mut dialer.command(replink().args(arguments).arg(cluster.config())));
+        assert_eq!(probe.status.code(), Some(3), "{}", probe.stdout);
+        assert!(probe.stdout.contains("MTU"), "{}", probe.stdout);
+        wait_until("the acceptor's status names the cause", || {
+            let shown = finish(&mut acceptor.command(replink().arg("status").args(metrics))).stdout;
+            shown.contains("kem_unfinished") && shown.contains("MTU")
+        });
     });
 }
 

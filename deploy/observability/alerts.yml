@@ -102,9 +102,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} received data from replica {{ $labels.peer }} that was corrupted or altered in transit"
 
-      # Can fire only where sealed = "required" is not set on every replica.
+      # Can fire only where sealed = "required" is not set on every replica. TLS encrypts the links inside it,
+      # which may be sealed as well. A replica without such links has no series for them, so `or` supplies a zero.
       - alert: ReplinkNotSealed
-        expr: replink_links - replink_sealed_links > 0
+        expr: >
+          replink_links - replink_sealed_links - (
+          count without (peer, lane) (replink_link_inside_tls
+          and ignoring (version, sealed, forward_secret, post_quantum, key_id) replink_link_info{sealed="false"})
+          or 0 * replink_links
+          ) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -300,6 +300,28 @@ tests:
           - exp_labels: {severity: warning, instance: a, peer: "1"}
             exp_annotations: {summary: a link to replica 1 lacks a protection that a prefers}
 
+  - name: a link inside TLS is encrypted, and hides no other link if it is also sealed
+    interval: 15s
+    input_series:
+      - {series: 'replink_links{instance="a"}', values: '1x60'}
+      - {series: 'replink_sealed_links{instance="a"}', values: '0x60'}
+      - {series: 'replink_link_inside_tls{instance="a", peer="1", lane="0"}', values: '1x60'}
+      - series: 'replink_link_info{instance="a", peer="1", lane="0", version="2", sealed="false", forward_secret="false", post_quantum="false", key_id="aa"}'
+        values: '1x60'
+      - {series: 'replink_links{instance="b"}', values: '3x60'}
+      - {series: 'replink_sealed_links{instance="b"}', values: '1x60'}
+      - {series: 'replink_link_inside_tls{instance="b", peer="1", lane="0"}', values: '1x60'}
+      - {series: 'replink_link_inside_tls{instance="b", peer="2", lane="0"}', values: '1x60'}
+      - {series: 'replink_link_info{instance="b", peer="1", lane="0", sealed="true"}', values: '1x60'}
+      - {series: 'replink_link_info{instance="b", peer="2", lane="0", sealed="false"}', values: '1x60'}
+      - {series: 'replink_link_info{instance="b", peer="3", lane="0", sealed="false"}', values: '1x60'}
+    alert_rule_test:
+      - alertname: ReplinkNotSealed
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations: {summary: b has 1 unencrypted links}
+
   - name: unsealed links, unknown clients, descriptor use and backpressure fire
     interval: 15s
     input_series:

@@ -17,6 +17,9 @@ from support import CURRENT, DEADLINE_SECONDS, ROOT, Process, free_addresses, re
 # The labels that Prometheus adds to every series. It adds `namespace` only on Kubernetes.
 TARGET_LABELS = {"instance", "job", "namespace"}
 
+# The metrics that a store at rest lacks, with their labels.
+ABSENT = {"replink_link_inside_tls": {"peer", "lane"}, "replink_closing_links": {"peer", "lane", "key_id"}}
+
 
 def unit_setting(name: str) -> str:
     """Returns the value that a setting has in the shipped unit with the store's drop-in."""
@@ -37,7 +40,7 @@ def queries() -> Iterator[tuple[str, str]]:
 
 def missing_from(page: str) -> set[str]:
     """Returns the metrics and labels that a query uses, but that no sample on the metrics page has."""
-    exported: dict[str, set[str]] = {}
+    exported = {name: TARGET_LABELS | labels for name, labels in ABSENT.items()}
     for name, labels in re.findall(r"(?m)^(\w+)(\{.*\})? ", page):
         exported.setdefault(name, set(TARGET_LABELS)).update(re.findall(r'(\w+)="', labels))
     missing = set()

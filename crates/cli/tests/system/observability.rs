@@ -57,8 +57,8 @@ fn dashboard_and_alert_queries_work_in_prometheus() {
     let names = prometheus.api("label/__name__/values");
     let mut names: BTreeSet<&str> =
         names["data"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
-    // `replink serve` takes no part in introductions, so it has no series of this metric.
-    names.insert("replink_other_history_peers");
+    // `replink serve` takes no part in introductions and has no TLS, so it has no series of these metrics.
+    names.extend(["replink_other_history_peers", "replink_link_inside_tls"]);
     prometheus.wait_until("every rule was evaluated", |prometheus| {
         let rules = prometheus.api("rules")["data"]["groups"][0]["rules"].as_array().unwrap().clone();
         assert!(rules.len() > 10, "{rules:?}");

@@ -72,7 +72,11 @@ impl Language {
 }
 
 /// Finds the directory with the built library: that of the test binary, or its parent.
-fn library_folder() -> PathBuf {
+///
+/// # Panics
+///
+/// If the library has not been built.
+pub fn library_folder() -> PathBuf {
     let program = env::current_exe().unwrap();
     let beside = program.parent().unwrap();
     let folders = [beside, beside.parent().unwrap()];

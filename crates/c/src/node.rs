@@ -149,6 +149,10 @@ pub unsafe extern "C" fn replink_node_address(
 /// The node starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not polled. A
 /// daemon must therefore fork before this call. A child that is forked later must not use or free the node,
 /// whose links belong to the parent, and must end with `exec` or `_exit`.
+///
+/// Unless that child calls `exec` at once, it must first close the descriptors that it has inherited, with
+/// `close_range(3, ~0U, 0)` or with ranges around those that it needs. The node has its own descriptors for the port and the
+/// links. A child that keeps them holds the port after the server has crashed, so the server cannot restart.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_node_start(
     node: *mut ReplinkNode,

@@ -213,3 +213,25 @@ fn overlong_path_is_refused() {
 fn too_many_shards_for_the_memory_is_an_error() {
     run_limits_case("many_shards");
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_static_command_of_the_readme_leaves_the_programs_mathematics_alone() {
+    use std::os::unix::fs::symlink;
+
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let folder = tempfile::tempdir().unwrap();
+    let root = folder.path();
+    fs::create_dir(root.join("target")).unwrap();
+    symlink(replink_tests::c_programs::library_folder(), root.join("target/release")).unwrap();
+    symlink(package.parent().unwrap(), root.join("crates")).unwrap();
+    symlink(package.join("tests/programs/mathematics.c"), root.join("program.c")).unwrap();
+    let results = |build: &str| {
+        let script = format!("{build}\n./a.out");
+        let output = Command::new("sh").args(["-ec", &script]).current_dir(root).output_guarded().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let documented = include_str!("../../README.md").lines().find(|line| line.ends_with("# static")).unwrap();
+    assert_eq!(results(documented), results("cc -DWITHOUT_REPLINK program.c -I crates/c/include -lm"));
+}

@@ -221,7 +221,7 @@ fn a_peer_that_reads_nothing_is_up_with_a_warning() {
     assert!(report["warning"].as_str().is_some_and(|text| text.contains("no pong")), "{report}");
 }
 
-/// The node closes the probe's connection after `handshake_timeout`, just when the probe stops waiting.
+/// The node reads ahead, so it usually answers the ping. On a busy machine it may not do so in time.
 #[test]
 fn a_node_that_takes_no_events_is_up() {
     let cluster = Cluster::new("", "");

@@ -217,10 +217,18 @@ impl Activity {
         (delivered > 0).then(|| if is_recorded { self.frames_at.load(Ordering::Relaxed) } else { now })
     }
 
-    /// Returns whether a frame waits or has arrived in part. That must be assumed if the `owner` has not looked for `window`.
-    pub(super) fn has_unread_frame(&self, owner: &ShardClock, window: Duration, now: u64) -> bool {
+    /// Returns whether a frame waits or has arrived in part. That must be assumed if shard `owner` has not looked for `window`.
+    pub(super) fn has_unread_frame(
+        &self,
+        clocks: &[ShardClock],
+        owner: usize,
+        window: Duration,
+        now: u64,
+    ) -> bool {
         let pending_since = Some(self.pending_since.load(Ordering::Acquire)).filter(|&since| since != 0);
-        let mut unseen_since = pending_since.into_iter().chain(owner.busy_since());
+        // Control runs in a poll of shard 0, so that shard has just looked.
+        let polled_at = clocks[owner].busy_since().filter(|_| owner != 0);
+        let mut unseen_since = pending_since.into_iter().chain(polled_at);
         self.partial_frame.load(Ordering::Acquire)
             || unseen_since.any(|since| now.saturating_sub(since) >= as_nanos(window))
     }

@@ -1337,7 +1337,7 @@ fn sync_losses<S: Socket>(
     let nanos = shared.nanos(now);
     let losses = mesh.losses_mut(link.id())?;
     losses.unsent = unsent;
-    losses.set_unread(link.activity.has_unread_frame(&shared.clocks[link.shard()], window, nanos));
+    losses.set_unread(link.activity.has_unread_frame(&shared.clocks, link.shard(), window, nanos));
     if let Some(at) = link.activity.last_frame(link.received.stats().frames, nanos) {
         losses.handle_frame(shared.instant(at));
     }

@@ -78,6 +78,8 @@ struct World {
     renews: bool,
     /// When an end learned of a replacement, if the link was open at both until then.
     replaced_at: Option<Instant>,
+    /// For how long only one end has known of a replacement.
+    replaced_alone_for: Duration,
     reached: Reached,
 }
 
@@ -112,6 +114,7 @@ impl World {
             has_retired_key: false,
             renews,
             replaced_at: None,
+            replaced_alone_for: Duration::ZERO,
             reached,
         }
     }
@@ -188,6 +191,9 @@ impl World {
         self.check_deadlines(&self.ends[0], &self.ends[1]);
         self.check_deadlines(&self.ends[1], &self.ends[0]);
         self.now += TICK;
+        if self.ends[0].replaced_at.is_some() != self.ends[1].replaced_at.is_some() {
+            self.replaced_alone_for += TICK;
+        }
     }
 
     /// Checks that `end` has not missed a deadline, if it runs.
@@ -234,7 +240,9 @@ impl World {
         (0..run_time.as_millis() / TICK.as_millis()).for_each(|_| self.tick());
 
         let was_closed = self.ends.iter().any(|end| end.leaving_since.is_some());
-        let is_undisturbed = !self.has_faults && (is_patient || !self.has_busy_end);
+        // An end waits only so long for a replacement that its peer has (D-13).
+        let is_replacement_late = self.replaced_alone_for > TIMEOUT / 2;
+        let is_undisturbed = !self.has_faults && !is_replacement_late && (is_patient || !self.has_busy_end);
         for (end, peer) in [(&self.ends[0], &self.ends[1]), (&self.ends[1], &self.ends[0])] {
             self.reached.frames += end.received as usize;
             self.reached.write_errors += end.write_errors;

@@ -9,7 +9,7 @@ use replink_sim::internals::network::{
 };
 use replink_sim::internals::scheduler::Scheduler;
 use replink_sim::internals::thread::{Site, no_names};
-use replink_transport::{Config, NodeOptions, ReplicaId};
+use replink_transport::{Config, DownReason, NodeOptions, ReplicaId};
 
 use super::server::{Pace, Server};
 use super::thread::Thread;
@@ -148,7 +148,10 @@ impl PacedPair {
         })?;
         let shard = successor.start(no_names()).remove(0);
         self.server(id).handle = shard.shard.handle();
-        self.server(id).downs.clear();
+        let downs = std::mem::take(&mut self.server(id).downs);
+        if !has_reported_loss && downs.iter().any(|&reason| reason != DownReason::HandedOver) {
+            return Err(broken!(Reasons, "a hand-off that has lost nothing has ended links with {downs:?}"));
+        }
         self.threads.push(Thread::new(shard, &self.servers[usize::from(id.0)], &network));
         Ok(has_reported_loss)
     }

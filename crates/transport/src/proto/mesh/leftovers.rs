@@ -14,16 +14,21 @@ pub(crate) type UnfinishedLanes = BTreeMap<(ReplicaId, u16), Option<LinkId>>;
 #[derive(Default)]
 pub(super) struct Leftovers(BTreeMap<LinkId, Leftover>);
 
-#[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node reads it"))]
 pub(super) struct Leftover {
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node reads it"))]
     pub(super) lane: (ReplicaId, u16),
-    /// The link that continues this one.
+    /// The exported link that continues this one.
     pub(super) renewal: Option<LinkId>,
 }
 
 impl Leftovers {
     pub(super) fn insert(&mut self, id: LinkId, leftover: Leftover) {
         self.0.insert(id, leftover);
+    }
+
+    /// Returns the link that continues `id` at the successor.
+    pub(super) fn renewal(&self, id: LinkId) -> Option<LinkId> {
+        self.0.get(&id)?.renewal
     }
 
     pub(super) fn handle_complete(&mut self, id: LinkId) {

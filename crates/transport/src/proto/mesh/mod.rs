@@ -910,16 +910,18 @@ impl Mesh {
     /// same settings and would refuse them. So are the links of learned members, which it does not know.
     pub fn hand_over(&mut self, now: Instant) -> usize {
         let draining = self.links.iter().filter(|(_, link)| link.drain.is_extensible());
-        for id in draining.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.leave_behind(id);
-        }
+        let draining: Vec<_> = draining.map(|(&id, _)| id).collect();
         self.begin_stopping();
         let close_reason = |peer: &Peer| {
             let is_learned = self.settings.learned.contains(&peer.replica);
             self.settings.close_reason(peer).or(is_learned.then_some(GoodbyeReason::SHUTDOWN))
         };
         let up: Vec<_> = self.up_links().map(|(id, link)| (id, close_reason(link.peer()))).collect();
-        let mut handed_off = 0;
+        let exported: Vec<_> =
+            up.iter().filter(|(_, retired)| retired.is_none()).map(|&(id, _)| id).collect();
+        for id in draining {
+            self.leave_behind(id, &exported);
+        }
         for (id, retired) in up {
             if let Some(reason) = retired {
                 // After `KEY_RETIRED` the dialer would keep the link until a replacement is up, but this
@@ -930,10 +932,9 @@ impl Mesh {
                     reason => reason,
                 };
                 self.close_gracefully(id, reason, now, &mut Jitter::new(0));
-                self.leave_behind(id);
+                self.leave_behind(id, &[]);
                 continue;
             }
-            handed_off += 1;
             self.actions.push_back(Action::HandOver { link: id });
             self.end_link(id, now, |peer, lane| Action::Down {
                 link: id,
@@ -950,14 +951,15 @@ impl Mesh {
             }
         }
         self.stop_awaiting_replacements(now, &mut Jitter::new(0));
-        handed_off
+        exported.len()
     }
 
-    fn leave_behind(&mut self, id: LinkId) {
+    /// Records that a hand-off keeps the closing link `id`, which one of the `exported` links may continue.
+    fn leave_behind(&mut self, id: LinkId, exported: &[LinkId]) {
         let Some(lane) = self.links.get(&id).map(MeshLink::lane_key) else { return };
         let continues =
             |&up: &LinkId| self.chains.get(&lane).is_some_and(|chain| chain.tie(id, up) != Tie::None);
-        let renewal = self.link(lane.0, lane.1).filter(continues);
+        let renewal = exported.iter().copied().find(continues);
         self.leftovers.insert(id, Leftover { lane, renewal });
     }
 
@@ -1039,6 +1041,10 @@ impl Mesh {
         // A dialer says `SUPERSEDED` only once it has the replacement, so only an acceptor can still be
         // waiting for one.
         let expects_replacement = !close.has_replacement() && !self.stopping;
+        // The peer notices no hand-off, and so counts the link as renewed.
+        if let (GoodbyeReason::SUPERSEDED, Some(by)) = (dialer_reason, self.leftovers.renewal(id)) {
+            return self.end_link(id, now, |peer, lane| Action::Renewed { link: id, peer, lane, by });
+        }
         match (dialer_reason, self.link(replica, lane).or_else(|| self.closing_renewal(id))) {
             (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_replaced(id, by, now, jitter),
             (GoodbyeReason::SUPERSEDED, None) if expects_replacement => {

@@ -51,13 +51,14 @@ impl Script {
         if self.random.once_in(2) { self.close(id) } else { self.hand_off_during_a_drain(id) }
     }
 
-    /// Shuts a replica down, or removes its peer. It must report a loss if it misses frames, and none if the peer has sent none.
+    /// Shuts a replica down, or removes its peer. It must report a loss if it misses frames, and none on an idle link.
     fn close(&mut self, id: ReplicaId) -> Result<(), Broken> {
         self.choose_paces();
         let peer = self.pair.server(id).peer();
         let frames = self.random.pick(&[0, 10, 100]);
         self.pair.server(peer).produce(frames);
-        self.pair.server(id).produce(self.random.pick(&[0, 100]));
+        let own_frames = self.random.pick(&[0, 100]);
+        self.pair.server(id).produce(own_frames);
         self.pair.wait(SECOND)?;
         if self.random.once_in(2) {
             self.pair.server(id).handle.shutdown();
@@ -73,7 +74,8 @@ impl Script {
         if missing > 0 {
             self.pair.network.lock().trace.count("a close loses frames");
         }
-        let is_wrong = if server.has_lost_a_link() { frames == 0 } else { missing > 0 };
+        // A peer that is behind keeps pinging, and a ping that has arrived in part looks like the start of a frame.
+        let is_wrong = if server.has_lost_a_link() { frames + own_frames == 0 } else { missing > 0 };
         if is_wrong {
             return Err(broken!(
                 Losses,

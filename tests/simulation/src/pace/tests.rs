@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use replink_frame::GoodbyeReason;
 use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
 use replink_sim::internals::trace::Trace;
 use replink_transport::mesh::Loss;
@@ -215,4 +216,19 @@ fn a_link_is_renewed_although_its_replacement_is_closing_for_the_next_key() {
     pair.server(ACCEPTOR).pace = Pace { frame_time: 20 * MILLISECOND, ..Pace::PROMPT };
     pair.rotate(ACCEPTOR, 20 * SECOND).unwrap();
     pair.catch_up().unwrap();
+}
+
+#[test]
+fn a_shutdown_is_no_loss_if_the_peer_only_pings_or_is_silent() {
+    for pace in [Pace::PROMPT, Pace::SELDOM, Pace::NO_EVENTS] {
+        for silence in [0, 60 * SECOND] {
+            let mut pair = with_backlog(ACCEPTOR, Pace::NO_EVENTS);
+            pair.suspend(ACCEPTOR, silence);
+            pair.server(DIALER).pace = pace;
+            pair.server(DIALER).handle.shutdown();
+            pair.wait(7 * SECOND).unwrap();
+            pair.settle().unwrap();
+            assert_eq!(pair.server(DIALER).downs, [DownReason::Ended(GoodbyeReason::SHUTDOWN)], "{pace:?}");
+        }
+    }
 }

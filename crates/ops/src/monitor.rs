@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use replink_transport::EndpointHandle;
+use replink_transport::internals::failures;
 use replink_transport::node::{Event, Handle};
-use replink_transport::own_links::internals::failures;
 use replink_transport::security::SecurityWarning;
 
 use crate::active_config::{ActiveConfig, ReloaderInfo, configuration_hash};

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use replink_transport::frame::Status;
+use replink_transport::internals::failures::{self, Failures};
 use replink_transport::node::{Event, Handle, PeerStats};
-use replink_transport::own_links::internals::failures::{self, Failures};
 
 /// Returns the name of `status` as the metrics spell it, or `status_N` if the code is unknown.
 #[doc(hidden)]

@@ -51,6 +51,17 @@ pub use crate::sys::start_thread;
 #[cfg(feature = "node")]
 pub use crate::sys::{SignalHandler, signal_handler};
 
+/// For `replink-ops`: why links have failed lately, on a node or on an endpoint.
+#[cfg(feature = "node")]
+pub mod failures {
+    pub use crate::report::failures::{FailedAttempt, Failures, LOSS_WINDOW, LastDown, status_name};
+
+    /// Returns the failures of an endpoint.
+    pub fn of_endpoint(endpoint: &crate::EndpointHandle) -> Failures {
+        endpoint.failures()
+    }
+}
+
 // For the CLI and the example store.
 #[cfg(feature = "node")]
 pub use crate::sys::unblock_signals;

@@ -47,7 +47,10 @@ pub(super) fn a_removed_peer_loses_its_draining_links(cast: Cast) {
     assert!(pair.reported_losses() > 0);
 }
 
-/// The sender's application has already seen the end of the older link, so only the lost frames show that it is closed.
+/// After a renewal, the older link keeps sending its backlog. A removal of the peer must cut that short.
+///
+/// The sender's application was told of that link's end at the renewal, so the test cannot watch the link close. It checks
+/// instead that the receiver misses frames which were queued on it.
 pub(super) fn a_removed_peer_is_not_sent_the_rest_of_a_draining_link(cast: Cast) {
     let pair = Pair::direct(cast, &Settings::defaults());
     let rotated = Settings::defaults().with_next_key();
@@ -63,6 +66,14 @@ pub(super) fn a_removed_peer_is_not_sent_the_rest_of_a_draining_link(cast: Cast)
 }
 
 /// A holder of the first key, which has taken the place of its victim's peer, with that peer's incarnation.
+///
+/// ```text
+/// the victim dials:     victim ──► path ──► relay ──► impostor
+/// the victim accepts:   victim ◄─────────── relay ◄── impostor
+/// ```
+///
+/// `path` is the relay between the two real replicas. A dialing victim knows only that address, so the test redirects it. The
+/// impostor's own `relay` refuses connections until the impostor is set to continue the real peer's frame numbers.
 struct Impostor<'a> {
     victim: &'a Replica,
     /// The victim's link with it.
@@ -124,12 +135,15 @@ pub(super) fn an_impostor_loses_its_link_within_a_minute(cast: Cast) {
     assert_eq!(pair.receiver.links(), links);
 }
 
-/// It has a session with each replica, and passes on their handshake under the next key, so that both seem to be replaced.
+/// An attacker with the first key has a link with each replica, and poses as the other. After the rotation it lets them reach
+/// each other, so each gets a real link on the next key. Neither may take that for the renewal of its link with the attacker,
+/// because a renewed link may drain for as long as its frames keep coming.
 pub(super) fn a_man_in_the_middle_loses_both_links_within_a_minute(cast: Cast) {
     let (pair, path) = separated(cast);
     let halves = pair.both().map(|victim| Impostor::start(&pair, &path, victim));
     for replica in pair.both() {
-        // Its peer then sees a gap after the forged frames, which is a fault if that link ends as a renewal.
+        // Frames are numbered. This jump makes a gap between the forged frames and the real ones. A gap without a reported loss
+        // fails the test, so a replica that takes the real link for a renewal is caught.
         replica.state().sent += 1_000_000;
     }
     let [_, acceptor] = pair.both();

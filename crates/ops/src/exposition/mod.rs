@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::{Flags, ReplicaId, Status, Version};
+use replink_transport::internals::failures::{Failures, LOSS_WINDOW, status_name};
 use replink_transport::mesh::{DownReason, RoundTrip};
 use replink_transport::node::{LinkStats, NodeStats, RejectedBy};
-use replink_transport::own_links::internals::failures::{Failures, LOSS_WINDOW, status_name};
 use replink_transport::security::SecurityWarning;
 
 use crate::active_config::{ActiveConfig, ReloaderInfo};

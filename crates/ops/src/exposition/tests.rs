@@ -8,9 +8,9 @@ use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
 use replink_transport::frame::{Flags, KeyId, Version};
 use replink_transport::handshake::{Authentication, Peer, Side};
+use replink_transport::internals::failures::{FailedAttempt, LastDown};
 use replink_transport::mesh::{LinkId, Role};
 use replink_transport::node::{PeerStats, ShardStats};
-use replink_transport::own_links::internals::failures::{FailedAttempt, LastDown};
 use replink_transport::security::KeyStats;
 
 use super::*;

@@ -344,7 +344,7 @@ impl<S: Socket> Handle<S> {
     /// The rosters from [`Handle::follow_log`] stay in force. Nothing else is kept, so a caller of [`Handle::set_nodes`]
     /// must add its roster to every reloaded file with [`Config::with_nodes`].
     ///
-    /// Links whose key is no longer accepted close with `key_retired` and reconnect, spread over
+    /// Links whose key is no longer accepted are [renewed](super::Event::Renewed) without a `Down`, spread over
     /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD). A first or larger `receive_buffer_size`
     /// renews all links within a few seconds. Otherwise links stay up. New
     /// frame and queue limits apply to new links only. Host names are resolved in the background.

@@ -84,7 +84,10 @@ pub enum WaitError {
     #[error(transparent)]
     Gone(#[from] SendCause),
     /// The link can never exist: the peer is this replica, or the lane is not configured.
-    #[error("no such link: the peer must be another replica, on a lane below cluster.link.lanes")]
+    #[error(
+        "no such link: the peer must be another replica, on a lane below cluster.link.lanes; \
+         links of version 1 or without a key have only lane 0"
+    )]
     NoSuchLink,
     /// A reload has removed the replica.
     #[error("the replica was removed from the configuration")]

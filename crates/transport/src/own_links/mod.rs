@@ -21,11 +21,12 @@ use std::sync::Arc;
 use replink_frame::ReplicaId;
 
 use crate::Config;
+use crate::report::failures::Failures;
 use crate::report::stats::NodeStats;
 use crate::security::SecurityStatus;
 use registry::Registry;
 
-/// For `replink-compio` and `replink-ops`. It may change in any release.
+/// For `replink-compio`. It may change in any release.
 pub mod internals {
     pub use super::record::{Acknowledgements, Delivery, LinkRecord, NewLink, Traffic};
     pub use super::registry::Registry;
@@ -34,16 +35,6 @@ pub mod internals {
     /// Returns the handle that shows `registry`.
     pub fn handle_of(registry: std::sync::Arc<Registry>) -> super::EndpointHandle {
         super::EndpointHandle(registry)
-    }
-
-    /// Why links have failed lately, on a node or on an endpoint.
-    pub mod failures {
-        pub use crate::report::failures::{FailedAttempt, Failures, LOSS_WINDOW, LastDown, status_name};
-
-        /// Returns the failures of an endpoint.
-        pub fn of_endpoint(endpoint: &crate::EndpointHandle) -> Failures {
-            endpoint.0.failures()
-        }
     }
 }
 
@@ -81,6 +72,10 @@ impl EndpointHandle {
         let mut status = SecurityStatus::of(&self.0.config(), Some(self.replica()));
         status.add_keys(&self.stats().keys_in_use());
         status
+    }
+
+    pub(crate) fn failures(&self) -> Failures {
+        self.0.failures()
     }
 }
 

@@ -16,9 +16,9 @@ use crate::codec::OutboundLimits;
 use crate::debug::debug_as_display;
 #[cfg(feature = "config")]
 use crate::gate::EndpointGate;
+use crate::proto::lanes_and_age::LanesAndAge;
 use crate::proto::offer::NextOffers;
 use crate::proto::standing::Standing;
-use crate::proto::unapplied::Unapplied;
 use crate::{Heartbeat, SocketOptions};
 
 /// The identity and link policy of one replica, from which an [`Endpoint`] is built.
@@ -122,7 +122,7 @@ pub struct Endpoint {
     #[cfg(feature = "config")]
     gate: Option<Arc<EndpointGate>>,
     /// Set if the endpoint comes from `Config::endpoint`.
-    unapplied: Option<Arc<Unapplied>>,
+    lanes_and_age: Option<Arc<LanesAndAge>>,
     /// Clones share these. A reload builds a new endpoint, and so forgets them.
     next_offers: Arc<NextOffers>,
 }
@@ -222,22 +222,22 @@ impl Endpoint {
             heartbeat,
             #[cfg(feature = "config")]
             gate: None,
-            unapplied: None,
+            lanes_and_age: None,
             next_offers: Arc::default(),
         })
     }
 
     #[cfg(feature = "config")]
-    pub(crate) fn with_safeguards(self, gate: EndpointGate, unapplied: Unapplied) -> Self {
-        Self { gate: Some(Arc::new(gate)), unapplied: Some(Arc::new(unapplied)), ..self }
+    pub(crate) fn with_safeguards(self, gate: EndpointGate, lanes_and_age: LanesAndAge) -> Self {
+        Self { gate: Some(Arc::new(gate)), lanes_and_age: Some(Arc::new(lanes_and_age)), ..self }
     }
 
     pub(crate) fn next_offers(&self) -> &Arc<NextOffers> {
         &self.next_offers
     }
 
-    pub(crate) fn unapplied(&self) -> Option<&Arc<Unapplied>> {
-        self.unapplied.as_ref()
+    pub(crate) fn lanes_and_age(&self) -> Option<&Arc<LanesAndAge>> {
+        self.lanes_and_age.as_ref()
     }
 
     #[cfg(feature = "config")]
@@ -351,7 +351,7 @@ impl Endpoint {
         let unauthenticated = self.warns_unauthenticated(peer);
         let unauthenticated = unauthenticated
             .then(|| format!("accepted the peer as replica {replica} without authentication: {SET_A_KEY}"));
-        let lane = self.unapplied.as_ref().and_then(|unapplied| unapplied.lane_warning(peer));
+        let lane = self.lanes_and_age.as_ref().and_then(|settings| settings.lane_warning(peer));
         missing.into_iter().chain(unauthenticated).chain(lane)
     }
 

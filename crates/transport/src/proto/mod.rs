@@ -13,9 +13,9 @@ pub mod mesh;
 pub(crate) mod backoff;
 pub(crate) mod endpoint;
 pub(crate) mod heartbeat;
+pub(crate) mod lanes_and_age;
 mod offer;
 #[cfg(feature = "node")]
 pub(crate) mod peer_lane;
 pub(crate) mod socket_options;
 mod standing;
-pub(crate) mod unapplied;

@@ -8,7 +8,7 @@ use super::SecurityStatus;
 use crate::Endpoint;
 use crate::config::{Address, Config, UnusableConfig};
 use crate::gate::{EndpointGate, Terms};
-use crate::proto::unapplied::Unapplied;
+use crate::proto::lanes_and_age::LanesAndAge;
 
 impl Config {
     /// Creates the endpoint with which `replica` dials and accepts handshakes, and logs the configuration's
@@ -40,8 +40,8 @@ impl Config {
             Address::Name { .. } => None,
         });
         let gate = EndpointGate::new(Terms::from(&self.auth), addresses);
-        let unapplied =
-            Unapplied::new(replica, self.link.lanes, self.link.link_max_age, self.link.reconnect_max);
-        Ok(endpoint.with_safeguards(gate, unapplied))
+        let lanes_and_age =
+            LanesAndAge::new(replica, self.link.lanes, self.link.link_max_age, self.link.reconnect_max);
+        Ok(endpoint.with_safeguards(gate, lanes_and_age))
     }
 }

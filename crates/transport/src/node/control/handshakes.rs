@@ -211,7 +211,7 @@ impl<S: Socket> Handshakes<S> {
     }
 
     /// Answers further Hellos with "come back later".
-    pub(super) fn drain(&mut self) {
+    pub(super) fn refuse_hellos(&mut self) {
         self.gate.drain();
     }
 

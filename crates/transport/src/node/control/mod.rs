@@ -615,7 +615,7 @@ impl<D: Driver> Control<D> {
         tracing::info!(replica = %self.shared.replica, peer = %link.peer().replica, %address, "probed");
         let open = OpenLink::new(link, self.settings.endpoint.outbound_limits());
         let mut probe = self.shared.new_link(open, address, LinkOwner::new(id, 0), now);
-        probe.state.drain();
+        probe.state.stop_delivery();
         self.links.insert_probe(&probe.shared, now + self.settings.config.auth.handshake_timeout);
         self.assign(0, probe);
     }
@@ -1215,7 +1215,7 @@ impl<D: Driver> Control<D> {
         if auth.migrating || !auth.enabled {
             self.close_listener(driver);
         }
-        self.handshakes.drain();
+        self.handshakes.refuse_hellos();
         self.mesh.shutdown(driver.now());
         self.handshakes.cancel_dials(|_, _| true);
         self.run_mesh_actions(None, driver);

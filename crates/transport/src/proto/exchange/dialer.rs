@@ -236,6 +236,7 @@ impl<L> Dialing<L> {
         }
         incoming.append(bytes);
         if !AwaitKemKey::<L>::is_complete(&incoming.bytes()[..incoming.received]) {
+            // The rest may still arrive: `timed_out` ends the handshake only if its deadline has passed.
             return self.timed_out(now);
         }
         let State::AwaitingKemKey { waiting, incoming, .. } = mem::replace(&mut self.state, State::Done)
@@ -472,6 +473,7 @@ impl<L> Exchange for Dialing<L> {
             _ => return,
         };
         if !is_written {
+            // After a partial write, `timed_out` only checks the deadline.
             return if count == 0 { self.abort(Cause::Closed, now) } else { self.timed_out(now) };
         }
         if let State::AwaitingKemKey { waiting, .. } = &mut self.state {
@@ -497,6 +499,7 @@ impl<L> Exchange for Dialing<L> {
             return self.abort(Cause::Closed, now);
         }
         if !incoming.append(bytes) {
+            // The rest may still arrive: `timed_out` ends the handshake only if its deadline has passed.
             return self.timed_out(now);
         }
         let State::AwaitingChallenge { waiting, incoming, .. } = mem::replace(&mut self.state, State::Done)

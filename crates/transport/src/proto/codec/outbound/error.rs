@@ -49,7 +49,10 @@ pub enum SendCause {
     #[error("no link to this replica is up on this lane")]
     NotConnected,
     /// The destination is the local replica, or a lane that is not configured. This is a bug in the caller.
-    #[error("no such link: the destination must be another replica, on a lane below cluster.link.lanes")]
+    #[error(
+        "no such link: the destination must be another replica, on a lane below cluster.link.lanes; \
+         links of version 1 or without a key have only lane 0"
+    )]
     NoSuchLink,
     /// The link is closing gracefully. No frame may follow its goodbye.
     #[error("the link is closing, and no frame may follow its goodbye")]

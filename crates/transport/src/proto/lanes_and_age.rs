@@ -1,4 +1,4 @@
-//! The warnings about `lanes` and `link_max_age`, which only a node applies by itself.
+//! What `lanes` and `link_max_age` mean for links without a node: a warning, or the age of a renewal.
 //!
 //! Without a node, the server decides which links exist. So no link is refused or ended for either setting, unless the server
 //! has chosen to renew its links.
@@ -14,7 +14,7 @@ use crate::proto::standing::PROBE_LANE;
 
 /// The two settings of one configuration. Each causes at most one warning, however many links disregard it.
 #[derive(Debug)]
-pub(crate) struct Unapplied {
+pub(crate) struct LanesAndAge {
     #[cfg_attr(not(feature = "config"), expect(dead_code, reason = "it only labels a log line"))]
     replica: ReplicaId,
     lanes: u16,
@@ -26,7 +26,7 @@ pub(crate) struct Unapplied {
     has_warned_of_age: AtomicBool,
 }
 
-impl Unapplied {
+impl LanesAndAge {
     #[cfg(feature = "config")]
     pub(crate) fn new(
         replica: ReplicaId,
@@ -87,7 +87,7 @@ impl Unapplied {
 pub(crate) struct AgeWarning {
     up_since: Instant,
     /// `None` if no limit applies.
-    settings: Option<Arc<Unapplied>>,
+    settings: Option<Arc<LanesAndAge>>,
     is_done: bool,
 }
 
@@ -101,7 +101,7 @@ impl AgeWarning {
     }
 
     /// Takes the limit from `settings`. A link that has reached one limit warns of no other.
-    pub(crate) fn follow(&mut self, settings: Option<&Arc<Unapplied>>) {
+    pub(crate) fn follow(&mut self, settings: Option<&Arc<LanesAndAge>>) {
         self.settings =
             settings.filter(|settings| !self.is_done && !settings.link_max_age.is_zero()).cloned();
     }

@@ -187,7 +187,7 @@ const UNACKNOWLEDGED: &str = "the peer's host has not acknowledged the handshake
                               vanished, or the path's MTU is below 1,280 bytes and the network drops larger packets";
 
 const NO_PONG: &str = "the handshake has succeeded, but no pong has arrived within handshake_timeout; the peer's \
-                       server may be holding back its input, or may hang; run replink status there";
+                       server may be busy, or may hang; run replink status there";
 
 /// Returns whether the probe has its own lane to `peer`, on which it can wait without disturbing a running replica.
 fn has_own_lane(peer: &Peer) -> bool {
@@ -250,7 +250,7 @@ fn confirm(
             Err(end) => return ended(format!("after the handshake: {end}")),
         }
     };
-    // A peer that only holds back its input still has its host acknowledge these few bytes.
+    // A peer whose server is only busy still has its host acknowledge these few bytes.
     if round_trip.is_none() && has_own_lane(&peer) && unacknowledged_bytes(receiver.link()) > 0 {
         return Outcome::Unreachable {
             reason: UnreachableReason::Silent,

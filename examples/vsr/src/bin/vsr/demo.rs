@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
@@ -121,6 +121,8 @@ impl Demo {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("replica").arg(&self.config).args([&id.to_string(), start, "--listener-on-stdin"]);
         command.stdin(OwnedFd::from(self.listeners[&id].try_clone()?));
+        // The log repeats much of what the replica prints, so the demo shows it only if the replica exits.
+        command.stderr(File::create(self.stderr_path(id))?);
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let stdout = child.stdout.take().ok_or("the replica has no stdout")?;
         self.processes.insert(id, Process { child, is_killed: false, committed: BTreeMap::new() });
@@ -163,7 +165,10 @@ impl Demo {
             match self.outputs.recv_timeout(remaining).map_err(|_| timed_out())? {
                 Output::Line(id, line) => self.handle_line(id, &line)?,
                 Output::End(id) if self.process(id)?.is_killed => drop(self.processes.remove(&id)),
-                Output::End(id) => return Err(format!("replica {id} has exited").into()),
+                Output::End(id) => {
+                    let log = fs::read_to_string(self.stderr_path(id))?;
+                    return Err(format!("replica {id} has exited\n{log}").into());
+                }
             }
         }
         Ok(())
@@ -203,6 +208,10 @@ impl Demo {
             }
         }
         Ok(())
+    }
+
+    fn stderr_path(&self, id: ReplicaId) -> PathBuf {
+        self.config.with_file_name(format!("{id}.log"))
     }
 
     fn process(&mut self, id: ReplicaId) -> Result<&mut Process, Failure> {

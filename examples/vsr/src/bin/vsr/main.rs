@@ -5,24 +5,30 @@
 //! vsr replica CONFIG ID new|recover    run one replica
 //! ```
 //!
-//! With a further argument `--listener-on-stdin`, a replica inherits its listening socket instead of binding one.
+//! With `--metrics ADDRESS`, a replica serves the metrics that `replink status` and `replink rotate` read. With
+//! `--listener-on-stdin`, it inherits its listening socket instead of binding one. It logs to stderr, reloads CONFIG when that
+//! changes, and stops on SIGINT or SIGTERM.
 
 mod demo;
+mod operations;
 mod report;
 mod server;
 
 use std::io;
 use std::net::TcpListener;
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::process::ExitCode;
 
-use replink_transport::{Config, ReplicaId, incarnation};
+use replink_transport::{ReplicaId, incarnation};
 use vsr::Start;
+
+use crate::operations::Operations;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-const USAGE: &str =
-    "usage: vsr [demo [auto|io_uring|poll]], or vsr replica CONFIG ID new|recover [--listener-on-stdin]";
+const USAGE: &str = "usage: vsr [demo [auto|io_uring|poll]], or \
+                     vsr replica CONFIG ID new|recover [--metrics ADDRESS] [--listener-on-stdin]";
 
 #[expect(clippy::print_stderr, reason = "the program reports its failure")]
 fn main() -> ExitCode {
@@ -46,10 +52,19 @@ fn run_replica(config: &str, id: &str, start: &str, flags: &[&str]) -> Result<()
         "recover" => Start::Recover { nonce: incarnation()? },
         _ => return Err(USAGE.into()),
     };
-    let listener = match flags {
-        [] => None,
-        ["--listener-on-stdin"] => Some(TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?)),
-        _ => return Err(USAGE.into()),
-    };
-    server::run(Config::load(config)?, id, start, listener)
+    let mut listener = None;
+    let mut metrics_address = None;
+    let mut flags = flags.iter().copied();
+    while let Some(flag) = flags.next() {
+        match flag {
+            "--listener-on-stdin" => {
+                listener = Some(TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?))
+            }
+            "--metrics" => metrics_address = Some(flags.next().ok_or(USAGE)?),
+            _ => return Err(USAGE.into()),
+        }
+    }
+    let file = Path::new(config);
+    let operations = Operations::prepare(file, metrics_address)?;
+    server::run(server::load_config(file)?, id, start, listener, operations)
 }

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -10,12 +11,13 @@ use compio::runtime::Runtime;
 use compio::time::sleep;
 use futures_lite::future::or;
 use replink_compio::AsyncShard;
-use replink_transport::driver::{Driver, SystemDriver};
+use replink_ops::Monitor;
 use replink_transport::node::Placement;
 use replink_transport::{Config, Handle, Node, NodeOptions, ReplicaId, Shard, incarnation};
 use vsr::{Groups, LANES, REPLICAS, Start};
 
 use crate::Failure;
+use crate::operations::Operations;
 use crate::report::{self, Reporter};
 
 const SHARDS: usize = 2;
@@ -23,15 +25,15 @@ const SHARDS: usize = 2;
 /// The time between two ticks of the protocol.
 const TICK: Duration = Duration::from_millis(100);
 
-/// Runs the replica until a shard fails.
+/// Runs the replica until it is shut down, or a shard fails.
 pub(crate) fn run(
     config: Config,
     id: ReplicaId,
     start: Start,
     listener: Option<TcpListener>,
+    operations: Operations,
 ) -> Result<(), Failure> {
-    check_config(&config)?;
-    // This is the default placement. It is a function only to show where the handshake ran.
+    // This is the default placement. It is a function only to show where the handshake ran, so a copy can leave it out.
     let placement = Placement::Function(Arc::new(|peer| {
         // If stdout has closed, the shard's next report fails too, and stops the replica.
         let _ = report::authenticated(peer);
@@ -43,11 +45,16 @@ pub(crate) fn run(
         None => Node::bind(config, options)?,
     };
 
+    let shards = node.into_shards(SHARDS)?;
+    let monitor = Monitor::new(shards[0].handle());
+    let _running = operations.start(&monitor, load_config)?;
+
     let mut threads = Vec::new();
-    for shard in node.into_shards(SHARDS)? {
+    for shard in shards {
         let groups = Groups::new(id, shard.index(), SHARDS, start);
+        let monitor = monitor.clone();
         let builder = thread::Builder::new().name(format!("shard {}", shard.index()));
-        threads.push(builder.spawn(move || run_shard(shard, groups))?);
+        threads.push(builder.spawn(move || run_shard(shard, groups, &monitor))?);
     }
     // A shard that fails is dropped, which stops the others.
     for thread in threads {
@@ -56,7 +63,9 @@ pub(crate) fn run(
     Ok(())
 }
 
-fn check_config(config: &Config) -> Result<(), Failure> {
+/// Loads the configuration, at startup and for each reload.
+pub(crate) fn load_config(file: &Path) -> Result<Config, Failure> {
+    let config = Config::load(file)?;
     if config.link.lanes != LANES {
         return Err(format!("cluster.link.lanes is {}; set it to {LANES}", config.link.lanes).into());
     }
@@ -64,23 +73,24 @@ fn check_config(config: &Config) -> Result<(), Failure> {
     if !is_expected || config.nodes.len() != REPLICAS.len() {
         return Err("cluster.nodes must list exactly the replicas 0, 1 and 2".into());
     }
-    Ok(())
+    Ok(config)
 }
 
 /// Gives the current thread a runtime, and runs the shard and the timers of its groups on it.
-fn run_shard(shard: Shard, groups: Groups) -> Result<(), Failure> {
+fn run_shard(shard: Shard, groups: Groups, monitor: &Monitor) -> Result<(), Failure> {
     let node = shard.handle();
     let groups = RefCell::new(groups);
-    Runtime::new()?.block_on(or(drive(shard, &groups), tick(&node, &groups)))
+    Runtime::new()?.block_on(or(drive(shard, &groups, monitor), tick(&node, &groups)))
 }
 
 /// Polls the shard whenever it has work, until the node stops.
-async fn drive(shard: Shard, groups: &RefCell<Groups>) -> Result<(), Failure> {
+async fn drive(shard: Shard, groups: &RefCell<Groups>, monitor: &Monitor) -> Result<(), Failure> {
     let node = shard.handle();
     let mut shard = AsyncShard::new(shard)?;
     while !shard.shard().is_stopped() {
         let mut events = shard.poll(None).await?;
         while let Some(event) = events.next() {
+            monitor.observe(&event); // Lets `replink status` say why a link has ended.
             report::event(&event)?;
             groups.borrow_mut().handle_event(&event, &node)?;
         }
@@ -89,10 +99,7 @@ async fn drive(shard: Shard, groups: &RefCell<Groups>) -> Result<(), Failure> {
 }
 
 /// Ticks the groups, and submits operations to them. The frames that this queues wake [`drive`].
-async fn tick(
-    node: &Handle<<SystemDriver as Driver>::Socket>,
-    groups: &RefCell<Groups>,
-) -> Result<(), Failure> {
+async fn tick(node: &Handle, groups: &RefCell<Groups>) -> Result<(), Failure> {
     let mut reporter = Reporter::default();
     // With a random start, the operations of different shards and processes differ.
     let mut operation = incarnation()?;

@@ -1,0 +1,58 @@
+//! What an operator needs of a replica: logs, metrics, reloads and an orderly shutdown. Nothing here is specific to VSR.
+
+use std::path::{Path, PathBuf};
+use std::{io, thread};
+
+use replink_ops::{MetricsServer, Monitor, Reloader, RunningReloader, RunningServer};
+use replink_transport::Config;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use crate::Failure;
+
+/// The parts that must exist before the node does.
+pub(crate) struct Operations {
+    file: PathBuf,
+    reloader: Reloader,
+    metrics: Option<MetricsServer>,
+    signals: Signals,
+}
+
+/// The reloads and the metrics end when this is dropped.
+pub(crate) struct Running {
+    _reloader: RunningReloader,
+    _metrics: Option<RunningServer>,
+}
+
+impl Operations {
+    /// Call this before `file` is loaded, so that no warning about it and no change of it is missed.
+    pub(crate) fn prepare(file: &Path, metrics_address: Option<&str>) -> Result<Self, Failure> {
+        tracing_subscriber::fmt().with_writer(io::stderr).try_init()?;
+        Ok(Self {
+            file: file.to_owned(),
+            reloader: Reloader::new().on_file_change(),
+            // If this port is taken, the replica fails before its peers have seen it.
+            metrics: metrics_address.map(MetricsServer::bind).transpose()?,
+            signals: Signals::new([SIGINT, SIGTERM])?,
+        })
+    }
+
+    /// Starts to serve the node of `monitor`. `load` must read the file as the server did at startup.
+    pub(crate) fn start(
+        self,
+        monitor: &Monitor,
+        load: fn(&Path) -> Result<Config, Failure>,
+    ) -> Result<Running, Failure> {
+        let Self { file, reloader, metrics, mut signals } = self;
+        let node = monitor.handle().clone();
+        thread::Builder::new().name("signals".to_owned()).spawn(move || {
+            if signals.forever().next().is_some() {
+                node.shutdown(); // Each shard closes its links, and its thread then ends.
+            }
+        })?;
+        Ok(Running {
+            _reloader: reloader.start(monitor, move |node| Ok(node.reload(load(&file)?)?))?,
+            _metrics: metrics.map(|server| server.start(monitor)).transpose()?,
+        })
+    }
+}

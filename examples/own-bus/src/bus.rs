@@ -135,19 +135,31 @@ impl Links {
         self.0.borrow_mut().insert(peer, (sender, task));
     }
 
-    /// Queues a message without copying its body. It waits for room, and for a link if there is none.
-    pub(crate) async fn send(&self, peer: ReplicaId, message: Message) -> Result<(), Failure> {
+    /// Queues a message without copying its body. It waits for room, and up to `link_wait` for a link.
+    /// Returns `false` if none has come, which means that the peer is lost.
+    pub(crate) async fn send(
+        &self,
+        peer: ReplicaId,
+        message: Message,
+        link_wait: Duration,
+    ) -> Result<bool, Failure> {
         let frame = OwnedFrame::from_buffer(message)?;
+        let mut waited = Duration::ZERO;
         loop {
             let newest = self.0.borrow().get(&peer).map(|(sender, _)| sender.clone());
             if let Some(sender) = newest {
                 match sender.send(&frame.header, frame.body.clone()).await {
                     // The link is closing, and has not taken the frame. Its replacement will.
                     Err(refused) if refused.is_gone() => {}
-                    result => return Ok(result?),
+                    Err(misuse) => return Err(misuse.into()),
+                    Ok(()) => return Ok(true),
                 }
             }
             sleep(RESEND_DELAY).await;
+            waited += RESEND_DELAY;
+            if waited >= link_wait {
+                return Ok(false);
+            }
         }
     }
 

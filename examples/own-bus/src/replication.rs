@@ -27,11 +27,16 @@ const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long it then waits for their goodbyes.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
+/// The least time that a renewal gets, even without heartbeats.
+const LINK_WAIT_MIN: Duration = Duration::from_secs(5);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Replication {
     bus: Bus,
     links: Links,
+    /// How long a peer may be without a link before it counts as lost.
+    link_wait: Duration,
     replica: ReplicaId,
     cluster: [u8; 16],
     settings: Server,
@@ -59,6 +64,7 @@ impl Replication {
         Self {
             bus,
             links: Links::default(),
+            link_wait: settings.cluster.link.heartbeat_timeout.max(LINK_WAIT_MIN),
             replica,
             cluster: settings.cluster.cluster.0,
             settings: settings.server,
@@ -101,10 +107,15 @@ impl Replication {
         while self.settings.entries.is_none_or(|entries| op < entries)
             && !self.is_stopping.load(Ordering::Relaxed)
         {
-            op += 1;
-            self.links.send(peer, Message::new(self.cluster, PREPARE, op, self.settings.entry_bytes)).await?;
+            let entry = Message::new(self.cluster, PREPARE, op + 1, self.settings.entry_bytes);
+            // A lost peer gets the same entry when it returns.
+            if self.links.send(peer, entry, self.link_wait).await? {
+                op += 1;
+            }
         }
-        self.links.send(peer, Message::new(self.cluster, COMMIT, op, 0)).await
+        // Once the replica stops, `STOP_TIMEOUT` ends these attempts.
+        while !self.links.send(peer, Message::new(self.cluster, COMMIT, op, 0), self.link_wait).await? {}
+        Ok(())
     }
 
     async fn receive(&self, mut link: AsyncLink) -> Result<(), Failure> {
@@ -121,7 +132,10 @@ impl Replication {
                     sleep(Duration::from_millis(self.settings.store_millis)).await;
                 }
                 COMMIT => {
-                    self.links.send(peer, Message::new(self.cluster, PREPARE_OK, op, 0)).await?;
+                    let answer = Message::new(self.cluster, PREPARE_OK, op, 0);
+                    if !self.links.send(peer, answer, self.link_wait).await? {
+                        return Err(format!("replica {peer} is lost, and gets no answer").into());
+                    }
                     self.update(peer, |progress| {
                         let gaps = progress.gaps + u64::from(op != progress.received);
                         println!(

@@ -47,15 +47,19 @@ const WARNED_OF: &[(&str, &str)] = &[
 ];
 
 /// The keys about things that only a node has: shards, a loop that redials, and the cluster kit. The node's own tests cover them.
-const FOR_NODES_ONLY: &[&str] =
-    &["link.driver", "link.busy_poll", "link.reconnect_min", "link.reconnect_max", "link.bulk_rate"];
+const FOR_NODES_ONLY: &[&str] = &["link.driver", "link.busy_poll", "link.reconnect_min", "link.bulk_rate"];
+
+/// It limits the pause between a node's dials. On compio, it is the least age at which a link is renewed, and sets how long a
+/// lane counts as down. The other ways have no use for it.
+const RECONNECT_MAX: &str = "link.reconnect_max";
 
 /// What one way does with the keys. A key comes with its scenario, if the contract has one for that way.
 #[derive(Default)]
 struct Lists {
     applied: Vec<(&'static str, Option<&'static str>)>,
     warned_of: Vec<(&'static str, &'static str)>,
-    for_nodes_only: Vec<&'static str>,
+    /// The keys about things that this way does not have.
+    unused: Vec<&'static str>,
 }
 
 impl Lists {
@@ -71,14 +75,19 @@ impl Lists {
         } else {
             lists.warned_of.extend(WARNED_OF);
         }
-        lists.for_nodes_only.extend(FOR_NODES_ONLY);
+        if matches!(way, Way::KeepAlive | Way::FramedLink) {
+            lists.unused.push(RECONNECT_MAX);
+        } else {
+            lists.applied.push((RECONNECT_MAX, None));
+        }
+        lists.unused.extend(FOR_NODES_ONLY);
         lists
     }
 
     fn keys(&self) -> Vec<&'static str> {
         let applied = self.applied.iter().map(|&(key, _)| key);
         let warned_of = self.warned_of.iter().map(|&(key, _)| key);
-        applied.chain(warned_of).chain(self.for_nodes_only.iter().copied()).collect()
+        applied.chain(warned_of).chain(self.unused.iter().copied()).collect()
     }
 
     fn scenarios(&self) -> impl Iterator<Item = &'static str> {

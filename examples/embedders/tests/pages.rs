@@ -9,16 +9,23 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command as Program, Stdio};
 
-use replink_tests::children::Guard;
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::shard_threads::ShardThreads;
 use replink_tests::watchdog::with_watchdog;
-use replink_transport::config::Config;
+use replink_transport::config::{Config, SECRET_VARIABLE};
 use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::node::{Event, Node, NodeOptions};
 
 /// For each program: the document that shows it, its name, its executable, and a line that it prints on success.
-const PROGRAMS: [(&str, &str, &str, &str); 4] = [
+const PROGRAMS: [(&str, &str, &str, &str); 6] = [
+    ("README.md", "page-compio", env!("CARGO_BIN_EXE_page-compio"), "replica 1 sent b\"ok\" on lane 0"),
+    (
+        "crates/compio/README.md",
+        "page-compio",
+        env!("CARGO_BIN_EXE_page-compio"),
+        "replica 1 sent b\"ok\" on lane 0",
+    ),
     ("docs/embedding.md", "page-node", env!("CARGO_BIN_EXE_page-node"), "replica 1: 2 bytes"),
     (
         "crates/transport/README.md",
@@ -52,7 +59,9 @@ fn documented_programs_link_with_a_peer() {
     for (_, name, path, expected) in PROGRAMS {
         let folder = tempfile::tempdir().unwrap();
         let _peer = start_peer(folder.path());
-        let program = Program::new(path).current_dir(folder.path()).stdout(Stdio::piped()).spawn_guarded();
+        // Each program is replica 0, but only one reads that from its argument.
+        let program =
+            Program::new(path).arg("0").current_dir(folder.path()).stdout(Stdio::piped()).spawn_guarded();
         let mut program = program.unwrap();
         let lines = BufReader::new(program.stdout.take().unwrap()).lines();
         with_watchdog(move || {
@@ -65,6 +74,48 @@ fn documented_programs_link_with_a_peer() {
             }
             panic!("{name} printed {output:?}, but not {expected:?}");
         });
+    }
+}
+
+#[test]
+fn two_processes_of_the_first_program_greet_each_other() {
+    let blocks = include_str!("../../../README.md").split("```");
+    let mut files = blocks.filter_map(|block| block.strip_prefix("toml\n"));
+    let mut text = files.find(|file| file.starts_with("[cluster]")).unwrap().to_owned();
+    for (documented, free) in ["127.0.0.1:7400", "127.0.0.1:7401"].into_iter().zip(free_addresses(2)) {
+        assert!(text.contains(documented), "{text}");
+        text = text.replace(documented, &free.to_string());
+    }
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("cluster.toml"), text).unwrap();
+    let key = folder.path().join("cluster.key");
+    fs::write(&key, replink_tests::fixtures::SECRET).unwrap();
+    fs::set_permissions(key, Permissions::from_mode(0o600)).unwrap();
+
+    with_watchdog(move || {
+        let start = |id| {
+            let mut program = Program::new(env!("CARGO_BIN_EXE_page-compio"));
+            program.arg(id).current_dir(&folder).env_remove(SECRET_VARIABLE);
+            program.stdout(Stdio::piped()).spawn_guarded().unwrap()
+        };
+        let mut first = start("0");
+        // The second round is a restart of replica 1.
+        for _ in 0..2 {
+            let mut second = start("1");
+            expect_greetings(&mut first, 1);
+            expect_greetings(&mut second, 0);
+        }
+    });
+}
+
+/// Reads the output of `replica` until `peer` has greeted it on both lanes.
+fn expect_greetings(replica: &mut Guarded, peer: u8) {
+    let mut missing = [0, 1].map(|lane| format!("replica {peer} sent b\"hello\" on lane {lane}")).to_vec();
+    let mut lines = BufReader::new(replica.stdout.as_mut().unwrap()).lines();
+    while !missing.is_empty() {
+        let line =
+            lines.next().unwrap_or_else(|| panic!("the output has ended without {missing:?}")).unwrap();
+        missing.retain(|greeting| *greeting != line);
     }
 }
 

@@ -16,7 +16,7 @@ use replink_tests::nodes::ClusterFixture;
 use replink_tests::raw_peer::RawPeer;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::handshake::DialTarget;
-use replink_transport::own_links::internals::failures;
+use replink_transport::internals::failures;
 use replink_transport::{Config, ReplicaId};
 
 use crate::support::{PATIENT, accept, endpoint, link, next_socket, on_each_driver, runtime, wait_until};

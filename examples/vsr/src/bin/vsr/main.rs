@@ -58,7 +58,7 @@ fn run_replica(config: &str, id: &str, start: &str, flags: &[&str]) -> Result<()
     while let Some(flag) = flags.next() {
         match flag {
             "--listener-on-stdin" => {
-                listener = Some(TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?))
+                listener = Some(TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?));
             }
             "--metrics" => metrics_address = Some(flags.next().ok_or(USAGE)?),
             _ => return Err(USAGE.into()),

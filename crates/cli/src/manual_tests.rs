@@ -240,7 +240,8 @@ fn the_configuration_examples_load() {
         let page = document(name);
         let examples = code_blocks(&page, "toml");
         assert!(!examples.is_empty(), "{name} has no example");
-        for example in examples.into_iter().filter(|example| !example.starts_with("[dependencies]")) {
+        let is_for_cargo = |text: &str| text.starts_with("[dependencies]") || text.starts_with("[profile.");
+        for example in examples.into_iter().filter(|example| !is_for_cargo(example)) {
             let text = if example.starts_with("[cluster]") {
                 example.to_owned()
             } else {

@@ -61,9 +61,9 @@ fn a_shard_whose_futures_are_dropped_keeps_its_turn() {
                 let Some(polled) = poll_once(shards[index].poll(None)).await else {
                     let work = Duration::from_millis(1);
                     if gives_turns {
-                        sleep(work).await
+                        sleep(work).await;
                     } else {
-                        std::thread::sleep(work)
+                        std::thread::sleep(work);
                     }
                     continue;
                 };

@@ -97,9 +97,9 @@ impl Socket for SimSocket {
     fn finish(&self) {
         let mut state = self.network.lock();
         if state.conditions.passes_half_close {
-            state.finish(self.end)
+            state.finish(self.end);
         } else {
-            state.close_after_data(self.end)
+            state.close_after_data(self.end);
         }
     }
 

@@ -172,7 +172,10 @@ fn an_export_waits_for_a_write_in_progress() {
             let _ = shard.poll(Some(Duration::ZERO)).unwrap();
         }
         let exported = collector.take();
-        assert_eq!(exported.iter().map(|link| link.outbound.queued_frames()).collect::<Vec<_>>(), [1]);
+        assert_eq!(
+            exported.exported.iter().map(|link| link.outbound.queued_frames()).collect::<Vec<_>>(),
+            [1]
+        );
         assert_eq!(link.outbound.ended(), Some(SendCause::HandedOff));
     });
 }
@@ -195,7 +198,7 @@ fn an_export_wakes_capacity_waiters() {
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
     shard.handle_command(ShardCommand::Export { link, pending: PendingLink::new(&collector) });
-    assert_eq!((collector.take().len(), woken.0.load(Ordering::Relaxed)), (1, 1));
+    assert_eq!((collector.take().exported.len(), woken.0.load(Ordering::Relaxed)), (1, 1));
 }
 
 /// The owner's embedder may be busy for a long time.
@@ -519,7 +522,7 @@ fn a_link_with_a_lost_buffer_is_neither_moved_nor_exported() {
                 link: Arc::clone(&link),
                 pending: PendingLink::new(&collector),
             });
-            assert!(collector.take().is_empty());
+            assert!(collector.take().exported.is_empty());
         }
         assert!(shard.links.get_mut(link.id()).is_none());
     }

@@ -3,20 +3,20 @@
 use bytes::Bytes;
 use replink_frame::GenericHeader;
 
-use crate::codec::{Outbound, SendCause};
+use crate::proto::codec::{Outbound, SendCause};
 
 // For the message layer in `replink-requests`.
-pub use crate::memory::pool::BufferPool;
 #[cfg(feature = "node")]
 pub use crate::node::kit::host::{
     HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting,
 };
+pub use crate::proto::memory::pool::BufferPool;
 
 // For the tests of receiving in place.
-pub use crate::codec::inbound::copied_bytes;
+pub use crate::proto::codec::inbound::copied_bytes;
 
 // For `replink-compio`.
-pub use crate::codec::waiting_sends::{Place, WaitingSends};
+pub use crate::proto::codec::waiting_sends::{Place, WaitingSends};
 
 /// For `replink-compio`: [`Outbound::push`] without moving `body`, which stays with the caller unless it is shared.
 ///
@@ -30,18 +30,18 @@ pub fn enqueue(outbound: &mut Outbound, header: &GenericHeader, body: &mut Bytes
 }
 
 // For `replink-compio` and `replink-tokio`.
-pub use crate::codec::inbound::IDLE_READ_LEN;
-pub use crate::live::losses::is_answer;
 #[cfg(feature = "sockets")]
 pub use crate::os::link::{enable_keepalive, unacknowledged_for};
+pub use crate::proto::codec::inbound::IDLE_READ_LEN;
+pub use crate::proto::live::losses::is_answer;
 
 // For `replink-compio`.
 #[cfg(feature = "node")]
-pub use crate::driver::system_calls::send as send_without_blocking;
+pub use crate::os::driver::system_calls::send as send_without_blocking;
 
 // For `replink-tokio`.
 #[cfg(feature = "node")]
-pub use crate::driver::busy_poll::BusyPoll;
+pub use crate::os::driver::busy_poll::BusyPoll;
 
 // For `replink-ops` and `replink-tokio`.
 #[cfg(any(feature = "node", feature = "blocking"))]
@@ -57,7 +57,7 @@ pub mod failures {
     pub use crate::report::failures::{FailedAttempt, Failures, LOSS_WINDOW, LastDown, status_name};
 
     /// Returns the failures of an endpoint.
-    pub fn of_endpoint(endpoint: &crate::EndpointHandle) -> Failures {
+    pub fn of_endpoint(endpoint: &crate::own_links::EndpointHandle) -> Failures {
         endpoint.failures()
     }
 }
@@ -75,6 +75,6 @@ pub const LOGGED_EVENT: &str = crate::LOGGED_EVENT;
 
 /// For `replink probe`: the written bytes that the peer's host has not acknowledged, or 0 if the system cannot tell.
 #[cfg(feature = "node")]
-pub fn unacknowledged_bytes(link: &crate::Link) -> u64 {
+pub fn unacknowledged_bytes(link: &crate::os::link::Link) -> u64 {
     crate::sys::unacknowledged_bytes(link)
 }

@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 use replink_handshake::{Authenticated, Availability, ChannelBinding, DialTarget, Peer};
 
 use super::patience;
-use crate::exchange::{
+use crate::os::entropy::fresh;
+use crate::os::link::Link;
+use crate::proto::endpoint::Endpoint;
+use crate::proto::exchange::{
     AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Step, StreamError, VersionOneKeys,
     Want,
 };
-use crate::{Endpoint, Link, fresh};
 
 /// Tries `addresses` in order and returns the first link that authenticates as `target`, before `deadline`.
 ///

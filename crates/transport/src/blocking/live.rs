@@ -14,11 +14,12 @@ use replink_handshake::{Authenticated, Peer};
 
 use super::fair_mutex::{FairMutex, lock};
 use super::{Receiver, SendFailure, Sender, open};
-use crate::codec::{Admitted, Received, SendCause, SendError};
-use crate::live::limits::ARRIVING_INTERVAL;
-use crate::live::{Input, LinkEnd, LiveLink, Output};
+use crate::os::link::Link;
+use crate::proto::codec::{Admitted, Received, SendCause, SendError};
+use crate::proto::endpoint::Endpoint;
+use crate::proto::live::limits::ARRIVING_INTERVAL;
+use crate::proto::live::{Input, LinkEnd, LiveLink, Output};
 use crate::sys::start_thread;
-use crate::{Endpoint, Link};
 
 /// The longest that a read or a write waits before its thread checks the link's timers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

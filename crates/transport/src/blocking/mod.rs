@@ -63,9 +63,9 @@ use std::io;
 
 use replink_handshake::Authenticated;
 
-use crate::Link;
-use crate::codec::{Inbound, Outbound, OutboundLimits};
-use crate::live::ack_timeout::ACK_CHECK_INTERVAL;
+use crate::os::link::Link;
+use crate::proto::codec::{Inbound, Outbound, OutboundLimits};
+use crate::proto::live::ack_timeout::ACK_CHECK_INTERVAL;
 
 #[allow(deprecated, reason = "released names stay available")]
 pub use handshake::dial;
@@ -74,7 +74,7 @@ pub use live::{LiveReceiver, LiveSender, keep_alive};
 pub use receiver::Receiver;
 pub use sender::{SendFailure, Sender};
 
-pub use crate::live::LinkEnd;
+pub use crate::proto::live::LinkEnd;
 
 /// Splits an authenticated link into a sender and a receiver, which may be used on different threads.
 ///

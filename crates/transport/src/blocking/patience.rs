@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{OFlags, fcntl_getfl};
 
-use crate::Link;
+use crate::os::link::Link;
 
 /// Calls `read`, and waits for input as long as the read timeout of `link` allows.
 pub(super) fn read(link: &Link, read: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {

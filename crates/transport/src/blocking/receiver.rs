@@ -7,11 +7,11 @@ use replink_frame::GoodbyeReason;
 use replink_handshake::{ControlMessage, Peer};
 
 use super::{is_transient, patience};
-use crate::Link;
-use crate::codec::inbound::IDLE_READ_LEN;
-use crate::codec::{Inbound, Received};
-use crate::live::LinkEnd;
-use crate::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
+use crate::os::link::Link;
+use crate::proto::codec::inbound::IDLE_READ_LEN;
+use crate::proto::codec::{Inbound, Received};
+use crate::proto::live::LinkEnd;
+use crate::proto::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
 
 /// The size of one read whose bytes are discarded.
 const DISCARD_LEN: usize = 4096;

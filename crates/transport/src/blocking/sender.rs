@@ -9,10 +9,10 @@ use replink_handshake::Peer;
 use thiserror::Error;
 
 use super::{is_transient, patience};
-use crate::Link;
-use crate::codec::{GatherWrite, Outbound, SendCause, SendError};
-use crate::live::ack_timeout::AckTimeout;
-use crate::memory::SLICES_MAX;
+use crate::os::link::Link;
+use crate::proto::codec::{GatherWrite, Outbound, SendCause, SendError};
+use crate::proto::live::ack_timeout::AckTimeout;
+use crate::proto::memory::SLICES_MAX;
 
 /// The sending half of a link. A send returns once the socket has accepted all of the bytes.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use replink_frame::ReplicaId;
 use thiserror::Error;
 
 use super::text::path_text;
-use crate::EndpointError;
 use crate::debug::debug_as_display;
+use crate::proto::endpoint::EndpointError;
 
 /// One error in a configuration: its location, the problem and the remedy.
 ///

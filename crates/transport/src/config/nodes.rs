@@ -7,7 +7,7 @@ use replink_frame::ReplicaId;
 use super::address::{self, Address};
 use super::keys;
 use super::reader::{Entry, Reporter, Table, integer_hint};
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 /// One replica of the roster: a `[[cluster.nodes]]` table.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -8,8 +8,8 @@ use super::caller::Contact;
 use super::conversation::CallError;
 use super::{CommittedRoster, View};
 use crate::config::NodeConfig;
-use crate::mesh::{Jitter, Role};
 use crate::proto::backoff::Backoff;
+use crate::proto::mesh::{Jitter, Role};
 
 /// The most announcements in flight.
 const CALLS_MAX: usize = 16;

@@ -10,8 +10,11 @@ use replink_handshake::Peer;
 use super::internals::{CallError, Caller, Joiner, Reply};
 use super::{Join, JoinError, Joined};
 use crate::blocking::handshake::{Timeouts, connect_until};
-use crate::exchange::{DialFailure, Exchange, Want};
-use crate::{Config, Endpoint, Link, fresh, incarnation};
+use crate::config::Config;
+use crate::os::entropy::{fresh, incarnation};
+use crate::os::link::Link;
+use crate::proto::endpoint::Endpoint;
+use crate::proto::exchange::{DialFailure, Exchange, Want};
 
 /// Asks a cluster for an id, and blocks until it has one. It follows redirects, and retries until the
 /// [timeout](Join::timeout). It logs each new reason for a retry.

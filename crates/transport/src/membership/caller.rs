@@ -10,10 +10,10 @@ use replink_handshake::{ChannelBinding, DialTarget, Fresh, Peer};
 
 use super::conversation::{CallError, Conversation};
 use super::wire::{Reply, Request};
-use crate::Endpoint;
 use crate::config::Address;
-use crate::exchange::{DialFailure, Dialing, Exchange, Want};
-use crate::mesh::PROBE_LANE;
+use crate::proto::endpoint::Endpoint;
+use crate::proto::exchange::{DialFailure, Dialing, Exchange, Want};
+use crate::proto::mesh::PROBE_LANE;
 
 /// Where to send an introduction.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,8 +9,8 @@ use replink_handshake::{Authenticated, DialError, Peer, Side};
 use thiserror::Error;
 
 use super::wire::{FRAME_SIZE_MAX, Malformed};
-use crate::codec::{Inbound, InboundError, Outbound, OutboundLimits, Received};
-use crate::exchange::{DialFailure, Exchange, Want};
+use crate::proto::codec::{Inbound, InboundError, Outbound, OutboundLimits, Received};
+use crate::proto::exchange::{DialFailure, Exchange, Want};
 
 /// The reason why an introduction has failed.
 #[derive(Error, Debug)]

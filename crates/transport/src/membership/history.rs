@@ -33,8 +33,9 @@ impl HistoryId {
     ///
     /// Fails if the operating system cannot provide randomness.
     #[cfg(feature = "entropy")]
-    pub fn random() -> Result<Self, crate::exchange::EntropyError> {
-        crate::incarnation().map(|number| Self(NonZeroU64::new(number).unwrap_or(NonZeroU64::MIN)))
+    pub fn random() -> Result<Self, crate::proto::exchange::EntropyError> {
+        crate::os::entropy::incarnation()
+            .map(|number| Self(NonZeroU64::new(number).unwrap_or(NonZeroU64::MIN)))
     }
 
     /// Creates the identity with this number, unless it is 0.

@@ -6,8 +6,8 @@ use thiserror::Error;
 use super::{CommittedRoster, HistoryId, Joined, Member};
 use crate::config::{Address, ConfigErrors};
 use crate::debug::debug_as_display;
-use crate::exchange::EntropyError;
-use crate::mesh::Role;
+use crate::proto::exchange::EntropyError;
+use crate::proto::mesh::Role;
 
 /// A replica's entry, and the first roster that it knows itself to be in.
 ///

@@ -14,12 +14,13 @@ use super::caller::{Caller, Contact};
 use super::conversation::CallError;
 use super::wire::{JOIN_DATA_MAX, Reply, Request};
 use super::{CommittedRoster, Member};
+use crate::DURATION_MAX;
 use crate::config::{Address, Config};
 use crate::debug::debug_as_display;
-use crate::exchange::DialFailure;
 use crate::proto::backoff::Backoff;
+use crate::proto::endpoint::Endpoint;
+use crate::proto::exchange::DialFailure;
 use crate::security::SecurityStatus;
-use crate::{DURATION_MAX, Endpoint};
 
 /// The id in the Hello of a joiner that has none yet, and that it expects of a member that it does not know (I-2).
 const NO_ID: ReplicaId = ReplicaId(u8::MAX);

@@ -9,7 +9,7 @@ use super::request::lost_disk;
 use super::wire::Reply;
 use super::{CommittedRoster, Decision, Member, Proposal, Sender, View};
 use crate::config::Address;
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 /// The most joins that wait for the embedder. The rest of the quota of introductions stays free for announcements.
 const OPEN_MAX: usize = 4;

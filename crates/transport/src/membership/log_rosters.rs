@@ -2,7 +2,7 @@
 
 use super::CommittedRoster;
 use crate::config::{ConfigErrors, NodeConfig, check_roster};
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 /// The two rosters of a log that [`Handle::follow_log`](crate::node::Handle::follow_log) needs. The default describes an
 /// empty log.

@@ -4,7 +4,7 @@ use replink_frame::ReplicaId;
 
 use super::HistoryId;
 use crate::config::{Address, ConfigErrors, NodeConfig, check_roster};
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 /// One entry of a [`CommittedRoster`].
 #[derive(Clone, PartialEq, Eq, Debug)]

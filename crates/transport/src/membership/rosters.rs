@@ -5,7 +5,7 @@ use replink_frame::ReplicaId;
 use super::log_rosters::members_to_link;
 use super::{CommittedRoster, LogRosters, Standing};
 use crate::config::NodeConfig;
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 /// What a node keeps of `follow_log` or `set_roster`, besides the members to link with.
 #[derive(Clone, PartialEq, Eq, Debug)]

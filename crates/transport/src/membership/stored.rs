@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{CommittedRoster, HistoryId, Member};
 use crate::config::Address;
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Member")]

@@ -13,7 +13,7 @@ use super::{
     Action, CommittedRoster, Decision, HistoryId, Member, MembershipEvent, Rosters, Sender, Tracker, View,
 };
 use crate::config::{Address, Config};
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 /// The tracker of the first member of a roster, in virtual time.
 struct Bench {

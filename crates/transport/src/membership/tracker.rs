@@ -20,7 +20,7 @@ use super::rosters::Progress;
 use super::wire::{Reply, Request};
 use super::{CommittedRoster, Decision, MembershipEvent, Proposal, Sender, View};
 use crate::config::Address;
-use crate::mesh::Jitter;
+use crate::proto::mesh::Jitter;
 
 /// What the node must do for a [`Tracker`]. A `u64` is the token of an incoming introduction.
 #[derive(PartialEq, Eq, Debug)]

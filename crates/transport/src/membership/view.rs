@@ -8,7 +8,7 @@ use replink_frame::{KeyId, ReplicaId};
 use super::caller::Contact;
 use super::{CommittedRoster, Member, Rosters};
 use crate::config::{Address, Config, NodeConfig};
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 /// The most addresses that a node takes from a learned roster (I-6). It dials each of them repeatedly.
 const LEARNED_ADDRESSES_MAX: usize = 16;

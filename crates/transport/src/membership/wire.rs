@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::{CommittedRoster, HistoryId, Member};
 use crate::config::Address;
-use crate::mesh::Role;
+use crate::proto::mesh::Role;
 
 /// The largest frame of an introduction. A roster of 256 members with the longest host names fits.
 pub(super) const FRAME_SIZE_MAX: u32 = 80 * 1024;

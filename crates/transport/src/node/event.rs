@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{Peer, PeerReject, Rejection, settings_of};
 
-use crate::codec::Admitted;
-use crate::exchange::UnreachableReason;
 use crate::membership::{JoinRequest, MembershipEvent};
-use crate::mesh::{DownReason, LinkId};
+use crate::proto::codec::Admitted;
+use crate::proto::exchange::UnreachableReason;
+use crate::proto::mesh::{DownReason, LinkId};
 use crate::report::failures::Failures;
 use crate::report::stats::RejectedBy;
 use crate::report::warning::Warning;

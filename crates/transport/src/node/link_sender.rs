@@ -15,10 +15,10 @@ use replink_frame::{GenericHeader, ReplicaId};
 use super::link::SharedLink;
 use super::shared::Shared;
 use super::wait::{self, WaitError, WaiterId};
-use crate::Link;
-use crate::codec::{QueuedFrame, SendCause, SendError, Sent};
-use crate::driver::Socket;
-use crate::mesh::LinkId;
+use crate::os::driver::Socket;
+use crate::os::link::Link;
+use crate::proto::codec::{QueuedFrame, SendCause, SendError, Sent};
+use crate::proto::mesh::LinkId;
 
 /// A sender for one link, for use on any thread. It skips the route lookup, which helps with many small
 /// frames.

@@ -17,10 +17,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::driver::Socket;
-use crate::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
-use crate::live::pulse::pings_faster_when_stuck;
-use crate::mesh::{ARRIVING_INTERVAL, LinkId, MeshSettings};
+use crate::os::driver::Socket;
+use crate::proto::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
+use crate::proto::live::pulse::pings_faster_when_stuck;
+use crate::proto::mesh::{ARRIVING_INTERVAL, LinkId, MeshSettings};
 use crate::sys::start_thread;
 
 /// An embedder that runs this long between two polls may have made its shard miss signs of liveness.

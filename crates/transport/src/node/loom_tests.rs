@@ -15,9 +15,9 @@ use super::hand_off::collector::{Collector, ExportedLink, PendingLink};
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::Activity;
 use super::mailbox::{ControlCommand, Mailboxes, Message, ShardCommand};
-use crate::codec::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
-use crate::driver::Socket;
-use crate::mesh::LinkId;
+use crate::os::driver::Socket;
+use crate::proto::codec::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
+use crate::proto::mesh::LinkId;
 
 /// A socket that counts the bytes written to it.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Socket for CountingSocket {
 type SharedMailboxes = Arc<Mailboxes<CountingSocket>>;
 
 fn mailboxes(shards: usize) -> SharedMailboxes {
-    Arc::new(Mailboxes::new((0..shards).map(|_| Arc::new(|| {}) as crate::driver::Waker)))
+    Arc::new(Mailboxes::new((0..shards).map(|_| Arc::new(|| {}) as crate::os::driver::Waker)))
 }
 
 fn local() -> Local {
@@ -62,8 +62,8 @@ fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
     let limits = OutboundLimits { frame_size: 1024, queue_frames: 8, queue_bytes: 8192 };
     let open = OpenLink {
         socket: CountingSocket::default(),
-        inbound: crate::codec::Inbound::new(receiving, limits.frame_size),
-        outbound: crate::codec::Outbound::new(sending, limits),
+        inbound: crate::proto::codec::Inbound::new(receiving, limits.frame_size),
+        outbound: crate::proto::codec::Outbound::new(sending, limits),
     };
     let owner = LinkOwner::new(LinkId(1), 0);
     let address = open.socket.peer_address();
@@ -249,7 +249,7 @@ fn a_shard_never_sleeps_on_a_non_empty_mailbox() {
             let bell = Arc::new(Bell(Notify::new()));
             let ringing = Arc::clone(&bell);
             let mailboxes: SharedMailboxes =
-                Arc::new(Mailboxes::new([Arc::new(move || ringing.0.notify()) as crate::driver::Waker]));
+                Arc::new(Mailboxes::new([Arc::new(move || ringing.0.notify()) as crate::os::driver::Waker]));
             let place = Arc::new(LinkOwner::new(LinkId(1), 0));
             // This thread polled the shard before. Once another thread does, its flushes must wake the shard.
             mailboxes.set_polling_thread(0);

@@ -16,10 +16,10 @@ use super::hand_off::collector::{Collector, PendingLink};
 use super::link::{Ending, LinkOwner, OwnedLink, SharedLink};
 use super::settings::Settings;
 use crate::config::Address;
-use crate::driver::{Token, Waker};
 use crate::membership::Decision;
 use crate::membership::internals::Contact;
-use crate::mesh::{DownReason, LinkId};
+use crate::os::driver::{Token, Waker};
+use crate::proto::mesh::{DownReason, LinkId};
 use crate::proto::peer_lane::PeerLane;
 use crate::sync::{AtomicUsize, Mutex, MutexGuard, current_thread};
 

@@ -9,8 +9,8 @@ use replink_handshake::Peer;
 
 use crate::config::{Address, Config, NodeConfig};
 use crate::membership::{CommittedRoster, Identity, LogRosters};
-use crate::memory::FrameMemory;
-use crate::mesh::CommandPolicy;
+use crate::proto::memory::FrameMemory;
+use crate::proto::mesh::CommandPolicy;
 
 /// The settings of a node that come from the embedder's code rather than from the configuration.
 ///

@@ -6,11 +6,11 @@ use replink_frame::ReplicaId;
 use thiserror::Error;
 
 use super::options::{NodeOptions, with_own_entry};
-use crate::Endpoint;
 use crate::config::{Address, Config, NodeConfig, UnusableConfig, check_roster};
 use crate::debug::debug_as_display;
 use crate::membership::{CommittedRoster, LogRosters, Rosters, Standing, View};
-use crate::mesh::{CommandPolicy, MeshSettings, Role};
+use crate::proto::endpoint::Endpoint;
+use crate::proto::mesh::{CommandPolicy, MeshSettings, Role};
 
 /// A configuration with the values derived from it. A reload replaces it as a whole.
 #[derive(Clone)]

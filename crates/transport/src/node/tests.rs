@@ -24,9 +24,10 @@ use super::control::resolver::{Resolver, threaded_resolver};
 use super::event::Event;
 use super::limits::LOOKUP_THREADS_MAX;
 use super::{Node, NodeOptions};
+use crate::blocking;
 use crate::config::{Address, Config, SecretFileError, Sources};
+use crate::os::link::Link;
 use crate::report::warning::Warning;
-use crate::{Link, blocking};
 
 /// A timeout or delay that outlasts the test.
 const NEVER: Duration = Duration::from_secs(12 * 3600);

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
-use crate::codec::SendCause;
 use crate::debug::debug_as_display;
+use crate::proto::codec::SendCause;
 
 /// Identifies a waiter across repeated registrations.
 pub(super) type WaiterId = u64;

@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use replink_handshake::{EphemeralSecret, Fresh, KemSeed, Nonce};
 use zeroize::Zeroizing;
 
-use crate::exchange::EntropyError;
+use crate::proto::exchange::EntropyError;
 
 /// Generates the nonce, the X25519 secret and the ML-KEM seed for one side of one handshake ([H-2](crate::protocol#h-2)).
 ///

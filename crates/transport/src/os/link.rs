@@ -11,10 +11,12 @@ use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
 
-use crate::codec::{GatherWrite, Inbound, Outbound};
-use crate::memory::SLICES_MAX;
 #[cfg(any(feature = "node", feature = "blocking"))]
-use crate::{SocketOptions, connecting};
+use crate::os::connecting;
+use crate::proto::codec::{GatherWrite, Inbound, Outbound};
+use crate::proto::memory::SLICES_MAX;
+#[cfg(any(feature = "node", feature = "blocking"))]
+use crate::proto::socket_options::SocketOptions;
 
 /// A connected TCP socket between two replicas. It is an ordinary socket whose descriptor can be duplicated.
 ///

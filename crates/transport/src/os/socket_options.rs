@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 
 use socket2::SockRef;
 
-use crate::SocketOptions;
+use crate::proto::socket_options::SocketOptions;
 
 impl SocketOptions {
     /// Sets the options on `socket`. Makes no system call if none is set.

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use replink_handshake::Peer;
 
-use crate::live::chain::{Chain, Tie, is_same_process};
-use crate::mesh::LinkId;
+use crate::proto::live::chain::{Chain, Tie, is_same_process};
+use crate::proto::mesh::LinkId;
 use crate::report::stats::LinkStats;
 
 #[derive(Default)]

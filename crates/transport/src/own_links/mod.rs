@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use replink_frame::ReplicaId;
 
-use crate::Config;
+use crate::config::Config;
 use crate::report::failures::Failures;
 use crate::report::stats::NodeStats;
 use crate::security::SecurityStatus;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use replink_frame::GoodbyeReason;
 
 use super::lane::{Entry, Lane};
-use crate::Config;
-use crate::live::limits::ARRIVING_INTERVAL;
-use crate::mesh::DownReason;
+use crate::config::Config;
+use crate::proto::live::limits::ARRIVING_INTERVAL;
+use crate::proto::mesh::DownReason;
 
 /// Stands in for a `heartbeat_timeout` of zero, as it does in a node's health check.
 const DEFAULT_STALL_LIMIT: Duration = Duration::from_secs(5);

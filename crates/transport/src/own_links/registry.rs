@@ -17,16 +17,17 @@ use replink_handshake::{Authentication, DialError, DialTarget, LinkName, NewestL
 use super::lane::{DeliveryPhase, Entry, Lane, Notices, Phase};
 use super::outage::{is_deliberate, is_missed, is_stalled};
 use super::reload_warnings::{ReloadWarnings, log_warning};
-use crate::codec::InboundError;
-use crate::exchange::{AcceptFailure, Accepting, DialFailure, Step, StreamError};
-use crate::live::chain::Names;
-use crate::mesh::{DownReason, LinkId, Loss, PROBE_LANE};
+use crate::config::Config;
+use crate::proto::codec::InboundError;
+use crate::proto::endpoint::Endpoint;
+use crate::proto::exchange::{AcceptFailure, Accepting, DialFailure, Step, StreamError};
+use crate::proto::live::chain::Names;
+use crate::proto::mesh::{DownReason, LinkId, Loss, PROBE_LANE};
 use crate::report::failures::{Failures, LastDown};
 use crate::report::reload_checks::DroppedKeyCheck;
 use crate::report::stats::{
     Counters, EndedStats, LinkStats, NodeStats, PeerStats, RejectedBy, add_written, key_stats,
 };
-use crate::{Config, Endpoint};
 
 /// The state that all clones of an endpoint and all of its links share.
 pub struct Registry {

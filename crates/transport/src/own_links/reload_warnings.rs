@@ -3,8 +3,8 @@
 use replink_frame::ReplicaId;
 use replink_handshake::Peer;
 
-use crate::Config;
-use crate::mesh::CommandPolicy;
+use crate::config::Config;
+use crate::proto::mesh::CommandPolicy;
 use crate::report::reload_checks::{DroppedKeyCheck, removed_voters};
 use crate::report::warning::Warning;
 

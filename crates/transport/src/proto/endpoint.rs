@@ -12,14 +12,15 @@ use replink_handshake::{
 };
 use thiserror::Error;
 
-use crate::codec::OutboundLimits;
 use crate::debug::debug_as_display;
+use crate::proto::codec::OutboundLimits;
 #[cfg(feature = "config")]
-use crate::gate::EndpointGate;
+use crate::proto::gate::EndpointGate;
+use crate::proto::heartbeat::Heartbeat;
 use crate::proto::lanes_and_age::LanesAndAge;
 use crate::proto::offer::NextOffers;
+use crate::proto::socket_options::SocketOptions;
 use crate::proto::standing::Standing;
-use crate::{Heartbeat, SocketOptions};
 
 /// The identity and link policy of one replica, from which an [`Endpoint`] is built.
 #[derive(Clone, Debug)]

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use replink_frame::{ReplicaId, Status};
 
 use super::stats::{PeerStats, RejectedBy};
-use crate::exchange::{Unfinished, UnreachableReason};
-use crate::mesh::DownReason;
+use crate::proto::exchange::{Unfinished, UnreachableReason};
+use crate::proto::mesh::DownReason;
 
 /// How long a lost link counts in `replink_peer_recent_losses`.
 pub const LOSS_WINDOW: Duration = Duration::from_secs(300);

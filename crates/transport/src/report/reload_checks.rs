@@ -4,7 +4,7 @@ use replink_frame::{KeyId, Status};
 use replink_handshake::Peer;
 
 use super::warning::Warning;
-use crate::mesh::{MeshSettings, Role};
+use crate::proto::mesh::{MeshSettings, Role};
 
 /// Returns a warning if a reload has removed a majority of the voters, as a template with incomplete input might.
 pub(crate) fn removed_voters(before: &MeshSettings, after: &MeshSettings) -> Option<Warning> {

@@ -9,13 +9,13 @@ use std::time::Duration;
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{Authentication, KeyRing, Peer};
 
-use crate::codec::OutboundStats;
 use crate::config::{Config, NodeConfig};
-use crate::exchange::UnreachableReason;
 use crate::membership::{CommittedRoster, Findings, Standing};
+use crate::proto::codec::OutboundStats;
+use crate::proto::exchange::UnreachableReason;
 #[cfg(doc)]
-use crate::mesh::DownReason;
-use crate::mesh::{LinkId, Role, RoundTrip};
+use crate::proto::mesh::DownReason;
+use crate::proto::mesh::{LinkId, Role, RoundTrip};
 use crate::proto::peer_lane::PeerLane;
 use crate::security::KeyStats;
 

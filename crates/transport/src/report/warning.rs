@@ -7,8 +7,8 @@ use replink_frame::{Flags, ReplicaId};
 use replink_handshake::settings_of;
 
 use super::own_address::AddressMismatch;
-use crate::mesh::{self, LinkId};
 use crate::proto::endpoint::SET_A_KEY;
+use crate::proto::mesh::{self, LinkId};
 
 /// A condition that needs an operator's attention. Its `Display` text says what to do.
 #[derive(Clone, PartialEq, Eq, Debug)]

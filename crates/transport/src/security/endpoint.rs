@@ -5,9 +5,9 @@
 use replink_frame::ReplicaId;
 
 use super::SecurityStatus;
-use crate::Endpoint;
 use crate::config::{Address, Config, UnusableConfig};
-use crate::gate::{EndpointGate, Terms};
+use crate::proto::endpoint::Endpoint;
+use crate::proto::gate::{EndpointGate, Terms};
 use crate::proto::lanes_and_age::LanesAndAge;
 
 impl Config {

@@ -15,15 +15,15 @@ use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{DialError, Peer, PeerReject, Rejection};
 
 use crate::LOGGED_EVENT;
-use crate::exchange::{
-    AcceptFailure, Declined, DialFailure, Step, StreamError, Unfinished, UnreachableReason,
-};
-use crate::gate::{Refused, Source};
 use crate::membership::internals::{CallError, Contact};
 use crate::membership::{JoinRequest, MembershipEvent};
-use crate::mesh::{DownReason, MeshSettings, Warned};
 use crate::node::event::{Event, Refusal, Reloaded, Unreachable};
 use crate::node::settings::Settings;
+use crate::proto::exchange::{
+    AcceptFailure, Declined, DialFailure, Step, StreamError, Unfinished, UnreachableReason,
+};
+use crate::proto::gate::{Refused, Source};
+use crate::proto::mesh::{DownReason, MeshSettings, Warned};
 use crate::proto::peer_lane::PeerLane;
 use crate::report::failures::Failures;
 use crate::report::reload_checks::{DroppedKeyCheck, removed_voters};

@@ -15,16 +15,16 @@ use replink_handshake::{
     Authenticated, Availability, ChannelBinding, DialTarget, LinkName, NewestLink, Peer, Rejection, Verified,
 };
 
-use crate::Endpoint;
-use crate::driver::{Driver, Registration, Socket, Token};
-use crate::exchange::{
+use crate::membership::Conversation;
+use crate::membership::internals::{CallError, Caller, Contact, Reply, Request};
+use crate::os::driver::{Driver, Registration, Socket, Token};
+use crate::proto::endpoint::Endpoint;
+use crate::proto::exchange::{
     AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Leaving, Unfinished, VersionOneKeys,
     Want,
 };
-use crate::gate::{Gate, Refused, Slot, Terms};
-use crate::membership::Conversation;
-use crate::membership::internals::{CallError, Caller, Contact, Reply, Request};
-use crate::memory::{BLOCK_SIZE, ReceiveMemory};
+use crate::proto::gate::{Gate, Refused, Slot, Terms};
+use crate::proto::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::proto::peer_lane::PeerLane;
 
 /// All handshakes in flight, and the [`Gate`] that limits the incoming ones.

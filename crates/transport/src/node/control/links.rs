@@ -34,10 +34,10 @@ use std::time::Instant;
 use replink_frame::ReplicaId;
 use replink_handshake::{Authentication, Peer};
 
-use crate::driver::Socket;
-use crate::live::ack_timeout::AckTimeout;
-use crate::mesh::LinkId;
 use crate::node::link::{Ending, SharedLink};
+use crate::os::driver::Socket;
+use crate::proto::live::ack_timeout::AckTimeout;
+use crate::proto::mesh::LinkId;
 use crate::proto::peer_lane::PeerLane;
 use crate::report::stats::Tally;
 

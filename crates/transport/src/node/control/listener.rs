@@ -3,8 +3,8 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::SocketOptions;
-use crate::driver::{Driver, Registration, Token};
+use crate::os::driver::{Driver, Registration, Token};
+use crate::proto::socket_options::SocketOptions;
 
 /// The listener's driver token. Connections use the tokens above it.
 const TOKEN: Token = Token(0);

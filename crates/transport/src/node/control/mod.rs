@@ -60,15 +60,15 @@ use super::liveness::AckMonitor;
 use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
 use super::settings::Settings;
 use super::shared::Shared;
-use crate::driver::{Completion, Driver, Socket, Token};
-use crate::exchange::{AcceptFailure, DialFailure};
-use crate::gate::Terms;
-use crate::live::chain::Names;
-use crate::live::drain::{holds_frames, is_host_answering};
-use crate::live::losses::{Unsent, arriving_window};
-use crate::live::pulse::pings_faster_when_stuck;
 use crate::membership::internals::{CallError, Contact, Reply};
-use crate::mesh::{
+use crate::os::driver::{Completion, Driver, Socket, Token};
+use crate::proto::exchange::{AcceptFailure, DialFailure};
+use crate::proto::gate::Terms;
+use crate::proto::live::chain::Names;
+use crate::proto::live::drain::{holds_frames, is_host_answering};
+use crate::proto::live::losses::{Unsent, arriving_window};
+use crate::proto::live::pulse::pings_faster_when_stuck;
+use crate::proto::mesh::{
     Action, DRAINING_RETRY_MS, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye,
 };
 use crate::proto::peer_lane::PeerLane;

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use replink_frame::ReplicaId;
 
 use crate::config::{Address, Config, NodeConfig};
-use crate::mesh::Warned;
 use crate::node::mailbox::Resolution;
+use crate::proto::mesh::Warned;
 use crate::sys::start_thread;
 
 /// The shortest time between two lookups of one name, however often its replica is unreachable.

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::time::Instant;
 
-use crate::mesh::{Action, Mesh};
+use crate::proto::mesh::{Action, Mesh};
 
 /// A [`Mesh`] that caches its next timeout until it is next borrowed mutably.
 ///

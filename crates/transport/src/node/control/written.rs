@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use crate::live::drain::ACKNOWLEDGED_CHECK_INTERVAL;
-use crate::mesh::LinkId;
+use crate::proto::live::drain::ACKNOWLEDGED_CHECK_INTERVAL;
+use crate::proto::mesh::LinkId;
 
 /// The links whose owners have finished with them, and whose ends control keeps from the mesh until the peer's host has
 /// acknowledged their frames (D-14). No operation completes at that moment, so control checks them periodically.

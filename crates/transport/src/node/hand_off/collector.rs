@@ -5,11 +5,11 @@ use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use crate::Link;
-use crate::codec::{Inbound, Outbound};
-use crate::driver::{Socket, Waker};
-use crate::mesh::{DownReason, Loss, UnfinishedLanes};
 use crate::node::link::{OpenLink, SharedLink};
+use crate::os::driver::{Socket, Waker};
+use crate::os::link::Link;
+use crate::proto::codec::{Inbound, Outbound};
+use crate::proto::mesh::{DownReason, Loss, UnfinishedLanes};
 
 /// A link that its shard has given up, with both codecs.
 pub(in crate::node) struct ExportedLink<S> {

@@ -11,9 +11,6 @@ use zeroize::Zeroizing;
 use super::collector::{Collected, Collector, ExportedLink};
 use super::transfer::{errors_of, export_links};
 use crate::config::Config;
-use crate::driver::{Driver, Socket};
-use crate::hand_off::HandOffError;
-use crate::hand_off::link_state::{self, Body, Failure};
 use crate::node::control::Startup;
 use crate::node::control::resolver::Resolver;
 use crate::node::handle::Handle;
@@ -22,6 +19,9 @@ use crate::node::link::OpenLink;
 use crate::node::settings::Settings;
 use crate::node::shard::Shard;
 use crate::node::{BindError, NodeOptions, assemble};
+use crate::os::driver::{Driver, Socket};
+use crate::os::hand_off::HandOffError;
+use crate::os::hand_off::link_state::{self, Body, Failure};
 use crate::sync::lock;
 
 /// How long a simulated hand-off lets each `Messenger` drain.

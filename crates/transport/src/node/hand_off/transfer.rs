@@ -14,12 +14,8 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 
 use super::collector::{Collected, Collector, ExportedLink, InheritedLinks};
-use crate::codec::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
-use crate::driver::{Socket, SystemDriver};
-use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
-use crate::mesh::{MeshSettings, UnfinishedLanes};
 use crate::node::handle::Handle;
 use crate::node::kit::layer::hand_off::LayerHandOff;
 use crate::node::link::{OpenLink, SharedLink};
@@ -27,7 +23,12 @@ use crate::node::mailbox::ControlCommand;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::{BindError, Node, NodeOptions};
-use crate::{Endpoint, Link};
+use crate::os::driver::{Socket, SystemDriver};
+use crate::os::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
+use crate::os::link::Link;
+use crate::proto::codec::SendCause;
+use crate::proto::endpoint::Endpoint;
+use crate::proto::mesh::{MeshSettings, UnfinishedLanes};
 
 /// File descriptors kept free for the shards while inherited links are received.
 const RESERVED_DESCRIPTORS: usize = 64;

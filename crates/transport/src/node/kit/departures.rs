@@ -6,8 +6,8 @@ use std::time::Instant;
 use replink_frame::{KeyId, ReplicaId};
 
 use crate::config::{Address, Config};
-use crate::mesh::{MeshSettings, Role};
 use crate::node::settings::Settings;
+use crate::proto::mesh::{MeshSettings, Role};
 use crate::proto::peer_lane::PeerLane;
 
 /// The members that the roster has lost, but that the mesh still counts. They cannot complete a new handshake.

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, ReplicaId};
 
-use crate::codec::SendCause;
-use crate::memory::pool::BufferPool;
-use crate::mesh::{LinkId, Role};
+use crate::proto::codec::SendCause;
+use crate::proto::memory::pool::BufferPool;
+use crate::proto::mesh::{LinkId, Role};
 
 /// The node beneath a message layer.
 pub trait Host: Send + Sync {

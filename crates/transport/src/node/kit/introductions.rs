@@ -9,13 +9,13 @@ use replink_frame::{ReplicaId, Status};
 use replink_handshake::Peer;
 
 use crate::config::Address;
-use crate::driver::{Socket, Token};
 use crate::membership::internals::{CallError, Caller, Contact, Reply, Request};
 use crate::membership::{Action, Decision, JoinRequest, MembershipEvent, Sender, Tracker};
 use crate::node::control::resolver::Resolver;
 use crate::node::mailbox::ControlCommand;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
+use crate::os::driver::{Socket, Token};
 
 /// The most authenticated incoming introductions at a time (I-3).
 const INCOMING_MAX: usize = 16;

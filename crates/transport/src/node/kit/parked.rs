@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use crate::driver::Socket;
-use crate::mesh::MeshSettings;
 use crate::node::link::OpenLink;
+use crate::os::driver::Socket;
+use crate::proto::mesh::MeshSettings;
 
 /// Links that wait for the embedder's first `follow_log`, which may add their peers (I-11).
 ///

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use crate::membership::MembershipEvent;
-use crate::mesh::LinkId;
 use crate::node::event::Event;
+use crate::proto::mesh::LinkId;
 use crate::proto::peer_lane::PeerLane;
 use crate::report::warning::Warning;
 

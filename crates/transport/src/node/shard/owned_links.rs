@@ -3,9 +3,9 @@
 use std::collections::hash_map::{HashMap, Keys};
 use std::hash::BuildHasherDefault;
 
-use crate::driver::CountedHasher;
-use crate::mesh::LinkId;
 use crate::node::link::OwnedLink;
+use crate::os::driver::CountedHasher;
+use crate::proto::mesh::LinkId;
 
 /// A link's position in [`OwnedLinks`]. It is valid until the link is removed.
 pub(super) type LinkIndex = usize;

@@ -14,12 +14,6 @@ use replink_handshake::{Fresh, cluster_id};
 use replink_harness::watchdog::with_watchdog;
 
 use super::{Events, Shard};
-use crate::codec::{GatherWrite, Inbound, NextWrite, Outbound, OutboundLimits, SendCause};
-use crate::driver::{Completion, Departures, Driver, Registration, Released, Socket, Token, Waker};
-use crate::exchange::EntropyError;
-use crate::exchange::tests::session;
-use crate::memory::{Block, ReceiveMemory, SendBatch};
-use crate::mesh::{DownReason, LinkId, Loss};
 use crate::node::NodeOptions;
 use crate::node::event::Event;
 use crate::node::hand_off::collector::{Collector, PendingLink};
@@ -30,6 +24,12 @@ use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::tests::config;
 use crate::node::wait::WaitError;
+use crate::os::driver::{Completion, Departures, Driver, Registration, Released, Socket, Token, Waker};
+use crate::proto::codec::{GatherWrite, Inbound, NextWrite, Outbound, OutboundLimits, SendCause};
+use crate::proto::exchange::EntropyError;
+use crate::proto::exchange::tests::session;
+use crate::proto::memory::{Block, ReceiveMemory, SendBatch};
+use crate::proto::mesh::{DownReason, LinkId, Loss};
 use crate::report::stats::Tally;
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };
@@ -81,7 +81,7 @@ impl Driver for InstantDriver {
         0
     }
     fn fresh(&mut self) -> Result<Fresh, EntropyError> {
-        crate::fresh()
+        crate::os::entropy::fresh()
     }
     fn listen(&mut self, token: Token, (): &()) -> io::Result<Registration> {
         Ok(Registration::new(token, &self.departures))

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use crate::driver::Socket;
-use crate::mesh::LinkId;
 use crate::node::link::SharedLink;
+use crate::os::driver::Socket;
+use crate::proto::mesh::LinkId;
 use crate::report::stats::Tally;
 
 /// Each link, with the part of its traffic that is already in the totals. A `Handle` that outlives control must keep no socket open.

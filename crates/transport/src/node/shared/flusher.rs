@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::codec::outbound::FollowUp;
-use crate::driver::Socket;
 use crate::node::link::SharedLink;
 use crate::node::mailbox::Mailboxes;
+use crate::os::driver::Socket;
+use crate::proto::codec::outbound::FollowUp;
 
 /// Asks the owner of a link to write its send queue. Any thread may use it.
 pub(in crate::node) struct Flusher<S> {

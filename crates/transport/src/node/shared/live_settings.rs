@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use replink_frame::ReplicaId;
 
-use crate::mesh::MeshSettings;
 use crate::node::liveness;
 use crate::node::settings::{ReloadError, Settings};
+use crate::proto::mesh::MeshSettings;
 use crate::sync::lock;
 
 /// Keeps an idle shard from spinning if `heartbeat_timeout` is very short.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use replink_frame::{Command, ReplicaId};
 
-use crate::mesh::{CommandPolicy, MeshSettings, Role};
+use crate::proto::mesh::{CommandPolicy, MeshSettings, Role};
 
 /// Which replica may send which command.
 pub(in crate::node) struct Permissions {

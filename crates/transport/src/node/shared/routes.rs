@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use crate::driver::Socket;
-use crate::mesh::LinkId;
 use crate::node::link::SharedLink;
 use crate::node::wait::Waiters;
+use crate::os::driver::Socket;
+use crate::proto::mesh::LinkId;
 use crate::proto::peer_lane::PeerLane;
 
 /// The routes of a node, for use on any thread.

@@ -10,8 +10,8 @@ use socket2::SockRef;
 
 use super::{DEADLINE, config, listen};
 use crate::config::{Config, DriverChoice};
-use crate::driver::{Completion, Driver, SystemDriver, Token};
 use crate::node::{Node, NodeOptions, ReloadError, Shard};
+use crate::os::driver::{Completion, Driver, SystemDriver, Token};
 
 /// The low-water mark, and the sizes of the send and receive buffers. All are below the kernel's default limits.
 type Sizes = [u32; 3];
@@ -99,7 +99,8 @@ fn drivers_set_the_options_before_a_connection_exists() {
 fn a_connection_from_before_the_start_gets_every_option() {
     use replink_handshake::DialTarget;
 
-    use crate::{Link, blocking};
+    use crate::blocking;
+    use crate::os::link::Link;
 
     for driver in ["auto", "poll"] {
         let config = tuned(config(driver), FIRST);
@@ -140,7 +141,7 @@ fn a_reload_changes_the_options_of_live_links_but_cannot_unset_them() {
 fn only_a_first_or_larger_receive_buffer_needs_a_new_connection() {
     let options = |sizes| tuned(config("auto"), sizes).link.socket_options();
     let old = options([8192; 3]);
-    assert!(old.needs_new_connection(crate::SocketOptions::default()));
+    assert!(old.needs_new_connection(crate::proto::socket_options::SocketOptions::default()));
     assert!(options([8192, 8192, 8193]).needs_new_connection(old));
     for sizes in [[8192; 3], [4096; 3], [16_384, 16_384, 8192]] {
         assert!(!options(sizes).needs_new_connection(old), "{sizes:?}");
@@ -178,7 +179,8 @@ fn the_blocking_driver_sets_the_options_at_both_ends() {
     with_watchdog(|| {
         use replink_handshake::{Availability, DialTarget};
 
-        use crate::{Link, blocking};
+        use crate::blocking;
+        use crate::os::link::Link;
 
         let endpoint = |id, sizes| tuned(config("auto"), sizes).endpoint(ReplicaId(id), None, 7).unwrap();
         let (listener, deadline) = (listen(), Instant::now() + DEADLINE);

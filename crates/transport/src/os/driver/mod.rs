@@ -28,10 +28,10 @@ use std::{fmt, io};
 
 use replink_handshake::Fresh;
 
-use crate::SocketOptions;
-use crate::codec::GatherWrite;
-use crate::exchange::EntropyError;
-use crate::memory::{Block, ReceiveMemory, SendBatch};
+use crate::proto::codec::GatherWrite;
+use crate::proto::exchange::EntropyError;
+use crate::proto::memory::{Block, ReceiveMemory, SendBatch};
+use crate::proto::socket_options::SocketOptions;
 
 pub use system::SystemDriver;
 

@@ -12,9 +12,10 @@ use super::io_uring::IoUringDriver;
 use super::poll::PollDriver;
 use super::{Completion, Driver, Registration, Released, Socket, Token, Waker};
 use crate::config::DriverChoice as Choice;
-use crate::exchange::EntropyError;
-use crate::memory::{Block, ReceiveMemory, SendBatch};
-use crate::{Link, SocketOptions};
+use crate::os::link::Link;
+use crate::proto::exchange::EntropyError;
+use crate::proto::memory::{Block, ReceiveMemory, SendBatch};
+use crate::proto::socket_options::SocketOptions;
 
 /// Evaluates `$call` on the selected driver.
 macro_rules! either {

@@ -9,9 +9,9 @@ use rustix::net::{RecvAncillaryBuffer, RecvFlags, recv, recvmsg};
 use socket2::SockRef;
 
 use super::Token;
-use crate::connecting;
-use crate::memory::{ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
+use crate::os::connecting;
 use crate::os::link::SEND_NONBLOCKING;
+use crate::proto::memory::{ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
 
 /// The listen backlog, which the kernel may lower.
 ///

@@ -19,8 +19,8 @@ use socket2::SockRef;
 use super::io_uring::IoUringDriver;
 use super::poll::PollDriver;
 use super::{Completion, Driver, Registration, SystemDriver, Table, Token};
-use crate::Link;
-use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
+use crate::os::link::Link;
+use crate::proto::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
 
 /// The timeout after which a test fails. A passing test never waits this long.
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -17,7 +17,7 @@ use rustix::net::{
 use rustix::process::geteuid;
 
 use super::{DescriptorError, HandOffError};
-use crate::Link;
+use crate::os::link::Link;
 
 /// The number of descriptors that one `recvmsg` accepts: enough to distinguish one from several. The kernel
 /// closes any others and sets `MSG_CTRUNC`.

@@ -6,8 +6,8 @@ use replink_frame::{ClusterId, FrameError, ReplicaId};
 use replink_handshake::{IssueError, TicketError};
 use thiserror::Error;
 
-use crate::codec::InboundError;
-use crate::exchange::EntropyError;
+use crate::proto::codec::InboundError;
+use crate::proto::exchange::EntropyError;
 
 /// An error that ends either the whole transfer or the transfer of one link. Each variant says which.
 #[derive(Error, Debug)]

@@ -13,11 +13,11 @@ use zeroize::Zeroizing;
 
 use super::channel::Channel;
 use super::{HandOffError, RefusedLink, StateError};
-use crate::Endpoint;
-use crate::codec::inbound::InboundState;
-use crate::codec::outbound::{self, OutboundState, SEALED_MAX};
-use crate::codec::{Inbound, Outbound, OutboundLimits};
-use crate::memory::BLOCK_SIZE;
+use crate::proto::codec::inbound::InboundState;
+use crate::proto::codec::outbound::{self, OutboundState, SEALED_MAX};
+use crate::proto::codec::{Inbound, Outbound, OutboundLimits};
+use crate::proto::endpoint::Endpoint;
+use crate::proto::memory::BLOCK_SIZE;
 
 /// Serializes a link's codecs and passes the parts to `emit`, starting with a ticket bound to `socket_id`.
 pub(crate) fn pack<T>(

@@ -12,8 +12,9 @@ use super::channel::{self, Channel};
 use super::link_state::{self, STATE_HEAD_LEN};
 use super::message::{self, ANSWER_LEN, GREETING_LEN, Kind};
 use super::{HandOffError, NodeState};
-use crate::codec::{Inbound, Outbound};
-use crate::{Endpoint, Link};
+use crate::os::link::Link;
+use crate::proto::codec::{Inbound, Outbound};
+use crate::proto::endpoint::Endpoint;
 
 /// The side of a hand-off that sends links, in the old process.
 pub struct Predecessor<'a> {

@@ -11,8 +11,10 @@ use super::channel::{self, Channel, Descriptors};
 use super::link_state::{self, Body, Failure};
 use super::message::{self, HEAD_LEN, Kind, NODE_LEN};
 use super::{HandOffError, NodeState, RefusalCode, RefusedLink};
-use crate::codec::{Inbound, Outbound};
-use crate::{Endpoint, Link, fresh};
+use crate::os::entropy::fresh;
+use crate::os::link::Link;
+use crate::proto::codec::{Inbound, Outbound};
+use crate::proto::endpoint::Endpoint;
 
 /// The side of a hand-off that receives links, in the new process.
 pub struct Successor<'a> {

@@ -16,8 +16,8 @@ use replink_handshake::{
 
 use super::frames::{Cause, Incoming, Outgoing, write_then_read};
 use super::{AcceptFailure, Declined, Exchange, Leaving, Step, StreamError, Want};
-use crate::Endpoint;
-use crate::gate::Slot;
+use crate::proto::endpoint::Endpoint;
+use crate::proto::gate::Slot;
 
 /// The handshake on one accepted connection, under a single deadline. An unauthenticated peer costs one
 /// 256-byte buffer in each direction, and no allocation other than its ephemeral secrets.

@@ -16,7 +16,7 @@ use replink_handshake::{
 
 use super::frames::{Cause, Incoming, Outgoing, write_then_read};
 use super::{DialFailure, Exchange, Step, StreamError, Want};
-use crate::Endpoint;
+use crate::proto::endpoint::Endpoint;
 use crate::proto::offer::{NextOffers, Offer};
 
 /// One attempt to establish a link, under a single deadline. It tries the peer's addresses in order, and at

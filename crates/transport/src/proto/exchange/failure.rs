@@ -9,7 +9,7 @@ use replink_handshake::{DialError, PeerReject, Rejection, settings_of};
 use thiserror::Error;
 
 use crate::debug::debug_as_display;
-use crate::gate::Refused;
+use crate::proto::gate::Refused;
 
 /// The handshake frame that was being sent or received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

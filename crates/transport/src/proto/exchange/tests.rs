@@ -14,7 +14,7 @@ use replink_handshake::{
 };
 
 use super::{Accepted, Accepting, DialFailure, Dialing, Exchange, Want};
-use crate::{Endpoint, EndpointSettings};
+use crate::proto::endpoint::{Endpoint, EndpointSettings};
 
 /// A numbered connection that counts as open until it is dropped.
 #[derive(PartialEq, Eq, Debug)]
@@ -339,7 +339,7 @@ mod dialer {
     //! How the dialer handles answers.
 
     use super::*;
-    use crate::exchange::{Step, StreamError};
+    use crate::proto::exchange::{Step, StreamError};
     use replink_handshake::{Availability, DialError};
 
     fn rejected(failure: &DialFailure) -> Option<(Status, bool)> {
@@ -375,7 +375,7 @@ mod dialer {
         feed(&mut accepting, &reject, 256, now);
         assert!(!is_open(2));
         assert!(
-            matches!(accepting.finish(), Accepted::Failed(crate::exchange::AcceptFailure::RejectedByPeer(reject))
+            matches!(accepting.finish(), Accepted::Failed(crate::proto::exchange::AcceptFailure::RejectedByPeer(reject))
         if reject.status == Status::POLICY_MISMATCH && reject.authenticated)
         );
 
@@ -576,7 +576,7 @@ mod fallback {
     //! Falling back from one address to the next.
 
     use super::*;
-    use crate::exchange::{Step, StreamError};
+    use crate::proto::exchange::{Step, StreamError};
     use replink_handshake::{Availability, DialError};
 
     /// Makes the current address fail in some way before the peer is authenticated.
@@ -889,7 +889,7 @@ mod acceptor {
 
     use super::migration::migrating;
     use super::*;
-    use crate::exchange::{AcceptFailure, Declined, Step, StreamError};
+    use crate::proto::exchange::{AcceptFailure, Declined, Step, StreamError};
     use replink_handshake::{Availability, Rejection};
 
     fn accept(acceptor: &Endpoint, now: Instant) -> Accepting<Link> {
@@ -1201,7 +1201,7 @@ mod linger {
     //! What a rejected peer receives, and the limits on what it can cost.
 
     use super::*;
-    use crate::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX, Leaving};
+    use crate::proto::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX, Leaving};
     use replink_handshake::Availability;
 
     fn leaving(deadline: Duration, now: Instant) -> Leaving<Link> {
@@ -1447,7 +1447,7 @@ mod version_one {
     //! Key rings in version 1, whose Hello names no key (K-2, D-6).
 
     use super::*;
-    use crate::exchange::{AcceptFailure, VersionOneKeys};
+    use crate::proto::exchange::{AcceptFailure, VersionOneKeys};
     use replink_handshake::Authentication;
 
     fn version_one(replica: u8, keys: &[u8]) -> Endpoint {
@@ -1601,7 +1601,7 @@ mod frames {
 
     use super::pair::{UNBOUND, run_handshake};
     use super::*;
-    use crate::codec::{Inbound, Outbound, OutboundLimits, Received};
+    use crate::proto::codec::{Inbound, Outbound, OutboundLimits, Received};
 
     /// The number of frames, each at least one record. Miri is slow, so it gets few; other runs cross a key
     /// update (S-4).

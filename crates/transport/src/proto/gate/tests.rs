@@ -8,7 +8,7 @@ use replink_handshake::{Availability, ChannelBinding, DialTarget};
 
 use super::*;
 use crate::config::{Config, SystemSources};
-use crate::fresh;
+use crate::os::entropy::fresh;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -19,7 +19,7 @@ use replink_handshake::{NewestLink, Side};
 
 use super::renewal::has_goodbye;
 #[cfg(feature = "node")]
-use crate::codec::{Inbound, Outbound};
+use crate::proto::codec::{Inbound, Outbound};
 #[cfg(feature = "node")]
 use crate::proto::standing::Standing;
 

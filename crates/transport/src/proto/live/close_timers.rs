@@ -12,7 +12,7 @@
 use std::time::{Duration, Instant};
 
 use super::drain::{Drain, Progress};
-use crate::exchange::LINGER_TIME_MAX;
+use crate::proto::exchange::LINGER_TIME_MAX;
 
 #[derive(Clone, Copy)]
 pub(super) enum Timer {

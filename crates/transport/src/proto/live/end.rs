@@ -6,7 +6,7 @@ use std::time::Duration;
 use replink_frame::{FrameError, GoodbyeReason, HEADER_SIZE};
 use thiserror::Error;
 
-use crate::codec::InboundError;
+use crate::proto::codec::InboundError;
 
 /// The reason why no more frames will arrive.
 #[derive(Error, Debug)]

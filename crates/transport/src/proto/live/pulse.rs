@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use replink_frame::Version;
 
 use super::limits::{ARRIVING_INTERVAL, LEAVE_MAX};
-use crate::Heartbeat;
+use crate::proto::heartbeat::Heartbeat;
 
 /// Returns the time between two pings on a link of `version`, or `None` if this end sends none. `configured` is its
 /// `heartbeat_interval`.

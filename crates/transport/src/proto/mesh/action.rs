@@ -7,7 +7,7 @@ use replink_frame::{Command, Flags, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::Peer;
 
 use super::DownReason;
-use crate::MissingProtection;
+use crate::proto::endpoint::MissingProtection;
 
 /// Identifies one link. The caller assigns the ids and never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

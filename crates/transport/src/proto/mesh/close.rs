@@ -5,7 +5,7 @@ use std::time::Instant;
 use replink_frame::GoodbyeReason;
 
 use super::DownReason;
-pub(crate) use crate::live::renewal::has_goodbye;
+pub(crate) use crate::proto::live::renewal::has_goodbye;
 
 /// A graceful close, from this end's goodbye until the link is removed.
 pub(super) struct GracefulClose {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use replink_frame::{Command, GoodbyeReason, Status};
 use replink_handshake::PeerReject;
 
-use crate::codec::InboundError;
-use crate::live::{LinkEnd, owed_for};
+use crate::proto::codec::InboundError;
+use crate::proto::live::{LinkEnd, owed_for};
 
 /// Why a link went down. Section 4 of the protocol distinguishes a peer that *left* with a goodbye from one
 /// that was *lost*.

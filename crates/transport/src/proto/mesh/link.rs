@@ -34,10 +34,10 @@ use super::pings::Pings;
 use super::redial::Jitter;
 use super::renewal::{Renewal, RenewalStep};
 use super::{DownReason, Loss, MeshSettings};
-use crate::live::drain::{Drain, Progress};
-use crate::live::losses::Losses;
-use crate::live::renewal::replacement_wait;
-use crate::live::round_trip::{RoundTrip, RoundTrips};
+use crate::proto::live::drain::{Drain, Progress};
+use crate::proto::live::losses::Losses;
+use crate::proto::live::renewal::replacement_wait;
+use crate::proto::live::round_trip::{RoundTrip, RoundTrips};
 
 /// One established link.
 pub(super) struct MeshLink {

@@ -43,8 +43,8 @@ use replink_frame::{Command, GoodbyeReason, KeyId, ReplicaId, Status, Version};
 use replink_handshake::LinkName;
 use replink_handshake::{Authentication, DialError, Peer, Side};
 
-pub use crate::live::limits::{ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX, RETIRE_SPREAD};
-pub use crate::live::round_trip::RoundTrip;
+pub use crate::proto::live::limits::{ARRIVING_INTERVAL, LEAVE_MAX, PINGS_IN_FLIGHT_MAX, RETIRE_SPREAD};
+pub use crate::proto::live::round_trip::RoundTrip;
 pub use crate::proto::standing::PROBE_LANE;
 pub use action::{Action, LinkId, MeshWarning, Verdict};
 #[cfg(feature = "node")]
@@ -57,11 +57,11 @@ pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 #[cfg(feature = "node")]
 pub(crate) use warnings::Warned;
 
-use crate::live::chain::{Chain, Names, Tie};
-use crate::live::drain::Replacement;
+use crate::proto::live::chain::{Chain, Names, Tie};
+use crate::proto::live::drain::Replacement;
 #[cfg(feature = "node")]
-use crate::live::losses::Losses;
-use crate::live::reports_fault;
+use crate::proto::live::losses::Losses;
+use crate::proto::live::reports_fault;
 use close::down_reason;
 use leftovers::{Leftover, Leftovers};
 use link::{LinkTimeout, MeshLink};

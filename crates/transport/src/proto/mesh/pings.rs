@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use replink_handshake::Peer;
 
 use super::MeshSettings;
-use crate::live::pulse::ping_interval;
+use crate::proto::live::pulse::ping_interval;
 
 /// The ping schedule of one link.
 #[derive(Default)]

@@ -6,8 +6,8 @@ use replink_frame::ReplicaId;
 use replink_handshake::{DialError, PeerReject};
 
 use super::{LinkId, MeshSettings, RETRY_AFTER_MAX};
-use crate::exchange::is_proved_by;
 use crate::proto::backoff::Backoff;
+use crate::proto::exchange::is_proved_by;
 
 /// The dial schedule of one peer and lane.
 pub(super) struct Redial {

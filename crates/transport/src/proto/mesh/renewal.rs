@@ -31,7 +31,7 @@ use super::close::has_goodbye;
 use super::limits::LANES_WAIT_MAX;
 use super::redial::Jitter;
 use super::{MeshSettings, RETIRE_SPREAD};
-use crate::live::renewal::is_renewable;
+use crate::proto::live::renewal::is_renewable;
 
 /// How often a link that is too old checks whether the link before it has finished.
 const OLDER_LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -6,9 +6,9 @@ use std::time::Duration;
 use replink_frame::{Command, CommandClass, Flags, GoodbyeReason, KeyId, ReplicaId, Version};
 use replink_handshake::{Authentication, Peer};
 
-use crate::MissingProtection;
-use crate::live::pulse::leave_max;
-use crate::live::renewal::renew_max;
+use crate::proto::endpoint::MissingProtection;
+use crate::proto::live::pulse::leave_max;
+use crate::proto::live::renewal::renew_max;
 use crate::proto::standing::Standing;
 
 /// The age, in heartbeat intervals, up to which an answered ping proves that the peer is alive

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use io_uring::IoUring;
 use io_uring::types::BufRingEntry;
 
-use crate::memory::{BLOCK_SIZE, ReceiveMemory, SpareBlocks};
+use crate::proto::memory::{BLOCK_SIZE, ReceiveMemory, SpareBlocks};
 
 /// The ID of the only buffer group.
 pub(super) const GROUP: u16 = 0;

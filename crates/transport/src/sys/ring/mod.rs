@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
-use crate::memory::SpareBlocks;
+use crate::proto::memory::SpareBlocks;
 use address::WOKEN;
 use buffer_ring::ProvidedBlocks;
 use idle::{Load, PollSet, RING_WAIT_MAX};
@@ -607,7 +607,7 @@ mod tests {
     use replink_harness::skip::skipped;
 
     use super::*;
-    use crate::memory::ReceiveMemory;
+    use crate::proto::memory::ReceiveMemory;
 
     /// Returns a ring and an idle connection, or `None` if `io_uring` is unavailable.
     fn ring() -> Option<(Ring, Arc<TcpStream>, TcpStream)> {

@@ -10,7 +10,7 @@ use socket2::SockAddr;
 
 use super::buffer_ring;
 use super::setup::POLL_FIRST;
-use crate::memory::{BLOCK_SIZE, ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
+use crate::proto::memory::{BLOCK_SIZE, ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
 
 /// The heap-allocated state of one in-flight operation. The memory that its submission entry points to is
 /// neither moved nor modified until the kernel is done with it.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::driver::Socket;
 use crate::node::shared::Shared;
+use crate::os::driver::Socket;
 
 /// Dropping this ends the layers' pause, so keep it until the links have been exported.
 ///

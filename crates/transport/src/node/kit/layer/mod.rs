@@ -17,14 +17,14 @@ use replink_frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, ReplicaId};
 
 use super::host::{HandOffStep, Host, HostSettings, LinkQueue, ShardHost, Unconfirmed, Waiting};
 use crate::DURATION_MAX;
-use crate::codec::SendCause;
-use crate::driver::Socket;
-use crate::memory::pool::BufferPool;
-use crate::mesh::LinkId;
 use crate::node::handle::Handle;
 use crate::node::link::SharedLink;
 use crate::node::mailbox::ControlCommand;
 use crate::node::shared::Shared;
+use crate::os::driver::Socket;
+use crate::proto::codec::SendCause;
+use crate::proto::memory::pool::BufferPool;
+use crate::proto::mesh::LinkId;
 use crate::proto::peer_lane::PeerLane;
 use crate::sync::lock;
 

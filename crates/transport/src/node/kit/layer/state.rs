@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use replink_frame::Command;
 
-use crate::mesh::LinkId;
 use crate::node::kit::host::{HandOffStep, Unconfirmed};
+use crate::proto::mesh::LinkId;
 use crate::sync::lock;
 
 /// The state that the message layers on a node's shards share with the node and with each other.

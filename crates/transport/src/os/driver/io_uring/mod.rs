@@ -28,11 +28,13 @@ use replink_handshake::Fresh;
 use super::busy_poll::{ActiveSet, BusyPoll};
 use super::completions::{CompletionQueues, UNREAD_CHECK_INTERVAL, UnreadCheck};
 use super::{Completion, Departures, Driver, Registration, Released, Table, Token, system_calls};
-use crate::exchange::EntropyError;
-use crate::memory::{Block, ReceiveMemory, SendBatch};
-use crate::os::entropy::RandomNumbers;
+use crate::os::connecting;
+use crate::os::entropy::{RandomNumbers, fresh};
+use crate::os::link::Link;
+use crate::proto::exchange::EntropyError;
+use crate::proto::memory::{Block, ReceiveMemory, SendBatch};
+use crate::proto::socket_options::SocketOptions;
 use crate::sys::ring::{self, Faults, Features, OperationId, Ring, Wait, Work};
-use crate::{Link, SocketOptions, connecting, fresh};
 use socket::{Connection, DataSource, Failures, Listening, ReceiveOutcome};
 use wakeup::{OuterLoop, Waker};
 

@@ -7,10 +7,11 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use super::wakeup::OuterLoop;
-use crate::driver::{Released, SHORT_RECEIVE_MAX, Token, system_calls};
-use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
+use crate::os::driver::{Released, SHORT_RECEIVE_MAX, Token, system_calls};
+use crate::os::link::Link;
+use crate::proto::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
+use crate::sys;
 use crate::sys::ring::{OperationId, Ring, Work};
-use crate::{Link, sys};
 
 /// Receives up to this size get a buffer of exactly their size instead of a block. They may come from
 /// handshakes with unauthenticated clients, of which there can be many.

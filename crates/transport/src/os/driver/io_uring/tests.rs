@@ -9,7 +9,7 @@ use replink_harness::skip::skipped;
 use replink_harness::watchdog::with_watchdog;
 
 use super::IoUringDriver;
-use crate::driver::Driver;
+use crate::os::driver::Driver;
 
 const THREADS: usize = 16;
 

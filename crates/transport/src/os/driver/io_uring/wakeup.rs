@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use rustix::event::{EventfdFlags, epoll, eventfd};
 use rustix::io::Errno;
 
-use crate::driver::{self, Token};
+use crate::os::driver::{self, Token};
 use crate::sys::ring::{Ring, RingAddress, Work};
 
 /// The owner value of operations that belong to no registered socket.

@@ -19,10 +19,12 @@ use replink_handshake::Fresh;
 use super::busy_poll::{ActiveSet, BusyPoll};
 use super::completions::{CompletionQueues, UNREAD_CHECK_INTERVAL, UnreadCheck};
 use super::{Completion, Departures, Driver, Registration, Released, Table, Token, system_calls};
-use crate::exchange::EntropyError;
-use crate::memory::{Block, ReceiveMemory, SendBatch, SpareBlocks};
-use crate::os::entropy::RandomNumbers;
-use crate::{Link, SocketOptions, driver, fresh};
+use crate::os::driver;
+use crate::os::entropy::{RandomNumbers, fresh};
+use crate::os::link::Link;
+use crate::proto::exchange::EntropyError;
+use crate::proto::memory::{Block, ReceiveMemory, SendBatch, SpareBlocks};
+use crate::proto::socket_options::SocketOptions;
 use socket::{Connection, Listening, Ready, Receive, Registered};
 
 pub use poller::{Poller, Readiness, SystemPoller, Watched};

@@ -8,7 +8,7 @@ use std::{fmt, io};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll};
 
-use crate::driver::{Token, Waker};
+use crate::os::driver::{Token, Waker};
 use crate::sys::poll_descriptor;
 
 /// The most events that one poll returns.

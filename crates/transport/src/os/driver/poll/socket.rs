@@ -7,9 +7,9 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use super::Watched;
-use crate::Link;
-use crate::driver::{Released, SHORT_RECEIVE_MAX, Token, system_calls};
-use crate::memory::{ReceiveMemory, SendBatch, SpareBlocks};
+use crate::os::driver::{Released, SHORT_RECEIVE_MAX, Token, system_calls};
+use crate::os::link::Link;
+use crate::proto::memory::{ReceiveMemory, SendBatch, SpareBlocks};
 
 /// A registered socket.
 pub(super) enum Registered {

@@ -8,8 +8,8 @@ use replink_handshake::{
     RECORD_CIPHERTEXT_MAX, RECORD_HEAD_LEN, RECORD_OVERHEAD, RECORD_TAG_LEN, RecordError, RecordOpener,
 };
 
-use crate::memory::pool::BufferPool;
-use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, Window};
+use crate::proto::memory::pool::BufferPool;
+use crate::proto::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, Window};
 
 /// The size from which an incomplete body gets its own buffer, so that the rest is received without a copy.
 /// Smaller bodies wait in the read-ahead buffer.

@@ -6,8 +6,8 @@ use bytes::{Buf, Bytes};
 use replink_frame::{FrameError, GenericHeader, HEADER_SIZE};
 
 use super::buffer::Allocators;
-use crate::memory::pool::BufferPool;
-use crate::memory::{BodyMemory, FrameBuffer, OwnBuffer, OwnMemory, copied};
+use crate::proto::memory::pool::BufferPool;
+use crate::proto::memory::{BodyMemory, FrameBuffer, OwnBuffer, OwnMemory, copied};
 
 /// A frame from an authenticated peer, borrowed from an [`Inbound`](super::Inbound) until its next call.
 ///

@@ -5,7 +5,7 @@ use replink_handshake::{ControlMessage, Receiving};
 
 use super::buffer::ReadAhead;
 use super::{Inbound, InboundError, Ready};
-use crate::memory::BodyMemory;
+use crate::proto::memory::BodyMemory;
 
 /// The exported state of an [`Inbound`].
 pub(crate) struct InboundState {

@@ -18,7 +18,7 @@ use replink_handshake::{
 };
 use thiserror::Error;
 
-use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, ReceiveMemory, Window};
+use crate::proto::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, ReceiveMemory, Window};
 use buffer::{Allocators, DIRECT_BODY_MIN, Next, ReadAhead, RecordReader, Spare};
 
 pub use buffer::IDLE_READ_LEN;
@@ -208,7 +208,7 @@ impl Inbound {
 
     /// Returns the pool for the link's large bodies.
     #[cfg(feature = "node")]
-    pub(crate) fn pool(&self) -> &crate::memory::pool::BufferPool {
+    pub(crate) fn pool(&self) -> &crate::proto::memory::pool::BufferPool {
         &self.allocators.pool
     }
 

@@ -74,7 +74,7 @@ mod tests {
     use replink_handshake::cluster_id;
 
     use super::*;
-    use crate::exchange::tests::session;
+    use crate::proto::exchange::tests::session;
 
     /// The successor refuses state beyond these bounds, so they must cover the fullest possible queue.
     #[test]

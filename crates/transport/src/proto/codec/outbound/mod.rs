@@ -17,7 +17,7 @@ use bytes::Bytes;
 use replink_frame::{ControlFrame, GenericHeader, GoodbyeReason, HEADER_SIZE, ReplicatedHeader};
 use replink_handshake::{Peer, Sending, SendingControl};
 
-use crate::memory::{SEND_MAX, SLICES_MAX, SendBatch};
+use crate::proto::memory::{SEND_MAX, SLICES_MAX, SendBatch};
 use sealer::RecordWriter;
 use segments::Segments;
 

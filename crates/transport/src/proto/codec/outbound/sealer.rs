@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use replink_frame::HEADER_SIZE;
 use replink_handshake::{RECORD_CIPHERTEXT_MAX, RECORD_OVERHEAD, RecordError, RecordSealer};
 
-use crate::memory::{Records, SendBatch};
+use crate::proto::memory::{Records, SendBatch};
 
 /// The most record bytes that are sealed ahead of the socket: eight full-size records. With fewer, the
 /// receiver runs dry and must be woken for every write. With more, the data leaves the L2 cache before the

@@ -6,7 +6,7 @@ use std::mem;
 use bytes::{Bytes, BytesMut};
 use replink_frame::HEADER_SIZE;
 
-use crate::memory::SendBatch;
+use crate::proto::memory::SendBatch;
 
 /// Bodies up to this size are copied next to their header, which costs less than another slice in a vectored
 /// write. Larger bodies are held by reference.

@@ -19,7 +19,7 @@ use super::queue::{End, FollowUp, OutboundSlot, Queue, WriteEffect, WriterState,
 use super::sealer::RecordWriter;
 use super::segments::Segments;
 use super::{FrameNumber, GatherWrite, Outbound, SendCause, SendError, write_once};
-use crate::memory::SendBatch;
+use crate::proto::memory::SendBatch;
 use crate::sync::{Mutex, MutexGuard};
 
 /// The most writes in one call, after which the owner takes over. This keeps one sender from writing the
@@ -672,7 +672,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             return Ok(NextWrite::Nothing(Flushed::Elsewhere));
         };
         queue.writer_state = WriterState::Idle;
-        if !queue.outbound.held().is_none_or(crate::codec::Outbound::is_empty) {
+        if !queue.outbound.held().is_none_or(crate::proto::codec::Outbound::is_empty) {
             return Ok(NextWrite::Nothing(Flushed::More));
         }
         self.finish_close(queue);

@@ -1,12 +1,15 @@
 //! Tests that a graceful close loses no frames, and that a peer at fault receives the reason (C-3).
 
+use std::thread;
+use std::time::Duration;
+
 use bytes::Bytes;
 use replink_frame::{Command, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::ControlMessage;
 use replink_tests::links::{AUTH, receive, receive_control};
 use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, expect_no_link_timeout, heartbeats, poll_until,
-    poll_while, prepare,
+    poll_while, prepare, start_all,
 };
 use replink_tests::timeouts::with_growing_times;
 use replink_tests::watchdog::with_watchdog;
@@ -56,7 +59,7 @@ fn closing_node_still_delivers_incoming_frames() {
 #[test]
 fn links_waiting_on_an_unclosed_link_are_limited() {
     with_watchdog(|| {
-        let (fixture, mut node) = acceptor("");
+        let (fixture, mut node) = acceptor("heartbeat_timeout = '1h'");
         let _first = dialed(&fixture, &mut node, 5);
         let mut last = None;
         for _ in 0..30 {
@@ -192,5 +195,42 @@ fn oversized_frame_is_answered_with_frame_too_large() {
             drop((sender, receiver));
             let _again = dialed(&fixture, &mut node, 5);
         }
+    });
+}
+
+#[test]
+fn a_peer_that_restarts_while_its_frames_are_held_back_shows_as_down_and_then_as_lost() {
+    with_watchdog(|| {
+        // Without pings, the new process is admitted at once.
+        let link = format!("{FAST_RECONNECT}heartbeat_interval = '0s'\nheartbeat_timeout = '1h'");
+        let fixture = ClusterFixture::new(2, "");
+        let mut replicas = start_all(&fixture, AUTH, &link, 1);
+        poll_until(&mut replicas, "the link is up", |all| {
+            all.iter().all(|replica| replica.ups().count() == 1)
+        });
+        let mut holding = replicas.pop().unwrap();
+        replicas[0].handle().queue(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap();
+        poll_until(&mut replicas, "the frame is written", |peer| {
+            peer[0].handle().stats().sent().written_frames > 0
+        });
+        for _ in 0..3 {
+            holding.shards[0].poll(Some(Duration::ZERO)).unwrap();
+            thread::sleep(Duration::from_millis(25)); // After that long, the shard reads up to the frame.
+        }
+        drop(replicas);
+
+        while holding.links() > 0 {
+            _ = holding.handle().queue(ReplicaId(0), &prepare(1, 0), Bytes::new());
+            holding.shards[0].poll(Some(Duration::ZERO)).unwrap();
+        }
+        let restarted =
+            Replica::start(&fixture, fixture.config(AUTH, &link), NodeOptions::new(ReplicaId(0)), 1);
+        poll_until(&mut [restarted], "the new process has a link", |_| {
+            holding.shards[0].poll(Some(Duration::ZERO)).unwrap();
+            holding.links() == 1
+        });
+        let mut replicas = [holding];
+        poll_until(&mut replicas, "the old link is down", |all| all[0].downs().count() > 0);
+        assert_eq!(replicas[0].downs().next().unwrap().reason, DownReason::Lost(Loss::Unfinished));
     });
 }

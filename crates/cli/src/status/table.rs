@@ -412,7 +412,7 @@ fn explain(reason: &str) -> String {
     let meaning = match reason {
         "ended" => Loss::Ended.to_string(),
         "reset" => Loss::Reset.to_string(),
-        "timed_out" => Loss::TimedOut.to_string(),
+        "timed_out" => format!("{}; or {}", Loss::TimedOut, Loss::Unfinished),
         "silent" => SILENCE_CAUSES.to_owned(),
         "stalled" => "the thread that runs the link in this server is blocked".to_owned(),
         "superseded" => "a new connection from the peer's ID replaced it".to_owned(),

@@ -84,8 +84,11 @@ pub(super) enum LinkReport {
     Goodbye(GoodbyeReason),
     /// The peer broke the protocol or the command policy. Delivery has stopped.
     PeerFault(DownReason),
-    /// A write has failed on a link that is held behind an older one, and so will not see the end of its stream for long.
-    WriteFailed,
+    /// A write has failed. The end of the stream may stay hidden for long, behind frames that the embedder has yet to take.
+    WriteFailed {
+        /// Whether the link is held behind an older one.
+        is_held: bool,
+    },
     /// The connection has ended and the owner has dropped the link.
     Disconnected(DownReason),
     /// The embedder has taken the link's final event, so the next link of that peer and lane may deliver.

@@ -794,9 +794,12 @@ impl<D: Driver> Control<D> {
                 self.mesh.handle_closed(id, reason, now, random);
                 self.links.handle_disconnect(id);
             }
-            LinkReport::WriteFailed => {
+            LinkReport::WriteFailed { is_held } => {
                 self.unroute(id);
-                self.mesh.handle_write_failure(id, now, random);
+                // Any other link first delivers what it has. A link with a restarted peer would discard that.
+                if is_held {
+                    self.mesh.handle_write_failure(id, now, random);
+                }
             }
             LinkReport::DownSeen => self.links.handle_down_seen(id),
         }
@@ -1321,23 +1324,24 @@ fn has_frames_in_socket<S: Socket>(mesh: &Mesh, link: &SharedLink<S>) -> bool {
     mesh.awaits_acknowledgements(link.id()) && holds_frames(link.socket().unacknowledged_bytes())
 }
 
-/// Records what a closing link would lose if it ended now, and returns where its unsent frames are. Returns `None` for any other link.
+/// Records what a link would lose if it ended now. For a closing link, returns where its unsent frames are.
 fn sync_losses<S: Socket>(
     mesh: &mut Mesh,
     link: &SharedLink<S>,
     shared: &Shared<S>,
     now: Instant,
 ) -> Option<Unsent> {
+    let window = arriving_window(mesh.settings().leave_max());
+    let nanos = shared.nanos(now);
+    let is_unread = link.activity.has_unread_frame(&shared.clocks, link.shard(), window, nanos);
+    mesh.losses_mut(link.id())?.set_unread(is_unread);
     if !mesh.is_leaving(link.id()) {
         return None;
     }
     let unsent =
         Unsent { in_queue: link.outbound.undelivered() > 0, in_socket: has_frames_in_socket(mesh, link) };
-    let window = arriving_window(mesh.settings().leave_max());
-    let nanos = shared.nanos(now);
     let losses = mesh.losses_mut(link.id())?;
     losses.unsent = unsent;
-    losses.set_unread(link.activity.has_unread_frame(&shared.clocks, link.shard(), window, nanos));
     if let Some(at) = link.activity.last_frame(link.received.stats().frames, nanos) {
         losses.handle_frame(shared.instant(at));
     }

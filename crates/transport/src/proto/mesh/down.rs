@@ -50,7 +50,7 @@ pub enum Loss {
     /// is gone or missed the hand-off deadline. The log says which. The peer is not at fault.
     Unserved,
     /// The link was closing, and ran out of time with frames still on their way
-    /// ([D-14](crate::protocol#d-14)).
+    /// ([D-14](crate::protocol#d-14)). Or a new process of the peer has connected while frames of the old one were unread.
     Unfinished,
     /// This link has renewed an older one, which has since lost frames. It was aborted so that both ends learn of the gap
     /// ([R-3](crate::protocol#r-3)).
@@ -187,7 +187,7 @@ impl fmt::Display for Loss {
                 "this replica could not serve the connection: the socket could not be registered for polling, or a \
                  shard is gone; see this replica's log",
             ),
-            Self::Unfinished => f.write_str("the link was closing, and ran out of time before its last frames had arrived"),
+            Self::Unfinished => f.write_str("the link's last frames were not delivered: its close ran out of time, or the peer has restarted"),
             Self::OlderLinkFailed => f.write_str("the link that this one has renewed failed before its last frames had arrived"),
             Self::Reset => f.write_str(
                 "the connection was reset: the peer's process was killed, its machine restarted, or a middlebox \

@@ -562,8 +562,8 @@ impl Mesh {
         // Do not drain the links of a dead process: the new link's frames would be held behind them.
         let others = self.links.iter().filter(|(_, link)| is_other_process(link, peer));
         for old in others.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.begin_close(old, GoodbyeReason::SUPERSEDED, Some(DownReason::Superseded), now, jitter);
-            self.emit_closed(old, now, jitter); // for a link that was already closing
+            self.begin_close(old, GoodbyeReason::SUPERSEDED, None, now, jitter);
+            self.emit_closed(old, now, jitter);
             self.hurry(old);
         }
         // Anyone may hold a link without a key, so it sends its queue only until its replica has another link (H-12).
@@ -619,7 +619,7 @@ impl Mesh {
         }
     }
 
-    /// Returns the record in which the caller notes the unsent and unread frames of a closing link. It must do so before any call that
+    /// Returns the record in which the caller notes the unsent and unread frames of a link. It must do so before any call that
     /// can end that link.
     #[cfg(feature = "node")]
     pub(crate) fn losses_mut(&mut self, link: LinkId) -> Option<&mut Losses> {

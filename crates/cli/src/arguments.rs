@@ -337,7 +337,7 @@ pub(crate) struct RotateOptions {
     /// The `serve --metrics` address of every replica in the cluster: HOST:PORT, :PORT or an http:// URL
     #[arg(long, value_name = "ADDR", num_args = 1.., default_value = DEFAULT_ADDRESS)]
     pub(crate) metrics: Vec<MetricsUrl>,
-    /// Seconds to wait for replicas that run on other machines or need a manual reload
+    /// Seconds to wait for replicas that run on other machines or need a manual reload, and for old links to drain
     #[arg(long, value_name = "S", default_value = "300", value_parser = seconds)]
     pub(crate) wait: Duration,
     /// Rotate to a key that others could guess, such as to return to the previous one

@@ -15,8 +15,8 @@ use anyhow::{Result, ensure};
 use replink_transport::frame::{HEADER_SIZE, ReplicaId};
 use rustls::{ClientConnection, ServerConnection};
 
-use super::framing::{FrameWriter, Sink, Source, frame_size};
-use super::sockets::{DirectWrite, Socket};
+use super::framing::{FrameWriter, Sink, frame_size};
+use super::sockets::{DirectWrite, Socket, Source};
 use super::traffic::{Connection, Receiver, Transport};
 use super::{Frame, TlsConfigs};
 use crate::contenders::connections::{SERVER_NAME, TUNED_BUFFER_SIZE, TUNED_WRITE_LIMIT};

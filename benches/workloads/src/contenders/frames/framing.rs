@@ -10,15 +10,10 @@ use bytes::Bytes;
 use replink_transport::frame::{ClusterId, GenericHeader, HEADER_SIZE};
 use replink_transport::handshake::cluster_id;
 
+use super::sockets::Source;
 use super::traffic::{Receiver, Sender};
 use super::{Frame, LARGE_BODY_MIN, header};
 use crate::contenders::connections::TUNED_BUFFER_SIZE;
-
-/// The receiving direction of a byte stream.
-pub(super) trait Source: 'static {
-    /// Reads into `buffer[offset..]`. Returns the number of bytes, and the buffer.
-    async fn read_at(&mut self, buffer: Vec<u8>, offset: usize) -> Result<(usize, Vec<u8>)>;
-}
 
 /// The sending direction of a byte stream.
 pub(super) trait Sink: 'static {

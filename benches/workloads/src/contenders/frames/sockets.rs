@@ -16,7 +16,6 @@ use tokio::io::AsyncReadExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::task::LocalSet;
 
-use super::framing::Source;
 use crate::exit::exit_on_error;
 use crate::testbed::{End, Testbed};
 
@@ -43,6 +42,12 @@ pub(super) trait Socket: Sized + 'static {
     async fn connect_to(address: SocketAddr) -> io::Result<Self>;
 
     fn into_halves(self) -> io::Result<(Self::ReadHalf, Self::WriteHalf)>;
+}
+
+/// The receiving direction of a byte stream.
+pub(super) trait Source: 'static {
+    /// Reads into `buffer[offset..]`. Returns the number of bytes, and the buffer.
+    async fn read_at(&mut self, buffer: Vec<u8>, offset: usize) -> Result<(usize, Vec<u8>)>;
 }
 
 /// Writes with a plain system call, as a link does for a lone frame. The runtime has work only if the socket is full.

@@ -18,8 +18,8 @@ use tokio::io::BufReader;
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt};
 
 use super::TlsConfigs;
-use super::framing::{FrameReader, FrameWriter, Sink, Source};
-use super::sockets::{CompioSocket, Socket, TokioSocket};
+use super::framing::{FrameReader, FrameWriter, Sink};
+use super::sockets::{CompioSocket, Socket, Source, TokioSocket};
 use super::traffic::{Connection, Transport};
 use crate::contenders::connections::{SERVER_NAME, TUNED_BUFFER_SIZE, raise_write_limit};
 use crate::contenders::replicas::Replica;

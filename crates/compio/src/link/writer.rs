@@ -62,7 +62,15 @@ impl Writer {
     ) -> Poll<()> {
         loop {
             ready!(self.poll_in_flight(rules, context));
-            let output = rules.output(&mut self.outbound);
+            let mut output = rules.output(&mut self.outbound);
+            // An operation would start only at the runtime's next turn, and its completion would wake the task again.
+            if let Some(socket) = stream.socket()
+                && output != Output::Stop
+                && !self.outbound.is_empty()
+            {
+                self.write_at_once(socket, rules);
+                output = rules.output(&mut self.outbound);
+            }
             self.state = match (output, self.outbound.is_empty()) {
                 (Output::Stop, _) | (Output::Write, true) => return Poll::Ready(()),
                 (Output::Finish, true) => State::ShuttingDown(stream.shutdown()),

@@ -29,11 +29,37 @@ const FREE_CALLS: u8 = 3;
 /// The shortest time between two of a thread's [forced entries](enter_ring) into its ring, however many links it has.
 const FORCED_ENTRY_INTERVAL: Duration = Duration::from_millis(50);
 
+thread_local! {
+    /// The end of the *thread's slice*, which begins whenever a caller has seen a turn.
+    ///
+    /// It covers all links of the thread, so a task that sends on many of them does not stop for each. It has no timer, because
+    /// that would nearly always be the CPU's next one, which the kernel reprograms each time that the thread sleeps.
+    static THREAD_SLICE_END: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
 /// Tells when the runtime has gone without a turn for [`SLICE`].
 #[derive(Default)]
 pub(crate) struct Turns {
     free_calls: Cell<u8>,
-    slice: RefCell<Option<Slice>>,
+    state: RefCell<State>,
+}
+
+/// Decides about a call that comes after the [thread's slice](THREAD_SLICE_END).
+#[derive(Default)]
+enum State {
+    /// The call starts a slice.
+    #[default]
+    Unstarted,
+    /// The last slice was the thread's. Nothing shows whether a turn has followed, so the call waits for one.
+    Untimed,
+    /// The call waits if this slice has ended, and its timer has not fired.
+    Timed(Slice),
+}
+
+impl State {
+    fn covers(&self, now: Instant) -> bool {
+        matches!(self, Self::Timed(slice) if now < slice.end)
+    }
 }
 
 struct Slice {
@@ -53,31 +79,50 @@ impl Turns {
         self.is_slice_over()
     }
 
-    /// Records that a caller has just waited through a turn, so that the next [`FREE_CALLS`] need no check.
-    ///
-    /// A link that carries one frame at a time then starts no slice. The timer of a slice is nearly always the CPU's next
-    /// one, so the kernel would reprogram the hardware's timer each time that the thread sleeps.
+    /// Records that a caller has just waited through a turn. A link that carries one frame at a time then needs no timer.
     #[inline]
     pub(crate) fn handle_turn(&self) {
-        self.free_calls.set(FREE_CALLS);
+        self.start_thread_slice();
+        self.state.replace(State::Untimed);
+    }
+
+    /// Records the end of a wait that need not have included a turn. If it has, the new slice counts from now.
+    pub(crate) fn handle_wait(&self) {
+        self.is_slice_over();
+        self.free_calls.set(0);
+    }
+
+    fn start_thread_slice(&self) {
+        THREAD_SLICE_END.set(Some(Instant::now() + SLICE));
+        self.free_calls.set(0);
     }
 
     /// Like [`Turns::is_due`], but always checks.
+    ///
+    /// Only a call within a slice earns [`FREE_CALLS`]. At the start of one, the caller may be about to compute for long.
     pub(crate) fn is_slice_over(&self) -> bool {
-        let mut slice = self.slice.borrow_mut();
-        let Some(current) = &mut *slice else {
-            // The next call checks too, because the caller may be about to compute for long.
-            *slice = Slice::start();
-            return false;
-        };
-        if current.end <= Instant::now() {
-            if !current.has_fired() {
-                return true;
-            }
-            *slice = None;
+        let now = Instant::now();
+        let is_within =
+            THREAD_SLICE_END.get().is_some_and(|end| now < end) || self.state.borrow().covers(now);
+        self.free_calls.set(if is_within { FREE_CALLS } else { 0 });
+        !is_within && !self.try_start_slice(now)
+    }
+
+    /// Returns `false` if a turn must come first.
+    #[cold]
+    fn try_start_slice(&self, now: Instant) -> bool {
+        let mut state = self.state.borrow_mut();
+        if let State::Untimed = *state {
+            // The timer notices the turn even if the caller drops its wait.
+            *state = State::Timed(Slice { end: now, timer: Box::pin(next_turn()) });
         }
-        self.free_calls.set(FREE_CALLS);
-        false
+        if let State::Timed(slice) = &mut *state
+            && !slice.has_fired()
+        {
+            return false;
+        }
+        *state = Slice::start().map_or(State::Unstarted, State::Timed);
+        true
     }
 
     /// Waits for the next turn, and gives the caller a whole slice. It may be dropped.
@@ -87,8 +132,11 @@ impl Turns {
         // Another caller's wait may end first. Going on at once then keeps the calls of one task in order.
         poll_fn(|context| if self.is_slice_over() { turn.as_mut().poll(context) } else { Poll::Ready(()) })
             .await;
-        self.free_calls.set(0);
-        self.slice.replace(Slice::start());
+        self.start_thread_slice();
+        let mut state = self.state.borrow_mut();
+        if !state.covers(Instant::now()) {
+            *state = State::Untimed; // The old timer would count the same turn again.
+        }
     }
 }
 
@@ -166,7 +214,7 @@ fn next_io() -> impl Future<Output = ()> {
 }
 
 /// Waits until the runtime has polled its driver.
-async fn next_poll() {
+pub(crate) async fn next_poll() {
     // compio does not register a timer whose time has passed already. Such a timer is ready at once, and shows nothing.
     let mut delay = Duration::from_micros(1);
     loop {

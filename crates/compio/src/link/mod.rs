@@ -47,7 +47,7 @@ pub use sender::AsyncSender;
 /// peer is alive.
 ///
 /// A task may compute between two calls. After about 2 ms, a receive, send or flush waits until the runtime has run
-/// its I/O and timers, even if the link has ended. The link does not read the clock in every call, so up to four more calls may pass first.
+/// its I/O and timers, even if the link has ended. After a quick call the link skips the clock, so up to four more calls may pass first.
 ///
 /// Every future of a link and of its senders may be dropped without losing a frame, apart from those that consume the
 /// link. Dropping the link itself closes it gracefully, as long as the runtime keeps running. Like [`AsyncLink::close`], that discards

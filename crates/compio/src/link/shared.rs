@@ -75,6 +75,8 @@ impl Shared {
             // Only a wake-up between two polls of this future shows that the caller has given up the thread.
             if self.with(|engine, _| engine.take_wake_up()) == Some(true) && has_waited {
                 self.turns.handle_turn();
+            } else if has_waited && polled.is_ready() {
+                self.turns.handle_wait();
             }
             has_waited = true;
             polled

@@ -509,10 +509,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
         loop {
             let read = match self.rules.input(&mut self.inbound, now) {
                 Input::Frame => {
+                    let proceeds = self.receive_budget.poll_proceed(context);
+                    // The rules check their timers only every few frames, which is too seldom if each takes long.
+                    if let Some(now) = self.receive_budget.slow_call_at() {
+                        self.rules.handle_timer(now.into_std());
+                    }
                     if self.rules.has_output() {
                         self.write_as_receiver(context);
                     }
-                    return self.receive_budget.poll_proceed(context).map(Ok);
+                    return proceeds.map(Ok);
                 }
                 Input::End(_) if self.is_terminated => {
                     return self.receive_budget.poll_proceed(context).map(|()| Err(LinkEnd::Over));

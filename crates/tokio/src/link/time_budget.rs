@@ -26,16 +26,23 @@ pub(super) struct TimeBudget {
     free_calls: u8,
     /// The start of the current period, or `None` if the task has waited since.
     period_start: Option<Instant>,
+    slow_call_at: Option<Instant>,
 }
 
 impl TimeBudget {
     pub(super) fn new() -> Self {
-        Self { free_calls: FREE_CALLS, period_start: None }
+        Self { free_calls: 0, period_start: None, slow_call_at: None }
     }
 
     /// Records that a call has no result yet.
     pub(super) fn handle_wait(&mut self) {
         *self = Self::new();
+    }
+
+    /// Returns the time of the last call, if that ended a period.
+    #[inline]
+    pub(super) fn slow_call_at(&self) -> Option<Instant> {
+        self.slow_call_at
     }
 
     /// Returns whether a call may return its result. If not, tokio runs the task again after the others.
@@ -52,6 +59,7 @@ impl TimeBudget {
         let now = Instant::now();
         let is_quick = self.period_start.is_some_and(|start| now < start + PERIOD);
         let is_slow = self.period_start.is_some() && !is_quick;
+        self.slow_call_at = is_slow.then_some(now);
         // Even a quick call pays a little, because a test may have paused the clock.
         let units = if is_slow { UNITS_PER_PERIOD } else { 1 };
         for _ in 0..units {

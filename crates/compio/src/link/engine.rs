@@ -273,7 +273,8 @@ impl Engine {
             match input {
                 Input::Frame => return Poll::Ready(Ok(())),
                 Input::End(end) => return Poll::Ready(Err(Box::new(end))),
-                Input::Read | Input::Discard | Input::Wait => {}
+                Input::Discard => self.reader.discard_input(),
+                Input::Read | Input::Wait => {}
             }
             self.reads += 1;
             let may_read_on = matches!(input, Input::Read) && self.reads <= BACKLOG_READS_MAX;
@@ -287,8 +288,8 @@ impl Engine {
                     context.waker().wake_by_ref();
                     ready!(self.poll_idle(inbound));
                 }
-                Input::Read => self.reader.start(&self.stream, inbound),
-                Input::Discard => self.reader.start_discarding(&self.stream, inbound),
+                Input::Read | Input::Discard if !self.writer.is_idle() && self.reader.give_way() => {}
+                Input::Read | Input::Discard => self.reader.start(&self.stream, inbound),
                 _ => ready!(self.poll_idle(inbound)),
             }
         }

@@ -10,6 +10,7 @@ use std::{io, mem};
 
 use compio::BufResult;
 use compio::net::TcpStream;
+use compio::runtime::Runtime;
 use replink_transport::codec::Inbound;
 use replink_transport::internals::IDLE_READ_LEN;
 use replink_transport::live::LiveLink;
@@ -22,15 +23,19 @@ use super::readable::Readable;
 use crate::duplex::Duplex;
 use crate::operation::Operation;
 use crate::sys::Room;
+use crate::turns::next_poll;
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Reader {
     state: State,
     is_discarding: bool,
     /// Whether the last read of a socket filled its buffer, so that the socket probably holds more.
     has_backlog: bool,
-    /// Whether the driver has reported the socket as readable since the last [`Reader::take_wake_up`].
+    /// Whether a wait for the socket has ended since the last [`Reader::take_wake_up`].
     was_woken: bool,
+    /// Whether a read has had to wait since the last [`Reader::give_way`].
+    has_waited: bool,
     reads: u64,
     read_bytes: u64,
 }
@@ -43,6 +48,8 @@ enum State {
     Waiting(Readable),
     /// The stream is no socket.
     Reading(Operation<'static, BufResult<usize, Room>>),
+    /// The next read follows the driver's next poll. See [`Reader::give_way`].
+    GivingWay(Pin<Box<dyn Future<Output = ()>>>),
 }
 
 impl Reader {
@@ -54,6 +61,7 @@ impl Reader {
     /// Starts a read into the codec's own buffers, so that nothing is copied.
     pub(super) fn start(&mut self, stream: &Duplex, inbound: &mut Inbound) {
         self.state = if let Some(socket) = stream.socket() {
+            self.has_waited = true;
             State::Waiting(Readable::new(socket))
         } else if self.needs_own_buffer(inbound) {
             State::Reading(stream.read(Room::new(ReceiveMemory::with_len(IDLE_READ_LEN))))
@@ -62,10 +70,22 @@ impl Reader {
         };
     }
 
-    /// Starts a read whose bytes are dropped, as are those of all later reads.
-    pub(super) fn start_discarding(&mut self, stream: &Duplex, inbound: &mut Inbound) {
+    /// Lets the driver poll once without a read, if that could starve the write in flight. Returns whether it does so.
+    ///
+    /// compio's polling driver completes one operation for each event of a socket, and prefers the read. If input arrived before
+    /// every poll, the write would never continue. That also holds for the socket beneath a layer such as TLS.
+    pub(super) fn give_way(&mut self) -> bool {
+        let gives_way = mem::take(&mut self.has_waited)
+            && Runtime::with_current(|runtime| runtime.driver_type().is_polling());
+        if gives_way {
+            self.state = State::GivingWay(Box::pin(next_poll()));
+        }
+        gives_way
+    }
+
+    /// Drops the bytes of all later reads.
+    pub(super) fn discard_input(&mut self) {
         self.is_discarding = true;
-        self.start(stream, inbound);
     }
 
     /// Returns whether to read into a small buffer outside the codec. An idle link must not allocate a block for a heartbeat.
@@ -104,14 +124,20 @@ impl Reader {
                 self.state = State::Idle;
                 if let Err(error) = waited {
                     self.handle_result(Err(error), inbound, rules);
-                } else if let Some(socket) = stream.socket() {
-                    self.was_woken = true;
-                    let result = self.read_socket(socket, inbound);
-                    self.handle_socket_result(result, inbound, rules);
+                } else {
+                    self.read_after_turn(stream, inbound, rules);
                 }
             }
+            State::GivingWay(poll) => {
+                ready!(poll.as_mut().poll(context));
+                self.state = State::Idle;
+                // Nothing has watched the socket meanwhile, and the peer must not count as silent while its input waits.
+                self.read_after_turn(stream, inbound, rules);
+            }
             State::Reading(read) => {
-                let BufResult(result, room) = ready!(Pin::new(read).poll(context));
+                let polled = Pin::new(read).poll(context);
+                self.has_waited |= polled.is_pending();
+                let BufResult(result, room) = ready!(polled);
                 self.state = State::Idle;
                 if !self.is_discarding {
                     inbound.take_back(room.memory, *result.as_ref().unwrap_or(&0));
@@ -120,6 +146,14 @@ impl Reader {
             }
         }
         Poll::Ready(())
+    }
+
+    #[inline]
+    fn read_after_turn(&mut self, stream: &Duplex, inbound: &mut Inbound, rules: &mut LiveLink) {
+        let Some(socket) = stream.socket() else { return };
+        self.was_woken = true;
+        let result = self.read_socket(socket, inbound);
+        self.handle_socket_result(result, inbound, rules);
     }
 
     fn read_socket(&mut self, socket: &TcpStream, inbound: &mut Inbound) -> Result<usize, Errno> {
@@ -170,7 +204,7 @@ impl Reader {
         rules.handle_read(result, inbound, Instant::now);
     }
 
-    /// Returns whether the driver has reported the socket as readable since the last call.
+    /// Returns whether a wait for the socket has ended since the last call.
     pub(super) fn take_wake_up(&mut self) -> bool {
         mem::take(&mut self.was_woken)
     }
@@ -183,7 +217,7 @@ impl Reader {
 
     /// Ends the wait for a socket. No bytes are lost, because they are still in the socket.
     pub(super) fn stop_waiting(&mut self) {
-        if let State::Waiting(_) = self.state {
+        if let State::Waiting(_) | State::GivingWay(_) = self.state {
             self.state = State::Idle;
         }
     }

@@ -153,6 +153,9 @@ contract! {
         but not node: NO_WAITING_SEND;
     busy_thread::tasks_that_compute_between_receives_keep_their_links needs Nothing,
         but not node: OWN_THREAD;
+    busy_thread::a_receiver_that_takes_long_for_each_frame_keeps_its_link needs Nothing,
+        but not node: OWN_THREAD;
+    busy_thread::input_that_arrives_in_every_turn_does_not_hold_up_a_write needs Nothing;
     busy_thread::a_backlog_of_frames_lets_the_threads_timers_run needs Nothing,
         but not node: OWN_THREAD, but not keep_alive: BLOCKS;
     busy_thread::sends_that_always_find_room_let_the_threads_timers_run needs Nothing,

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use futures_lite::future::{or, zip};
 use replink_tests::timeouts::timed_out;
 
-use crate::support::frames::{frame, frames};
+use crate::support::frames::{BULK, frame, frames};
 use crate::support::peer::{Act, Habits, Peer};
-use crate::support::settings::Settings;
+use crate::support::settings::{Settings, TIGHT};
 use crate::support::stage::Stage;
 use crate::support::traffic::{Inbox, Stream, expect_at};
 use crate::ways::{Link, Refusal};
@@ -87,6 +87,44 @@ pub(crate) async fn tasks_that_compute_between_receives_keep_their_links(stage: 
         inbox.assert_open();
         assert_heard(stage, &peer);
     }
+}
+
+/// Four frames take longer than the timeout, so the link must notice from the first ones that they are slow.
+pub(crate) async fn a_receiver_that_takes_long_for_each_frame_keeps_its_link(stage: &Stage) {
+    let (link, peer) = stage.link(&stage.heartbeats(100, TIMEOUT), Habits::HEALTHY).await;
+    let work = stage.time(TIMEOUT * 3 / 10);
+    let inbox = Inbox::start_working(stage, link.receiver, move || thread::sleep(work));
+    stage.pause(20).await; // The first frame ends a wait.
+    peer.act(Act::Burst(frames(8, 64)));
+    inbox.expect(stage, &frames(8, 64)).await;
+    inbox.assert_open();
+    assert_heard(stage, &peer);
+}
+
+/// A task computes in every turn of the runtime, and meanwhile more of one frame arrives. So whenever the runtime finds the socket
+/// writable, it is readable too.
+pub(crate) async fn input_that_arrives_in_every_turn_does_not_hold_up_a_write(stage: &Stage) {
+    const FRAMES: u32 = 16;
+    const TURNS_MAX: u32 = 8 * FRAMES;
+    let (link, peer) = stage.link(&Settings::patient().and_link(TIGHT), Habits::STALLED).await;
+    let inbox = Inbox::start(stage, link.receiver);
+    peer.act(Act::Drip { frame: frame(0, 1 << 20), len: 32, pause: stage.time(1) });
+    let runtime = stage.runtime();
+    let work = stage.time(20);
+    let computing = stage.spawn(async move {
+        for _ in 0..TURNS_MAX {
+            // The timer expires during the work, so the next turn runs this task again.
+            zip(runtime.sleep(work / 2), async { thread::sleep(work) }).await;
+        }
+        timed_out(format_args!("{FRAMES} frames have not left in {TURNS_MAX} turns"));
+    });
+    let sending =
+        stage.spawn(async move { link.sender.send_all(Box::new(frames(FRAMES, BULK).into_iter())).await });
+    stage.pause(300).await; // The socket fills up, so a write has to wait for the runtime.
+    peer.adopt(Habits { work: stage.time(5), ..Habits::HEALTHY });
+    or(expect_at(stage, &peer, &frames(FRAMES, BULK)), computing).await;
+    inbox.assert_open();
+    assert_eq!(sending.await, Ok(()));
 }
 
 pub(crate) async fn a_backlog_of_frames_lets_the_threads_timers_run(stage: &Stage) {

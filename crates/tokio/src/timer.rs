@@ -20,7 +20,6 @@ impl Timer {
     }
 
     /// Returns whether the runtime's timer is set, and has not fired.
-    #[cfg(feature = "shard")]
     #[inline]
     pub(crate) fn is_running(&self) -> bool {
         self.0.as_ref().is_some_and(|sleep| !sleep.is_elapsed())

@@ -27,6 +27,7 @@ use replink_transport::{
     SendError,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop;
 use tokio::time::Instant;
 
 use crate::StreamEndpoint;
@@ -129,12 +130,20 @@ pub struct FramedLink<S> {
     write_waker: Waker,
     /// Wakes the receiving task when the rules have something to check.
     idle_timer: Timer,
+    /// What `idle_timer` is set for, until the next read or reload.
+    idle_wait: Option<IdleWait>,
     /// Wakes the sending task at the deadline of a graceful close.
     close_timer: Timer,
     receive_budget: TimeBudget,
     send_budget: TimeBudget,
     lack: Option<MissingProtection>,
     cluster: ClusterId,
+}
+
+/// A task that waits for input, while the rules have nothing to check before `due`.
+struct IdleWait {
+    task: Waker,
+    due: Instant,
 }
 
 impl<S> FramedLink<S> {
@@ -165,6 +174,7 @@ impl<S> FramedLink<S> {
             write_waker: Waker::from(Arc::clone(&wakers)),
             wakers,
             idle_timer: Timer::default(),
+            idle_wait: None,
             close_timer: Timer::default(),
             receive_budget: TimeBudget::new(),
             send_budget: TimeBudget::new(),
@@ -250,6 +260,7 @@ impl<S> FramedLink<S> {
     /// after [`leave`](Self::leave).
     pub fn reload(&mut self, endpoint: &StreamEndpoint) {
         self.rules.reload(&endpoint.endpoint, endpoint.heartbeat, now());
+        self.idle_wait = None;
         self.write_waker.wake_by_ref();
     }
 
@@ -554,6 +565,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
             match read {
                 Poll::Ready(result) => {
                     reads += 1;
+                    self.idle_wait = None;
                     self.rules.handle_read(result, &mut self.inbound, now);
                 }
                 Poll::Pending => {
@@ -598,8 +610,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
         Poll::Ready(Ok(buffer.filled().len()))
     }
 
+    /// Returns whether `task` already waits for this link, and nothing has changed since.
+    ///
+    /// The timer alone cannot tell that, because it does not fire while the task keeps the thread.
+    fn is_same_wait(&self, task: &Waker) -> bool {
+        self.idle_wait.as_ref().is_some_and(|wait| wait.task.will_wake(task) && Instant::now() < wait.due)
+            && self.idle_timer.is_running()
+            && self.rules.refusal().is_none()
+    }
+
     /// Runs when there is nothing to read: pings the peer, and waits for the next deadline. Ready if the link has ended.
     fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        // A task that selects over several links polls the idle ones again for each frame of a busy one.
+        if self.is_same_wait(context.waker()) {
+            self.wakers.set_receiver(context.waker());
+            return Poll::Pending;
+        }
+        self.idle_wait = None;
         loop {
             let due = self.rules.handle_idle(&mut self.inbound, now());
             if self.rules.has_ended() {
@@ -610,8 +637,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
             let Some(due) = due.map(Instant::from_std) else { return Poll::Pending };
             if self.rules.close_deadline().is_some() {
                 ready!(self.idle_timer.poll_deadline(due, context));
-            } else {
-                ready!(self.idle_timer.poll(due, context));
+            } else if self.idle_timer.poll(due, context).is_pending() {
+                // Without budget, a tokio timer is pending although it has not taken the waker.
+                self.idle_wait =
+                    coop::has_budget_remaining().then(|| IdleWait { task: context.waker().clone(), due });
+                return Poll::Pending;
             }
         }
     }

@@ -2,8 +2,9 @@
 
 use std::future::poll_fn;
 use std::os::fd::{AsFd, OwnedFd};
+use std::pin::pin;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use compio::runtime::fd::PollFd;
@@ -68,21 +69,25 @@ impl AsyncShard {
     /// Panics outside a compio runtime.
     pub async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Events<'_>> {
         self.shard.write_queued();
-        let wait_max = wait_max.into_iter().chain(self.shard.timeout()).min().unwrap_or_default();
+        let due = self.shard.prepare_wait();
+        let until_due = due.map_or(Duration::ZERO, |due| self.shard.time_until(due));
+        let wait_max = wait_max.map_or(until_due, |wait_max| wait_max.min(until_due));
         // A dropped future has already let others go first. If this one did so again, it would lose every select against a busy inbox.
         // Such a caller may also keep the runtime from reporting the descriptor.
         let was_dropped = mem::replace(&mut self.is_waiting, true);
         let is_due = was_dropped && (wait_max.is_zero() || self.turns.is_slice_over());
-        let waited = if is_due { Ok(()) } else { self.wait(wait_max).await };
+        let waited = if is_due { Ok(()) } else { self.wait(wait_max, due).await };
         self.is_waiting = false;
         waited?;
         // The runtime has done the waiting, so this poll must not block the thread.
         self.shard.poll(Some(Duration::ZERO))
     }
 
-    async fn wait(&self, wait_max: Duration) -> io::Result<()> {
-        if !wait_max.is_zero() {
-            return timeout(wait_max, self.descriptor.read_ready()).await.unwrap_or(Ok(()));
+    async fn wait(&mut self, wait_max: Duration, due: Option<Instant>) -> io::Result<()> {
+        if let Some(due) = due
+            && !wait_max.is_zero()
+        {
+            return timeout(wait_max, self.wait_for_work(due)).await.unwrap_or(Ok(()));
         }
         // A busy shard must still let the thread's other tasks run.
         if self.turns.is_slice_over() {
@@ -91,6 +96,28 @@ impl AsyncShard {
             yield_now().await;
         }
         Ok(())
+    }
+
+    /// Waits until the shard needs a poll before `due`, and meanwhile writes the frames that other tasks queue.
+    ///
+    /// Those frames wake this task directly, because a wake-up through the descriptor takes five more system calls.
+    async fn wait_for_work(&mut self, due: Instant) -> io::Result<()> {
+        let mut readable = pin!(self.descriptor.read_ready());
+        let mut has_waited = false;
+        poll_fn(|context| {
+            if let Poll::Ready(result) = readable.as_mut().poll(context) {
+                return Poll::Ready(result);
+            }
+            if mem::replace(&mut has_waited, true) {
+                self.shard.write_queued();
+                if self.shard.prepare_wait().is_none_or(|next| next < due) {
+                    return Poll::Ready(Ok(()));
+                }
+            }
+            self.shard.register_waker(context.waker());
+            Poll::Pending
+        })
+        .await
     }
 
     /// Returns the shard, for sending and for its handle.

@@ -1,5 +1,6 @@
 //! A node's shard as a task.
 
+use std::thread;
 use std::time::Duration;
 
 use compio::runtime::spawn;
@@ -11,7 +12,7 @@ use replink_tests::nodes::{ClusterFixture, prepare};
 use replink_tests::warnings::Warnings;
 use replink_transport::{Event, Node, NodeOptions, ReplicaId};
 
-use crate::support::{PATIENT, check_echo, endpoint, on_each_driver};
+use crate::support::{PATIENT, check_echo, endpoint, on_each_driver, sized, wait_until};
 
 /// The peer is a task of the same thread, so a poll that blocked would stop it.
 #[test]
@@ -63,7 +64,7 @@ fn a_shard_whose_futures_are_dropped_keeps_its_turn() {
                     if gives_turns {
                         sleep(work).await;
                     } else {
-                        std::thread::sleep(work);
+                        thread::sleep(work);
                     }
                     continue;
                 };
@@ -79,6 +80,64 @@ fn a_shard_whose_futures_are_dropped_keeps_its_turn() {
                 }
             }
             assert!(received >= 100, "only {received} frames have arrived");
+        }
+    });
+}
+
+/// Without pings, only the frame itself can end the shard's wait.
+#[test]
+fn a_waiting_shard_writes_the_frames_of_other_tasks_and_threads() {
+    on_each_driver(async |_| {
+        for node_driver in ["auto", "poll"] {
+            let fixture = ClusterFixture::new(2, "");
+            let silent = "heartbeat_interval = \"0s\"\nheartbeat_timeout = \"1h\"";
+            let config = fixture.config(AUTH, &format!("{silent}\ndriver = \"{node_driver}\""));
+            let node =
+                Node::with_listener(config.clone(), NodeOptions::new(ReplicaId(1)), fixture.listener(1));
+            let mut shard = AsyncShard::new(node.unwrap().into_shards(1).unwrap().remove(0)).unwrap();
+            let handle = shard.shard().handle();
+            let _polling = spawn(async move {
+                loop {
+                    let mut events = shard.poll(None).await.unwrap();
+                    while events.next().is_some() {}
+                }
+            });
+            let mut link = endpoint(&config, 0).dial(ReplicaId(1), [fixture.address(1)]).await.unwrap();
+            wait_until(|| !handle.stats().links.is_empty()).await;
+            for number in 0..200 {
+                // The socket cannot hold a large frame.
+                let frame = sized(number, if number % 101 == 50 { 8 << 20 } else { 1 });
+                let queue = || handle.queue(ReplicaId(0), &frame.header, frame.body.clone()).unwrap();
+                if number % 2 == 0 {
+                    queue();
+                } else {
+                    thread::scope(|scope| drop(scope.spawn(queue)));
+                }
+                assert!(link.receive().await.unwrap() == frame, "frame {number}");
+            }
+        }
+    });
+}
+
+/// An idle shard would wait for a quarter of an hour.
+#[test]
+fn the_waker_of_a_shard_ends_its_poll() {
+    on_each_driver(async |_| {
+        for node_driver in ["auto", "poll"] {
+            let fixture = ClusterFixture::new(2, "");
+            let config = fixture.config(AUTH, &format!("{PATIENT}driver = \"{node_driver}\""));
+            let node = Node::with_listener(config, NodeOptions::new(ReplicaId(1)), fixture.listener(1));
+            let mut shard = AsyncShard::new(node.unwrap().into_shards(1).unwrap().remove(0)).unwrap();
+            for _ in 0..10 {
+                let wake = shard.shard().waker();
+                let waking = spawn(async move {
+                    sleep(Duration::from_millis(2)).await;
+                    wake();
+                });
+                let mut events = shard.poll(None).await.unwrap();
+                while events.next().is_some() {}
+                waking.cancel().await;
+            }
         }
     });
 }

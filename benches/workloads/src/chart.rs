@@ -9,9 +9,9 @@ const COLORS: [&str; COLUMNS.len()] =
     ["#d55e00", "#cc79a7", "#000000", "#0072b2", "#56b4e9", "#009e73", "#e69f00"];
 
 // Distances in pixels.
-const WIDTH: f64 = 760.0;
+const WIDTH: f64 = 910.0;
 const MARGIN: f64 = 16.0;
-const PLOT_LEFT: f64 = 230.0;
+const PLOT_LEFT: f64 = 380.0;
 const PLOT_WIDTH: f64 = 480.0;
 const PLOT_TOP: f64 = 140.0;
 const BAR_HEIGHT: f64 = 12.0;

@@ -2,22 +2,23 @@
 
 use replink_benches::Spread;
 
-use crate::job::{Contender, Workload};
+use crate::job::{Contender, Shape, Workload};
 use crate::ratios;
 use crate::results::Series;
 
 /// Small and large frames, alone and pipelined. They include the workloads on which TLS does best.
-const WORKLOADS: [Workload; 4] = [
+const WORKLOADS: [Workload; 5] = [
     Workload::Stream { size: 0 },
     Workload::Stream { size: 4 << 10 },
-    Workload::Quorum { size: 128, in_flight: 1 },
-    Workload::Quorum { size: 128, in_flight: 64 },
+    Workload::Quorum { size: 128, in_flight: 1, shape: Shape::BASIC },
+    Workload::Quorum { size: 128, in_flight: 64, shape: Shape::BASIC },
+    Workload::Quorum { size: 128, in_flight: 64, shape: Shape { followers: 20, ..Shape::BASIC } },
 ];
 
 /// Each contender with its title. TLS carries the same frames as each of them, on the same runtime.
 pub(crate) const COLUMNS: [(Contender, &str); 3] = [
-    (Contender::Compio, "Links on compio"),
     (Contender::CompioShard, "A shard on compio"),
+    (Contender::Compio, "Links on compio"),
     (Contender::FramedLink, "`FramedLink` on tokio"),
 ];
 

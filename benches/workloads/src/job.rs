@@ -77,8 +77,13 @@ impl Provider {
 pub(crate) enum Workload {
     /// One end sends messages to the other as fast as possible.
     Stream { size: usize },
-    /// A leader replicates entries to two followers, with at most `in_flight` of them uncommitted.
-    Quorum { size: usize, in_flight: usize },
+    /// A leader replicates entries to its followers, with at most `in_flight` of them uncommitted.
+    Quorum {
+        size: usize,
+        in_flight: usize,
+        #[serde(default)]
+        shape: Shape,
+    },
     /// One end keeps `in_flight` requests of [`REQUEST_SIZE`] unanswered, and the other end echoes them.
     Request { in_flight: usize },
     /// The same with bare frames, which have neither a calling task nor a time limit.
@@ -100,6 +105,10 @@ impl Workload {
     pub(crate) fn is_cpu_bound(self) -> bool {
         use Workload::{Handshake, Quorum, Request, RoundTrip, Stream};
         matches!(self, Stream { .. } | Quorum { .. } | Request { .. } | RoundTrip { .. } | Handshake)
+    }
+
+    pub(crate) fn shape(self) -> Shape {
+        if let Self::Quorum { shape, .. } = self { shape } else { Shape::BASIC }
     }
 
     pub(crate) fn is_distant(self) -> bool {
@@ -128,7 +137,9 @@ impl Workload {
         match self {
             Self::Stream { size: 0 } => "headers".to_owned(),
             Self::Stream { size } => bytes(size),
-            Self::Quorum { size, in_flight } => format!("{}, {in_flight} in flight", bytes(size)),
+            Self::Quorum { size, in_flight, shape } => {
+                format!("{}, {in_flight} in flight{}", bytes(size), shape.suffix())
+            }
             Self::Request { in_flight } | Self::RoundTrip { in_flight } => {
                 format!("{}, {in_flight} in flight", bytes(REQUEST_SIZE))
             }
@@ -138,6 +149,35 @@ impl Workload {
             Self::Handshake => "one at a time".to_owned(),
             Self::Idle => "idle".to_owned(),
         }
+    }
+}
+
+/// The replicas and the tasks that take part in a commit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Shape {
+    pub(crate) followers: u8,
+    /// Whether each replica passes the frames that it receives to a second task, which does all of its sending.
+    pub(crate) has_second_task: bool,
+}
+
+impl Shape {
+    /// The shape that every contender supports.
+    pub(crate) const BASIC: Self = Self { followers: 2, has_second_task: false };
+
+    /// Describes how the shape differs from the basic one.
+    fn suffix(self) -> String {
+        let task = if self.has_second_task { ", second task" } else { "" };
+        if self.followers == Self::BASIC.followers {
+            task.to_owned()
+        } else {
+            format!(", {} followers{task}", self.followers)
+        }
+    }
+}
+
+impl Default for Shape {
+    fn default() -> Self {
+        Self::BASIC
     }
 }
 
@@ -251,6 +291,10 @@ impl Contender {
 
     pub(crate) fn supports(self, workload: Workload) -> bool {
         use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, Stream};
+        let shape = workload.shape();
+        if shape != Shape::BASIC {
+            return self.is_on_compio() || (self.has_frames_on_tokio() && !shape.has_second_task);
+        }
         match self {
             Self::Compio => matches!(workload, Stream { .. } | Quorum { .. } | RoundTrip { .. } | Idle),
             Self::CompioShard

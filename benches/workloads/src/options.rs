@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::{ArgAction, Parser, ValueEnum, value_parser};
 
-use crate::job::{Contender, Driver, Provider, Tuning, Workload};
+use crate::job::{Contender, Driver, Provider, Shape, Tuning, Workload};
 
 /// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their size.
 const SIZE_MAX: usize = 1 << 20;
 
 /// The options that concern only a run that measures.
-const SELECTION: [&str; 6] = ["kinds", "contenders", "sizes", "in_flight", "lanes", "retries"];
+const SELECTION: [&str; 7] = ["kinds", "contenders", "sizes", "in_flight", "followers", "lanes", "retries"];
 
 /// The options that a saved run has already fixed.
 const SETTINGS: [&str; 11] = [
@@ -35,7 +35,7 @@ pub(crate) struct Options {
     /// The workloads to run
     #[arg(
         value_delimiter = ',',
-        default_value = "stream,quorum,request,round-trip,handshake,bulk,distance,idle"
+        default_value = "stream,quorum,shapes,request,round-trip,handshake,bulk,distance,idle"
     )]
     kinds: Vec<Kind>,
     /// The transports to measure
@@ -51,12 +51,15 @@ pub(crate) struct Options {
     /// The libraries that encrypt for rustls. tonic, quinn and the workloads on a shaped link use only the first
     #[arg(long, value_delimiter = ',', default_values_t = Provider::BUILT.to_vec(), value_enum)]
     pub(crate) providers: Vec<Provider>,
-    /// Message sizes [default: 0,64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 4KiB,64KiB for distance]
+    /// Message sizes [default: 0,64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 128 for shapes, 4KiB,64KiB for distance]
     #[arg(short, long, value_delimiter = ',', value_parser = parse_size)]
     sizes: Vec<usize>,
-    /// Uncommitted entries in the quorum workload, and unanswered requests or round trips
+    /// Uncommitted entries in the quorum and shapes workloads, and unanswered requests or round trips
     #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = value_parser!(u8).range(1..=128))]
     in_flight: Vec<u8>,
+    /// Followers in the shapes workload. Nodes form a full mesh, so more than 20 may need a higher `ulimit -n`
+    #[arg(long, value_delimiter = ',', default_value = "2,20", value_parser = value_parser!(u8).range(2..=64))]
+    followers: Vec<u8>,
     /// Lanes, connections or QUIC streams in the bulk workload
     #[arg(long, value_delimiter = ',', default_value = "1,2", value_parser = value_parser!(u16).range(1..=2))]
     lanes: Vec<u16>,
@@ -125,6 +128,8 @@ enum Kind {
     Stream,
     /// Quorum commits over loopback
     Quorum,
+    /// Commits of frames with more followers, and with a second task that sends
+    Shapes,
     /// Requests and replies of 128 B over loopback
     Request,
     /// Frames of 128 B and their echoes over loopback
@@ -148,10 +153,21 @@ impl Options {
             let sizes = sizes(&[0, 64, 4 << 10, 64 << 10, 1 << 20]);
             workloads.extend(sizes.into_iter().map(|size| Workload::Stream { size }));
         }
-        if self.kinds.contains(&Kind::Quorum) {
-            for size in sizes(&[128, 16 << 10]).into_iter().filter(|&size| size > 0) {
-                let quorum = |&in_flight: &u8| Workload::Quorum { size, in_flight: in_flight.into() };
+        let mut add_commits = |default_sizes: &[usize], shape: Shape| {
+            for size in sizes(default_sizes).into_iter().filter(|&size| size > 0) {
+                let quorum = |&in_flight: &u8| Workload::Quorum { size, in_flight: in_flight.into(), shape };
                 workloads.extend(self.in_flight.iter().map(quorum));
+            }
+        };
+        if self.kinds.contains(&Kind::Quorum) {
+            add_commits(&[128, 16 << 10], Shape::BASIC);
+        }
+        if self.kinds.contains(&Kind::Shapes) {
+            for has_second_task in [false, true] {
+                let shapes = self.followers.iter().map(|&followers| Shape { followers, has_second_task });
+                for shape in shapes.filter(|&shape| shape != Shape::BASIC) {
+                    add_commits(&[128], shape);
+                }
             }
         }
         if self.kinds.contains(&Kind::Request) {

@@ -5,37 +5,51 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::job::Shape;
 use crate::meter::{METER, is_timed};
 
-pub(crate) const FOLLOWERS: usize = 2;
+/// The slowest follower may lag by this many entries. With the default sizes, they fit every send queue.
+const LAG_MAX: usize = 250;
 
-/// The slower follower may lag by this many entries. With the default sizes, they fit every send queue.
-const LAG_MAX: u64 = 250;
-
-/// Decides when the leader may propose. The leader votes too, so the first acknowledgement commits an entry.
+/// Decides when the leader may propose. The leader votes too, so half of the followers commit an entry.
 pub(crate) struct Quorum {
     in_flight_max: usize,
     proposed: u64,
     /// The number of entries that each follower has acknowledged.
-    acknowledged: [u64; FOLLOWERS],
+    acknowledged: Vec<u64>,
+    /// The number of entries that all followers have acknowledged.
+    complete: u64,
+    /// How many followers have acknowledged each later entry.
+    votes: VecDeque<usize>,
     /// When each uncommitted entry was proposed, oldest first.
     uncommitted: VecDeque<Instant>,
 }
 
 impl Quorum {
     pub(crate) fn new(in_flight_max: usize) -> Self {
-        Self { in_flight_max, proposed: 0, acknowledged: [0; FOLLOWERS], uncommitted: VecDeque::new() }
+        Self::with_followers(in_flight_max, Shape::BASIC.followers.into())
+    }
+
+    pub(crate) fn with_followers(in_flight_max: usize, followers: usize) -> Self {
+        Self {
+            in_flight_max,
+            proposed: 0,
+            acknowledged: vec![0; followers],
+            complete: 0,
+            votes: VecDeque::new(),
+            uncommitted: VecDeque::new(),
+        }
     }
 
     /// Returns the sequence number of a new entry, or `None` if the leader must wait for acknowledgements.
     #[inline]
     pub(crate) fn propose(&mut self) -> Option<u64> {
         let sequence = self.proposed;
-        let lags = self.acknowledged.iter().any(|count| sequence - count >= LAG_MAX);
-        if lags || self.uncommitted.len() == self.in_flight_max {
+        if self.votes.len() == LAG_MAX || self.uncommitted.len() == self.in_flight_max {
             return None;
         }
         self.uncommitted.push_back(Instant::now());
+        self.votes.push_back(0);
         self.proposed += 1;
         Some(sequence)
     }
@@ -50,11 +64,16 @@ impl Quorum {
     pub(crate) fn acknowledge(&mut self, follower: usize, sequence: u64) -> Result<()> {
         let expected = self.acknowledged[follower];
         ensure!(sequence == expected, "follower {follower} acknowledged {sequence} instead of {expected}");
-        let commits = self.acknowledged.iter().all(|&count| count <= sequence);
         self.acknowledged[follower] += 1;
-        if commits {
-            let proposed =
-                self.uncommitted.pop_front().context("the acknowledged entry was never proposed")?;
+        let index = usize::try_from(sequence - self.complete)?;
+        let votes = self.votes.get_mut(index).context("the acknowledged entry was never proposed")?;
+        *votes += 1;
+        let commits = *votes == self.acknowledged.len().div_ceil(2);
+        if *votes == self.acknowledged.len() {
+            self.votes.pop_front();
+            self.complete += 1;
+        }
+        if commits && let Some(proposed) = self.uncommitted.pop_front() {
             METER.complete(is_timed(self.in_flight_max, sequence).then_some(proposed));
         }
         Ok(())
@@ -77,12 +96,24 @@ mod tests {
     }
 
     #[test]
+    fn a_majority_that_includes_the_leader_commits() {
+        for (followers, needed) in [(3, 2), (4, 2), (20, 10)] {
+            let mut quorum = Quorum::with_followers(1, followers);
+            assert_eq!(quorum.propose(), Some(0));
+            for follower in 0..followers {
+                quorum.acknowledge(follower, 0).unwrap();
+                assert_eq!(quorum.propose().is_some(), follower + 1 == needed);
+            }
+        }
+    }
+
+    #[test]
     fn a_lagging_follower_stops_the_leader() {
         let mut quorum = Quorum::new(1);
         while let Some(sequence) = quorum.propose() {
             quorum.acknowledge(0, sequence).unwrap();
         }
         quorum.acknowledge(1, 0).unwrap();
-        assert_eq!(quorum.propose(), Some(LAG_MAX));
+        assert_eq!(quorum.propose(), Some(LAG_MAX as u64));
     }
 }

@@ -5,7 +5,7 @@ use std::iter;
 use replink_benches::Spread;
 
 use crate::delay_line::ROUND_TRIP;
-use crate::job::{Base, Contender, Driver, IDLE_LINKS, Job, Outcome, Workload};
+use crate::job::{Base, Contender, Driver, IDLE_LINKS, Job, Outcome, Shape, Workload};
 use crate::results::{Results, Series};
 use crate::summary::{COLUMNS, Summary};
 use crate::{headlines, ratios, rounds};
@@ -38,7 +38,8 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
     };
     let frames = |base: Base, suffix: &str| {
         let streams = select_on(&[base], |workload| matches!(workload, Workload::Stream { .. }));
-        let quorums = select_on(&[base], |workload| matches!(workload, Workload::Quorum { .. }));
+        let quorums =
+            select_on(&[base], |workload| matches!(workload, Workload::Quorum { shape: Shape::BASIC, .. }));
         let round_trips = select_on(&[base], |workload| matches!(workload, Workload::RoundTrip { .. }));
         [
             grid(&format!("Stream of frames{suffix}"), &streams, rate),
@@ -48,6 +49,14 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
             grid(&format!("CPU µs per round trip{suffix}"), &round_trips, cpu),
         ]
     };
+    let has_more_followers =
+        |workload: Workload| workload.shape() != Shape::BASIC && !workload.shape().has_second_task;
+    let has_second_task = |workload: Workload| workload.shape().has_second_task;
+    let other_shapes = [
+        grid("More followers", &select_on(&[Base::FramesOnCompio], has_more_followers), rate),
+        grid("More followers on tokio", &select_on(&[Base::FramesOnTokio], has_more_followers), rate),
+        grid("A second task sends", &select_on(&[Base::FramesOnCompio], has_second_task), rate),
+    ];
     let shaped = select(|workload| matches!(workload, Workload::Bulk { .. }));
     let distant_replies =
         grid(&format!("Streamed reply, {} ms round trip", ROUND_TRIP.as_millis()), &replies, rate);
@@ -58,6 +67,7 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
         section("summary", [summary(all)]),
         section("compio", frames(Base::FramesOnCompio, "")),
         section("tokio", frames(Base::FramesOnTokio, " on tokio")),
+        section("shapes", other_shapes),
         section("streams", [grid("Stream", &streams, rate), grid("CPU µs per message", &streams, cpu)]),
         section(
             "commits",
@@ -335,7 +345,8 @@ mod tests {
             stream(Contender::CompioTlsDirect, 4096, [3.0; 3]),
             with_ring(stream(Contender::CompioTls, 4096, [2.0; 3])),
         ];
-        let expected = ["headers | 0.6× |", "4 KiB | 2.0× |", "Some CPU", "the faster of aws-lc and ring"];
+        let expected =
+            ["headers |  | 0.6× |", "4 KiB |  | 2.0× |", "Some CPU", "the faster of aws-lc and ring"];
         assert_contains("headlines", all, &expected);
     }
 

@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::{Job, Outcome, Tuning};
 
+/// Keeps glibc from returning freed memory to the kernel. rustls frees its records after each batch, and would take page faults for
+/// the next. Setting the first threshold stops the second from adapting, so that gets its maximum.
+const NO_TRIMMING: &str = "glibc.malloc.trim_threshold=268435456:glibc.malloc.mmap_threshold=33554432";
+
 /// Keeps glibc's `memcpy` from using `rep movsb`. On AMD Zen 3, that instruction is so slow for the copies in rustls that
 /// the ratios of streams would favor replink by up to 1.8 times.
 const AMD_TUNABLES: &str = "glibc.cpu.x86_rep_movsb_threshold=100000000";
@@ -55,7 +59,7 @@ impl Series {
 pub(crate) struct Machine {
     /// Names the CPU, the number of cores and the kernel.
     pub(crate) description: String,
-    /// The value of `GLIBC_TUNABLES` for every window. The caller's own value takes precedence.
+    /// The value of `GLIBC_TUNABLES` for every window that measures speed. The caller's own value takes precedence.
     pub(crate) glibc_tunables: Option<String>,
 }
 
@@ -76,6 +80,7 @@ impl Machine {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let is_amd = field("vendor_id") == Some("AuthenticAMD");
+        let tunables = if is_amd { format!("{NO_TRIMMING}:{AMD_TUNABLES}") } else { NO_TRIMMING.to_owned() };
         Self {
             description: format!(
                 "{name}{}{}, {cores} cores, Linux {}",
@@ -83,9 +88,7 @@ impl Machine {
                 vaes.unwrap_or_default(),
                 kernel.trim().split('-').next().unwrap_or_default(),
             ),
-            glibc_tunables: env::var("GLIBC_TUNABLES")
-                .ok()
-                .or_else(|| is_amd.then(|| AMD_TUNABLES.to_owned())),
+            glibc_tunables: Some(env::var("GLIBC_TUNABLES").unwrap_or(tunables)),
         }
     }
 }

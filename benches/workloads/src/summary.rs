@@ -12,8 +12,8 @@ pub(crate) struct Column {
 }
 
 pub(crate) const COLUMNS: [Column; 7] = [
-    Column { contender: Contender::Compio, title: "Links on compio" },
     Column { contender: Contender::CompioShard, title: "A `Shard` on compio" },
+    Column { contender: Contender::Compio, title: "Links on compio" },
     Column { contender: Contender::FramedLink, title: "`FramedLink` on tokio" },
     Column { contender: Contender::Async, title: "`Cluster`, current-thread runtime" },
     Column { contender: Contender::AsyncThreads, title: "`Cluster`, multi-thread runtime" },

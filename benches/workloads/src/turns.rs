@@ -14,7 +14,7 @@ use nix::sys::signal::{Signal, kill, raise};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 
-use crate::job::Outcome;
+use crate::job::{Outcome, Workload};
 use crate::results::{Machine, Series};
 
 /// Tells a window the process ID of its parent.
@@ -71,7 +71,10 @@ impl<'a> Window<'a> {
         let mut command = Command::new(&program);
         command.arg("--job").arg(serde_json::to_string(&series.job)?).stdout(Stdio::piped());
         command.env(PARENT_VARIABLE, process::id().to_string());
-        if let Some(tunables) = &machine.glibc_tunables {
+        // Without trimming, the memory of idle links would include what they have freed.
+        if let Some(tunables) = &machine.glibc_tunables
+            && series.job.workload != Workload::Idle
+        {
             command.env("GLIBC_TUNABLES", tunables);
         }
         let child = command.spawn().with_context(|| format!("cannot run {}", program.display()))?;

@@ -106,6 +106,20 @@ fn every_contender_on_tokio_carries_frames() {
     }
 }
 
+#[test]
+fn frames_are_committed_with_more_followers_and_from_a_second_task() {
+    let report = report(&["shapes", "--followers=2,4", "--in-flight=64"]);
+    for (title, contenders) in [
+        ("More followers | 128 B, 64 in flight, 4 followers |", 5),
+        ("More followers on tokio | 128 B, 64 in flight, 4 followers |", 3),
+        ("A second task sends | 128 B, 64 in flight, second task | 128 B, 64 in flight, 4 followers,", 5),
+    ] {
+        let rows = rows(&report, title);
+        assert_eq!(rows.len(), contenders, "{report}");
+        assert_one_rustls_is_the_base(&rows);
+    }
+}
+
 fn assert_one_rustls_is_the_base(rows: &[Vec<&str>]) {
     let bases: Vec<_> = rows.iter().filter(|row| !row[1].contains('×')).collect();
     assert!(matches!(bases[..], [base] if base[0].starts_with("rustls")), "{rows:?}");

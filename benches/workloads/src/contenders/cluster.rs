@@ -36,7 +36,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
         }
         match workload {
             Workload::Stream { size } => send_stream(&cluster, size).await,
-            Workload::Quorum { size, in_flight } => lead(&cluster, incoming, size, in_flight).await,
+            Workload::Quorum { size, in_flight, .. } => lead(&cluster, incoming, size, in_flight).await,
             Workload::Request { in_flight } => request(cluster, in_flight).await,
             Workload::Bulk { .. } | Workload::DistantBulk => request_under_bulk(cluster).await,
             Workload::DistantReply { size } => receive_parts(&cluster, size).await,

@@ -101,7 +101,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
                 send_stream(channel(server.connect(1).await?.remove(0)), size).await
             });
         }
-        Workload::Quorum { size, in_flight } => {
+        Workload::Quorum { size, in_flight, .. } => {
             let servers = [follower()?, follower()?];
             testbed.spawn_async(End::Sender, async move {
                 let first = servers[0].connect(1).await?.remove(0);

@@ -39,7 +39,7 @@ pub(super) fn start_streaming(testbed: &Testbed, workload: Workload) -> Result<(
             })?;
             testbed.spawn_async(End::Sender, async move { send_stream(server.connect().await?, size).await });
         }
-        Workload::Quorum { size, in_flight } => {
+        Workload::Quorum { size, in_flight, .. } => {
             let servers = [Server::start(testbed, follow)?, Server::start(testbed, follow)?];
             testbed.spawn_async(End::Sender, async move {
                 lead([servers[0].connect().await?, servers[1].connect().await?], size, in_flight).await

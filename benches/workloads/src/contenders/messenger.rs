@@ -39,7 +39,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
         let endpoint = Endpoint::open(sender, peers)?;
         match workload {
             Workload::Stream { size } => send_stream(endpoint, size),
-            Workload::Quorum { size, in_flight } => lead(endpoint, size, in_flight),
+            Workload::Quorum { size, in_flight, .. } => lead(endpoint, size, in_flight),
             Workload::Request { in_flight } => request(endpoint, in_flight),
             _ => unsupported(workload),
         }

@@ -61,7 +61,7 @@ pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
         Contender::Quinn => framed::start(testbed, workload, Protocol::Quic),
         Contender::Tcp => match workload {
             Workload::Stream { size } => raw::stream(testbed, size),
-            Workload::Quorum { size, in_flight } => raw::quorum(testbed, size, in_flight),
+            Workload::Quorum { size, in_flight, .. } => raw::quorum(testbed, size, in_flight),
             // The link is the bottleneck, so tokio's overhead does not matter.
             Workload::Bulk { .. } => framed::start(testbed, workload, Protocol::Tcp),
             _ => unsupported(workload),

@@ -11,15 +11,19 @@ use replink_transport::handshake::Secret;
 use replink_transport::incarnation;
 use replink_transport::node::{Node, NodeOptions};
 
-use crate::job::{Driver, IDLE_LINKS, Tuning, Workload};
+use crate::job::{Driver, IDLE_LINKS, Shape, Tuning, Workload};
 use crate::testbed::{End, Testbed};
 
 pub(super) const SENDER: ReplicaId = ReplicaId(0);
 pub(super) const RECEIVER: ReplicaId = ReplicaId(1);
-pub(super) const FOLLOWERS: [ReplicaId; crate::quorum::FOLLOWERS] = [ReplicaId(1), ReplicaId(2)];
+pub(super) const FOLLOWERS: [ReplicaId; Shape::BASIC.followers as usize] = [ReplicaId(1), ReplicaId(2)];
 
 /// Keeps links up while their process is stopped between its turns, however slow the other contenders are.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// The time between pings with more than two followers. The pings of a full mesh grow with the square of its size. Here, one core
+/// would handle those of all followers, and each turn also those that fell due while the process was stopped.
+const RARE_HEARTBEATS: Duration = Duration::from_mins(1);
 
 /// A replica that has its port, but has not started yet.
 pub(super) struct Replica {
@@ -58,7 +62,7 @@ impl Replica {
     }
 }
 
-/// Returns the sender and the receivers for `workload`. Apart from lanes, [`HEARTBEAT_TIMEOUT`] and `tuning`, all
+/// Returns the sender and the receivers for `workload`. Apart from lanes, heartbeats and `tuning`, all
 /// settings are defaults.
 pub(super) fn configure(
     testbed: &Testbed,
@@ -71,13 +75,13 @@ pub(super) fn configure(
         | Workload::RoundTrip { .. }
         | Workload::Handshake
         | Workload::DistantReply { .. }
-        | Workload::DistantBulk => (&[RECEIVER][..], 1),
-        Workload::Quorum { .. } => (&FOLLOWERS[..], 1),
-        Workload::Bulk { lanes } => (&[RECEIVER][..], lanes),
-        Workload::Idle => (&[RECEIVER][..], IDLE_LINKS),
+        | Workload::DistantBulk => (1, 1),
+        Workload::Quorum { shape, .. } => (shape.followers, 1),
+        Workload::Bulk { lanes } => (1, lanes),
+        Workload::Idle => (1, IDLE_LINKS),
     };
     let mut listeners = vec![(SENDER, testbed.bind(End::Sender, TcpListener::bind)?)];
-    for &id in receivers {
+    for id in (1..=receivers).map(ReplicaId) {
         listeners.push((id, testbed.bind(End::Receiver, TcpListener::bind)?));
     }
 
@@ -86,6 +90,9 @@ pub(super) fn configure(
         Config::builder("workloads").shared_secret(secret).lanes(lanes).heartbeat_timeout(HEARTBEAT_TIMEOUT);
     for (id, listener) in &listeners {
         builder = builder.node(*id, listener.local_addr()?);
+    }
+    if receivers > Shape::BASIC.followers {
+        builder = builder.heartbeat_interval(RARE_HEARTBEATS);
     }
     if let Some(driver) = tuning.driver {
         builder = builder.driver(match driver {
@@ -106,7 +113,7 @@ pub(super) fn configure(
     Ok((replicas.remove(0), replicas))
 }
 
-/// Returns the index of `peer` in [`FOLLOWERS`].
+/// Returns the index of `peer` among the followers.
 pub(super) fn follower_index(peer: ReplicaId) -> usize {
     usize::from(peer.0) - 1
 }

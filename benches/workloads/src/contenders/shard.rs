@@ -51,7 +51,7 @@ pub(super) fn start(
         let (shard, outbox) = open(sender)?;
         match workload {
             Workload::Stream { size } => send_stream(shard, &outbox, size),
-            Workload::Quorum { size, in_flight } => lead(shard, &outbox, size, in_flight, proposals),
+            Workload::Quorum { size, in_flight, .. } => lead(shard, &outbox, size, in_flight, proposals),
             Workload::RoundTrip { in_flight } => make_round_trips(shard, &outbox, in_flight),
             Workload::Bulk { lanes } => request_under_bulk(shard, &outbox, lanes),
             Workload::Idle => count_links(shard),

@@ -6,6 +6,7 @@
 mod direct_tls;
 mod framed_link;
 mod framing;
+mod inbox;
 mod links;
 mod shard;
 mod sockets;

@@ -1,45 +1,57 @@
 //! A node's shard, which a compio task waits for.
 
+use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
+use compio::time::sleep;
 use replink_compio::AsyncShard;
 use replink_transport::frame::ReplicaId;
 use replink_transport::memory::OwnMemory;
 use replink_transport::node::{Event, Handle};
 
+use super::inbox::Inbox;
 use super::sockets::{CompioSocket, Socket};
 use super::{Frame, header};
-use crate::contenders::replicas::{self, FOLLOWERS, RECEIVER, Replica, follower_index};
+use crate::contenders::replicas::{self, RECEIVER, Replica, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
-use crate::job::{REQUEST_SIZE, Tuning, Workload};
+use crate::job::{REQUEST_SIZE, Shape, Tuning, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed};
+
+/// The number of replicas that have all their links. The traffic waits for them, so that no handshake falls into the window.
+static MESHED: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Result<()> {
     let (sender, receivers) = replicas::configure(testbed, workload, tuning)?;
     let peers = receivers.len();
     for receiver in receivers {
         CompioSocket::spawn_thread(testbed, End::Receiver, async move || {
-            let task = Task::new(receiver)?;
+            let mut task = Task::new(receiver)?;
+            task.wait_for_mesh(peers).await?;
             match workload {
                 Workload::Stream { size } => task.receive_stream(size).await,
                 Workload::RoundTrip { .. } => task.answer(payload(REQUEST_SIZE)).await,
+                _ if workload.shape().has_second_task => task.acknowledge_from_inbox().await,
                 _ => task.answer(Bytes::new()).await,
             }
         });
     }
     CompioSocket::spawn_thread(testbed, End::Sender, async move || {
         let mut task = Task::new(sender)?;
-        while task.links < peers {
-            task.poll(|_, _, _| Ok(())).await?;
+        task.wait_for_mesh(peers).await?;
+        while MESHED.load(Ordering::Relaxed) <= peers {
+            task.shard.poll(Some(Duration::ZERO)).await?;
+            sleep(Duration::from_millis(1)).await;
         }
         match workload {
             Workload::Stream { size } => task.send_stream(size).await,
-            Workload::Quorum { size, in_flight } => task.lead(size, in_flight).await,
+            Workload::Quorum { size, in_flight, shape } => task.lead(size, in_flight, shape).await,
             Workload::RoundTrip { in_flight } => task.make_round_trips(in_flight).await,
             _ => unsupported(workload),
         }
@@ -55,6 +67,7 @@ struct Task {
     links: usize,
 }
 
+#[derive(Clone)]
 struct Outbox(Handle);
 
 impl Outbox {
@@ -99,6 +112,41 @@ impl Task {
         Ok(())
     }
 
+    async fn wait_for_mesh(&mut self, peers: usize) -> Result<()> {
+        while self.links < peers {
+            self.poll(|_, _, _| Ok(())).await?;
+        }
+        MESHED.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Leaves the polling to a new task, which only passes the frames to the returned inbox.
+    fn spawn_reader(mut self) -> Rc<Inbox> {
+        let inbox = Rc::<Inbox>::default();
+        let filled = Rc::clone(&inbox);
+        CompioSocket::spawn_task(async move {
+            loop {
+                self.poll(|_, peer, frame| {
+                    filled.push(peer, frame);
+                    Ok(())
+                })
+                .await?;
+            }
+        });
+        inbox
+    }
+
+    async fn acknowledge_from_inbox(self) -> Result<()> {
+        let outbox = self.outbox.clone();
+        let inbox = self.spawn_reader();
+        let body = Bytes::new();
+        loop {
+            for (peer, frame) in inbox.take().await {
+                outbox.queue(peer, frame.sequence(), &body)?;
+            }
+        }
+    }
+
     async fn send_stream(mut self, size: usize) -> Result<()> {
         let body = payload(size);
         let mut sequence = 0;
@@ -134,15 +182,29 @@ impl Task {
         }
     }
 
-    async fn lead(mut self, size: usize, in_flight: usize) -> Result<()> {
+    async fn lead(mut self, size: usize, in_flight: usize, shape: Shape) -> Result<()> {
         let body = payload(size);
-        let mut quorum = Quorum::new(in_flight);
-        loop {
+        let outbox = self.outbox.clone();
+        let propose = |quorum: &mut Quorum| {
             while let Some(sequence) = quorum.propose() {
-                for follower in FOLLOWERS {
-                    self.outbox.queue(follower, sequence, &body)?;
+                for follower in 1..=shape.followers {
+                    outbox.queue(ReplicaId(follower), sequence, &body)?;
                 }
             }
+            anyhow::Ok(())
+        };
+        let mut quorum = Quorum::with_followers(in_flight, shape.followers.into());
+        if shape.has_second_task {
+            let inbox = self.spawn_reader();
+            loop {
+                propose(&mut quorum)?;
+                for (peer, frame) in inbox.take().await {
+                    quorum.acknowledge(follower_index(peer), frame.sequence())?;
+                }
+            }
+        }
+        loop {
+            propose(&mut quorum)?;
             self.poll(|_, peer, frame| quorum.acknowledge(follower_index(peer), frame.sequence())).await?;
         }
     }

@@ -3,6 +3,7 @@
 use std::future::{pending, poll_fn};
 use std::net::{self, SocketAddr};
 use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::task::Poll;
 
 use anyhow::{Context, Result};
@@ -13,11 +14,12 @@ use futures_util::stream::{self, Stream};
 use replink_transport::frame::ReplicaId;
 
 use super::Frame;
+use super::inbox::Inbox;
 use super::sockets::Socket;
-use crate::contenders::replicas::{self, Replica};
+use crate::contenders::replicas::{self, Replica, SENDER, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
-use crate::job::{IDLE_LINKS, Job, REQUEST_SIZE, Workload};
+use crate::job::{IDLE_LINKS, Job, REQUEST_SIZE, Shape, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed};
@@ -70,8 +72,24 @@ pub(super) fn start<T: Transport>(testbed: &Testbed, Job { workload, tuning, .. 
         let dial = |index: usize| sender.dial(peers[index].0, peers[index].1);
         match workload {
             Workload::Stream { size } => send_stream::<T>(dial(0).await?, size).await,
-            Workload::Quorum { size, in_flight } => {
-                lead::<T>([dial(0).await?, dial(1).await?], size, in_flight).await
+            Workload::Quorum { size, in_flight, shape: Shape::BASIC } => {
+                lead_two::<T>([dial(0).await?, dial(1).await?], size, in_flight).await
+            }
+            Workload::Quorum { size, in_flight, shape } => {
+                let quorum = Quorum::with_followers(in_flight, peers.len());
+                let mut leader = Leader { senders: Vec::new(), quorum, body: payload(size) };
+                let mut receivers = Vec::new();
+                for index in 0..peers.len() {
+                    let (sender, receiver) = dial(index).await?;
+                    leader.senders.push(sender);
+                    receivers.push(receiver);
+                }
+                if shape.has_second_task {
+                    let followers = peers.iter().map(|&(id, _)| id);
+                    leader.run_on_inbox(&spawn_readers::<T>(followers.zip(receivers))).await
+                } else {
+                    leader.run(receivers).await
+                }
             }
             Workload::RoundTrip { in_flight } => make_round_trips::<T>(dial(0).await?, in_flight).await,
             Workload::Idle => {
@@ -94,6 +112,9 @@ async fn serve<T: Transport>(transport: T, listener: net::TcpListener, workload:
             Workload::Stream { size } => T::Socket::spawn_task(receive_stream::<T>(connection, size)),
             Workload::RoundTrip { .. } => {
                 T::Socket::spawn_task(answer::<T>(connection, payload(REQUEST_SIZE)));
+            }
+            _ if workload.shape().has_second_task => {
+                T::Socket::spawn_task(acknowledge_from_inbox::<T>(connection));
             }
             _ => T::Socket::spawn_task(answer::<T>(connection, Bytes::new())),
         }
@@ -158,7 +179,8 @@ async fn make_round_trips<T: Transport>(
     }
 }
 
-async fn lead<T: Transport>(followers: [Connection<T>; 2], size: usize, in_flight: usize) -> Result<()> {
+/// Selects over two followers, which polls an idle connection again for each frame of the busy one.
+async fn lead_two<T: Transport>(followers: [Connection<T>; 2], size: usize, in_flight: usize) -> Result<()> {
     let [(mut first, from_first), (mut second, from_second)] = followers;
     let mut acknowledgements = pin!(stream::select(frames(0, from_first), frames(1, from_second)));
     let body = payload(size);
@@ -175,6 +197,85 @@ async fn lead<T: Transport>(followers: [Connection<T>; 2], size: usize, in_fligh
             quorum.acknowledge(follower, frame?.sequence())?;
             next = poll_once(acknowledgements.next()).await;
         }
+    }
+}
+
+/// A leader of any number of followers.
+struct Leader<S> {
+    senders: Vec<S>,
+    quorum: Quorum,
+    body: Bytes,
+}
+
+impl<S: Sender> Leader<S> {
+    /// Takes all acknowledgements of one follower before it turns to the next.
+    async fn run(mut self, receivers: Vec<impl Receiver>) -> Result<()> {
+        let mut streams: Vec<_> = receivers
+            .into_iter()
+            .enumerate()
+            .map(|(index, receiver)| Box::pin(frames(index, receiver)))
+            .collect();
+        loop {
+            self.propose().await?;
+            poll_fn(|context| {
+                let mut polled = Poll::Pending;
+                for stream in &mut streams {
+                    while let Poll::Ready(Some((follower, frame))) = stream.poll_next_unpin(context) {
+                        self.quorum.acknowledge(follower, frame?.sequence())?;
+                        polled = Poll::Ready(anyhow::Ok(()));
+                    }
+                }
+                polled
+            })
+            .await?;
+        }
+    }
+
+    async fn run_on_inbox(mut self, inbox: &Inbox) -> Result<()> {
+        loop {
+            self.propose().await?;
+            for (peer, frame) in inbox.take().await {
+                self.quorum.acknowledge(follower_index(peer), frame.sequence())?;
+            }
+        }
+    }
+
+    #[inline]
+    async fn propose(&mut self) -> Result<()> {
+        while let Some(sequence) = self.quorum.propose() {
+            for sender in &mut self.senders {
+                sender.send(sequence, &self.body).await?;
+            }
+        }
+        for sender in &mut self.senders {
+            sender.flush().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Gives each receiver a task, which only passes its frames to the returned inbox.
+fn spawn_readers<T: Transport>(receivers: impl IntoIterator<Item = (ReplicaId, T::Receiver)>) -> Rc<Inbox> {
+    let inbox = Rc::<Inbox>::default();
+    for (peer, mut receiver) in receivers {
+        let inbox = Rc::clone(&inbox);
+        T::Socket::spawn_task(async move {
+            loop {
+                inbox.push(peer, receiver.receive().await?);
+            }
+        });
+    }
+    inbox
+}
+
+async fn acknowledge_from_inbox<T: Transport>((mut sender, receiver): Connection<T>) -> Result<()> {
+    let inbox = spawn_readers::<T>([(SENDER, receiver)]);
+    let body = Bytes::new();
+    loop {
+        for (_, frame) in inbox.take().await {
+            sender.send(frame.sequence(), &body).await?;
+        }
+        sender.flush().await?;
     }
 }
 

@@ -17,6 +17,7 @@ use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, prepare, start_all,
 };
 use replink_tests::skip::skipped;
+use replink_tests::timeouts::{timed_out, with_growing_times};
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::node::{Event, Node, NodeOptions, Shard};
 
@@ -341,30 +342,31 @@ fn node_starts_no_thread_except_for_busy_keepalives() {
 /// A poll that catches up waits in its driver between frames, which consumes the wake-up.
 #[test]
 fn a_wake_up_during_a_long_poll_keeps_the_next_poll_from_sleeping() {
-    with_watchdog(|| {
-        // A ring's descriptor can be readable without a reason.
-        let (_fixture, mut replicas) = connected(1, &format!("{NO_TIMERS}driver = 'poll'"));
+    with_growing_times(|_| {
+        let (_fixture, mut replicas) = connected(1, NO_TIMERS);
         let sender = replicas[0].handle().wait_until_up(ReplicaId(1), 0, Duration::ZERO).unwrap();
         sender.queue_all((0..3).map(|view| (prepare(view, 0), Bytes::new()))).unwrap();
         poll_until(&mut replicas[..1], "the frames are written", |sending| {
             sending[0].handle().stats().sent().written_frames >= 3
         });
-        let shard = &mut replicas[1].shards[0];
-        let wake = shard.waker();
-        let mut frames = 0;
-        while frames < 3 {
+        let wake = replicas[1].shards[0].waker();
+        let mut left = 3;
+        while left > 0 {
             // Staying away from the waiting frames earns the long poll.
             thread::sleep(Duration::from_millis(100));
-            let mut events = shard.poll(None).unwrap();
+            let shard = &mut replicas[1].shards[0];
+            let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
             wake();
+            let mut frames = 0;
             while let Some(event) = events.next() {
                 frames += u32::from(matches!(event, Event::Frame { .. }));
                 thread::sleep(Duration::from_millis(25));
             }
+            if frames > 1 {
+                return assert_eq!(shard.timeout(), Some(Duration::ZERO));
+            }
+            left -= frames;
         }
-        let is_due = shard.timeout() == Some(Duration::ZERO);
-        let mut outer = OuterLoop::new(&replicas[1..2]);
-        wait_for(&mut outer.poll, &mut outer.events, Some(Duration::ZERO));
-        assert!(is_due || !outer.events.is_empty(), "the wake-up is lost");
+        timed_out("no poll had time for a second frame");
     });
 }

@@ -20,7 +20,9 @@ use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command, put};
 use replink_tests::timeouts::{racing, timed_out, with_growing_times};
 use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
-use replink_transport::exchange::{AcceptFailure, DialFailure, LINGER_BYTES_MAX, Step, StreamError};
+use replink_transport::exchange::{
+    AcceptFailure, DialFailure, LINGER_BYTES_MAX, LINGER_TIME_MAX, Step, StreamError,
+};
 use replink_transport::{Endpoint, InboundError, Link};
 
 /// The handshake timeout of a server in tests that do not wait for it to expire.
@@ -94,8 +96,11 @@ impl Target {
     /// which differs from `status` only where version 1 has no such code.
     fn rejects(&self, wire_status: Status, status: Status, attack: impl FnOnce(&mut RawLink)) -> Rejection {
         let failure = self.refuses(|link| {
-            attack(link);
-            let reject = link.read();
+            // A server that is paused for this long closes the connection without the reject.
+            let reject = racing(Instant::now() + LINGER_TIME_MAX, "the reject", || {
+                attack(link);
+                link.read()
+            });
             assert_eq!(reject[at::COMMAND], command::CHALLENGE);
             assert_eq!(Status(reject[at::STATUS]), wire_status);
             assert!(link.is_over(), "expected no data after the reject");
@@ -274,7 +279,7 @@ fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
 
 #[test]
 fn garbage_is_rejected_as_an_unknown_command() {
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let target = Target::new();
         let mut random = Random::new(1);
         for len in [256, 257, 1000, 100_000] {
@@ -300,7 +305,7 @@ fn garbage_is_rejected_as_an_unknown_command() {
 
 #[test]
 fn application_frame_before_the_handshake_is_rejected() {
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let target = Target::new();
         let unknown = Status::UNKNOWN_COMMAND;
         let largest = if cfg!(target_os = "linux") { 12 << 20 } else { 0 };
@@ -325,7 +330,7 @@ fn application_frame_before_the_handshake_is_rejected() {
 #[test]
 fn handshake_frame_with_a_body_is_rejected() {
     // F-2
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let target = Target::new();
         let malformed = Status::MALFORMED_FRAME;
         for found in [0, 255, 257, 1000, 64 << 20, u32::MAX] {
@@ -353,7 +358,7 @@ fn handshake_frame_with_a_body_is_rejected() {
 #[test]
 fn nonzero_unused_bytes_are_rejected() {
     // H-10
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let target = Target::new();
         let malformed = Status::MALFORMED_FRAME;
         for offset in
@@ -381,7 +386,7 @@ fn nonzero_unused_bytes_are_rejected() {
 
 #[test]
 fn invalid_hello_is_rejected_with_the_matching_status() {
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let target = Target::new();
         let reject =
             |wire_status, status, hello: Frame| target.rejects(wire_status, status, |link| link.send(&hello));
@@ -418,7 +423,7 @@ fn invalid_hello_is_rejected_with_the_matching_status() {
 
 #[test]
 fn invalid_finish_is_rejected_with_the_matching_status() {
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let target = Target::new();
         let finish = |status, make: &dyn Fn(&Frame, &Frame) -> Frame| {
             target.rejects(status, status, |link| {
@@ -471,7 +476,7 @@ fn invalid_finish_is_rejected_with_the_matching_status() {
 
 #[test]
 fn replayed_handshake_is_rejected() {
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let target = Target::new();
         // Record a successful handshake, as an eavesdropper would.
         let peer = insider();
@@ -497,7 +502,7 @@ fn replayed_handshake_is_rejected() {
 
 #[test]
 fn version_1_rejects_forged_and_malformed_finishes() {
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let target = Target::of(V1);
         let peer = RawPeer { version: 1, ..insider() };
         let finish = |wire_status, status, make: &dyn Fn(&Frame, &Frame) -> Frame| {

@@ -52,7 +52,7 @@ pub(super) fn handshake(
     let dialer = Dialer::new(DialerConfig::new(local(0), ring(1, None)).version(version).flags(flags));
     let acceptor = AcceptorConfig::new(local(1), ring(1, None), (0..2).map(ReplicaId).collect());
     let acceptor = Acceptor::new(acceptor.min_version(version).flags(flags));
-    let fresh = |role| Randomness::new(role, number.into()).fresh();
+    let fresh = |role| Randomness::new(role, number).fresh();
     let mut target = DialTarget::new(ReplicaId(1));
     let mut answering = acceptor.begin((), ChannelBinding::None);
     if let Some([dialers, acceptors]) = newest {

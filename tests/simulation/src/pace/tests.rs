@@ -39,7 +39,9 @@ fn a_rotation_ends_in_renewed_at_each_pace_and_in_both_roles() {
         {
             let mut pair = with_backlog(slow, pace);
             if pace == Pace::SELDOM {
-                ENDS.into_iter().for_each(|id| pair.server(id).pace = pace);
+                for id in ENDS {
+                    pair.server(id).pace = pace;
+                }
             }
             pair.rotate(first, 10 * SECOND).unwrap();
             pair.exchange(70, 1).unwrap();
@@ -105,7 +107,9 @@ fn a_lane_is_redialed_a_limited_number_of_times_while_events_are_left() {
     pair.server(DIALER).pace = Pace::NO_EVENTS;
     for _ in 0..20 {
         let connections = pair.network.lock().established();
-        connections.into_iter().for_each(|connection| pair.network.lock().cut(connection));
+        for connection in connections {
+            pair.network.lock().cut(connection);
+        }
         pair.wait(5 * SECOND).unwrap();
     }
     pair.server(DIALER).pace = Pace::PROMPT;

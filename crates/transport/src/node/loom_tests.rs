@@ -123,7 +123,7 @@ impl ModelShard {
         let link = self.link.take().expect("`Export` reaches the owner");
         match shared.outbound.take_for_hand_off() {
             Ok(outbound) => {
-                pending.deliver(ExportedLink { shared, inbound: link.inbound, outbound });
+                pending.deliver(ExportedLink { shared, inbound: link.inbound, outbound, follows_gap: false });
             }
             Err(TakeOutboundError::Busy) => {
                 self.link = Some(link);
@@ -203,7 +203,7 @@ fn every_accepted_frame_is_written_or_exported() {
         let (mut one, mut other) = (first.join().unwrap(), second.join().unwrap());
         while one.handle_messages() | other.handle_messages() {}
         assert!(collector.is_complete());
-        let [exported] = &collector.take()[..] else { panic!("the link was lost") };
+        let [exported] = &collector.take().exported[..] else { panic!("the link was lost") };
         let written = *shared.socket().0.lock().unwrap();
         assert_eq!(written + exported.outbound.queued_frames() * 256, accepted * 256);
     });

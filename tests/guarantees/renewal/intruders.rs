@@ -49,7 +49,7 @@ pub(super) fn a_removed_peer_loses_its_draining_links(cast: Cast) {
 
 /// After a renewal, the older link keeps sending its backlog. A removal of the peer must cut that short.
 ///
-/// The sender's application was told of that link's end at the renewal, so the test cannot watch the link close. It checks
+/// The sender reports the old link's end as soon as it is renewed, so the test cannot watch the link close. It checks
 /// instead that the receiver misses frames which were queued on it.
 pub(super) fn a_removed_peer_is_not_sent_the_rest_of_a_draining_link(cast: Cast) {
     let pair = Pair::direct(cast, &Settings::defaults());

@@ -487,7 +487,7 @@ fn connections_that_name_no_replica_are_not_denied() {
     assert!(shown.contains("no link to replica 0: no connection attempt"), "{shown}");
     let mut stream = connect(cluster.addresses[1]);
     stream.write_all(b"PROXY UNKNOWN\r\n").unwrap();
-    replink_tests::shard_threads::wait_until("the status tells of that connection", || {
+    replink_tests::shard_threads::wait_until("the status reports that connection", || {
         finish(&mut status(metrics)).stdout.contains("have failed or were turned away: 1;")
     });
 }

@@ -58,7 +58,7 @@ enum PeerState {
     Faulted,
 }
 
-/// What has become of the input that has arrived so far.
+/// Whether the application has taken the input received so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum InputState {
     Taken,

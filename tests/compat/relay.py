@@ -16,6 +16,7 @@ class Connection:
         self.is_fast = threading.Event()
         self.is_fast.set()
         self.is_reset = False
+        self.passes_half_close = True
         threading.Thread(target=self.run, daemon=True).start()
 
     def run(self) -> None:
@@ -32,7 +33,8 @@ class Connection:
                 destination.sendall(chunk)
                 self.is_fast.wait(PAUSE_SECONDS)
             if not self.is_reset:
-                destination.shutdown(socket.SHUT_WR)
+                # Without half-closes, the end of one direction also ends the other.
+                destination.shutdown(socket.SHUT_WR if self.passes_half_close else socket.SHUT_RDWR)
         except OSError:
             self.reset()
 

@@ -188,6 +188,16 @@ class Scenarios:
             connection.is_fast.set()
             self.assert_lossless()
 
+    @needs("open-drains")
+    def test_a_backlog_survives_a_rotation_behind_a_proxy_that_passes_no_half_close(self) -> None:
+        self.start_pair(NEW, OLD)
+        for sender in [DIALER, ACCEPTOR]:
+            connection = self.build_backlog(sender)
+            connection.passes_half_close = False
+            self.rotate()
+            connection.is_fast.set()
+            self.assert_lossless()
+
     def test_a_shutdown_of_either_build_loses_nothing_of_both_backlogs(self) -> None:
         for stopping in [DIALER, ACCEPTOR]:
             self.start_pair(NEW, OLD)

@@ -97,19 +97,20 @@ impl UnreadCheck {
     }
 
     /// If the interval has passed, appends the readable sockets among `waiting` to `arrived`. If `waiting` is
-    /// empty, it does not even read the clock.
+    /// empty, it does not even read the clock. Returns whether it has checked.
     pub(super) fn report<'a>(
         &mut self,
         waiting: impl Iterator<Item = (Token, &'a TcpStream)>,
         arrived: &mut Vec<Token>,
-    ) {
+    ) -> bool {
         let mut waiting = waiting.peekable();
         if waiting.peek().is_none() || self.last_check.elapsed() < self.interval {
-            return;
+            return false;
         }
         self.last_check = Instant::now();
         while waiting.peek().is_some() {
             system_calls::collect_readable(&mut waiting, arrived);
         }
+        true
     }
 }

@@ -145,12 +145,17 @@ impl<P: Poller> PollDriver<P> {
     /// Waits up to `timeout` for readiness events and handles them.
     fn poll_events(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
         let waited = self.poller.wait(timeout, &mut self.events);
+        self.handle_events(arrived);
+        self.has_more = waited?;
+        Ok(())
+    }
+
+    #[inline]
+    fn handle_events(&mut self, arrived: &mut Vec<Token>) {
         for index in 0..self.events.len() {
             self.handle_readiness(self.events[index], arrived);
         }
         self.events.clear();
-        self.has_more = waited?;
-        Ok(())
     }
 
     fn handle_readiness(&mut self, readiness: Readiness, arrived: &mut Vec<Token>) {
@@ -238,13 +243,35 @@ impl<P: Poller> PollDriver<P> {
     fn report_unread(&mut self, arrived: &mut Vec<Token>) {
         if self.poller.is_waited_for_elsewhere() {
             let all = self.registered.iter();
-            self.unread_check
-                .report(all.filter_map(|(&token, registered)| Some((token, registered.stream()?))), arrived);
+            let connections = all.filter_map(|(&token, registered)| Some((token, registered.stream()?)));
+            let before = arrived.len();
+            if self.unread_check.report(connections, arrived) {
+                self.try_unreported(arrived, before);
+            }
         } else {
             let left = self.ready.long.iter().chain(&self.unwatched);
             let left = left.filter_map(|&token| Some((token, self.registered.get(&token)?.stream()?)));
             self.unread_check.report(left, arrived);
         }
+    }
+
+    /// Tries the operations that wait for a runtime's report, which does not come while the shard keeps its thread. The connections in
+    /// `arrived` from the index `first` on are known to be readable.
+    #[cold]
+    fn try_unreported(&mut self, arrived: &mut Vec<Token>, first: usize) {
+        let readiness = |token, readable| Readiness { token, readable, writable: !readable, ended: false };
+        // Handling these puts them back into `arrived`.
+        self.events.extend(arrived.drain(first..).map(|token| readiness(token, true)));
+        for (&token, registered) in &self.registered {
+            match registered {
+                Registered::Listening(_) => self.events.push(readiness(token, true)),
+                Registered::Connected(connection) if connection.sending.is_none() => {}
+                Registered::Connected(_) | Registered::Connecting(_) => {
+                    self.events.push(readiness(token, false))
+                }
+            }
+        }
+        self.handle_events(arrived);
     }
 
     #[cfg(test)]
@@ -431,7 +458,9 @@ impl<P: Poller> Driver for PollDriver<P> {
     }
 
     fn register(&mut self, token: Token, link: &Link) -> io::Result<Registration> {
-        let connection = Connection::new(link.socket());
+        let mut connection = Connection::new(link.socket());
+        // A runtime reports a new socket only in its next turn, although the peer's first message may be there.
+        connection.readable = self.poller.is_waited_for_elsewhere();
         self.insert(token, Registered::Connected(connection))
     }
 

@@ -81,6 +81,35 @@ fn hand_off_drains_every_shard_and_the_peer_notices_nothing() {
     });
 }
 
+/// The hand-off closes a link whose key is retired, and a paused shard must still read the peer's answer to that goodbye.
+#[test]
+fn hand_off_just_after_a_reload_loses_nothing() {
+    // The link is on shard 1 of A, and on shard 0 of B.
+    for (own, peer) in [(A, B), (B, A)] {
+        with_descriptors(DESCRIPTORS, move || {
+            let fixture = ClusterFixture::new(2, "");
+            let link = "heartbeat_timeout = \"1h\"";
+            let workers = start::<2>(&fixture, own, link);
+            let [other] = start(&fixture, peer, link);
+            let owner = &workers[usize::from(peer.0)];
+            owner.expect_up(peer);
+            other.expect_up(own);
+            owner.exchange_with(&other);
+
+            let node = &owner.handle;
+            let mut next = node.config();
+            next.auth =
+                fixture.config("shared_secret = \"another-secret-for-tests-32-bytes-or-more\"", "").auth;
+            node.reload(next.clone()).unwrap();
+            let (giver, stream) = hand_over(node, TEST_TIME_MAX / 4);
+            let _successor =
+                Node::take_over(next, NodeOptions::new(own), &stream, Instant::now() + LONG).unwrap();
+            let handed = giver.join().unwrap().unwrap();
+            assert!(handed.lost.is_empty(), "replica {own}: {handed:?}");
+        });
+    }
+}
+
 /// Shard 1 then flushes after shard 0 has begun the export, and before it has given up its own link.
 #[test]
 fn shards_that_take_turns_hand_off_unnoticed() {

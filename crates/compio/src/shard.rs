@@ -9,6 +9,7 @@ use std::{io, mem};
 
 use compio::runtime::fd::PollFd;
 use compio::time::timeout;
+use replink_transport::internals::{end_absence, register_local_waker};
 use replink_transport::{Events, Shard};
 
 use crate::turns::Turns;
@@ -68,6 +69,7 @@ impl AsyncShard {
     ///
     /// Panics outside a compio runtime.
     pub async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Events<'_>> {
+        end_absence(&mut self.shard);
         self.shard.write_queued();
         let due = self.shard.prepare_wait();
         let until_due = due.map_or(Duration::ZERO, |due| self.shard.time_until(due));
@@ -100,7 +102,7 @@ impl AsyncShard {
 
     /// Waits until the shard needs a poll before `due`, and meanwhile writes the frames that other tasks queue.
     ///
-    /// Those frames wake this task directly, because a wake-up through the descriptor takes five more system calls.
+    /// The tasks of this thread wake this one directly, because a wake-up through the descriptor takes five more system calls.
     async fn wait_for_work(&mut self, due: Instant) -> io::Result<()> {
         let mut readable = pin!(self.descriptor.read_ready());
         let mut has_waited = false;
@@ -114,7 +116,7 @@ impl AsyncShard {
                     return Poll::Ready(Ok(()));
                 }
             }
-            self.shard.register_waker(context.waker());
+            register_local_waker(&self.shard, context.waker());
             Poll::Pending
         })
         .await

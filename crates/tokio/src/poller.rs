@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use replink_transport::driver::poll::{Poller, Readiness, Watched};
 use replink_transport::driver::{self, Token};
+use replink_transport::internals::wake_task;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 
@@ -259,7 +260,7 @@ impl ReadyQueue {
         let task = state.task.take();
         drop(state);
         if let Some(task) = task {
-            task.wake();
+            wake_task(task);
         }
     }
 

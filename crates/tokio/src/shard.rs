@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use replink_transport::driver::Driver;
 use replink_transport::driver::poll::PollDriver;
+use replink_transport::internals::end_absence;
 use replink_transport::node::{Event, Events, Handle, Node, Shard};
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -155,6 +156,7 @@ impl<D: Driver> AsyncShard<D> {
     /// Waits until the shard has work.
     #[inline]
     pub(crate) fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        end_absence(&mut self.shard);
         self.shard.write_queued();
         // Register before checking for work, so that no wake-up is lost.
         let has_ready_sockets = self.ready_queue.register_task(context.waker());

@@ -39,9 +39,15 @@ pub use crate::proto::live::losses::is_answer;
 #[cfg(feature = "node")]
 pub use crate::os::driver::system_calls::send as send_without_blocking;
 
+// For the shards of `replink-compio` and `replink-tokio`.
+#[cfg(feature = "node")]
+pub use crate::node::runtime::{end_absence, register_local_waker};
+
 // For `replink-tokio`.
 #[cfg(feature = "node")]
 pub use crate::os::driver::busy_poll::BusyPoll;
+#[cfg(feature = "node")]
+pub use crate::wake::wake_task;
 
 // For `replink-ops` and `replink-tokio`.
 #[cfg(any(feature = "node", feature = "blocking"))]

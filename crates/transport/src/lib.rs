@@ -40,6 +40,8 @@ mod sync;
 
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
+#[cfg(feature = "node")]
+mod wake;
 
 #[cfg(feature = "config")]
 pub mod config;

@@ -13,5 +13,6 @@ mod renewal;
 mod safeguards;
 mod shard;
 mod support;
+mod threads;
 mod tls;
 mod turns;

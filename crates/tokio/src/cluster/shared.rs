@@ -8,7 +8,7 @@
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use replink_requests::internals::{Layer, Run, Throttle, Token, Waiter, deadline_
 use replink_requests::{ErrorKind, PeerError};
 use replink_transport::Event;
 use replink_transport::frame::ReplicaId;
+use replink_transport::internals::wake_task;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 use tokio::task::coop;
@@ -124,6 +125,16 @@ impl State {
     }
 }
 
+/// Notified when the phase, the roster or a peer's link changes. It is a waker, so that [`wake_task`] can notify it during a panic.
+#[derive(Default)]
+struct Changed(Notify);
+
+impl Wake for Changed {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_waiters();
+    }
+}
+
 pub(super) struct Shared {
     pub(super) node: Box<dyn AnyNode>,
     pub(super) replica: ReplicaId,
@@ -131,8 +142,7 @@ pub(super) struct Shared {
     pub(super) clock: Clock,
     state: Mutex<State>,
     run_permit: RunPermit,
-    /// Notified when the phase, the roster or a peer's link changes.
-    changed: Notify,
+    changed: Arc<Changed>,
     encode_log: Mutex<Throttle>,
     decode_log: Mutex<Throttle>,
 }
@@ -156,7 +166,7 @@ impl Shared {
             clock,
             state,
             run_permit: RunPermit::default(),
-            changed: Notify::new(),
+            changed: Arc::default(),
             encode_log: Mutex::default(),
             decode_log: Mutex::default(),
         }
@@ -220,7 +230,7 @@ impl Shared {
             state.notices.push(event)
         });
         if let Some(receiver) = receiver {
-            receiver.wake();
+            wake_task(receiver);
         }
     }
 
@@ -243,13 +253,13 @@ impl Shared {
         let task = if state.is_task_due() { state.task.take() } else { None };
         let wake = || {
             if let Some(receiver) = receiver {
-                receiver.wake();
+                wake_task(receiver);
             }
             if let Some(task) = task {
-                task.wake();
+                wake_task(task);
             }
             if has_changed {
-                self.changed.notify_waiters();
+                wake_task(Arc::clone(&self.changed).into());
             }
         };
         if !state.layer.has_outputs() {
@@ -269,7 +279,7 @@ impl Shared {
         let deferred = layer.has_deferred().then(|| layer.take_deferred());
         drop(state);
 
-        wakers.for_each(Waker::wake);
+        wakers.for_each(wake_task);
         wake();
         links.for_each(|link| link.write());
         if let Some(deferred) = deferred {
@@ -327,7 +337,7 @@ impl Shared {
         coop::consume_budget().await;
         loop {
             // A `Notified` receives every `notify_waiters` since its creation, so no wake-up is lost.
-            let changed = pin!(self.changed.notified());
+            let changed = pin!(self.changed.0.notified());
             match self.with(|state| poll(&state.layer)) {
                 Poll::Ready(result) => return result,
                 Poll::Pending => changed.await,

@@ -14,7 +14,7 @@ use replink_handshake::{App, Local, cluster_id, disabled};
 use super::hand_off::collector::{Collector, ExportedLink, PendingLink};
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::Activity;
-use super::mailbox::{ControlCommand, Mailboxes, Message, ShardCommand};
+use super::mailbox::{ControlCommand, Mailboxes, Message, ShardCommand, WokenBy};
 use crate::os::driver::Socket;
 use crate::proto::codec::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
 use crate::proto::mesh::LinkId;
@@ -244,7 +244,7 @@ impl Wake for Bell {
 /// A shard receives every message, in each sender's order. Loom reports a lost wake-up as a deadlock.
 #[test]
 fn a_shard_never_sleeps_on_a_non_empty_mailbox() {
-    for by_task in [false, true] {
+    for by_task in [None, Some(WokenBy::AnyThread), Some(WokenBy::ThisThread)] {
         check(4, move || {
             let bell = Arc::new(Bell(Notify::new()));
             let ringing = Arc::clone(&bell);
@@ -273,8 +273,8 @@ fn a_shard_never_sleeps_on_a_non_empty_mailbox() {
                         assert_eq!(others, [1, 2], "one sender's messages keep their order");
                         return;
                     }
-                    if by_task {
-                        shard.wake_on_message(0, &Waker::from(Arc::clone(&bell)));
+                    if let Some(by) = by_task {
+                        shard.wake_on_message(0, &Waker::from(Arc::clone(&bell)), by);
                         bell.0.wait();
                     } else if !shard.has_messages(0) {
                         bell.0.wait();

@@ -22,6 +22,7 @@ use crate::os::driver::{Token, Waker};
 use crate::proto::mesh::{DownReason, LinkId};
 use crate::proto::peer_lane::PeerLane;
 use crate::sync::{AtomicUsize, Mutex, MutexGuard, current_thread};
+use crate::wake::wake_task;
 
 /// An entry in a shard's mailbox. Both kinds share one queue so that they keep their order.
 pub(super) enum Message<S> {
@@ -147,7 +148,20 @@ struct Queue<S> {
     /// Whether the shard's thread has called `Shard::timeout`, and so may block without checking again.
     may_block: bool,
     /// An async task to wake instead of the driver.
-    task: Option<task::Waker>,
+    task: Option<WaitingTask>,
+}
+
+struct WaitingTask {
+    waker: task::Waker,
+    /// If set, only this thread may use the waker. The others wake the driver.
+    thread: Option<usize>,
+}
+
+/// The threads that may wake a task directly.
+#[derive(Clone, Copy)]
+pub(super) enum WokenBy {
+    AnyThread,
+    ThisThread,
 }
 
 impl<S> Mailboxes<S> {
@@ -231,14 +245,18 @@ impl<S> Mailboxes<S> {
         self.0[shard].len.load(Ordering::Acquire) > 0
     }
 
-    /// Wakes `task` when `shard` next receives a message, or now if it has one.
-    pub(super) fn wake_on_message(&self, shard: usize, task: &task::Waker) {
+    /// Wakes `task` when `shard` next receives a message from one of these threads, or now if it has any message.
+    pub(super) fn wake_on_message(&self, shard: usize, task: &task::Waker, by: WokenBy) {
+        let thread = match by {
+            WokenBy::AnyThread => None,
+            WokenBy::ThisThread => Some(current_thread()),
+        };
         let mut queue = self.0[shard].lock();
         if queue.has_messages() {
             drop(queue);
             task.wake_by_ref();
         } else {
-            queue.task = Some(task.clone());
+            queue.task = Some(WaitingTask { waker: task.clone(), thread });
         }
     }
 
@@ -298,11 +316,11 @@ impl<S> Mailbox<S> {
         self.len.store(messages.len(), Ordering::Release);
         while_locked();
         // A suspended task is always woken, because other tasks of its thread run in the meantime.
-        let task = queue.task.take();
+        let task = queue.task.take_if(|task| task.thread.is_none_or(|thread| thread == current_thread()));
         let wake = (task.is_some() || !is_own_flush) && !mem::replace(&mut queue.woken, true);
         drop(queue);
         match task {
-            Some(task) => task.wake(),
+            Some(task) => wake_task(task.waker),
             None if wake => (self.waker)(),
             None => {}
         }

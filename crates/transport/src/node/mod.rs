@@ -32,9 +32,9 @@
 //!
 //! # Threads
 //!
-//! The embedder's threads do all the work. The node starts threads for only two purposes. DNS lookups run in
+//! The embedder's threads do all the work. The node starts threads for only three purposes. DNS lookups run in
 //! the background, because a name server may be slow. A keepalive thread pings the peers while the embedder
-//! spends long on an event (see [`NodeOptions::busy_max`]).
+//! spends long on an event (see [`NodeOptions::busy_max`]). A short-lived thread wakes the waiting tasks if a panic drops a shard.
 
 mod bind;
 mod control;
@@ -108,6 +108,7 @@ pub use handle::{Handle, To, WhenUp};
 pub use link_sender::{LinkSender, WhenDrained};
 pub use options::{BUSY_MAX, NodeOptions, Placement};
 pub use settings::ReloadError;
+pub(crate) use shard::runtime;
 pub use shard::{Events, Shard};
 pub use wait::WaitError;
 

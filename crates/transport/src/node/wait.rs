@@ -14,6 +14,7 @@ use thiserror::Error;
 
 use crate::debug::debug_as_display;
 use crate::proto::codec::SendCause;
+use crate::wake::wake_tasks;
 
 /// Identifies a waiter across repeated registrations.
 pub(super) type WaiterId = u64;
@@ -63,9 +64,7 @@ impl Waiters {
         self.any.store(false, Ordering::SeqCst);
         let woken = std::mem::take(&mut *wakers);
         drop(wakers); // A waker may run arbitrary code.
-        for (_, waker) in woken {
-            waker.wake();
-        }
+        wake_tasks(woken.into_iter().map(|(_, waker)| waker));
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<(WaiterId, Waker)>> {

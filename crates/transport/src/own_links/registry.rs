@@ -28,6 +28,7 @@ use crate::report::reload_checks::DroppedKeyCheck;
 use crate::report::stats::{
     Counters, EndedStats, LinkStats, NodeStats, PeerStats, RejectedBy, add_written, key_stats,
 };
+use crate::wake::wake_tasks;
 
 /// The state that all clones of an endpoint and all of its links share.
 pub struct Registry {
@@ -145,7 +146,7 @@ impl Registry {
     pub fn notify_links(&self) {
         let tasks: Vec<_> =
             self.lock().lanes.values().flat_map(|lane| &lane.links).filter_map(Entry::notify).collect();
-        tasks.into_iter().for_each(Waker::wake);
+        wake_tasks(tasks);
     }
 
     // Handshakes.
@@ -371,7 +372,7 @@ impl Registry {
         });
         tasks.extend(mem::take(&mut state.watchers).into_values());
         drop(state);
-        tasks.into_iter().for_each(Waker::wake);
+        wake_tasks(tasks);
         Added { id, notices, is_renewal }
     }
 
@@ -382,7 +383,7 @@ impl Registry {
         state.lane(peer).remove_finished();
         let watchers = mem::take(&mut state.watchers);
         drop(state); // A waker may run arbitrary code.
-        watchers.into_values().for_each(Waker::wake);
+        wake_tasks(watchers.into_values());
     }
 
     /// Counts a link that has ended without a renewal.

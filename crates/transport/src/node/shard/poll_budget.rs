@@ -1,8 +1,10 @@
 //! [`PollBudget`]: divides a shard's time between the embedder's frames and the shard's own work.
 //!
 //! A poll delivers frames for one *slice*. An embedder that polls again at once loses nothing by that. One that polls once in each
-//! tick would use only a slice of that tick, and fall behind. So the time for which it left frames waiting earns its next poll more
-//! slices, and the shard does its own work between them.
+//! tick would use only a slice of that tick, and fall behind. So an *absence*, the time for which the embedder leaves frames waiting, earns
+//! its next poll more slices. The shard does its own work between them.
+//!
+//! This is the one place where the node guesses what its server does. [`Events::next`](super::Events::next) has the whole rule as a table.
 
 use std::time::{Duration, Instant};
 
@@ -28,6 +30,48 @@ pub(super) struct PollBudget {
     state: PollState,
     /// Since when the embedder is behind, or the shard has not read ahead if that is later. `None` while the embedder keeps up.
     unattended_since: Option<Instant>,
+    growth: Growth,
+}
+
+/// How long the polls of the present backlog may last.
+///
+/// An absence need not be a pause. An embedder that stores the frames of a poll afterwards stays away longer after a longer poll, and
+/// would earn ever longer ones. So the polls grow step by step, and only while the absence does not grow with them.
+struct Growth {
+    /// The most that an absence can earn now.
+    limit: Duration,
+    /// The time that the last poll was given.
+    granted: Duration,
+    /// The absence after the last poll of one slice.
+    usual_absence: Duration,
+    /// Whether a longer poll has led to a longer absence.
+    has_stopped: bool,
+}
+
+impl Growth {
+    const NEW: Self =
+        Self { limit: SLICE, granted: SLICE, usual_absence: Duration::ZERO, has_stopped: false };
+
+    /// Returns how long the poll after `absence` may last.
+    fn grant(&mut self, absence: Duration) -> Duration {
+        if self.granted < SLICE * 2 {
+            self.usual_absence = absence;
+        } else if self.is_unusual(absence) {
+            self.limit = SLICE.max(self.granted / 2);
+            self.has_stopped = true;
+        }
+        let earned = (SLICE + absence * CATCH_UP_FACTOR).min(CATCH_UP_MAX);
+        if !self.has_stopped && earned > self.limit {
+            self.limit *= 2;
+        }
+        self.granted = earned.min(self.limit);
+        self.granted
+    }
+
+    /// Allows for the jitter of a tick. Work on a batch of twice the size takes twice as long.
+    fn is_unusual(&self, absence: Duration) -> bool {
+        absence > self.usual_absence * 3 / 2 + SLICE
+    }
 }
 
 /// How far the embedder has got with the events of the last poll.
@@ -39,13 +83,21 @@ enum PollState {
     CatchingUp { until: Instant },
     /// The poll ended `at` that time, although a frame was ready.
     OutOfTime { at: Instant },
+    /// Like `OutOfTime`, but the embedder has come back after `absence`, and waits for its turn on a runtime.
+    Back { absence: Duration },
     /// The embedder has taken every event.
     Finished,
 }
 
 impl PollBudget {
     pub(super) const fn new() -> Self {
-        Self { unchecked: 1, stride: 1, state: PollState::Finished, unattended_since: None }
+        Self {
+            unchecked: 1,
+            stride: 1,
+            state: PollState::Finished,
+            unattended_since: None,
+            growth: Growth::NEW,
+        }
     }
 
     /// Starts the poll that follows the one at `polled_at`. It calls `clock` only if that one ran out of time.
@@ -57,9 +109,27 @@ impl PollBudget {
             _ => self.unattended_since.or(Some(polled_at)),
         };
         self.state = match self.state {
-            PollState::OutOfTime { at } => PollState::CatchingUp { until: catch_up_deadline(at, clock()) },
+            PollState::OutOfTime { at } => {
+                let now = clock();
+                self.catch_up(now.saturating_duration_since(at), now)
+            }
+            PollState::Back { absence } => self.catch_up(absence, clock()),
             _ => PollState::Open,
         };
+    }
+
+    /// Records that the embedder has asked for its next poll. It calls `clock` only if the last one ran out of time.
+    #[inline]
+    pub(super) fn end_absence(&mut self, clock: impl FnOnce() -> Instant) {
+        if let PollState::OutOfTime { at } = self.state {
+            self.state = PollState::Back { absence: clock().saturating_duration_since(at) };
+        }
+    }
+
+    #[cold]
+    fn catch_up(&mut self, absence: Duration, now: Instant) -> PollState {
+        // Each slice runs a little over, which must not cost the poll its last one.
+        PollState::CatchingUp { until: now + self.growth.grant(absence) + SLICE / 2 }
     }
 
     #[inline]
@@ -102,15 +172,18 @@ impl PollBudget {
     /// A poll that catches up ends only after a slice without frames, because the driver may need a wait to find more input.
     #[inline]
     pub(super) fn handle_no_event(&mut self, clock: impl FnOnce() -> Instant) -> bool {
-        let goes_on = match self.state {
-            PollState::OutOfTime { .. } => return false,
-            PollState::CatchingUp { .. } => self.has_slice_delivered() && self.try_another_slice(clock()),
-            PollState::Open | PollState::Finished => false,
-        };
-        if !goes_on {
-            self.state = PollState::Finished;
+        match self.state {
+            PollState::OutOfTime { .. } | PollState::Back { .. } => return false,
+            PollState::CatchingUp { .. } => {
+                if self.has_slice_delivered() && self.try_another_slice(clock()) {
+                    return true;
+                }
+                self.growth = Growth::NEW; // The backlog has ended.
+            }
+            PollState::Open | PollState::Finished => {}
         }
-        goes_on
+        self.state = PollState::Finished;
+        false
     }
 
     fn has_slice_delivered(&self) -> bool {
@@ -138,13 +211,6 @@ impl PollBudget {
     }
 }
 
-/// Returns when a poll that begins `now` must end, if frames have waited for it since `left_at`.
-#[cold]
-fn catch_up_deadline(left_at: Instant, now: Instant) -> Instant {
-    let away = now.saturating_duration_since(left_at);
-    now + (SLICE + away * CATCH_UP_FACTOR).min(CATCH_UP_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -160,21 +226,54 @@ mod tests {
         assert_eq!(frames, [1, 5, 21]);
     }
 
-    #[test]
-    fn only_time_away_from_waiting_frames_earns_more_slices() {
-        let slices = |has_frames_left: bool, away_millis| {
-            let left_at = Instant::now();
-            let back_at = left_at + Duration::from_millis(away_millis);
-            let mut budget = PollBudget::new();
-            budget.begin_poll(left_at, || left_at);
-            if has_frames_left {
-                assert!(!budget.next_slice(left_at));
+    /// Returns the slices of eight polls under a backlog. After a poll of so many slices, the embedder stays away for `absence`, and then
+    /// waits for its runtime. All times are in milliseconds.
+    fn slices_of_polls(absence: impl Fn(u32) -> u32, runtime_wait: u32) -> [u32; 8] {
+        let (mut budget, mut now) = (PollBudget::new(), Instant::now());
+        std::array::from_fn(|_| {
+            budget.begin_poll(now, || now);
+            let mut slices = 0;
+            loop {
+                slices += 1;
+                now += SLICE + Duration::from_micros(100);
+                if !budget.next_slice(now) {
+                    break;
+                }
             }
-            assert!(!budget.handle_no_event(|| left_at));
-            budget.begin_poll(left_at, || back_at);
-            1 + (1..1000).take_while(|&slice| budget.next_slice(back_at + SLICE * slice)).count()
-        };
-        assert_eq!([0, 1, 2, 80, 60_000].map(|away| slices(true, away)), [1, 1, 2, 41, 50]);
-        assert_eq!(slices(false, 80), 1);
+            assert!(!budget.handle_no_event(|| now));
+            now += Duration::from_millis(absence(slices).into());
+            budget.end_absence(|| now);
+            now += Duration::from_millis(runtime_wait.into());
+            slices
+        })
+    }
+
+    #[test]
+    fn an_embedder_that_asks_for_the_next_poll_at_once_gets_one_slice() {
+        for runtime_wait in [0, 500] {
+            assert_eq!(slices_of_polls(|_| 0, runtime_wait), [1; 8]);
+        }
+    }
+
+    #[test]
+    fn a_steady_pause_doubles_the_polls_up_to_ten_times_that_pause_or_a_second() {
+        assert_eq!(slices_of_polls(|_| 10, 0), [1, 2, 4, 6, 6, 6, 6, 6]);
+        assert_eq!(slices_of_polls(|_| 600, 0), [1, 2, 4, 8, 16, 32, 50, 50]);
+    }
+
+    #[test]
+    fn polls_fall_back_once_the_absence_grows_with_them() {
+        assert_eq!(slices_of_polls(|slices| 800 * slices, 0), [1, 2, 1, 1, 1, 1, 1, 1]);
+        assert_eq!(slices_of_polls(|slices| 100 + 20 * slices, 0), [1, 2, 4, 8, 4, 4, 4, 4]);
+    }
+
+    #[test]
+    fn an_absence_earns_nothing_if_no_frame_waits() {
+        let (mut budget, left_at) = (PollBudget::new(), Instant::now());
+        budget.begin_poll(left_at, || left_at);
+        assert!(!budget.handle_no_event(|| left_at));
+        let back_at = left_at + CATCH_UP_MAX;
+        budget.begin_poll(left_at, || back_at);
+        assert!(!budget.next_slice(back_at + SLICE));
     }
 }

@@ -4,6 +4,7 @@
 //! - `scenarios/` has one function for each promise.
 //! - `ways/` has the traits that a scenario sees, and implements them for each way. A new runtime adds one file there.
 //! - `renewal/` has the promises that take two links to one peer.
+//! - `shapes/` rotates the key of a node whose server is slow in some way, on each runtime.
 //! - `pairings.rs` links each way with each other, and `compat_way.rs` links each with a release.
 //! - `keys.rs` checks that no way ignores a setting silently.
 //!
@@ -16,5 +17,6 @@ mod one_way;
 mod pairings;
 mod renewal;
 mod scenarios;
+mod shapes;
 mod support;
 mod ways;

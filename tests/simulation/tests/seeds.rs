@@ -69,6 +69,7 @@ const FAILURES_MAX: usize = 5;
 
 /// Like [`TO_MEET`], for the scenario of the server's pace.
 const PACE_TO_MEET: &[&str] = &[
+    "batches are stored after the poll",
     "a close loses frames",
     "a full link is renewed",
     "a hand-off loses frames",

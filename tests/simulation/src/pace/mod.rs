@@ -1,5 +1,5 @@
-//! The scenario of the server's pace: two nodes with the default timeouts, whose servers poll seldom, take long for each frame, or
-//! leave their events for later. Unlike in the other scenarios, time passes within a poll.
+//! The scenario of the server's pace: two nodes with the default timeouts, whose servers poll seldom, take long for each frame, store
+//! each batch after its poll, or leave their events for later. Unlike in the other scenarios, time passes within a poll.
 
 mod pair;
 mod script;

@@ -142,10 +142,14 @@ impl Script {
 
     fn any_quick_frames(&mut self, tick_max: u64) -> Pace {
         let ticking = Pace { tick: self.up_to(tick_max), ..Pace::PROMPT };
-        match self.random.below(5) {
+        match self.random.below(6) {
             0 => Pace::PROMPT,
             1 => Pace { frame_time: MILLISECOND, ..ticking },
             2 => ticking,
+            3 if tick_max >= Pace::SELDOM.tick => {
+                record(&self.pair.network, "batches are stored after the poll");
+                Pace::BATCHES
+            }
             _ if self.defect == Some(Defect::FullInboxStopsPolls) => {
                 Pace { tick: 8 * SECOND, ..Pace::PROMPT }
             }

@@ -17,20 +17,32 @@ static BODY: [u8; 1024] = [7; 1024];
 pub(super) struct Pace {
     /// The time from the start of one poll to that of the next. With zero, the server polls whenever the shard has work.
     pub(super) tick: u64,
+    /// The time that the server spends on each frame as it takes it.
     pub(super) frame_time: u64,
+    /// The further time that it spends on each frame after the poll, as when it stores them in a batch.
+    pub(super) store_time: u64,
     pub(super) events_per_poll: usize,
     /// The argument of each poll.
     pub(super) timeout: Option<Duration>,
 }
 
 impl Pace {
-    pub(super) const PROMPT: Self =
-        Self { tick: 0, frame_time: 0, events_per_poll: usize::MAX, timeout: Some(Duration::ZERO) };
+    pub(super) const PROMPT: Self = Self {
+        tick: 0,
+        frame_time: 0,
+        store_time: 0,
+        events_per_poll: usize::MAX,
+        timeout: Some(Duration::ZERO),
+    };
 
     // The limits that the manual states under "Polling".
     pub(super) const SELDOM: Self = Self { tick: 600 * MILLISECOND, ..Self::PROMPT };
     pub(super) const SLOW_FRAMES: Self = Self { frame_time: SECOND, ..Self::PROMPT };
     pub(super) const NO_EVENTS: Self = Self { tick: 100 * MILLISECOND, events_per_poll: 0, ..Self::PROMPT };
+
+    /// Its usual batch of 21 frames takes 273 ms, so one of twice that size still allows a poll in 600 ms.
+    pub(super) const BATCHES: Self =
+        Self { frame_time: MILLISECOND, store_time: 12 * MILLISECOND, ..Self::PROMPT };
 }
 
 /// The frames of one lane, in both directions.

@@ -34,7 +34,7 @@ fn connections(pair: &PacedPair, id: ReplicaId) -> usize {
 
 #[test]
 fn a_rotation_ends_in_renewed_at_each_pace_and_in_both_roles() {
-    for pace in [Pace::SELDOM, Pace::SLOW_FRAMES, Pace::NO_EVENTS] {
+    for pace in [Pace::SELDOM, Pace::SLOW_FRAMES, Pace::BATCHES, Pace::NO_EVENTS] {
         for (slow, first) in [(DIALER, DIALER), (DIALER, ACCEPTOR), (ACCEPTOR, DIALER), (ACCEPTOR, ACCEPTOR)]
         {
             let mut pair = with_backlog(slow, pace);
@@ -140,6 +140,22 @@ fn a_server_that_polls_again_at_once_gets_short_polls() {
         // The server is idle between these bursts.
         pair.exchange(3, 500).unwrap();
         assert_eq!(pair.server(ACCEPTOR).longest_poll, 21 * MILLISECOND, "{timeout:?}");
+    }
+}
+
+#[test]
+fn work_on_the_last_batch_does_not_earn_ever_longer_polls() {
+    for slow in ENDS {
+        for store_time in [MILLISECOND, 12 * MILLISECOND, 40 * MILLISECOND] {
+            let mut pair = with_backlog(slow, Pace { store_time, ..Pace::BATCHES });
+            pair.exchange(30, 500).unwrap();
+            let longest_poll = pair.server(slow).longest_poll;
+            assert!(
+                longest_poll <= 105 * MILLISECOND,
+                "{longest_poll} ns, with {store_time} ns to store a frame"
+            );
+            pair.catch_up().unwrap();
+        }
     }
 }
 

@@ -87,17 +87,20 @@ async fn serve(mut thread: ShardThread, server: Rc<RefCell<Server>>, network: Ne
         let pace = server.borrow().pace;
         let began = now();
         let mut events = thread.shard.poll(pace.timeout).unwrap();
+        let mut frames = 0;
         for _ in 0..pace.events_per_poll {
             let Some(event) = events.next() else { break };
             server.borrow_mut().handle_event(&event);
-            if matches!(event, Event::Frame { .. }) && pace.frame_time > 0 {
+            let is_frame = matches!(event, Event::Frame { .. });
+            frames += u64::from(is_frame);
+            if is_frame && pace.frame_time > 0 {
                 let done_at = now() + pace.frame_time;
                 turn.wait(|| done_at).await;
             }
         }
         server.borrow_mut().handle_poll(now() - began);
         thread.shard.check_invariants();
-        thread.busy_until = began + pace.tick;
+        thread.busy_until = (began + pace.tick).max(now() + frames * pace.store_time);
         thread.wait((pace.tick > 0).then_some(Duration::ZERO));
     }
 }

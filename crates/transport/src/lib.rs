@@ -114,7 +114,7 @@ pub use exchange::{Backoff, EntropyError};
 pub use mesh::{DownReason, LinkId};
 #[cfg(feature = "node")]
 #[doc(hidden)]
-pub use node::{BindError, Events, LinkDown, LinkSender, LinkUp, NodeStats, To};
+pub use node::{BindError, Events, LinkDown, LinkSender, LinkUp, NodeStats, Pause, To};
 #[doc(hidden)]
 pub use os::cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
 

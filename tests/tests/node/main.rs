@@ -7,6 +7,7 @@ mod diagnostics;
 mod dialer;
 mod event_loop;
 mod fd_exhaustion;
+mod flow_control;
 mod gate;
 mod graceful_close;
 #[cfg(target_os = "linux")]

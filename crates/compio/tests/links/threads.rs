@@ -13,8 +13,8 @@ use compio::time::sleep;
 use replink_compio::AsyncShard;
 use replink_tests::alone::alone;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{ClusterFixture, prepare};
-use replink_tests::watchdog::TEST_TIME_MAX;
+use replink_tests::nodes::{ClusterFixture, Replica, poll_until, prepare};
+use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
 use replink_transport::{Config, Node, NodeOptions, ReplicaId, Shard};
 
 use crate::support::{PATIENT, endpoint, join, link_by_hand, on_each_driver, sized, wait_until};
@@ -168,5 +168,40 @@ fn a_panic_of_the_task_that_has_a_link_wakes_the_dialer_on_another_thread() {
             drop_in_a_panic(link).await;
             join(dialer).await;
         });
+    });
+}
+
+/// Each shard serves 256 tasks of the other thread. If it woke them all at once, both threads could wait for each other's runtime.
+#[test]
+fn many_tasks_of_two_threads_wait_for_room_on_each_others_lane() {
+    const TASKS: usize = 256;
+    const FRAMES_PER_TASK: usize = 20;
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, &format!("{SILENT}lanes = 2\nsend_queue_frames = 16"));
+        let shards = shards(&fixture, &config, 2);
+        let node = shards[0].handle();
+        for shard in shards {
+            let (node, other_lane) = (shard.handle(), 1 - shard.lane());
+            let stream = move || {
+                let node = node.clone();
+                async move {
+                    for _ in 0..FRAMES_PER_TASK {
+                        node.queue_when_ready((PEER, other_lane), &prepare(0, 0), "").await.unwrap();
+                    }
+                }
+            };
+            thread::spawn(move || {
+                Runtime::new().unwrap().block_on(async {
+                    (0..TASKS).for_each(|_| spawn(stream()).detach());
+                    spawn(drive(shard)).await.unwrap();
+                });
+            });
+        }
+        let mut peer = [Replica::start(&fixture, config, NodeOptions::new(PEER), 1)];
+        poll_until(&mut peer, "every frame has arrived", |peer| {
+            peer[0].frames().count() == 2 * TASKS * FRAMES_PER_TASK
+        });
+        node.shutdown();
     });
 }

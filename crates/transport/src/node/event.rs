@@ -48,12 +48,17 @@ pub enum Event<'a> {
     /// Otherwise frames in both directions may be lost. A close for a shutdown or a removal is [`DownReason::Lost`] if it ends
     /// while the peer's frames are unread or still arriving, or if the link's shard has stopped polling. It is [`DownReason::Ended`] if the
     /// peer has merely stayed silent, or has closed without a goodbye.
+    ///
+    /// The lane's next link may already have had its `Up`. So first note that a resend is due. Then resend at once if
+    /// [`Handle::link`](super::Handle::link) has a link, and otherwise at the next `Up`, which may be on another shard.
     Down(LinkDown),
     /// A link was replaced without loss, because of its key or its age. This takes the place of
     /// [`Event::Down`].
     ///
     /// All of the peer's frames on the old link have been delivered. The new link is already up, and its
-    /// frames follow. Frames queued on the old link are still written. If any of them is lost, the new link goes
+    /// frames follow. If it is on another shard, that shard may yield its `Up` later than this event.
+    ///
+    /// Frames queued on the old link are still written. If any of them is lost, the new link goes
     /// down ([R-3](crate::protocol#r-3)), and [`Warning::Undelivered`] counts those that had not been written.
     Renewed {
         /// The old link.

@@ -1,7 +1,7 @@
 //! [`Handle`], which sends and manages the node from any thread.
 
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -11,13 +11,15 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, Command, GenericHeader, KeyId, ReplicaId};
 use replink_handshake::Authentication;
 
+use super::destination::To;
+use super::lane::Pause;
 use super::link::SharedLink;
 use super::link_sender::{LinkSender, queue_frame, submit, write_now};
 use super::mailbox::{ControlCommand, ShardCommand};
 use super::settings::{ReloadError, Settings};
 use super::shared::Shared;
-use super::shared::routes::RouteTable;
 use super::wait::{self, WaitError, WaiterId};
+use super::waiting_send::WaitingSend;
 use crate::config::mounts::warn_of_stale_mounts;
 use crate::config::{Config, NodeConfig};
 use crate::membership::{CommittedRoster, Findings, LogRosters, NotServing, Standing};
@@ -106,7 +108,7 @@ impl<S: Socket> Handle<S> {
     /// next polled. An earlier [`Handle::send`] on that link writes them too. For many small frames this is
     /// much faster than one system call each.
     ///
-    /// The call never blocks. The frame can be written at any time after it, so make durable whatever the frame
+    /// The call never blocks, and passes the frames that wait in [`Handle::queue_when_ready`]. The frame can be written at any time after it, so make durable whatever the frame
     /// promises before queueing it.
     ///
     /// `to` is a [`ReplicaId`], a replica and a lane, or [`To::back`] for a reply.
@@ -117,7 +119,7 @@ impl<S: Socket> Handle<S> {
     ///
     /// - [Backpressure](SendError::is_backpressure): the link's queue is full.
     ///   [`Event::Drained`](super::Event::Drained) and [`LinkSender::when_drained`] report when it is empty.
-    /// - [Gone](SendError::is_gone): no such link is up.
+    /// - [Gone](SendError::is_gone): no such link is up, which is also the case for a moment in some renewals.
     /// - [Misuse](SendError::is_misuse): no link would accept this frame.
     #[inline]
     pub fn queue(
@@ -127,7 +129,11 @@ impl<S: Socket> Handle<S> {
         body: impl Into<Bytes>,
     ) -> Result<(), SendError> {
         let (to, mut body) = (to.into(), body.into());
-        if self.try_queue(to, header, &mut body) { Ok(()) } else { self.queue_again(to, header, body) }
+        if self.try_queue(to, header, &mut body, |_| true) {
+            Ok(())
+        } else {
+            self.queue_again(to, header, body)
+        }
     }
 
     /// Sends a frame at once. Unless another thread is writing on the link, the caller makes the system call.
@@ -146,6 +152,42 @@ impl<S: Socket> Handle<S> {
         self.submit_to(to.into(), header, body.into(), |link, header, body| {
             write_now(&self.shared, link, header, body)
         })
+    }
+
+    /// Queues a frame as soon as its lane has a link with room. The future works with any runtime, and queues nothing if it is dropped.
+    ///
+    /// It outlasts renewals. If the link is lost, it waits for the next one, although earlier frames may then be missing. So resend after a
+    /// [`Down`](super::Event::Down) as usual, and expect this frame before the resent ones. Add a timeout if the peer may stay away.
+    ///
+    /// The futures of one lane wait in a line, which each joins at its first poll. So a task that streams cannot starve another.
+    /// [`Handle::queue`] and [`Handle::send`] ignore that line. A future that is kept but no longer polled holds it up.
+    ///
+    /// Do not await this in the task that polls a shard, because that shard would write nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`SendError`] gives the frame back. No cause is worth a retry:
+    ///
+    /// - [Misuse](SendError::is_misuse) and [`SendCause::StaleReply`], which do not wait for their turn.
+    /// - [`SendCause::NotConnected`] if the peer has been removed from the roster.
+    /// - [`SendCause::Closed`] if the node has stopped.
+    pub async fn queue_when_ready(
+        &self,
+        to: impl Into<To>,
+        header: &GenericHeader,
+        body: impl Into<Bytes>,
+    ) -> Result<(), SendError> {
+        let to: To = to.into();
+        let mut body = body.into();
+        // A peer with a single lane may take the frame on another lane than that of its line.
+        let lane = to.target(self.lane).lane;
+        let passes_no_send = |link: &SharedLink<S>| link.peer().lane == lane && link.lane.line.is_empty();
+        if self.try_queue(to, header, &mut body, passes_no_send) {
+            return Ok(());
+        }
+        let mut send = WaitingSend::new(&self.shared, to, self.lane, header);
+        let result = poll_fn(|context| send.poll(&mut body, context)).await;
+        result.map_err(|cause| SendError::new(*header, body, cause))
     }
 
     /// Checks whether [`Handle::queue`] would accept a frame with a body of `body_len` bytes.
@@ -230,6 +272,32 @@ impl<S: Socket> Handle<S> {
     /// Returns the ID of the link to `peer` on `lane`, if that link is up.
     pub fn link(&self, peer: ReplicaId, lane: u16) -> Option<LinkId> {
         self.shared.routes.find(PeerLane { peer, lane }).map(|link| link.id())
+    }
+
+    /// Returns whether `peer` is connected on `lane`: the lane has a link, or is only between the two links of a renewal.
+    ///
+    /// While the node runs, this becomes `false` only if a [`Down`](super::Event::Down) follows or has been emitted. It does so once
+    /// the link is lost without a replacement, even if a [pause](Handle::pause) delays that event. It is `false` after the node has stopped.
+    ///
+    /// It does not replace `Down`. A lane can lose frames and have its next link before the caller asks again.
+    pub fn is_connected(&self, peer: ReplicaId, lane: u16) -> bool {
+        !self.is_stopped() && self.shared.lanes.is_connected(PeerLane { peer, lane })
+    }
+
+    /// Stops the frames from `peer` on `lane`, until this guard and all others of that lane are dropped.
+    ///
+    /// The frames wait in the sockets, and the peer meets backpressure. All other lanes and events go on, and so do sends on this lane. If
+    /// the lane's shard calls this while it handles an event, the very next frame is stopped. On another thread, one frame may already be
+    /// on its way.
+    ///
+    /// The pause holds for every link of the lane, including later ones, but not for the successor of a hand-off. By itself it ends no
+    /// link. It extends no time limit of a shutdown, a removal or a retired key. A link's `Down` or `Renewed` follows its frames, so it
+    /// waits too.
+    ///
+    /// Do not pause a lane that a `Messenger` uses, because its credit and replies would wait as well.
+    pub fn pause(&self, peer: ReplicaId, lane: u16) -> Pause {
+        let target = PeerLane { peer, lane };
+        Pause::new(self.shared.lane(target), target)
     }
 
     /// Returns a future that resolves to a sender once a link to `peer` on `lane` is up.
@@ -482,26 +550,21 @@ impl<S: Socket> Handle<S> {
         self.shared.lifecycle.lost_shard()
     }
 
-    /// Returns the link that `to` currently refers to.
+    /// The fast path of [`Handle::queue`]. Returns `false`, and leaves `body` alone, if the frame is refused or `may_use` rejects its link.
     #[inline]
-    fn route<'a>(&self, routes: &'a RouteTable<S>, to: To) -> Option<&'a Arc<SharedLink<S>>> {
-        let link = routes.get(to.target(self.lane)).or_else(|| match to.lane {
-            Some(_) => None,
-            // H-13, H-12: such a peer has only lane 0, whatever this handle's default lane is.
-            None => routes.get(to.target(0)).filter(|link| link.is_single_lane()),
-        });
-        link.filter(|link| to.reply_link.is_none_or(|id| link.is_or_succeeds(id)))
-    }
-
-    /// The fast path of [`Handle::queue`]. Returns `false`, and leaves `body` alone, if the frame is refused.
-    #[inline]
-    fn try_queue(&self, to: To, header: &GenericHeader, body: &mut Bytes) -> bool {
+    fn try_queue(
+        &self,
+        to: To,
+        header: &GenericHeader,
+        body: &mut Bytes,
+        may_use: impl FnOnce(&SharedLink<S>) -> bool,
+    ) -> bool {
         let shared = &*self.shared;
         if shared.permissions.forbids(shared.replica, header.command) {
             return false;
         }
         let routes = shared.routes.read();
-        let Some(link) = self.route(&routes, to) else { return false };
+        let Some(link) = to.route(&routes, self.lane).filter(|link| may_use(link)) else { return false };
         match link.outbound.append(header, body) {
             Err(_) => return false,
             Ok(FollowUp::None) => {}
@@ -531,7 +594,7 @@ impl<S: Socket> Handle<S> {
         body: Bytes,
         enqueue: impl Fn(&SharedLink<S>, &GenericHeader, Bytes) -> Result<T, SendError>,
     ) -> Result<T, SendError> {
-        let route = || self.route(&self.shared.routes.read(), to).cloned();
+        let route = || to.route(&self.shared.routes.read(), self.lane).cloned();
         let Some(link) = route() else {
             return Err(SendError::new(*header, body, self.no_route_cause(to, header)));
         };
@@ -554,6 +617,8 @@ impl<S: Socket> Handle<S> {
             SendCause::Denied(header.command)
         } else if self.shared.is_impossible_link(to.target(self.lane)) {
             SendCause::NoSuchLink
+        } else if to.is_stale(&self.shared.routes.read()) {
+            SendCause::StaleReply
         } else {
             SendCause::NotConnected
         }
@@ -612,60 +677,6 @@ impl<S> Clone for Handle<S> {
 impl<S> fmt::Debug for Handle<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle").field("lane", &self.lane).finish_non_exhaustive()
-    }
-}
-
-/// The destination of a frame: a replica, and optionally a lane.
-///
-/// # Examples
-///
-/// ```
-/// use replink_transport::frame::ReplicaId;
-/// use replink_transport::node::To;
-///
-/// let follower = ReplicaId(1);
-/// let votes: To = follower.into(); // On the sender's default lane.
-/// let snapshots: To = (follower, 1).into();
-/// # let _ = (votes, snapshots);
-/// ```
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct To {
-    peer: ReplicaId,
-    /// `None` for the sender's default lane.
-    lane: Option<u16>,
-    /// If set, only this link or one that has inherited from it may carry the frame.
-    reply_link: Option<LinkId>,
-}
-
-impl To {
-    /// Addresses a reply, given the `link`, `peer` and `lane` of an [`Event::Frame`](super::Event::Frame).
-    ///
-    /// If a newer link to the same peer process has replaced `link`, the reply uses that one. It is never
-    /// sent to a peer that has restarted.
-    #[inline]
-    pub fn back(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
-        Self { peer, lane: Some(lane), reply_link: Some(link) }
-    }
-
-    #[inline]
-    fn target(self, default_lane: u16) -> PeerLane {
-        PeerLane { peer: self.peer, lane: self.lane.unwrap_or(default_lane) }
-    }
-}
-
-impl From<ReplicaId> for To {
-    /// Addresses a replica on the sender's [default lane](super::Shard::lane).
-    #[inline]
-    fn from(peer: ReplicaId) -> Self {
-        Self { peer, lane: None, reply_link: None }
-    }
-}
-
-impl From<(ReplicaId, u16)> for To {
-    /// Addresses a replica on the given lane.
-    #[inline]
-    fn from((peer, lane): (ReplicaId, u16)) -> Self {
-        Self { peer, lane: Some(lane), reply_link: None }
     }
 }
 

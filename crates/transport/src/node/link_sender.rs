@@ -155,20 +155,24 @@ impl<S: Socket> LinkSender<S> {
         })
     }
 
-    /// Returns a future that resolves once the link's queue is empty.
+    /// Returns a future that resolves once the link's queue has emptied. To wait for room across renewals, use
+    /// [`Handle::queue_when_ready`](super::Handle::queue_when_ready) instead.
     ///
-    /// Await it after [backpressure](SendCause::is_backpressure), in a loop, because other senders may fill
-    /// the queue again first. It does not resolve while they keep the queue from emptying, so either all
-    /// heavy senders on a link should wait or one task should do the sending.
+    /// Await it after [backpressure](SendCause::is_backpressure), in a loop, because other senders may have begun to fill
+    /// the queue again. The task that has waited longest gets its turn first. The future may not resolve while senders that never wait
+    /// keep the queue from emptying.
+    ///
+    /// An empty queue wakes all of its waiting tasks. If 64 or more of them run on another thread's compio runtime, raise its
+    /// `sync_queue_size`.
     ///
     /// # Errors
     ///
     /// [`WaitError::Gone`] if the link has ended.
     pub fn when_drained(&self) -> WhenDrained<S> {
-        WhenDrained { sender: self.clone(), waiter: None }
+        WhenDrained { sender: self.clone(), waiter: None, written_target: None, has_yielded: false }
     }
 
-    /// Blocks until the link's queue is empty, for at most `timeout`. See [`LinkSender::when_drained`].
+    /// Blocks until the link's queue has emptied, for at most `timeout`. See [`LinkSender::when_drained`].
     ///
     /// Do not call this on a thread that polls a shard, because that shard would write nothing.
     ///
@@ -212,22 +216,46 @@ impl<S: Socket> fmt::Debug for LinkSender<S> {
 pub struct WhenDrained<S: Socket = Link> {
     sender: LinkSender<S>,
     waiter: Option<WaiterId>,
+    /// The count of written frames that includes all which were queued at the first poll.
+    written_target: Option<u64>,
+    /// Whether it has let an older waiter run first.
+    has_yielded: bool,
+}
+
+impl<S: Socket> WhenDrained<S> {
+    /// A task on another thread than the shard's may run only after a faster one has begun to refill the queue. It must still get its turn.
+    fn is_drained(&mut self) -> bool {
+        let outbound = &self.sender.link.outbound;
+        let stats = outbound.stats();
+        let target = *self.written_target.get_or_insert(stats.written_frames + stats.queued_frames as u64);
+        stats.queued_frames == 0 || (stats.written_frames >= target && outbound.is_half_free())
+    }
 }
 
 impl<S: Socket> Future for WhenDrained<S> {
     type Output = Result<(), WaitError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { sender: LinkSender { shared, link }, waiter } = &mut *self;
-        link.capacity_waiters.register(waiter, context.waker());
-        if let Some(cause) = link.outbound.ended() {
+        let this = &mut *self;
+        this.sender.link.capacity_waiters.register(&mut this.waiter, context.waker());
+        if let Some(cause) = this.sender.link.outbound.ended() {
             return Poll::Ready(Err(WaitError::Gone(cause)));
         }
-        if link.outbound.stats().queued_frames == 0 {
-            return Poll::Ready(Ok(()));
+        let is_drained = this.is_drained();
+        let LinkSender { shared, link } = &this.sender;
+        if !is_drained {
+            this.has_yielded = false;
+            shared.flusher.request_drained(link);
+            return Poll::Pending;
         }
-        shared.flusher.request_drained(link);
-        Poll::Pending
+        // Some runtimes first run the task that was woken last. One yield is the limit, because the older future may never be polled again.
+        if !this.has_yielded && link.capacity_waiters.is_older_waiter_due(this.waiter) {
+            this.has_yielded = true;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        link.capacity_waiters.deregister(this.waiter.take());
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -283,7 +311,7 @@ pub(super) fn write_now<S: Socket>(
 }
 
 /// If `cause` is backpressure, counts it and arranges for `Event::Drained`.
-fn note_backpressure<S: Socket>(shared: &Shared<S>, link: &SharedLink<S>, cause: SendCause) {
+pub(super) fn note_backpressure<S: Socket>(shared: &Shared<S>, link: &SharedLink<S>, cause: SendCause) {
     if cause.is_backpressure() {
         shared.counters.backpressure.fetch_add(1, Ordering::Relaxed);
         shared.flusher.request_drained(link);

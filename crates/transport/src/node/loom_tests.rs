@@ -1,4 +1,4 @@
-//! Loom models of the mailboxes and of links that move between shards. Run them with `just loom`.
+//! Loom models of the mailboxes, of pauses, and of links that move between shards. Run them with `just loom`.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -12,6 +12,7 @@ use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_handshake::{App, Local, cluster_id, disabled};
 
 use super::hand_off::collector::{Collector, ExportedLink, PendingLink};
+use super::lane::Pause;
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::Activity;
 use super::mailbox::{ControlCommand, Mailboxes, Message, ShardCommand, WokenBy};
@@ -69,7 +70,15 @@ fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
     let address = open.socket.peer_address();
     let mailboxes = Arc::clone(mailboxes);
     let send_flush = move |owner: &Arc<LinkOwner>| mailboxes.send_flush(owner);
-    Box::new(OwnedLink::new(open, address, owner, Activity::new(0), send_flush, Instant::now()))
+    Box::new(OwnedLink::new(
+        open,
+        address,
+        owner,
+        Activity::new(0),
+        Arc::default(),
+        send_flush,
+        Instant::now(),
+    ))
 }
 
 /// Queues `frames` frames and returns how many were accepted.
@@ -289,6 +298,53 @@ fn a_shard_never_sleeps_on_a_non_empty_mailbox() {
             mailboxes.send(0, ShardCommand::Flush(place));
             operator.join().unwrap();
             receiver.join().unwrap();
+        });
+    }
+}
+
+/// A link that stops at a pause is resumed once the last guard is gone, whichever threads take and drop guards, and even if the link
+/// moves meanwhile.
+#[test]
+fn a_paused_link_is_resumed_after_the_last_guard() {
+    for moves in [false, true] {
+        check(3, move || {
+            let mailboxes = mailboxes(2);
+            let link = link(&mailboxes);
+            let shared = Arc::clone(&link.shared);
+            let target = shared.peer().into();
+            let first = Pause::new(Arc::clone(&shared.lane), target);
+            let lane = Arc::clone(&shared.lane);
+            let threads =
+                [thread::spawn(move || drop(first)), thread::spawn(move || drop(Pause::new(lane, target)))];
+
+            // This is what `Shard::decode` does for a frame.
+            let gate = &shared.lane.gate;
+            let stops = || gate.is_closed() && gate.wait(mailboxes.resumer(&shared.owner));
+            let mut is_stopped = stops();
+            if moves {
+                assert!(mailboxes.transfer(1, link, Some(0)).is_ok());
+                is_stopped = stops();
+            }
+            let mut handle_mailboxes = || {
+                for shard in 0..2 {
+                    let mut messages = Vec::new();
+                    mailboxes.take(shard, &mut messages);
+                    for message in messages {
+                        let Message::Shard(command) = message else {
+                            unreachable!("nothing is sent to control")
+                        };
+                        if let Some(ShardCommand::Resume(_)) = mailboxes.forward(shard, command) {
+                            is_stopped = is_stopped && stops();
+                        }
+                    }
+                }
+            };
+            handle_mailboxes();
+            for thread in threads {
+                thread.join().unwrap();
+            }
+            handle_mailboxes();
+            assert!(!is_stopped, "the link waits although its lane has no pause");
         });
     }
 }

@@ -40,6 +40,8 @@ pub(super) enum ShardCommand<S> {
     Down { link: Arc<SharedLink<S>>, end: Ending },
     /// Start delivering a held link's frames. All older links of its peer and lane have finished (C-3).
     Deliver(Arc<SharedLink<S>>),
+    /// Decode a link again, because the pause of its lane has ended.
+    Resume(Arc<LinkOwner>),
     /// Drop a link whose connection control has closed.
     Close(Arc<SharedLink<S>>),
     /// Move the link to shard `to`.
@@ -114,7 +116,7 @@ impl<S> ShardCommand<S> {
     /// Returns the current owner of the link that this command is about, if it must go to that owner.
     pub(super) fn owner(&self) -> Option<usize> {
         match self {
-            Self::Flush(owner) => Some(owner.shard()),
+            Self::Flush(owner) | Self::Resume(owner) => Some(owner.shard()),
             Self::Down { link, .. }
             | Self::Close(link)
             | Self::Deliver(link)
@@ -193,6 +195,13 @@ impl<S> Mailboxes<S> {
     /// Asks the owner of a link to write its queued frames.
     pub(super) fn send_flush(&self, owner: &Arc<LinkOwner>) {
         self.send(owner.shard(), ShardCommand::Flush(Arc::clone(owner)));
+    }
+
+    /// Returns a function that tells the owner of a paused link to decode it again, on any thread.
+    pub(super) fn resumer(self: &Arc<Self>, owner: &Arc<LinkOwner>) -> impl FnOnce() + use<S> {
+        let mailboxes = Arc::clone(self);
+        let owner = Arc::clone(owner);
+        move || mailboxes.send(owner.shard(), ShardCommand::Resume(owner))
     }
 
     /// Sends a command to control. The command is dropped if shard 0 has been dropped.

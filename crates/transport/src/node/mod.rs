@@ -38,10 +38,12 @@
 
 mod bind;
 mod control;
+mod destination;
 mod event;
 mod hand_off;
 mod handle;
 pub(crate) mod kit;
+mod lane;
 mod limits;
 mod link;
 mod link_sender;
@@ -60,6 +62,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 mod wait;
+mod waiting_send;
 
 use std::fmt;
 use std::io;
@@ -98,13 +101,15 @@ pub use crate::report::stats::{
 };
 pub use crate::report::warning::Warning;
 pub use control::resolver::{Resolver, ResolverAnswer};
+pub use destination::To;
 pub use event::{Event, LinkDown, LinkUp, Refusal, Reloaded, Unreachable};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 #[doc(hidden)]
 pub use hand_off::simulated::{SimulatedExport, SimulatedImport};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub use hand_off::transfer::{HandOverError, HandedOver, TakeOverError};
-pub use handle::{Handle, To, WhenUp};
+pub use handle::{Handle, WhenUp};
+pub use lane::Pause;
 pub use link_sender::{LinkSender, WhenDrained};
 pub use options::{BUSY_MAX, NodeOptions, Placement};
 pub use settings::ReloadError;

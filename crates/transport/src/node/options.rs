@@ -45,7 +45,7 @@ pub struct NodeOptions {
     /// than this replica's interval then depends on the thread.
     ///
     /// No ping can pass a send that has filled its socket. That link ends unless its shard is polled within the peer's
-    /// `heartbeat_timeout`. To wait for room in an inbox, [keep polling and leave the events](super::Events#backpressure).
+    /// `heartbeat_timeout`. To wait for room in an inbox, keep polling, and [pause the lane](super::Handle::pause).
     pub busy_max: Duration,
     /// The allocator for received frames. See [`FrameMemory`].
     pub memory: Option<Arc<dyn FrameMemory>>,

@@ -19,30 +19,38 @@ use crate::wake::wake_tasks;
 /// Identifies a waiter across repeated registrations.
 pub(super) type WaiterId = u64;
 
-/// The tasks and threads that wait for one condition.
+/// The tasks and threads that wait for one condition. They are woken in the order in which they began to wait.
 #[derive(Default)]
 pub(super) struct Waiters {
-    /// Whether there are any waiters. It lets `wake` skip the lock.
+    /// Whether any waiter has a waker. It lets `wake` skip the lock.
     any: AtomicBool,
     next: AtomicU64,
-    wakers: Mutex<Vec<(WaiterId, Waker)>>,
+    /// The oldest is first. One that has been woken keeps its place until it is deregistered.
+    list: Mutex<Vec<Waiter>>,
+}
+
+struct Waiter {
+    id: WaiterId,
+    /// `None` from a wake-up until the next registration.
+    waker: Option<Waker>,
 }
 
 impl Waiters {
     /// Adds a waiter, or updates its waker. `id` is assigned on the first call.
     pub(super) fn register(&self, id: &mut Option<WaiterId>, waker: &Waker) {
         let id = *id.get_or_insert_with(|| self.next.fetch_add(1, Ordering::Relaxed));
-        let mut wakers = self.lock();
-        match wakers.iter_mut().find(|(other, _)| *other == id) {
-            Some((_, old)) => old.clone_from(waker),
-            None => wakers.push((id, waker.clone())),
+        let mut waiters = self.lock();
+        match waiters.iter_mut().find(|waiter| waiter.id == id) {
+            Some(Waiter { waker: Some(old), .. }) => old.clone_from(waker),
+            Some(woken) => woken.waker = Some(waker.clone()),
+            None => waiters.push(Waiter { id, waker: Some(waker.clone()) }),
         }
         self.any.store(true, Ordering::SeqCst);
     }
 
     pub(super) fn deregister(&self, id: Option<WaiterId>) {
         if let Some(id) = id {
-            self.lock().retain(|(other, _)| *other != id);
+            self.lock().retain(|waiter| waiter.id != id);
         }
     }
 
@@ -50,7 +58,12 @@ impl Waiters {
         self.any.load(Ordering::SeqCst)
     }
 
-    /// Wakes and removes all waiters. Each checks its condition again.
+    /// Returns whether a waiter that is older than `id` has been woken, and has not run since.
+    pub(super) fn is_older_waiter_due(&self, id: Option<WaiterId>) -> bool {
+        self.lock().iter().take_while(|waiter| Some(waiter.id) != id).any(|waiter| waiter.waker.is_none())
+    }
+
+    /// Wakes all waiters. Each checks its condition again, and registers again if it must.
     #[inline]
     pub(super) fn wake(&self) {
         if self.has_waiters() {
@@ -60,15 +73,15 @@ impl Waiters {
 
     #[cold]
     fn wake_all(&self) {
-        let mut wakers = self.lock();
+        let mut waiters = self.lock();
         self.any.store(false, Ordering::SeqCst);
-        let woken = std::mem::take(&mut *wakers);
-        drop(wakers); // A waker may run arbitrary code.
-        wake_tasks(woken.into_iter().map(|(_, waker)| waker));
+        let wakers: Vec<_> = waiters.iter_mut().filter_map(|waiter| waiter.waker.take()).collect();
+        drop(waiters); // A waker may run arbitrary code.
+        wake_tasks(wakers);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<(WaiterId, Waker)>> {
-        self.wakers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Vec<Waiter>> {
+        self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

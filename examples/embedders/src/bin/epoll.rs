@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use embedders::protocol::{OutgoingFrame, Unanswered, answer_to, prepare};
 use embedders::{Arguments, Failure, print_answers};
+use replink_transport::codec::SendCause;
 use replink_transport::frame::{ClusterId, Command, ReplicaId};
 use replink_transport::node::{Event, Node, NodeOptions, Shard, To};
 use rustix::buffer::spare_capacity;
@@ -117,7 +118,8 @@ struct Replication {
 impl Replication {
     fn handle_event(&mut self, event: &Event<'_>) {
         match *event {
-            // Send all unanswered Prepares: they may have been lost with the previous link.
+            // Send all unanswered Prepares: they may have been lost with the previous link, whose `Down` may still be to come.
+            // After a renewal this repeats some of them, which the protocol tolerates.
             Event::Up(up) => {
                 let peer = up.peer.replica;
                 for view in self.unanswered.views_of(peer) {
@@ -160,6 +162,8 @@ impl Replication {
                 match shard.queue(destination, &frame.header, frame.body) {
                     Ok(()) => {}
                     Err(error) if error.is_misuse() => return Err(error.into()),
+                    // The link of this answer is lost, so the peer resends its Prepare.
+                    Err(error) if error.cause() == SendCause::StaleReply => {}
                     // The queue is full, or the lane has no link, as for a moment in a key rotation. `Drained` or `Up` wakes the loop.
                     Err(error) => {
                         let (header, body) = error.into_frame();

@@ -46,7 +46,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use replink_frame::{Flags, Status};
+use replink_frame::{Flags, GoodbyeReason, Status};
 use replink_handshake::{Authenticated, Authentication, Availability, LinkName, NewestLink, Peer, Side};
 
 use super::Placement;
@@ -673,7 +673,12 @@ impl<D: Driver> Control<D> {
                 Action::Goodbye { link, reason } => match self.links.get(link) {
                     Some(shared) => {
                         shared.outbound.goodbye(reason);
-                        self.unroute(link); // It may keep delivering, but accepts no more frames.
+                        // D-13: only an acceptor's goodbye for its key can still lead to a renewal.
+                        if shared.peer().side == Side::Acceptor && reason == GoodbyeReason::KEY_RETIRED {
+                            self.unroute(link);
+                        } else {
+                            self.unroute_for_good(link);
+                        }
                     }
                     None => debug_assert!(false, "{link} sends a goodbye after it has finished"),
                 },
@@ -731,6 +736,7 @@ impl<D: Driver> Control<D> {
     /// Routes the frames for a link's peer and lane to it.
     fn route(&mut self, link: &Arc<SharedLink<D::Socket>>) {
         let routes = &self.shared.routes;
+        link.lane.handle_up(link.id()); // First, so that a lane with a link is always connected.
         // A displaced link moves into the totals at the same moment, or the counters would dip.
         match routes.find(link.peer().into()).and_then(|displaced| self.links.entry_mut(displaced.id())) {
             Some(displaced) => {
@@ -738,6 +744,7 @@ impl<D: Driver> Control<D> {
             }
             None => routes.insert(link),
         }
+        link.lane.line.handle_new_link(|reply_link| link.is_or_succeeds(reply_link));
         routes.link_waiters.wake();
     }
 
@@ -795,7 +802,7 @@ impl<D: Driver> Control<D> {
                 self.links.handle_disconnect(id);
             }
             LinkReport::WriteFailed { is_held } => {
-                self.unroute(id);
+                self.unroute_for_good(id);
                 // Any other link first delivers what it has. A link with a restarted peer would discard that.
                 if is_held {
                     self.mesh.handle_write_failure(id, now, random);
@@ -899,7 +906,7 @@ impl<D: Driver> Control<D> {
         let Some(link) = self.links.get(id).cloned() else {
             return debug_assert!(false, "{id} went down without being up");
         };
-        self.unroute(id);
+        self.unroute_for_good(id);
         let (peer, address) = (link.peer(), link.address);
         self.shared.counters.record_last_heard(peer.into(), link.activity.last_heard(self.shared.nanos(now)));
         match end.mesh_reason() {
@@ -916,10 +923,18 @@ impl<D: Driver> Control<D> {
         self.run_link_commands();
     }
 
-    /// Stops routing frames to a link, and moves its traffic into the totals of ended links. Idempotent.
+    /// Stops routing frames to a link, which may keep delivering, and moves its traffic into the totals of ended links. Idempotent.
     fn unroute(&mut self, id: LinkId) {
         if let Some(LinkEntry { link, tally, .. }) = self.links.entry_mut(id) {
             self.shared.retire(link, tally, || self.shared.routes.remove(link));
+        }
+    }
+
+    /// Like [`Self::unroute`], for a link that no later link will renew. Its lane is no longer connected, unless it has a newer link.
+    fn unroute_for_good(&mut self, id: LinkId) {
+        self.unroute(id);
+        if let Some(link) = self.links.get(id) {
+            link.lane.handle_loss(id);
         }
     }
 

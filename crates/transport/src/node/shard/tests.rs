@@ -144,8 +144,15 @@ fn shard() -> (Shard<InstantDriver>, Arc<SharedLink<FullSocket>>, Arc<[Barrier; 
         outbound: Outbound::new(sending, LIMITS),
     };
     let (address, place) = (open.socket.peer_address(), LinkOwner::new(LinkId(1), 0));
-    let link =
-        OwnedLink::new(open, address, place, Activity::new(0), move |owner| mailboxes.send_flush(owner), now);
+    let link = OwnedLink::new(
+        open,
+        address,
+        place,
+        Activity::new(0),
+        Arc::default(),
+        move |owner| mailboxes.send_flush(owner),
+        now,
+    );
     let shared_link = Arc::clone(&link.shared);
     shard.insert(link);
     (shard, shared_link, barriers)

@@ -27,6 +27,7 @@ use self::permissions::Permissions;
 use self::routes::Routes;
 use self::spare_listener::SpareListener;
 use super::kit::layer::state::LayerState;
+use super::lane::{Lane, Lanes};
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::{self, Activity, Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
@@ -57,6 +58,7 @@ pub(super) struct Shared<S> {
     pub(super) mailboxes: Arc<Mailboxes<S>>,
     pub(super) routes: Routes<S>,
     pub(super) closing: ClosingLinks<S>,
+    pub(super) lanes: Lanes,
     /// One clock per shard.
     pub(super) clocks: Vec<ShardClock>,
     pub(super) counters: Arc<Counters>,
@@ -86,6 +88,7 @@ impl<S: Socket> Shared<S> {
             memory,
             routes: Routes::new(),
             closing: ClosingLinks::new(),
+            lanes: Lanes::default(),
             clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
             counters: Arc::default(),
             attempts: Arc::default(),
@@ -156,6 +159,11 @@ impl<S: Socket> Shared<S> {
         target.peer == self.replica || target.lane >= self.settings.current().mesh.lanes
     }
 
+    /// Returns the state of `target`. That of a lane which can never have a link is not kept.
+    pub(super) fn lane(&self, target: PeerLane) -> Arc<Lane> {
+        if self.is_impossible_link(target) { Arc::default() } else { self.lanes.get_or_create(target) }
+    }
+
     /// Like [`Permissions::forbids`], but leaves the message layer's command to that layer.
     #[inline]
     pub(super) fn denies(&self, replica: ReplicaId, command: Command) -> bool {
@@ -218,7 +226,8 @@ impl<S: Socket> Shared<S> {
         }
         let mailboxes = Arc::clone(&self.mailboxes);
         let activity = Activity::new(self.nanos(now));
-        OwnedLink::new(open, address, owner, activity, move |owner| mailboxes.send_flush(owner), now)
+        let lane = self.lane(open.peer().into());
+        OwnedLink::new(open, address, owner, activity, lane, move |owner| mailboxes.send_flush(owner), now)
     }
 
     /// Sends a ping on `link`, from any thread.

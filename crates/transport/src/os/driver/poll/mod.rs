@@ -267,7 +267,7 @@ impl<P: Poller> PollDriver<P> {
                 Registered::Listening(_) => self.events.push(readiness(token, true)),
                 Registered::Connected(connection) if connection.sending.is_none() => {}
                 Registered::Connected(_) | Registered::Connecting(_) => {
-                    self.events.push(readiness(token, false))
+                    self.events.push(readiness(token, false));
                 }
             }
         }

@@ -66,6 +66,10 @@ pub enum SendCause {
     /// A write to the connection failed.
     #[error("the connection failed while sending: {0}")]
     Failed(io::ErrorKind),
+    /// The frame is a reply for `To::back`, and its link has been replaced by one that does not continue it, as after a restart of the
+    /// peer. No retry can succeed, so drop the reply.
+    #[error("the link of this reply has been replaced by one that does not continue it; drop the reply")]
+    StaleReply,
 }
 
 impl SendCause {
@@ -74,11 +78,18 @@ impl SendCause {
         matches!(self, Self::Backpressure { .. })
     }
 
-    /// Returns whether the link is not up or has ended. Frames sent earlier may have been lost, and the next
-    /// link to the peer does not resend them.
+    /// Returns whether the link is not up or has ended.
+    ///
+    /// That is also the case for a moment in some renewals, after which no `Down` follows. So keep the frame for the next link, unless
+    /// the cause is [`SendCause::StaleReply`]. Only a `Down` says that earlier frames may have been lost.
     pub fn is_gone(&self) -> bool {
         match self {
-            Self::NotConnected | Self::Leaving | Self::Closed | Self::HandedOff | Self::Failed(_) => true,
+            Self::NotConnected
+            | Self::Leaving
+            | Self::Closed
+            | Self::HandedOff
+            | Self::Failed(_)
+            | Self::StaleReply => true,
             Self::Backpressure { .. }
             | Self::Frame(_)
             | Self::BodyLength { .. }
@@ -109,7 +120,7 @@ impl SendError {
         self.cause().is_backpressure()
     }
 
-    /// Returns whether the link is not up or has ended.
+    /// Returns whether the link is not up or has ended. See [`SendCause::is_gone`].
     pub fn is_gone(&self) -> bool {
         self.cause().is_gone()
     }
@@ -155,6 +166,7 @@ mod tests {
             SendCause::Closed,
             SendCause::HandedOff,
             SendCause::Failed(io::ErrorKind::BrokenPipe),
+            SendCause::StaleReply,
         ];
         let misuse = [SendCause::BodyLength { announced: 1, given: 2 }, SendCause::Denied(Command::PREPARE)];
         let kinds = |cause: SendCause| (cause.is_backpressure(), cause.is_gone(), cause.is_misuse());

@@ -14,7 +14,9 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use replink_frame::{ControlFrame, GenericHeader, GoodbyeReason, HEADER_SIZE, ReplicatedHeader};
+use replink_frame::{
+    ClusterId, ControlFrame, GenericHeader, GoodbyeReason, HEADER_SIZE, ReplicatedHeader, Version,
+};
 use replink_handshake::{Peer, Sending, SendingControl};
 
 use crate::proto::memory::{SEND_MAX, SLICES_MAX, SendBatch};
@@ -235,12 +237,7 @@ impl Outbound {
     #[expect(clippy::inline_always, reason = "the call would add a twentieth to the cost of a small frame")]
     #[inline(always)]
     pub(crate) fn check(&self, header: &GenericHeader, body_len: usize) -> Result<(), SendCause> {
-        let version = self.peer().version;
-        ReplicatedHeader::check(header, self.sending.cluster(), self.limits.frame_size, version)?;
-        let size = header.size.get() as usize;
-        if size - HEADER_SIZE != body_len {
-            return Err(SendCause::BodyLength { announced: size - HEADER_SIZE, given: body_len });
-        }
+        check_frame(header, body_len, self.sending.cluster(), self.limits.frame_size, self.peer().version)?;
         let frames = self.queued_frames();
         let bytes = self.queued_bytes();
         let fits = self.has_room(frames, bytes, u64::from(header.size.get()));
@@ -561,4 +558,19 @@ impl<W: GatherWrite + ?Sized> GatherWrite for Arc<W> {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         (**self).write_gathered(slices)
     }
+}
+
+/// Checks that a link with this `cluster`, `frame_size` and `version` can carry a frame.
+#[expect(clippy::inline_always, reason = "see `Outbound::check`")]
+#[inline(always)]
+pub(crate) fn check_frame(
+    header: &GenericHeader,
+    body_len: usize,
+    cluster: ClusterId,
+    frame_size: u32,
+    version: Version,
+) -> Result<(), SendCause> {
+    ReplicatedHeader::check(header, cluster, frame_size, version)?;
+    let announced = header.size.get() as usize - HEADER_SIZE;
+    if announced == body_len { Ok(()) } else { Err(SendCause::BodyLength { announced, given: body_len }) }
 }

@@ -731,6 +731,14 @@ impl<W> SharedOutbound<W> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns whether the queue holds less than half of what it can.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_half_free(&self) -> bool {
+        let has_room_for_as_much =
+            |queue: &Outbound| queue.has_room(2 * queue.queued_frames(), 2 * queue.queued_bytes(), 0);
+        self.lock().outbound.held().is_some_and(has_room_for_as_much)
+    }
+
     /// Returns whether a batch is lent out.
     #[cfg(feature = "node")]
     pub(crate) fn is_lent(&self) -> bool {

@@ -1,0 +1,97 @@
+//! [`Lane`]: the state of one peer and lane that outlasts its links.
+//!
+//! Every link of a lane refers to the same value. So nothing has to be passed on when a link is renewed, moved or replaced.
+
+mod gate;
+mod line;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use self::gate::Gate;
+use self::line::Line;
+pub(super) use self::line::Ticket;
+use crate::proto::mesh::LinkId;
+use crate::proto::peer_lane::PeerLane;
+use crate::sync::lock;
+
+/// The value of `Lane::connected_by` while the lane is not connected.
+const NO_LINK: u64 = u64::MAX;
+
+/// The flow control of one lane in both directions, and whether it is connected.
+pub(super) struct Lane {
+    /// Stops the incoming frames.
+    pub(super) gate: Gate,
+    /// Orders the sends that wait.
+    pub(super) line: Line,
+    /// The id of the newest link, until it is certain that no renewal will continue it. Only control writes this.
+    connected_by: AtomicU64,
+}
+
+impl Default for Lane {
+    fn default() -> Self {
+        Self { gate: Gate::default(), line: Line::default(), connected_by: AtomicU64::new(NO_LINK) }
+    }
+}
+
+impl Lane {
+    /// Returns whether the lane has a link, or is between the two links of a renewal.
+    pub(super) fn is_connected(&self) -> bool {
+        self.connected_by.load(Ordering::Acquire) != NO_LINK
+    }
+
+    /// Records that `link` has come up.
+    pub(super) fn handle_up(&self, link: LinkId) {
+        self.connected_by.store(link.0, Ordering::Release);
+    }
+
+    /// Records that `link` takes no more frames, and that no renewal will follow. Does nothing if the lane has a newer link.
+    pub(super) fn handle_loss(&self, link: LinkId) {
+        let _ = self.connected_by.compare_exchange(link.0, NO_LINK, Ordering::AcqRel, Ordering::Acquire);
+    }
+}
+
+/// The lanes that have had a link, a pause or a waiting send.
+#[derive(Default)]
+pub(super) struct Lanes(Mutex<BTreeMap<PeerLane, Arc<Lane>>>);
+
+impl Lanes {
+    pub(super) fn get_or_create(&self, target: PeerLane) -> Arc<Lane> {
+        Arc::clone(lock(&self.0).entry(target).or_default())
+    }
+
+    pub(super) fn is_connected(&self, target: PeerLane) -> bool {
+        lock(&self.0).get(&target).is_some_and(|lane| lane.is_connected())
+    }
+}
+
+/// The guard returned by [`Handle::pause`](super::Handle::pause). Drop it, on any thread, to resume the lane.
+#[must_use = "the lane resumes when this is dropped"]
+pub struct Pause {
+    lane: Arc<Lane>,
+    target: PeerLane,
+}
+
+impl Pause {
+    pub(super) fn new(lane: Arc<Lane>, target: PeerLane) -> Self {
+        lane.gate.add_pause();
+        Self { lane, target }
+    }
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.lane.gate.remove_pause();
+    }
+}
+
+impl fmt::Debug for Pause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pause")
+            .field("peer", &self.target.peer)
+            .field("lane", &self.target.lane)
+            .finish_non_exhaustive()
+    }
+}

@@ -139,11 +139,17 @@ pub enum Defect {
     DrainAwaitsIdle,
     /// A server with a full inbox stops polling.
     FullInboxStopsPolls,
+    /// A pause does not hold for the lane's next link.
+    PauseEndsWithItsLink,
+    /// After a `Down`, the server resends only at the next `Up`, even if the lane has a link.
+    ResendAwaitsNextUp,
+    /// A lane does not count as connected between the two links of a renewal.
+    RenewalDisconnects,
 }
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 69] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -210,6 +216,9 @@ impl Defect {
         Self::FrozenPeerStopsReading,
         Self::DrainAwaitsIdle,
         Self::FullInboxStopsPolls,
+        Self::PauseEndsWithItsLink,
+        Self::ResendAwaitsNextUp,
+        Self::RenewalDisconnects,
     ];
 
     /// Returns the scenario that can have this defect.
@@ -220,6 +229,9 @@ impl Defect {
             }
             Self::DialsRepeated => Scenario::Reconnects,
             Self::FullInboxStopsPolls => Scenario::Pace,
+            Self::PauseEndsWithItsLink | Self::ResendAwaitsNextUp | Self::RenewalDisconnects => {
+                Scenario::FlowControl
+            }
             Self::VotesWaitForBulk => Scenario::MessengerLoad,
             Self::FrozenPeerStopsReading | Self::DrainAwaitsIdle => Scenario::ClusterLoad,
             _ if self.breaks() < Rule::Order => Scenario::Links,
@@ -281,6 +293,9 @@ impl Defect {
             Self::VotesWaitForBulk | Self::FrozenPeerStopsReading => Rule::Urgency,
             Self::DrainAwaitsIdle => Rule::DrainTime,
             Self::FullInboxStopsPolls => Rule::Pace,
+            Self::PauseEndsWithItsLink => Rule::Pauses,
+            Self::ResendAwaitsNextUp => Rule::Resends,
+            Self::RenewalDisconnects => Rule::IsConnected,
         }
     }
 }

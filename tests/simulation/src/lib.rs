@@ -13,6 +13,7 @@ mod cluster;
 mod defects;
 mod duplicates;
 mod faults;
+mod flow_control;
 mod gaps;
 mod hand_off;
 mod hooks;
@@ -123,6 +124,10 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
         Scenario::Pace => {
             leak_on_failure(pace::Script::new(&network, seed, options.defect), pace::Script::run)
         }
+        Scenario::FlowControl => leak_on_failure(
+            flow_control::Script::new(&network, seed, options.defect),
+            flow_control::Script::run,
+        ),
         Scenario::Reconnects => {
             leak_on_failure(reconnects::Script::new(&network, seed, options.defect), reconnects::Script::run)
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A property that every run is checked for. Those from [`Rule::Order`] on concern the message layer,
-/// those from [`Rule::Healing`] on the membership, and those from [`Rule::Urgency`] on timing.
+/// those from [`Rule::Healing`] on the membership, those from [`Rule::Urgency`] on timing, and those from [`Rule::Pauses`] on flow control.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Rule {
     /// A link's peer is the replica and incarnation that it claims to be, and reports of duplicates are true.
@@ -103,6 +103,12 @@ pub enum Rule {
     DrainTime = 47,
     /// Within the manual's limits, no pace of a server ends a link, loses a frame or prevents a renewal.
     Pace = 48,
+    /// A paused lane delivers no frame, on any of its links. By itself, a pause ends no link.
+    Pauses = 49,
+    /// If a server sends with `queue_when_ready`, and resends as the manual says, every frame arrives in the end.
+    Resends = 50,
+    /// A lane that has a link is connected. It stops being so once its link is lost, and only if a `Down` follows.
+    IsConnected = 51,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -122,7 +128,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 51] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -171,6 +177,9 @@ impl Rule {
         Self::Urgency,
         Self::DrainTime,
         Self::Pace,
+        Self::Pauses,
+        Self::Resends,
+        Self::IsConnected,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

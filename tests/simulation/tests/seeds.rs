@@ -32,7 +32,10 @@ const MESSENGER_LOAD_SEED: &str = "REPLINK_MESSENGER_LOAD_SEED";
 /// Like [`SEED`], for the scenario of the server's pace.
 const PACE_SEED: &str = "REPLINK_PACE_SEED";
 
-const SCENARIOS: [Scenario; 8] = [
+/// Like [`SEED`], for the scenario of flow control.
+const FLOW_CONTROL_SEED: &str = "REPLINK_FLOW_CONTROL_SEED";
+
+const SCENARIOS: [Scenario; 9] = [
     Scenario::Links,
     Scenario::Messages,
     Scenario::Membership,
@@ -41,6 +44,7 @@ const SCENARIOS: [Scenario; 8] = [
     Scenario::ClusterLoad,
     Scenario::MessengerLoad,
     Scenario::Pace,
+    Scenario::FlowControl,
 ];
 
 /// Set to the number of seeds to run, or to `from..to`.
@@ -76,6 +80,19 @@ const PACE_TO_MEET: &[&str] = &[
     "a proxy passes no half-close",
     "link moved",
     "slow frames",
+];
+
+/// Like [`TO_MEET`], for the scenario of flow control.
+const FLOW_CONTROL_TO_MEET: &[&str] = &[
+    "a `Down` follows the next link",
+    "a lane is between two links",
+    "a paused lane gets a new link",
+    "a reply is stale",
+    "hand-off begins",
+    "link moved",
+    "outage",
+    "reset",
+    "rotation",
 ];
 
 /// Coverage labels that must occur within [`COVERAGE_SEEDS`] seeds. A fault that never happens tests nothing.
@@ -347,6 +364,11 @@ fn no_pace_of_a_server_ends_a_link_or_hides_a_loss() {
 }
 
 #[test]
+fn a_server_that_follows_the_manual_gets_every_frame_to_its_peer() {
+    check_seeds(Scenario::FlowControl, FLOW_CONTROL_TO_MEET);
+}
+
+#[test]
 fn cluster_under_load_silences_no_peer_and_drains_in_time() {
     check_seeds(Scenario::ClusterLoad, LOAD_TO_MEET);
 }
@@ -366,7 +388,8 @@ fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
         | Scenario::Messengers
         | Scenario::ClusterLoad
         | Scenario::MessengerLoad
-        | Scenario::Pace => 1,
+        | Scenario::Pace
+        | Scenario::FlowControl => 1,
     };
     let met = run_all(scenario, from, from + to.saturating_sub(from).div_ceil(share));
     // Some labels of the membership are too rare for its share of the seeds.
@@ -446,6 +469,7 @@ fn seed_variable(scenario: Scenario) -> &'static str {
         Scenario::ClusterLoad => CLUSTER_LOAD_SEED,
         Scenario::MessengerLoad => MESSENGER_LOAD_SEED,
         Scenario::Pace => PACE_SEED,
+        Scenario::FlowControl => FLOW_CONTROL_SEED,
     }
 }
 

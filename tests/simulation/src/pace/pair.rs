@@ -3,26 +3,27 @@
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 
-use replink_sim::Random;
 use replink_sim::internals::network::{
     HostId, Identity, MILLISECOND, Network, ProcessId, SECOND, address_of,
 };
 use replink_sim::internals::scheduler::Scheduler;
 use replink_sim::internals::thread::{Site, no_names};
-use replink_transport::{Config, DownReason, NodeOptions, ReplicaId};
+use replink_sim::{Handle, Random};
+use replink_transport::{Config, NodeOptions, ReplicaId};
 
-use super::server::{Pace, Server};
+use super::embedder::{Embedder, Pace};
+use super::server::Server;
 use super::thread::Thread;
 use crate::hand_off::{Export, faithfully};
 use crate::keys;
 use crate::rules::{Broken, broken};
 
-pub(super) const DIALER: ReplicaId = ReplicaId(0);
-pub(super) const ACCEPTOR: ReplicaId = ReplicaId(1);
-pub(super) const ENDS: [ReplicaId; 2] = [DIALER, ACCEPTOR];
+pub(crate) const DIALER: ReplicaId = ReplicaId(0);
+pub(crate) const ACCEPTOR: ReplicaId = ReplicaId(1);
+pub(crate) const ENDS: [ReplicaId; 2] = [DIALER, ACCEPTOR];
 
 /// Returns the default settings with the numbered `keys`, of which the first is offered.
-pub(super) fn config(keys: &[u32]) -> Config {
+pub(crate) fn config(keys: &[u32]) -> Config {
     let mut builder = Config::builder("orders").shared_secret(keys::shared(keys[0]));
     for &key in &keys[1..] {
         builder = builder.accept_secret(keys::shared(key));
@@ -30,52 +31,63 @@ pub(super) fn config(keys: &[u32]) -> Config {
     ENDS.into_iter().fold(builder, |builder, id| builder.node(id, address_of(HostId(id.0)))).build().unwrap()
 }
 
-fn first_process(id: ReplicaId) -> ProcessId {
-    ProcessId(1 + u32::from(id.0))
-}
-
-pub(super) struct PacedPair {
-    pub(super) network: Network,
+pub(crate) struct PacedPair<S: Embedder = Server> {
+    pub(crate) network: Network,
     /// A task is the index of a thread.
     scheduler: Scheduler<usize>,
     threads: Vec<Thread>,
-    servers: Vec<Rc<RefCell<Server>>>,
+    servers: Vec<Rc<RefCell<S>>>,
+    /// The newest process of each replica.
+    processes: [ProcessId; 2],
     /// The number of the current key.
     key: u32,
 }
 
-impl PacedPair {
+impl<S: Embedder> PacedPair<S> {
     /// Starts both nodes. `config` must have key 0.
-    pub(super) fn new(network: &Network, config: &Config, shards: usize) -> Self {
+    pub(crate) fn start(
+        network: &Network,
+        config: &Config,
+        shards: usize,
+        new_server: impl Fn(Handle) -> S,
+    ) -> Self {
         // An operation that is late by a millisecond would cost a whole tick. A kernel completes it at once if its data is there.
         network.lock().conditions.lateness = (0, 0);
         network.lock().conditions.drivers_pause = false;
         network.lock().set_capacity(256 * 1024);
         let mut threads = Vec::new();
         let mut servers = Vec::new();
-        for id in ENDS {
-            let process = first_process(id);
+        let processes = [ProcessId(1), ProcessId(2)];
+        for (id, process) in ENDS.into_iter().zip(processes) {
             let site = Site { network, host: HostId(id.0), process, shards };
             let shards = site
                 .start(Identity::new(id, process), config.clone(), NodeOptions::new(id), no_names())
                 .unwrap();
-            let server = Rc::new(RefCell::new(Server::new(shards[0].shard.handle(), network)));
+            let server = Rc::new(RefCell::new(new_server(shards[0].shard.handle())));
             threads.extend(shards.into_iter().map(|shard| Thread::new(shard, &server, network)));
             servers.push(server);
         }
-        Self { network: network.clone(), scheduler: Scheduler::new(network), threads, servers, key: 0 }
+        Self {
+            network: network.clone(),
+            scheduler: Scheduler::new(network),
+            threads,
+            servers,
+            processes,
+            key: 0,
+        }
     }
 
-    pub(super) fn server(&self, id: ReplicaId) -> RefMut<'_, Server> {
+    pub(crate) fn server(&self, id: ReplicaId) -> RefMut<'_, S> {
         self.servers[usize::from(id.0)].borrow_mut()
     }
 
-    pub(super) fn wait(&mut self, time: u64) -> Result<(), Broken> {
+    pub(crate) fn wait(&mut self, time: u64) -> Result<(), Broken> {
         let deadline = self.network.lock().now() + time;
-        while let Some(index) = self.next_task(deadline) {
+        loop {
+            ENDS.into_iter().try_for_each(|id| self.server(id).run_tasks())?;
+            let Some(index) = self.next_task(deadline) else { return Ok(()) };
             self.threads[index].run();
         }
-        ENDS.into_iter().find_map(|id| self.server(id).broken.take()).map_or(Ok(()), Err)
     }
 
     fn next_task(&mut self, deadline: u64) -> Option<usize> {
@@ -84,17 +96,6 @@ impl PacedPair {
                 agenda.add(index, thread.due_at());
             }
         })
-    }
-
-    /// Waits for `seconds`, while each server produces `rate` frames a second on each lane.
-    pub(super) fn exchange(&mut self, seconds: usize, rate: u32) -> Result<(), Broken> {
-        for _ in 0..seconds {
-            for id in ENDS {
-                self.server(id).produce(rate);
-            }
-            self.wait(SECOND)?;
-        }
-        Ok(())
     }
 
     /// Keeps all threads of a replica from running for `time`.
@@ -106,7 +107,7 @@ impl PacedPair {
     }
 
     pub(super) fn reload(&self, id: ReplicaId, change: impl FnOnce(&mut Config)) {
-        let handle = self.server(id).handle.clone();
+        let handle = self.server(id).handle().clone();
         let mut config = handle.config();
         change(&mut config);
         handle.reload(config).unwrap();
@@ -117,7 +118,7 @@ impl PacedPair {
     }
 
     /// Takes the steps of a rotation. `first` drops the old key, and its peer does so after `gap`.
-    pub(super) fn rotate(&mut self, first: ReplicaId, gap: u64) -> Result<(), Broken> {
+    pub(crate) fn rotate(&mut self, first: ReplicaId, gap: u64) -> Result<(), Broken> {
         let old = self.key;
         self.key += 1;
         for keys in [[old, self.key], [self.key, old]] {
@@ -126,34 +127,37 @@ impl PacedPair {
             }
             self.wait(2 * SECOND)?;
         }
-        let second = self.server(first).peer();
+        let second = ReplicaId(1 - first.0);
         self.set_keys(first, &[self.key]);
         self.wait(gap)?;
         self.set_keys(second, &[self.key]);
         Ok(())
     }
 
-    /// Hands the links of a replica's first process to a successor, which starts once that process has stopped. The successor keeps the
-    /// server's counts, but knows of no earlier `Down`. Returns whether the hand-off has reported a loss.
-    pub(super) fn hand_off(&mut self, id: ReplicaId, random: &mut Random) -> Result<bool, Broken> {
+    /// Hands the links of a replica to a successor with one shard, which starts once the old process has stopped. Returns whether the
+    /// hand-off has reported a loss.
+    pub(crate) fn hand_off(&mut self, id: ReplicaId, random: &mut Random) -> Result<bool, Broken> {
         let network = self.network.clone();
-        let handle = self.server(id).handle.clone();
-        let export = Export::begin(&network, HostId(id.0), first_process(id), &handle).unwrap();
+        let handle = self.server(id).handle().clone();
+        let export =
+            Export::begin(&network, HostId(id.0), self.processes[usize::from(id.0)], &handle).unwrap();
         self.wait_until(|_| export.is_complete())?;
-        let site = Site { network: &network, host: HostId(id.0), process: ProcessId(3), shards: 1 };
+        let site = Site { network: &network, host: HostId(id.0), process: self.new_process(id), shards: 1 };
         let successor = export.give(site, handle.config(), NodeOptions::new(id), random, faithfully);
         let has_reported_loss = !successor.lost.is_empty();
         self.wait_until(|pair| {
             pair.threads.iter().all(|thread| thread.replica != id || thread.is_stopped())
         })?;
         let shard = successor.start(no_names()).remove(0);
-        self.server(id).handle = shard.shard.handle();
-        let downs = std::mem::take(&mut self.server(id).downs);
-        if !has_reported_loss && downs.iter().any(|&reason| reason != DownReason::HandedOver) {
-            return Err(broken!(Reasons, "a hand-off that has lost nothing has ended links with {downs:?}"));
-        }
+        self.server(id).take_over(shard.shard.handle(), has_reported_loss)?;
         self.threads.push(Thread::new(shard, &self.servers[usize::from(id.0)], &network));
         Ok(has_reported_loss)
+    }
+
+    fn new_process(&mut self, id: ReplicaId) -> ProcessId {
+        let process = &mut self.processes[usize::from(id.0)];
+        process.0 += 2; // The other replica has the numbers in between.
+        *process
     }
 
     fn wait_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Broken> {
@@ -164,6 +168,24 @@ impl PacedPair {
             self.wait(10 * MILLISECOND)?;
         }
         Err(broken!(Termination, "a step of a hand-off has taken five seconds"))
+    }
+}
+
+impl PacedPair {
+    /// Starts both nodes with the plain [`Server`].
+    pub(super) fn new(network: &Network, config: &Config, shards: usize) -> Self {
+        Self::start(network, config, shards, |handle| Server::new(handle, network))
+    }
+
+    /// Waits for `seconds`, while each server produces `rate` frames a second on each lane.
+    pub(super) fn exchange(&mut self, seconds: usize, rate: u32) -> Result<(), Broken> {
+        for _ in 0..seconds {
+            for id in ENDS {
+                self.server(id).produce(rate);
+            }
+            self.wait(SECOND)?;
+        }
+        Ok(())
     }
 
     pub(super) fn check_linked(&self) -> Result<(), Broken> {
@@ -209,11 +231,11 @@ impl PacedPair {
     }
 }
 
-impl Drop for PacedPair {
+impl<S: Embedder> Drop for PacedPair<S> {
     /// The shards are not polled again. This only keeps them from logging an error.
     fn drop(&mut self) {
         for id in ENDS {
-            self.server(id).handle.shutdown();
+            self.server(id).handle().shutdown();
         }
     }
 }

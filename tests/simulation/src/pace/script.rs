@@ -4,8 +4,8 @@ use replink_sim::Random;
 use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
 use replink_transport::ReplicaId;
 
+use super::embedder::Pace;
 use super::pair::{ENDS, PacedPair, config};
-use super::server::Pace;
 use crate::defects::Defect;
 use crate::faults::record;
 use crate::rules::{Broken, broken};

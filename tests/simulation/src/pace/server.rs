@@ -1,49 +1,16 @@
 //! [`Server`]: an embedder that exchanges numbered frames with one peer, at some [`Pace`].
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use replink_sim::Handle;
-use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
+use replink_sim::internals::network::Network;
 use replink_transport::mesh::LinkId;
 use replink_transport::{Bytes, Command, DownReason, Event, GenericHeader, ReplicaId};
 
+use super::embedder::{Embedder, Pace};
 use crate::rules::{Broken, broken};
 
 static BODY: [u8; 1024] = [7; 1024];
-
-/// How each shard of a server is polled. Times are in nanoseconds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Pace {
-    /// The time from the start of one poll to that of the next. With zero, the server polls whenever the shard has work.
-    pub(super) tick: u64,
-    /// The time that the server spends on each frame as it takes it.
-    pub(super) frame_time: u64,
-    /// The further time that it spends on each frame after the poll, as when it stores them in a batch.
-    pub(super) store_time: u64,
-    pub(super) events_per_poll: usize,
-    /// The argument of each poll.
-    pub(super) timeout: Option<Duration>,
-}
-
-impl Pace {
-    pub(super) const PROMPT: Self = Self {
-        tick: 0,
-        frame_time: 0,
-        store_time: 0,
-        events_per_poll: usize::MAX,
-        timeout: Some(Duration::ZERO),
-    };
-
-    // The limits that the manual states under "Polling".
-    pub(super) const SELDOM: Self = Self { tick: 600 * MILLISECOND, ..Self::PROMPT };
-    pub(super) const SLOW_FRAMES: Self = Self { frame_time: SECOND, ..Self::PROMPT };
-    pub(super) const NO_EVENTS: Self = Self { tick: 100 * MILLISECOND, events_per_poll: 0, ..Self::PROMPT };
-
-    /// Its usual batch of 21 frames takes 273 ms, so one of twice that size still allows a poll in 600 ms.
-    pub(super) const BATCHES: Self =
-        Self { frame_time: MILLISECOND, store_time: 12 * MILLISECOND, ..Self::PROMPT };
-}
 
 /// The frames of one lane, in both directions.
 #[derive(Clone, Default, Debug)]
@@ -64,14 +31,14 @@ enum Awaited {
     Up,
 }
 
-pub(super) struct Server {
+pub(crate) struct Server {
     pub(super) handle: Handle,
     pub(super) pace: Pace,
     pub(super) lanes: Vec<Lane>,
     pub(super) downs: Vec<DownReason>,
     pub(super) longest_poll: u64,
     /// The first rule that an event has broken.
-    pub(super) broken: Option<Broken>,
+    broken: Option<Broken>,
     /// The links between their `Up` and their final event.
     links: BTreeSet<LinkId>,
     network: Network,
@@ -123,11 +90,47 @@ impl Server {
         self.send();
     }
 
-    pub(super) fn handle_poll(&mut self, duration: u64) {
+    pub(super) fn has_lost_a_link(&self) -> bool {
+        self.downs.iter().any(|reason| matches!(reason, DownReason::Lost(_)))
+    }
+
+    fn receive(&mut self, lane: u16, number: u32) {
+        let state = &mut self.lanes[usize::from(lane)];
+        let expected = std::mem::replace(&mut state.received, number + 1);
+        state.has_gap |= number > expected;
+        if number < expected || (number > expected && !self.has_lost_a_link()) {
+            self.broken.get_or_insert(broken!(
+                Losses,
+                "lane {lane} has delivered frame {number} in place of {expected}"
+            ));
+        }
+    }
+
+    fn check_open(&mut self, link: LinkId) {
+        if !self.links.contains(&link) {
+            self.broken.get_or_insert(broken!(Events, "an event names {link}, which is not up"));
+        }
+    }
+
+    fn note(&self, what: std::fmt::Arguments<'_>) {
+        self.network.lock().note(format_args!("replica {}: {what}", self.handle.replica()));
+    }
+}
+
+impl Embedder for Server {
+    fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    fn pace(&self) -> Pace {
+        self.pace
+    }
+
+    fn handle_poll(&mut self, duration: u64) {
         self.longest_poll = self.longest_poll.max(duration);
     }
 
-    pub(super) fn handle_event(&mut self, event: &Event<'_>) {
+    fn handle_event(&mut self, event: &Event<'_>) {
         match *event {
             Event::Up(up) => {
                 self.note(format_args!("{} is up on lane {}", up.link, up.peer.lane));
@@ -166,29 +169,17 @@ impl Server {
         }
     }
 
-    pub(super) fn has_lost_a_link(&self) -> bool {
-        self.downs.iter().any(|reason| matches!(reason, DownReason::Lost(_)))
+    fn run_tasks(&mut self) -> Result<(), Broken> {
+        self.broken.take().map_or(Ok(()), Err)
     }
 
-    fn receive(&mut self, lane: u16, number: u32) {
-        let state = &mut self.lanes[usize::from(lane)];
-        let expected = std::mem::replace(&mut state.received, number + 1);
-        state.has_gap |= number > expected;
-        if number < expected || (number > expected && !self.has_lost_a_link()) {
-            self.broken.get_or_insert(broken!(
-                Losses,
-                "lane {lane} has delivered frame {number} in place of {expected}"
-            ));
+    /// The successor keeps the server's counts, but knows of no earlier `Down`.
+    fn take_over(&mut self, handle: Handle, has_reported_loss: bool) -> Result<(), Broken> {
+        self.handle = handle;
+        let downs = std::mem::take(&mut self.downs);
+        if !has_reported_loss && downs.iter().any(|&reason| reason != DownReason::HandedOver) {
+            return Err(broken!(Reasons, "a hand-off that has lost nothing has ended links with {downs:?}"));
         }
-    }
-
-    fn check_open(&mut self, link: LinkId) {
-        if !self.links.contains(&link) {
-            self.broken.get_or_insert(broken!(Events, "an event names {link}, which is not up"));
-        }
-    }
-
-    fn note(&self, what: std::fmt::Arguments<'_>) {
-        self.network.lock().note(format_args!("replica {}: {what}", self.handle.replica()));
+        Ok(())
     }
 }

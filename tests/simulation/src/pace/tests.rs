@@ -8,8 +8,8 @@ use replink_sim::internals::trace::Trace;
 use replink_transport::mesh::Loss;
 use replink_transport::{Config, DownReason, ReplicaId};
 
+use super::embedder::Pace;
 use super::pair::{ACCEPTOR, DIALER, ENDS, PacedPair, config};
-use super::server::Pace;
 
 fn linked_with(config: &Config, shards: usize) -> PacedPair {
     let mut pair = PacedPair::new(&Network::new(1, Trace::new(false)), config, shards);

@@ -11,7 +11,7 @@ use replink_sim::internals::network::Network;
 use replink_sim::internals::thread::ShardThread;
 use replink_transport::{Event, ReplicaId};
 
-use super::server::Server;
+use super::embedder::Embedder;
 
 /// The loop is a future, because the events of a poll borrow the shard while other threads run.
 pub(super) struct Thread {
@@ -45,13 +45,13 @@ impl Turn {
 }
 
 impl Thread {
-    pub(super) fn new(thread: ShardThread, server: &Rc<RefCell<Server>>, network: &Network) -> Self {
+    pub(super) fn new(thread: ShardThread, server: &Rc<RefCell<impl Embedder>>, network: &Network) -> Self {
         let turn = Rc::<Turn>::default();
         let future = serve(thread, Rc::clone(server), network.clone(), Rc::clone(&turn));
         Self {
             future: Some(Box::pin(future)),
             turn,
-            replica: server.borrow().handle.replica(),
+            replica: server.borrow().handle().replica(),
             suspended_until: 0,
         }
     }
@@ -78,13 +78,18 @@ impl Thread {
     }
 }
 
-async fn serve(mut thread: ShardThread, server: Rc<RefCell<Server>>, network: Network, turn: Rc<Turn>) {
+async fn serve(
+    mut thread: ShardThread,
+    server: Rc<RefCell<impl Embedder>>,
+    network: Network,
+    turn: Rc<Turn>,
+) {
     let now = || network.lock().now();
     while !thread.shard.is_stopped() {
         // A frame that was queued since the last poll may show only in the timeout.
         let has_work = || thread.shard.timeout() == Some(Duration::ZERO);
         turn.wait(|| if has_work() { thread.busy_until } else { thread.poll_at() }).await;
-        let pace = server.borrow().pace;
+        let pace = server.borrow().pace();
         let began = now();
         let mut events = thread.shard.poll(pace.timeout).unwrap();
         let mut frames = 0;

@@ -73,6 +73,8 @@ pub(super) struct LinkEntry<S> {
     pub(super) tally: Tally,
     /// Its state for the `AckMonitor`.
     pub(super) acks: AckTimeout,
+    /// Whether its owner has read to the end of the connection, and has dropped it.
+    pub(super) is_read_to_end: bool,
     state: LinkState,
 }
 
@@ -140,6 +142,7 @@ impl<S: Socket> LinkTable<S> {
             link: Arc::clone(link),
             tally: Tally::default(),
             acks: AckTimeout::default(),
+            is_read_to_end: false,
             state: LinkState::Up,
         };
         let previous = self.entries.insert(link.id(), entry);
@@ -204,6 +207,10 @@ impl<S: Socket> LinkTable<S> {
 
     pub(super) fn get(&self, id: LinkId) -> Option<&Arc<SharedLink<S>>> {
         self.entries.get(&id).map(|entry| &entry.link)
+    }
+
+    pub(super) fn entry(&self, id: LinkId) -> Option<&LinkEntry<S>> {
+        self.entries.get(&id)
     }
 
     pub(super) fn entry_mut(&mut self, id: LinkId) -> Option<&mut LinkEntry<S>> {

@@ -26,13 +26,14 @@
 //! over. The table keeps it until the embedder has seen its final event, because the next link of that peer and lane must
 //! not deliver a frame before then (C-3).
 //!
-//! Owners do not report each frame. They update a link's `Activity`, and control copies that into the mesh just before
-//! the mesh checks its timers. So a busy link costs control nothing.
+//! Owners do not report each frame. They update a link's `Activity`, which control reads only when the mesh
+//! [needs it](observations). So a busy link costs control nothing.
 
 mod diagnostics;
 mod handshakes;
 mod links;
 mod listener;
+mod observations;
 pub(super) mod resolver;
 mod run_state;
 mod scheduled_mesh;
@@ -65,11 +66,8 @@ use crate::os::driver::{Completion, Driver, Socket, Token};
 use crate::proto::exchange::{AcceptFailure, DialFailure};
 use crate::proto::gate::Terms;
 use crate::proto::live::chain::Names;
-use crate::proto::live::drain::{holds_frames, is_host_answering};
-use crate::proto::live::losses::{Unsent, arriving_window};
-use crate::proto::live::pulse::pings_faster_when_stuck;
 use crate::proto::mesh::{
-    Action, DRAINING_RETRY_MS, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict, has_goodbye,
+    Action, DRAINING_RETRY_MS, DownReason, LinkId, Loss, Mesh, Step, Verdict, has_goodbye,
 };
 use crate::proto::peer_lane::PeerLane;
 use crate::report::own_address::OwnAddressWatch;
@@ -79,6 +77,7 @@ use diagnostics::{Diagnostics, Origin};
 use handshakes::{Candidate, Connection, Handshakes, Introduction, Outcome, PendingReject};
 use links::{LinkCommand, LinkEntry, LinkTable};
 use listener::Listener;
+use observations::{discount_unobserved_silence, link_facts, stays_open_for_socket, sync_activity};
 use resolver::{AddressBook, Resolver};
 use run_state::{LeftoverWait, RunState};
 use scheduled_mesh::{CachedTimeout, ScheduledMesh};
@@ -260,14 +259,23 @@ impl<D: Driver> Control<D> {
         if let Some(due) = self.mesh.next_timeout().filter(|&due| due <= now) {
             // The mesh judges silence, so it must first learn what the owners have heard.
             self.sync_all_activity(now);
-            self.discount_unobserved_silence(now - due, now);
-            self.mesh.handle_timeout(now, driver.random());
+            for link in self.links.iter() {
+                discount_unobserved_silence(
+                    &mut self.mesh,
+                    link,
+                    &self.shared,
+                    &self.settings.mesh,
+                    now - due,
+                    now,
+                );
+            }
+            self.step_mesh(now, driver.random(), Mesh::handle_timeout_with);
         }
         if self.own_address.as_mut().is_some_and(|watch| watch.poll_lookup(now)) {
             self.addresses.look_up(self.shared.replica, now);
         }
         if self.departures.poll_ended(self.mesh.links().map(|(_, peer)| peer.into()), now) {
-            self.mesh.reconfigure(self.departures.add_to(&self.settings.mesh), now, driver.random());
+            self.reconfigure_mesh(&Arc::clone(&self.settings), now, driver);
         }
         self.continue_hand_off(driver);
         self.close_vanished_links(now, driver);
@@ -644,11 +652,9 @@ impl<D: Driver> Control<D> {
         driver: &mut D,
     ) {
         let names = Names::new(&open.inbound, &open.outbound, predecessor);
-        // A link from a new process ends those of the old one, whatever they still hold.
-        for link in self.links.iter().filter(|link| link.peer().replica == open.peer().replica) {
-            sync_losses(&mut self.mesh, link, &self.shared, driver.now());
-        }
-        self.mesh.add_link(id, open.peer(), names, address, driver.now(), driver.random());
+        self.step_mesh(driver.now(), driver.random(), |mesh, step| {
+            mesh.add_link(id, open.peer(), names, address, step)
+        });
         self.run_mesh_actions(Some((id, open)), driver);
     }
 
@@ -772,7 +778,7 @@ impl<D: Driver> Control<D> {
                 if let Some(probe) = self.links.probe(id) {
                     probe.outbound.goodbye(reason);
                 }
-                self.mesh.handle_goodbye(id, reason, now, random);
+                self.step_mesh(now, random, |mesh, step| mesh.handle_goodbye_with(id, reason, step));
             }
             LinkReport::PeerFault(reason) => {
                 self.sync_all_activity(now);
@@ -780,25 +786,22 @@ impl<D: Driver> Control<D> {
                 if let Some((probe, goodbye)) = self.links.probe(id).zip(reason.owed()) {
                     probe.outbound.goodbye(goodbye);
                 }
-                self.mesh.handle_fault(id, reason, now, random);
+                self.step_mesh(now, random, |mesh, step| mesh.handle_fault_with(id, reason, step));
             }
             LinkReport::Disconnected(DownReason::Lost(Loss::Ended)) if self.has_only_its_socket_left(id) => {
                 self.written.insert(id, now);
             }
             LinkReport::Disconnected(reason) => {
-                if let Some(link) = self.links.get(id) {
+                if let Some(LinkEntry { link, is_read_to_end, .. }) = self.links.entry_mut(id) {
+                    *is_read_to_end = true;
                     if let DownReason::Rejected(reject) = reason {
                         // The link came up here, but to the operator a late reject is a failed handshake (H-9).
                         let flags = self.settings.mesh.flags;
                         self.diagnostics.rejected_late(link.peer().into(), link.address, reject, flags, now);
                     }
                     sync_activity(&mut self.mesh, link, &self.shared, &self.settings.mesh, now);
-                    if let Some(losses) = self.mesh.losses_mut(id) {
-                        // The owner has read to the end, however late.
-                        losses.set_unread(link.activity.poll_partial_frame());
-                    }
                 }
-                self.mesh.handle_closed(id, reason, now, random);
+                self.step_mesh(now, random, |mesh, step| mesh.handle_closed_with(id, reason, step));
                 self.links.handle_disconnect(id);
             }
             LinkReport::WriteFailed { is_held } => {
@@ -817,7 +820,7 @@ impl<D: Driver> Control<D> {
     fn has_only_its_socket_left(&self, id: LinkId) -> bool {
         self.links
             .get(id)
-            .is_some_and(|link| link.outbound.undelivered() == 0 && has_frames_in_socket(&self.mesh, link))
+            .is_some_and(|link| link.outbound.undelivered() == 0 && stays_open_for_socket(&self.mesh, link))
     }
 
     fn handle_pong(&mut self, id: LinkId, now: Instant) {
@@ -840,18 +843,21 @@ impl<D: Driver> Control<D> {
         }
     }
 
-    /// Keeps the mesh from counting time as silence during which no shard watched a link (C-1). The mesh's timer is `late_by` this much.
-    fn discount_unobserved_silence(&mut self, late_by: Duration, now: Instant) {
-        let nanos = self.shared.nanos(now);
-        for link in self.links.iter() {
-            let owner = link.shard();
-            let silence =
-                link.activity.assess_silence(&self.shared.clocks, owner, &self.settings.mesh, late_by, nanos);
-            if silence.wake_owner {
-                self.shared.mailboxes.wake(owner);
-            }
-            self.mesh.handle_activity(link.id(), self.shared.instant(silence.since));
-        }
+    /// Makes a report that can end links. The mesh asks for the facts of each link that it ends.
+    fn step_mesh<T>(
+        &mut self,
+        now: Instant,
+        random: u64,
+        report: impl FnOnce(&mut Mesh, &mut Step<'_>) -> T,
+    ) -> T {
+        let facts = |id| link_facts(id, &self.links, &self.shared, &self.settings.mesh, now);
+        report(&mut self.mesh, &mut Step::new(now, random, &facts))
+    }
+
+    /// Gives the mesh the `settings`, and keeps the departing members in them.
+    fn reconfigure_mesh(&mut self, settings: &Settings, now: Instant, driver: &mut D) {
+        let settings = self.departures.add_to(&settings.mesh);
+        self.step_mesh(now, driver.random(), |mesh, step| mesh.reconfigure_with(settings, step));
     }
 
     /// Closes the links without heartbeats whose peer has stopped acknowledging data.
@@ -861,12 +867,8 @@ impl<D: Driver> Control<D> {
         let watched = watched.map(|entry| (entry.link.id(), entry.link.socket(), &mut entry.acks));
         for id in self.acks.poll_vanished(watched, now) {
             self.close_link(id);
-            self.mesh.handle_closed(
-                id,
-                DownReason::Lost(Loss::of(io::ErrorKind::TimedOut)),
-                now,
-                driver.random(),
-            );
+            let reason = DownReason::Lost(Loss::of(io::ErrorKind::TimedOut));
+            self.step_mesh(now, driver.random(), |mesh, step| mesh.handle_closed_with(id, reason, step));
         }
     }
 
@@ -1088,7 +1090,7 @@ impl<D: Driver> Control<D> {
         if let Some(grace) = self.shared.layer.removal_grace() {
             if self.departures.end_replaced(&settings.config) {
                 // The mesh must see the removal before the addition, or it would keep the old links.
-                self.mesh.reconfigure(self.departures.add_to(&previous.mesh), now, driver.random());
+                self.reconfigure_mesh(&previous, now, driver);
             }
             self.departures.reconfigure(&previous, &settings.mesh, now + grace);
             // Only shard 0 emits `Reloaded`, but the layer on every shard must see the new roster.
@@ -1096,7 +1098,7 @@ impl<D: Driver> Control<D> {
         }
         // The mesh may close links as soon as it has the new keys.
         let linked: Vec<Peer> = self.mesh.links().map(|(_, peer)| *peer).collect();
-        self.mesh.reconfigure(self.departures.add_to(&settings.mesh), now, driver.random());
+        self.reconfigure_mesh(&settings, now, driver);
         if options.needs_new_connection(previous.endpoint.socket_options()) {
             self.renew_links_for_receive_buffer(driver);
         }
@@ -1234,7 +1236,7 @@ impl<D: Driver> Control<D> {
             self.close_listener(driver);
         }
         self.handshakes.refuse_hellos();
-        self.mesh.shutdown(driver.now());
+        self.step_mesh(driver.now(), 0, Mesh::shutdown_with);
         self.handshakes.cancel_dials(|_, _| true);
         self.run_mesh_actions(None, driver);
         // Only after the goodbyes: the hand-off would count a link that has not sent one as late.
@@ -1275,11 +1277,10 @@ impl<D: Driver> Control<D> {
         self.publish_pending();
         // The extra count is that of the links that stay behind.
         let now = driver.now();
-        collector.expect(self.mesh.hand_over(now) + 1);
+        collector.expect(self.step_mesh(now, 0, Mesh::hand_over_with) + 1);
         self.leftover_wait = Some(LeftoverWait { _pending: PendingLink::new(&collector), next_check: now });
         // The collector must know of these lanes before any shard can export a link.
-        self.sync_all_activity(now);
-        collector.set_unfinished(self.mesh.poll_unfinished_lanes());
+        collector.set_unfinished(self.step_mesh(now, 0, |mesh, step| mesh.poll_unfinished_lanes(step)));
         self.state = RunState::Stopping { hand_off: Some(collector) };
         self.run_mesh_actions(None, driver);
         self.check_leftovers(now);
@@ -1288,9 +1289,9 @@ impl<D: Driver> Control<D> {
     /// Updates the lanes on which a hand-off would lose frames now, and lets it proceed once that can no longer change.
     fn check_leftovers(&mut self, now: Instant) {
         let Some(wait) = self.leftover_wait.take() else { return };
-        self.sync_all_activity(now);
+        let unfinished = self.step_mesh(now, 0, |mesh, step| mesh.poll_unfinished_lanes(step));
         let RunState::Stopping { hand_off: Some(collector) } = &self.state else { return };
-        collector.set_unfinished(self.mesh.poll_unfinished_lanes());
+        collector.set_unfinished(unfinished);
         if self.mesh.has_open_leftovers() {
             self.leftover_wait = Some(LeftoverWait { next_check: now + LEFTOVER_CHECK_INTERVAL, ..wait });
         }
@@ -1331,55 +1332,5 @@ impl<D: Driver> Control<D> {
     /// Updates the statistics' count of connections that have not authenticated.
     fn publish_pending(&self) {
         self.shared.counters.pending.store(self.handshakes.pending(), Ordering::Relaxed);
-    }
-}
-
-/// Returns whether a link must stay open for the frames in its socket (D-14).
-fn has_frames_in_socket<S: Socket>(mesh: &Mesh, link: &SharedLink<S>) -> bool {
-    mesh.awaits_acknowledgements(link.id()) && holds_frames(link.socket().unacknowledged_bytes())
-}
-
-/// Records what a link would lose if it ended now. For a closing link, returns where its unsent frames are.
-fn sync_losses<S: Socket>(
-    mesh: &mut Mesh,
-    link: &SharedLink<S>,
-    shared: &Shared<S>,
-    now: Instant,
-) -> Option<Unsent> {
-    let window = arriving_window(mesh.settings().leave_max());
-    let nanos = shared.nanos(now);
-    let is_unread = link.activity.has_unread_frame(&shared.clocks, link.shard(), window, nanos);
-    mesh.losses_mut(link.id())?.set_unread(is_unread);
-    if !mesh.is_leaving(link.id()) {
-        return None;
-    }
-    let unsent =
-        Unsent { in_queue: link.outbound.undelivered() > 0, in_socket: has_frames_in_socket(mesh, link) };
-    let losses = mesh.losses_mut(link.id())?;
-    losses.unsent = unsent;
-    if let Some(at) = link.activity.last_frame(link.received.stats().frames, nanos) {
-        losses.handle_frame(shared.instant(at));
-    }
-    Some(unsent)
-}
-
-/// Passes what a link's owner has observed on to the mesh.
-fn sync_activity<S: Socket>(
-    mesh: &mut Mesh,
-    link: &SharedLink<S>,
-    shared: &Shared<S>,
-    settings: &MeshSettings,
-    now: Instant,
-) {
-    let id = link.id();
-    mesh.handle_activity(id, shared.instant(link.activity.last_heard(shared.nanos(now))));
-    if let Some(unsent) = sync_losses(mesh, link, shared, now) {
-        let is_sending = unsent.in_socket || !link.outbound.is_empty();
-        if is_sending && is_host_answering(link.socket().unacknowledged_for(), settings.leave_max()) {
-            mesh.handle_send_progress(id, now);
-        }
-    }
-    if pings_faster_when_stuck(settings.heartbeat_interval) {
-        mesh.handle_partial_frame(id, link.activity.poll_partial_frame(), now);
     }
 }

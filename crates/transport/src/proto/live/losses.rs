@@ -25,7 +25,7 @@ use super::end::{LinkEnd, reports_fault};
 use super::renewal::has_goodbye;
 
 /// What one end of a link knows about the frames of both directions.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Losses {
     /// Without goodbyes, the end of the stream stands in for the peer's (H-13).
     has_goodbyes: bool,

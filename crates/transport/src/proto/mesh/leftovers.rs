@@ -26,6 +26,10 @@ impl Leftovers {
         self.0.insert(id, leftover);
     }
 
+    pub(super) fn contains(&self, id: LinkId) -> bool {
+        self.0.contains_key(&id)
+    }
+
     /// Returns the link that continues `id` at the successor.
     pub(super) fn renewal(&self, id: LinkId) -> Option<LinkId> {
         self.0.get(&id)?.renewal

@@ -29,11 +29,13 @@ use replink_frame::{GoodbyeReason, ReplicaId};
 use replink_handshake::Peer;
 
 use super::close::{GracefulClose, down_reason, has_goodbye};
+use super::facts::LinkFacts;
 use super::liveness::{Liveness, OtherProcesses};
 use super::pings::Pings;
 use super::redial::Jitter;
 use super::renewal::{Renewal, RenewalStep};
 use super::{DownReason, Loss, MeshSettings};
+use crate::proto::live::chain::Tie;
 use crate::proto::live::drain::{Drain, Progress};
 use crate::proto::live::losses::Losses;
 use crate::proto::live::renewal::replacement_wait;
@@ -47,7 +49,8 @@ pub(super) struct MeshLink {
     began: Instant,
     phase: LinkPhase,
     pub(super) drain: Drain,
-    pub(super) losses: Losses,
+    /// How each end has finished. Its answers are valid only with the caller's facts: see [`MeshLink::losses`].
+    goodbyes: Losses,
     liveness: Liveness,
     pings: Pings,
     round_trips: RoundTrips,
@@ -86,6 +89,8 @@ pub(super) enum LinkTimeout {
     Goodbye(GoodbyeReason),
     /// Close the connection and take the link down.
     Abort(DownReason),
+    /// The same for a close that has run out of time. The link's facts decide the reason.
+    GiveUp,
     /// Take the link down. Its connection has already ended.
     Down(DownReason),
 }
@@ -140,7 +145,7 @@ impl MeshLink {
         drain.set_standing(settings.link_standing(&peer), &peer, settings.leave_max(), began);
         Self {
             drain,
-            losses: Losses::new(&peer),
+            goodbyes: Losses::new(&peer),
             peer,
             address,
             began,
@@ -210,14 +215,18 @@ impl MeshLink {
     pub(super) fn begin_close(&mut self, goodbye: GoodbyeReason, settings: &MeshSettings, now: Instant) {
         debug_assert!(self.is_up());
         self.drain.handle_goodbye(goodbye, &self.peer, now);
-        self.losses.handle_own_goodbye(goodbye);
-        self.losses.unsent.in_queue = false; // Until the caller reports otherwise.
+        self.goodbyes.handle_own_goodbye(goodbye);
+        self.goodbyes.unsent.in_queue = false; // No frame enters the queue any more, so the caller's facts decide.
         self.phase = LinkPhase::Closing(GracefulClose::new(goodbye, now + settings.leave_max()));
     }
 
-    /// Returns the reason to report if the connection ends now because of `failure`.
-    fn reported_reason(&self, failure: DownReason) -> DownReason {
-        self.losses.graceful_reason().map_or(failure, down_reason)
+    pub(super) fn handle_peer_goodbye(&mut self, reason: GoodbyeReason, now: Instant) {
+        self.liveness.handle_heard(now);
+        self.goodbyes.handle_peer_goodbye(reason);
+    }
+
+    pub(super) fn handle_fault(&mut self) {
+        self.goodbyes.handle_fault();
     }
 
     /// Records a goodbye from the peer after which a replacement is expected, and starts the wait for it.
@@ -244,20 +253,21 @@ impl MeshLink {
 
     /// Records that the connection has ended, for `reason`. Returns the reason to take the link down with, or
     /// `None` if the link is kept until its replacement arrives.
-    pub(super) fn handle_disconnect(&mut self, reason: DownReason) -> Option<DownReason> {
+    pub(super) fn handle_disconnect(&mut self, reason: DownReason, facts: LinkFacts) -> Option<DownReason> {
         if reason == DownReason::Lost(Loss::Ended) {
-            self.losses.handle_end_of_stream();
+            self.goodbyes.handle_end_of_stream();
         }
+        let losses = self.losses(facts);
         match mem::replace(&mut self.phase, LinkPhase::Finished) {
             LinkPhase::AwaitingReplacement(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
-                if !self.losses.has_failed() =>
+                if !losses.has_failed() =>
             {
                 self.phase = LinkPhase::AwaitingReplacement(LocalEnd::Disconnected(close));
                 None
             }
             other => {
                 self.phase = other;
-                Some(self.reported_reason(reason))
+                Some(losses.graceful_reason().map_or(reason, down_reason))
             }
         }
     }
@@ -283,6 +293,42 @@ impl MeshLink {
         {
             close.extend(until);
         }
+    }
+
+    // What the link loses if it ends now.
+
+    /// Combines the goodbyes with the caller's `facts`.
+    pub(super) fn losses(&self, facts: LinkFacts) -> Losses {
+        let mut losses = self.goodbyes;
+        losses.set_unread(facts.has_unread_frame);
+        if let Some(at) = facts.last_frame {
+            losses.handle_frame(at);
+        }
+        losses.unsent.in_queue |= facts.has_queued_frames;
+        losses.unsent.in_socket = facts.has_frames_in_socket && self.awaits_acknowledgements();
+        losses
+    }
+
+    /// Returns whether the frames in the socket count as unsent until the peer's host has acknowledged them (D-14).
+    pub(super) fn awaits_acknowledgements(&self) -> bool {
+        self.goodbyes.peer_goodbye().is_some() && self.drain.is_continued()
+    }
+
+    /// See [`Losses::failing_tie`].
+    pub(super) fn failing_tie(&self) -> Tie {
+        self.goodbyes.failing_tie()
+    }
+
+    /// Returns the reason to report for a close that has run out of time.
+    pub(super) fn overdue_reason(
+        &self,
+        facts: LinkFacts,
+        settings: &MeshSettings,
+        now: Instant,
+    ) -> DownReason {
+        let mut losses = self.losses(facts);
+        losses.handle_timeout(settings.leave_max(), now);
+        losses.graceful_reason().map_or(DownReason::Lost(Loss::Unfinished), down_reason)
     }
 
     // Timers.
@@ -329,10 +375,7 @@ impl MeshLink {
             }
             LinkPhase::Closing(_)
             | LinkPhase::AwaitingReplacement(LocalEnd::Closed(_))
-            | LinkPhase::Down(_) => is_due.then(|| {
-                self.losses.handle_timeout(settings.leave_max(), now);
-                LinkTimeout::Abort(self.reported_reason(DownReason::Lost(Loss::Unfinished)))
-            }),
+            | LinkPhase::Down(_) => is_due.then_some(LinkTimeout::GiveUp),
             LinkPhase::Finished => None,
         }
     }

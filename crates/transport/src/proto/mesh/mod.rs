@@ -23,6 +23,7 @@
 mod action;
 mod close;
 mod down;
+mod facts;
 mod leftovers;
 mod limits;
 mod link;
@@ -51,6 +52,9 @@ pub use action::{Action, LinkId, MeshWarning, Verdict};
 pub(crate) use close::has_goodbye;
 pub use down::{DownReason, Loss};
 #[cfg(feature = "node")]
+pub(crate) use facts::LinkFacts;
+pub(crate) use facts::Step;
+#[cfg(feature = "node")]
 pub(crate) use leftovers::UnfinishedLanes;
 pub use limits::{RETRY_AFTER_MAX, WARN_AGAIN};
 pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
@@ -59,8 +63,6 @@ pub(crate) use warnings::Warned;
 
 use crate::proto::live::chain::{Chain, Names, Tie};
 use crate::proto::live::drain::Replacement;
-#[cfg(feature = "node")]
-use crate::proto::live::losses::Losses;
 use crate::proto::live::reports_fault;
 use close::down_reason;
 use leftovers::{Leftover, Leftovers};
@@ -188,10 +190,15 @@ impl Mesh {
 
     /// Handles all timers that have expired. Calling it early is harmless.
     pub fn handle_timeout(&mut self, now: Instant, random: u64) {
-        let mut jitter = Jitter::new(random);
+        self.handle_timeout_with(&mut Step::without_facts(now, random));
+    }
+
+    /// Like [`Mesh::handle_timeout`], for a caller that knows its links' facts.
+    pub(crate) fn handle_timeout_with(&mut self, step: &mut Step<'_>) {
+        let now = step.now;
         let links: Vec<LinkId> = self.links.keys().copied().collect();
         for link in links {
-            self.handle_link_timeout(link, now, &mut jitter);
+            self.handle_link_timeout(link, step);
         }
         for (peer, up) in self.lanes.take_due(now) {
             let lanes = self.settings.lanes;
@@ -464,21 +471,21 @@ impl Mesh {
         now: Instant,
         random: u64,
     ) {
-        self.add_link(link, peer, Names::default(), address, now, random);
+        self.add_link(link, peer, Names::default(), address, &mut Step::without_facts(now, random));
     }
 
-    /// Like [`Mesh::handle_established`], for a caller whose handshakes name their predecessors.
+    /// Like [`Mesh::handle_established`], for a caller that knows its links' facts, and whose handshakes name their
+    /// predecessors.
     pub(crate) fn add_link(
         &mut self,
         link: LinkId,
         peer: &Peer,
         names: Names,
         address: SocketAddr,
-        now: Instant,
-        random: u64,
+        step: &mut Step<'_>,
     ) {
+        let now = step.now;
         debug_assert!(!self.links.contains_key(&link), "{link} was already established");
-        let mut jitter = Jitter::new(random);
         let (replica, lane) = (peer.replica, peer.lane);
         let began = match peer.side {
             Side::Dialer => self.redials.get(&(replica, lane)).and_then(Redial::dialing_since),
@@ -491,26 +498,26 @@ impl Mesh {
             self.actions.push_back(Action::Close { link });
             if let Some(redial) = self.redials.get_mut(&(replica, lane)).filter(|redial| redial.is_dialing())
             {
-                redial.back_off(now, &mut jitter);
+                redial.back_off(now, &mut step.jitter);
                 // An attacker can cause a dial without a key, which must not delay the next dial with one.
                 if has_rival {
-                    redial.slow_down(&self.settings, Duration::ZERO, now, &mut jitter);
+                    redial.slow_down(&self.settings, Duration::ZERO, now, &mut step.jitter);
                 }
             }
             return;
         }
-        self.end_displaced_links(peer, now, &mut jitter);
+        self.end_displaced_links(peer, step);
         let has_goodbye = |id: &LinkId| self.links.get(id).is_some_and(MeshLink::has_goodbye);
         let (superseded, ended): (Vec<_>, Vec<_>) =
             self.superseded_by(peer).into_iter().partition(has_goodbye);
         for old in ended {
             self.watch_for_clones(old, peer, address, now);
             // Such a peer renews no link, so it has lost this one (H-13).
-            self.abort(old, DownReason::Superseded, now, &mut jitter);
+            self.abort(old, DownReason::Superseded, step);
         }
         let reason =
             if self.stopping { Some(GoodbyeReason::SHUTDOWN) } else { self.settings.close_reason(peer) };
-        self.links.insert(link, MeshLink::new(*peer, address, began, &self.settings, now, &mut jitter));
+        self.links.insert(link, MeshLink::new(*peer, address, began, &self.settings, now, &mut step.jitter));
         self.chains.entry((replica, lane)).or_default().add(link, peer, names);
         self.actions.push_back(Action::Up { link, peer: *peer, address });
         let warning = self.warnings.check_protection(peer.replica, address, self.settings.lacks(peer));
@@ -522,15 +529,15 @@ impl Mesh {
         if let Some(redial) = self.redials.get_mut(&(replica, lane)) {
             redial.up(link);
         }
-        self.assign_replacement(link, peer, now, &mut jitter);
+        self.assign_replacement(link, peer, step);
         let renews = !superseded.is_empty();
         // Close the old links only after the `Up`, so that the embedder always has a link to send on.
         for old in superseded {
             self.watch_for_clones(old, peer, address, now);
             let peer_finished = self.links.get(&old).is_some_and(MeshLink::awaits_replacement);
-            self.begin_close(old, GoodbyeReason::SUPERSEDED, None, now, &mut jitter);
+            self.begin_close(old, GoodbyeReason::SUPERSEDED, None, step);
             if peer_finished {
-                self.emit_replaced(old, link, now, &mut jitter); // the old link has nothing left to deliver
+                self.emit_replaced(old, link, step); // the old link has nothing left to deliver
             }
         }
         self.update_drains((replica, lane), now);
@@ -539,10 +546,10 @@ impl Mesh {
         let mut renewal = self.links.get_mut(&link).and_then(MeshLink::renewal_mut);
         if let Some(renewal) = &mut renewal {
             if began_before(self.offers_more_since) && self.settings.could_upgrade(peer) {
-                renewal.schedule_upgrade(peer, now, &mut jitter);
+                renewal.schedule_upgrade(peer, now, &mut step.jitter);
             }
             if began_before(self.outdated_before) {
-                renewal.mark_outdated(peer, &self.settings, now, &mut jitter);
+                renewal.mark_outdated(peer, &self.settings, now, &mut step.jitter);
             }
         }
         match (reason, renewal) {
@@ -551,19 +558,19 @@ impl Mesh {
             (Some(GoodbyeReason::KEY_RETIRED), Some(renewal)) if renews && renewal.can_start(peer) => {
                 renewal.retire(now);
             }
-            (Some(reason), _) => self.close_gracefully(link, reason, now, &mut jitter),
+            (Some(reason), _) => self.close_gracefully(link, reason, step),
             (None, _) => self.handle_peer_reachable(replica, now),
         }
         self.check_invariants();
     }
 
     /// Ends the links that must not hold up a new link with `peer`.
-    fn end_displaced_links(&mut self, peer: &Peer, now: Instant, jitter: &mut Jitter) {
+    fn end_displaced_links(&mut self, peer: &Peer, step: &mut Step<'_>) {
         // Do not drain the links of a dead process: the new link's frames would be held behind them.
         let others = self.links.iter().filter(|(_, link)| is_other_process(link, peer));
         for old in others.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.begin_close(old, GoodbyeReason::SUPERSEDED, None, now, jitter);
-            self.emit_closed(old, now, jitter);
+            self.begin_close(old, GoodbyeReason::SUPERSEDED, None, step);
+            self.emit_closed(old, step);
             self.hurry(old);
         }
         // Anyone may hold a link without a key, so it sends its queue only until its replica has another link (H-12).
@@ -571,7 +578,7 @@ impl Mesh {
             link.peer().replica == peer.replica && is_unauthenticated(link.peer()) && !link.is_up()
         });
         for old in unauthenticated.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.abort(old, DownReason::Superseded, now, jitter);
+            self.abort(old, DownReason::Superseded, step);
         }
     }
 
@@ -619,13 +626,6 @@ impl Mesh {
         }
     }
 
-    /// Returns the record in which the caller notes the unsent and unread frames of a link. It must do so before any call that
-    /// can end that link.
-    #[cfg(feature = "node")]
-    pub(crate) fn losses_mut(&mut self, link: LinkId) -> Option<&mut Losses> {
-        self.links.get_mut(&link).map(|link| &mut link.losses)
-    }
-
     /// Returns whether [`Mesh::handle_timeout`] may give up on a closing link.
     #[cfg(feature = "node")]
     pub(crate) fn has_overdue_close(&self, now: Instant) -> bool {
@@ -647,9 +647,7 @@ impl Mesh {
     /// Returns whether the frames in the socket of `link` count as unsent until the peer's host has acknowledged them (D-14).
     #[cfg(feature = "node")]
     pub(crate) fn awaits_acknowledgements(&self, link: LinkId) -> bool {
-        self.links
-            .get(&link)
-            .is_some_and(|link| link.losses.peer_goodbye().is_some() && link.drain.is_continued())
+        self.links.get(&link).is_some_and(MeshLink::awaits_acknowledgements)
     }
 
     /// Reports whether a frame is partly received on a link. While it is, the peer is pinged at least
@@ -689,21 +687,25 @@ impl Mesh {
     /// The mesh answers with a goodbye unless this end has already sent one ([C-3](crate::protocol#c-3)).
     /// Report [`Mesh::handle_closed`] once that goodbye is written.
     pub fn handle_goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
+        self.handle_goodbye_with(link, reason, &mut Step::without_facts(now, random));
+    }
+
+    /// Like [`Mesh::handle_goodbye`], for a caller that knows its links' facts.
+    pub(crate) fn handle_goodbye_with(&mut self, link: LinkId, reason: GoodbyeReason, step: &mut Step<'_>) {
+        let now = step.now;
         let Some(state) = self.links.get_mut(&link) else { return };
-        state.handle_heard(now);
-        state.losses.handle_peer_goodbye(reason);
-        let mut jitter = Jitter::new(random);
+        state.handle_peer_goodbye(reason, now);
         if reports_fault(reason) {
             // The peer has discarded frames of this end, so a close that this end has begun is not graceful.
             if !state.is_up() {
-                self.emit_down(link, DownReason::Left(reason), now, &mut jitter);
+                self.emit_down(link, DownReason::Left(reason), step);
             }
-            self.fail(link, now, &mut jitter);
+            self.fail(link, step);
         }
         let Some(state) = self.links.get_mut(&link) else { return };
         let (side, stayed_up) = (state.peer().side, state.has_stayed_up(&self.settings, now));
         let Some(renewal) = state.renewal_mut() else {
-            return self.finish_close(link, reason, now, &mut jitter);
+            return self.finish_close(link, reason, step);
         };
         let expects_replacement = match (reason, side) {
             // A peer that retires every new link immediately must not trigger a renewal loop without backoff.
@@ -719,7 +721,7 @@ impl Mesh {
             self.await_replacement(link, reason, now);
         } else {
             // Echo the reason. After `KEY_RETIRED` the peer is still there and is redialed at once.
-            self.begin_close(link, reason, Some(DownReason::Left(reason)), now, &mut jitter);
+            self.begin_close(link, reason, Some(DownReason::Left(reason)), step);
         }
     }
 
@@ -727,29 +729,39 @@ impl Mesh {
     /// peer gets a goodbye if one is [owed](DownReason::owed) ([C-3](crate::protocol#c-3)); the caller
     /// discards its further bytes until the stream ends.
     pub fn handle_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
+        self.handle_fault_with(link, reason, &mut Step::without_facts(now, random));
+    }
+
+    /// Like [`Mesh::handle_fault`], for a caller that knows its links' facts.
+    pub(crate) fn handle_fault_with(&mut self, link: LinkId, reason: DownReason, step: &mut Step<'_>) {
+        let now = step.now;
         let Some(state) = self.links.get_mut(&link) else { return };
-        state.losses.handle_fault();
-        let mut jitter = Jitter::new(random);
+        state.handle_fault();
         let (peer, address) = (*state.peer(), state.address());
         match reason.owed() {
-            _ if !state.is_up() => self.emit_down(link, reason, now, &mut jitter), // one goodbye is enough
-            Some(owed) if state.has_goodbye() => self.begin_close(link, owed, Some(reason), now, &mut jitter),
-            _ => self.abort(link, reason, now, &mut jitter),
+            _ if !state.is_up() => self.emit_down(link, reason, step), // one goodbye is enough
+            Some(owed) if state.has_goodbye() => self.begin_close(link, owed, Some(reason), step),
+            _ => self.abort(link, reason, step),
         }
-        self.fail(link, now, &mut jitter);
-        self.handle_peer_fault(&peer, address, reason, now, &mut jitter);
+        self.fail(link, step);
+        self.handle_peer_fault(&peer, address, reason, now, &mut step.jitter);
     }
 
     /// Reports that a link's connection has ended: without a goodbye from the peer, for `reason`, or at the
     /// end of a graceful close. Not needed after [`Action::Close`].
     pub fn handle_closed(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
+        self.handle_closed_with(link, reason, &mut Step::without_facts(now, random));
+    }
+
+    /// Like [`Mesh::handle_closed`], for a caller that knows its links' facts.
+    pub(crate) fn handle_closed_with(&mut self, link: LinkId, reason: DownReason, step: &mut Step<'_>) {
+        let now = step.now;
         let Some(state) = self.links.get_mut(&link) else { return };
         let (peer, address, was_up) = (*state.peer(), state.address(), state.is_up());
-        let Some(reason) = state.handle_disconnect(reason) else { return };
-        let mut jitter = Jitter::new(random);
-        self.end_connection(link, reason, now, &mut jitter);
+        let Some(reason) = state.handle_disconnect(reason, (step.facts)(link)) else { return };
+        self.end_connection(link, reason, step);
         if was_up {
-            self.handle_peer_fault(&peer, address, reason, now, &mut jitter);
+            self.handle_peer_fault(&peer, address, reason, now, &mut step.jitter);
         }
     }
 
@@ -835,7 +847,12 @@ impl Mesh {
     /// - Lanes that are backing off are dialed within `reconnect_min`, since the cause may be fixed.
     /// - All other links keep running, with the new intervals and command policy.
     pub fn reconfigure(&mut self, settings: MeshSettings, now: Instant, random: u64) {
-        let mut jitter = Jitter::new(random);
+        self.reconfigure_with(settings, &mut Step::without_facts(now, random));
+    }
+
+    /// Like [`Mesh::reconfigure`], for a caller that knows its links' facts.
+    pub(crate) fn reconfigure_with(&mut self, settings: MeshSettings, step: &mut Step<'_>) {
+        let now = step.now;
         if settings.offers_more_than(&self.settings) {
             self.offers_more_since = Some(now);
         }
@@ -844,20 +861,20 @@ impl Mesh {
         self.redials.retain(|&(peer, lane), _| settings.has_place(peer, lane));
         self.warnings.reconfigure(settings);
         for redial in self.redials.values_mut() {
-            redial.reconfigure(settings, now, &mut jitter);
+            redial.reconfigure(settings, now, &mut step.jitter);
         }
         if !self.stopping {
             self.add_redials(now);
         }
         let mut removed: Vec<LinkId> = Vec::new();
         for (&id, link) in &mut self.links {
-            link.reconfigure(&before, &self.settings, now, &mut jitter);
+            link.reconfigure(&before, &self.settings, now, &mut step.jitter);
             if link.is_up() && !self.settings.has_place(link.peer().replica, link.peer().lane) {
                 removed.push(id);
             }
         }
         for id in removed {
-            self.close_gracefully(id, GoodbyeReason::OPERATOR, now, &mut jitter);
+            self.close_gracefully(id, GoodbyeReason::OPERATOR, step);
         }
         for lane_key in self.chains.keys().copied().collect::<Vec<_>>() {
             self.update_drains(lane_key, now);
@@ -886,12 +903,17 @@ impl Mesh {
     /// Closes all links with `shutdown`, and stops dialing and admitting peers. The shutdown is complete when
     /// [`Mesh::is_finished`] returns true.
     pub fn shutdown(&mut self, now: Instant) {
+        self.shutdown_with(&mut Step::without_facts(now, 0));
+    }
+
+    /// Like [`Mesh::shutdown`], for a caller that knows its links' facts.
+    pub(crate) fn shutdown_with(&mut self, step: &mut Step<'_>) {
         self.begin_stopping();
         let up: Vec<LinkId> = self.up_links().map(|(id, _)| id).collect();
         for id in up {
-            self.close_gracefully(id, GoodbyeReason::SHUTDOWN, now, &mut Jitter::new(0));
+            self.close_gracefully(id, GoodbyeReason::SHUTDOWN, step);
         }
-        self.stop_awaiting_replacements(now, &mut Jitter::new(0));
+        self.stop_awaiting_replacements(step);
     }
 
     fn begin_stopping(&mut self) {
@@ -909,6 +931,12 @@ impl Mesh {
     /// Links that the current settings no longer accept are closed instead, because the other process has the
     /// same settings and would refuse them. So are the links of learned members, which it does not know.
     pub fn hand_over(&mut self, now: Instant) -> usize {
+        self.hand_over_with(&mut Step::without_facts(now, 0))
+    }
+
+    /// Like [`Mesh::hand_over`], for a caller that knows its links' facts.
+    pub(crate) fn hand_over_with(&mut self, step: &mut Step<'_>) -> usize {
+        let now = step.now;
         let draining = self.links.iter().filter(|(_, link)| link.drain.is_extensible());
         let draining: Vec<_> = draining.map(|(&id, _)| id).collect();
         self.begin_stopping();
@@ -931,12 +959,12 @@ impl Mesh {
                     GoodbyeReason::KEY_RETIRED if is_accepted => GoodbyeReason::SHUTDOWN,
                     reason => reason,
                 };
-                self.close_gracefully(id, reason, now, &mut Jitter::new(0));
+                self.close_gracefully(id, reason, step);
                 self.leave_behind(id, &[]);
                 continue;
             }
             self.actions.push_back(Action::HandOver { link: id });
-            self.end_link(id, now, |peer, lane| Action::Down {
+            self.end_link(id, step, |peer, lane| Action::Down {
                 link: id,
                 peer,
                 lane,
@@ -950,7 +978,7 @@ impl Mesh {
                 close.shorten(now + silence);
             }
         }
-        self.stop_awaiting_replacements(now, &mut Jitter::new(0));
+        self.stop_awaiting_replacements(step);
         exported.len()
     }
 
@@ -965,8 +993,8 @@ impl Mesh {
 
     /// Returns the lanes on which [`Mesh::hand_over`] has left a link that has not carried all of its frames.
     #[cfg(feature = "node")]
-    pub(crate) fn poll_unfinished_lanes(&mut self) -> UnfinishedLanes {
-        for (&id, _) in self.links.iter().filter(|(_, link)| !link.losses.has_failed()) {
+    pub(crate) fn poll_unfinished_lanes(&mut self, step: &Step<'_>) -> UnfinishedLanes {
+        for (&id, _) in self.links.iter().filter(|&(&id, link)| !link.losses((step.facts)(id)).has_failed()) {
             self.leftovers.handle_complete(id);
         }
         self.leftovers.lanes()
@@ -991,10 +1019,10 @@ impl Mesh {
 
     /// Starts a graceful close of an up link (C-3). Its lane is free immediately, but it delivers frames
     /// until the peer's goodbye and only then goes down.
-    fn close_gracefully(&mut self, id: LinkId, reason: GoodbyeReason, now: Instant, jitter: &mut Jitter) {
+    fn close_gracefully(&mut self, id: LinkId, reason: GoodbyeReason, step: &mut Step<'_>) {
         // If the peer's goodbye has already arrived, there is nothing left to deliver.
         let goodbye = self.links.get(&id).and_then(MeshLink::unanswered_goodbye);
-        self.begin_close(id, reason, goodbye.map(DownReason::Left), now, jitter);
+        self.begin_close(id, reason, goodbye.map(DownReason::Left), step);
     }
 
     /// Queues a goodbye on a link, unless it is already closing. With `down`, the link goes down now for that
@@ -1004,8 +1032,7 @@ impl Mesh {
         id: LinkId,
         reason: GoodbyeReason,
         down: Option<DownReason>,
-        now: Instant,
-        jitter: &mut Jitter,
+        step: &mut Step<'_>,
     ) {
         let Some(link) = self.links.get(&id).filter(|link| link.is_up()) else { return };
         let (peer, lane) = link.lane_key();
@@ -1014,18 +1041,18 @@ impl Mesh {
         let down = down.or(is_untrusted.then(|| down_reason(reason)));
         self.actions.push_back(Action::Goodbye { link: id, reason });
         // The lane is free from here on, so its next link can come up while this one drains.
-        self.schedule_redial(id, now, jitter);
+        self.schedule_redial(id, step.now, &mut step.jitter);
         if let Some(link) = self.links.get_mut(&id) {
-            link.begin_close(reason, &self.settings, now);
+            link.begin_close(reason, &self.settings, step.now);
         }
         if let Some(down) = down {
-            self.emit_down(id, down, now, jitter);
+            self.emit_down(id, down, step);
         }
         if reason == GoodbyeReason::KEY_RETIRED {
-            self.expedite_redial(id, now); // The peer is still there, so there is no reason to back off.
+            self.expedite_redial(id, step.now); // The peer is still there, so there is no reason to back off.
         }
-        self.update_drains((peer, lane), now);
-        self.update_lane_count(peer, now);
+        self.update_drains((peer, lane), step.now);
+        self.update_lane_count(peer, step.now);
     }
 
     /// Handles the peer's goodbye on a closing link, whose frames have now all been delivered.
@@ -1033,7 +1060,7 @@ impl Mesh {
     /// Requests in flight are answered on the replacement if the link is renewed, and abandoned if it goes
     /// down, so both ends must reach the same outcome. The dialer knows which it is, and the reason in its
     /// goodbye decides (D-13).
-    fn finish_close(&mut self, id: LinkId, reason: GoodbyeReason, now: Instant, jitter: &mut Jitter) {
+    fn finish_close(&mut self, id: LinkId, reason: GoodbyeReason, step: &mut Step<'_>) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let ((replica, lane), side) = (link.lane_key(), link.peer().side);
         let Some(close) = link.close_mut() else { return debug_assert!(false, "{id} is not closing") };
@@ -1043,14 +1070,14 @@ impl Mesh {
         let expects_replacement = !close.has_replacement() && !self.stopping;
         // The peer notices no hand-off, and so counts the link as renewed.
         if let (GoodbyeReason::SUPERSEDED, Some(by)) = (dialer_reason, self.leftovers.renewal(id)) {
-            return self.end_link(id, now, |peer, lane| Action::Renewed { link: id, peer, lane, by });
+            return self.end_link(id, step, |peer, lane| Action::Renewed { link: id, peer, lane, by });
         }
         match (dialer_reason, self.link(replica, lane).or_else(|| self.closing_renewal(id))) {
-            (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_replaced(id, by, now, jitter),
+            (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_replaced(id, by, step),
             (GoodbyeReason::SUPERSEDED, None) if expects_replacement => {
-                self.await_replacement(id, reason, now);
+                self.await_replacement(id, reason, step.now);
             }
-            _ => self.emit_closed(id, now, jitter),
+            _ => self.emit_closed(id, step),
         }
     }
 
@@ -1091,19 +1118,19 @@ impl Mesh {
     }
 
     /// Records that a link has lost frames, and aborts the links that continue it, so that both ends learn of the gap.
-    fn fail(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
+    fn fail(&mut self, id: LinkId, step: &mut Step<'_>) {
         self.hurry(id);
         let Some(link) = self.links.get(&id) else { return };
         let Some(chain) = self.chains.get_mut(&link.lane_key()) else { return };
-        for later in chain.fail(id, link.losses.failing_tie()) {
+        for later in chain.fail(id, link.failing_tie()) {
             self.actions.push_back(Action::Close { link: later });
-            self.emit_down(later, DownReason::Lost(Loss::OlderLinkFailed), now, jitter);
-            self.remove_link(later, now);
+            self.emit_down(later, DownReason::Lost(Loss::OlderLinkFailed), step);
+            self.remove_link(later, step);
         }
     }
 
     /// Makes the new link `next` the replacement of all closing links on its lane.
-    fn assign_replacement(&mut self, next: LinkId, peer: &Peer, now: Instant, jitter: &mut Jitter) {
+    fn assign_replacement(&mut self, next: LinkId, peer: &Peer, step: &mut Step<'_>) {
         let lane_key = (peer.replica, peer.lane);
         let mut awaited = Vec::new();
         for (&id, link) in self.links.iter_mut().filter(|(_, link)| link.lane_key() == lane_key) {
@@ -1113,12 +1140,12 @@ impl Mesh {
             }
         }
         for id in awaited {
-            self.emit_replaced(id, next, now, jitter);
+            self.emit_replaced(id, next, step);
         }
     }
 
     /// Emits the end of a fully delivered link whose lane has gone to link `by`, unless it has already been emitted.
-    fn emit_replaced(&mut self, id: LinkId, by: LinkId, now: Instant, jitter: &mut Jitter) {
+    fn emit_replaced(&mut self, id: LinkId, by: LinkId, step: &mut Step<'_>) {
         debug_assert!(
             self.links.get(&by).is_some_and(|by| !by.has_ended()),
             "the replacement of {id} has ended"
@@ -1126,45 +1153,45 @@ impl Mesh {
         let chain = self.links.get(&id).and_then(|link| self.chains.get(&link.lane_key()));
         if chain.is_none_or(|chain| chain.tie(id, by) == Tie::None) {
             // The dialer may have sent frames on a link in between, which never came up here.
-            return self.emit_closed(id, now, jitter);
+            return self.emit_closed(id, step);
         }
-        self.end_link(id, now, |peer, lane| Action::Renewed { link: id, peer, lane, by });
+        self.end_link(id, step, |peer, lane| Action::Renewed { link: id, peer, lane, by });
     }
 
     /// Takes down the links that are waiting for a replacement, since none will be admitted any more.
-    fn stop_awaiting_replacements(&mut self, now: Instant, jitter: &mut Jitter) {
+    fn stop_awaiting_replacements(&mut self, step: &mut Step<'_>) {
         let links = self.links.iter().filter(|(_, link)| link.awaits_replacement());
         for id in links.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.emit_closed(id, now, jitter);
+            self.emit_closed(id, step);
         }
     }
 
     /// Emits `Down`, unless the link's end has already been emitted.
-    fn emit_down(&mut self, id: LinkId, reason: DownReason, now: Instant, jitter: &mut Jitter) {
-        self.schedule_redial(id, now, jitter);
-        self.end_link(id, now, |peer, lane| Action::Down { link: id, peer, lane, reason });
+    fn emit_down(&mut self, id: LinkId, reason: DownReason, step: &mut Step<'_>) {
+        self.schedule_redial(id, step.now, &mut step.jitter);
+        self.end_link(id, step, |peer, lane| Action::Down { link: id, peer, lane, reason });
     }
 
     /// Like [`Self::emit_down`] for a closing link, with the reason for which this end closed it, unless that would hide unread frames.
-    fn emit_closed(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
+    fn emit_closed(&mut self, id: LinkId, step: &mut Step<'_>) {
         let Some(link) = self.links.get(&id) else { return };
         let Some(goodbye) = link.sent_goodbye() else { return };
-        let reason = if link.losses.has_unread_frames() {
+        let reason = if link.losses((step.facts)(id)).has_unread_frames() {
             DownReason::Lost(Loss::Unfinished)
         } else {
             down_reason(goodbye)
         };
-        self.emit_down(id, reason, now, jitter);
+        self.emit_down(id, reason, step);
     }
 
     /// Emits the `report` of a link's end, at most once. Removes the link unless it is closing gracefully.
-    fn end_link(&mut self, id: LinkId, now: Instant, report: impl FnOnce(ReplicaId, u16) -> Action) {
+    fn end_link(&mut self, id: LinkId, step: &Step<'_>, report: impl FnOnce(ReplicaId, u16) -> Action) {
         let Some(link) = self.links.get_mut(&id) else { return };
         if link.end() {
             self.actions.push_back(report(link.peer().replica, link.peer().lane));
         }
         if link.is_finished() {
-            self.remove_link(id, now);
+            self.remove_link(id, step);
         }
     }
 
@@ -1235,18 +1262,22 @@ impl Mesh {
         }
     }
 
-    fn handle_link_timeout(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
+    fn handle_link_timeout(&mut self, id: LinkId, step: &mut Step<'_>) {
         let has_older_link = self.links.get(&id).is_some_and(|link| self.has_older_link(id, link.peer()));
         let Some(link) = self.links.get_mut(&id) else { return };
         if let Some(renewal) = link.renewal_mut().filter(|_| has_older_link) {
-            renewal.handle_older_link(now);
+            renewal.handle_older_link(step.now);
         }
-        match link.poll_timeout(&self.settings, now) {
+        match link.poll_timeout(&self.settings, step.now) {
             Some(LinkTimeout::Ping) => self.actions.push_back(Action::Ping { link: id }),
-            Some(LinkTimeout::Renew) => _ = self.renew(id, now),
-            Some(LinkTimeout::Goodbye(reason)) => self.close_gracefully(id, reason, now, jitter),
-            Some(LinkTimeout::Abort(reason)) => self.abort(id, reason, now, jitter),
-            Some(LinkTimeout::Down(reason)) => self.emit_down(id, reason, now, jitter),
+            Some(LinkTimeout::Renew) => _ = self.renew(id, step.now),
+            Some(LinkTimeout::Goodbye(reason)) => self.close_gracefully(id, reason, step),
+            Some(LinkTimeout::Abort(reason)) => self.abort(id, reason, step),
+            Some(LinkTimeout::GiveUp) => {
+                let reason = link.overdue_reason((step.facts)(id), &self.settings, step.now);
+                self.abort(id, reason, step);
+            }
+            Some(LinkTimeout::Down(reason)) => self.emit_down(id, reason, step),
             None => {}
         }
     }
@@ -1293,31 +1324,31 @@ impl Mesh {
     }
 
     /// Closes a link's connection immediately, takes the link down and removes it.
-    fn abort(&mut self, id: LinkId, reason: DownReason, now: Instant, jitter: &mut Jitter) {
+    fn abort(&mut self, id: LinkId, reason: DownReason, step: &mut Step<'_>) {
         self.actions.push_back(Action::Close { link: id });
-        self.end_connection(id, reason, now, jitter);
+        self.end_connection(id, reason, step);
     }
 
     /// Takes down and removes a link whose connection is over.
-    fn end_connection(&mut self, id: LinkId, reason: DownReason, now: Instant, jitter: &mut Jitter) {
-        if self.links.get(&id).is_some_and(|link| link.losses.has_failed()) {
-            self.fail(id, now, jitter);
+    fn end_connection(&mut self, id: LinkId, reason: DownReason, step: &mut Step<'_>) {
+        if self.links.get(&id).is_some_and(|link| link.losses((step.facts)(id)).has_failed()) {
+            self.fail(id, step);
         }
-        self.emit_down(id, reason, now, jitter);
-        self.remove_link(id, now);
+        self.emit_down(id, reason, step);
+        self.remove_link(id, step);
     }
 
     /// Removes a link whose end has been emitted.
-    fn remove_link(&mut self, id: LinkId, now: Instant) {
+    fn remove_link(&mut self, id: LinkId, step: &Step<'_>) {
         if let Some(link) = self.links.remove(&id) {
-            if !link.losses.has_failed() {
+            if self.leftovers.contains(id) && !link.losses((step.facts)(id)).has_failed() {
                 self.leftovers.handle_complete(id);
             }
             if let Some(chain) = self.chains.get_mut(&link.lane_key()) {
                 chain.remove(id);
             }
-            self.update_drains(link.lane_key(), now);
-            self.update_lane_count(link.peer().replica, now);
+            self.update_drains(link.lane_key(), step.now);
+            self.update_lane_count(link.peer().replica, step.now);
         }
     }
 

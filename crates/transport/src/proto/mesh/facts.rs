@@ -1,0 +1,43 @@
+//! [`LinkFacts`]: what only the mesh's caller knows about a link's frames.
+//!
+//! The mesh keeps no copy of these facts. Each report that can end a link comes with a function that returns them, and the mesh
+//! calls it for the link that it is ending.
+
+use std::time::Instant;
+
+use super::LinkId;
+use super::redial::Jitter;
+
+/// What a link would lose if it ended now. The default is a link that would lose nothing.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LinkFacts {
+    /// Whether a frame waits for the embedder, or has arrived in part.
+    pub(crate) has_unread_frame: bool,
+    /// When the embedder last took a frame.
+    pub(crate) last_frame: Option<Instant>,
+    /// Whether the send queue holds more than the goodbye, or has dropped frames.
+    pub(crate) has_queued_frames: bool,
+    /// Whether the socket holds frames that the peer's host has not acknowledged.
+    pub(crate) has_frames_in_socket: bool,
+}
+
+/// Returns the present facts of a link.
+pub(crate) type Facts<'a> = &'a dyn Fn(LinkId) -> LinkFacts;
+
+/// What comes with each report that can end a link.
+pub(crate) struct Step<'a> {
+    pub(super) now: Instant,
+    pub(super) jitter: Jitter,
+    pub(super) facts: Facts<'a>,
+}
+
+impl<'a> Step<'a> {
+    pub(crate) fn new(now: Instant, random: u64, facts: Facts<'a>) -> Self {
+        Self { now, jitter: Jitter::new(random), facts }
+    }
+
+    /// For the public methods of the mesh, whose callers report no facts.
+    pub(super) fn without_facts(now: Instant, random: u64) -> Self {
+        Self::new(now, random, &|_| LinkFacts::default())
+    }
+}

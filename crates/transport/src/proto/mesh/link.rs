@@ -73,7 +73,7 @@ enum LinkPhase {
 /// What this end does while it awaits a replacement.
 enum LocalEnd {
     /// It keeps sending until `deadline`, so that the embedder always has a link.
-    Sending { renewal: Renewal, peer_goodbye: GoodbyeReason, deadline: Instant },
+    Sending { renewal: Renewal, deadline: Instant },
     /// It sent its goodbye first.
     Closed(GracefulClose),
     /// It sent its goodbye first, and the connection has ended since.
@@ -205,10 +205,7 @@ impl MeshLink {
 
     /// Returns the reason in the peer's goodbye, if this end has yet to answer it.
     pub(super) fn unanswered_goodbye(&self) -> Option<GoodbyeReason> {
-        match self.phase {
-            LinkPhase::AwaitingReplacement(LocalEnd::Sending { peer_goodbye, .. }) => Some(peer_goodbye),
-            _ => None,
-        }
+        self.goodbyes.peer_goodbye().filter(|_| self.is_up())
     }
 
     /// Records that this end has queued its goodbye on a link that was up.
@@ -229,19 +226,15 @@ impl MeshLink {
         self.goodbyes.handle_fault();
     }
 
-    /// Records a goodbye from the peer after which a replacement is expected, and starts the wait for it.
-    pub(super) fn await_replacement(
-        &mut self,
-        peer_goodbye: GoodbyeReason,
-        settings: &MeshSettings,
-        now: Instant,
-    ) {
+    /// Starts the wait for the replacement that the peer's goodbye has announced.
+    pub(super) fn await_replacement(&mut self, settings: &MeshSettings, now: Instant) {
+        debug_assert!(self.goodbyes.peer_goodbye().is_some());
         let deadline = now + replacement_wait(self.peer.side, settings.leave_max());
         self.phase = match mem::replace(&mut self.phase, LinkPhase::Finished) {
             LinkPhase::Up(mut renewal)
             | LinkPhase::AwaitingReplacement(LocalEnd::Sending { mut renewal, .. }) => {
-                renewal.handle_peer_goodbye();
-                LinkPhase::AwaitingReplacement(LocalEnd::Sending { renewal, peer_goodbye, deadline })
+                renewal.await_replacement();
+                LinkPhase::AwaitingReplacement(LocalEnd::Sending { renewal, deadline })
             }
             LinkPhase::Closing(close) => LinkPhase::AwaitingReplacement(LocalEnd::Closed(close)),
             later => later,
@@ -367,8 +360,8 @@ impl MeshLink {
                 }
                 None => self.pings.poll_due(&self.peer, settings, now).then_some(LinkTimeout::Ping),
             },
-            LinkPhase::AwaitingReplacement(LocalEnd::Sending { peer_goodbye, .. }) => {
-                is_due.then_some(LinkTimeout::Goodbye(*peer_goodbye))
+            LinkPhase::AwaitingReplacement(LocalEnd::Sending { .. }) => {
+                self.goodbyes.peer_goodbye().filter(|_| is_due).map(LinkTimeout::Goodbye)
             }
             LinkPhase::AwaitingReplacement(LocalEnd::Disconnected(close)) => {
                 is_due.then(|| LinkTimeout::Down(down_reason(close.goodbye())))

@@ -718,7 +718,7 @@ impl Mesh {
             _ => false,
         };
         if expects_replacement {
-            self.await_replacement(link, reason, now);
+            self.await_replacement(link, now);
         } else {
             // Echo the reason. After `KEY_RETIRED` the peer is still there and is redialed at once.
             self.begin_close(link, reason, Some(DownReason::Left(reason)), step);
@@ -1075,7 +1075,7 @@ impl Mesh {
         match (dialer_reason, self.link(replica, lane).or_else(|| self.closing_renewal(id))) {
             (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_replaced(id, by, step),
             (GoodbyeReason::SUPERSEDED, None) if expects_replacement => {
-                self.await_replacement(id, reason, step.now);
+                self.await_replacement(id, step.now);
             }
             _ => self.emit_closed(id, step),
         }
@@ -1090,9 +1090,9 @@ impl Mesh {
         (link.drain.is_extensible() && !link.has_ended()).then_some(newest)
     }
 
-    fn await_replacement(&mut self, id: LinkId, peer_goodbye: GoodbyeReason, now: Instant) {
+    fn await_replacement(&mut self, id: LinkId, now: Instant) {
         if let Some(link) = self.links.get_mut(&id) {
-            link.await_replacement(peer_goodbye, &self.settings, now);
+            link.await_replacement(&self.settings, now);
         }
     }
 

@@ -8,11 +8,8 @@
 //! what to do. The [`State`] records whether a renewal has begun:
 //!
 //! ```text
-//!  new          start              handle_peer_goodbye
-//! -----> Idle ---------> Dialing -----------------------> PeerClosed
-//!         |                                                   ^
-//!         '---------------------------------------------------'
-//!                         handle_peer_goodbye
+//!  new          start, or await_replacement
+//! -----> Idle ------------------------------> InProgress
 //! ```
 //!
 //! No transition leads back to `Idle`. The mesh drops the [`Renewal`] when this end closes the link, and the
@@ -52,10 +49,8 @@ pub(super) struct Renewal {
 enum State {
     /// No renewal has begun.
     Idle,
-    /// This end is dialing the replacement.
-    Dialing,
-    /// The peer has sent its goodbye, and this end waits for the replacement.
-    PeerClosed,
+    /// This end is dialing the replacement, or waits for the one that the peer has announced.
+    InProgress,
 }
 
 /// How this process got the link.
@@ -157,10 +152,7 @@ impl Renewal {
     // The state and its transitions.
 
     pub(super) fn is_in_progress(&self) -> bool {
-        match self.state {
-            State::Idle => false,
-            State::Dialing | State::PeerClosed => true,
-        }
+        self.state == State::InProgress
     }
 
     /// Whether this end can start a renewal now.
@@ -171,13 +163,13 @@ impl Renewal {
     /// Records that the mesh has scheduled the dial of a replacement.
     pub(super) fn start(&mut self) {
         debug_assert!(self.state == State::Idle, "a link is renewed only once");
-        self.state = State::Dialing;
+        self.state = State::InProgress;
     }
 
-    /// Records a goodbye from the peer after which a replacement is expected. The timers stop, because the
-    /// wait for the replacement has its own deadline.
-    pub(super) fn handle_peer_goodbye(&mut self) {
-        self.state = State::PeerClosed;
+    /// Records that the peer has announced a replacement. The timers stop, because the wait for it has its own
+    /// deadline.
+    pub(super) fn await_replacement(&mut self) {
+        self.state = State::InProgress;
         self.timers = Timers::default();
     }
 

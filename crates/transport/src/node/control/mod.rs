@@ -808,7 +808,7 @@ impl<D: Driver> Control<D> {
                 self.unroute_for_good(id);
                 // Any other link first delivers what it has. A link with a restarted peer would discard that.
                 if is_held {
-                    self.mesh.handle_write_failure(id, now, random);
+                    self.step_mesh(now, random, |mesh, step| mesh.handle_write_failure(id, step));
                 }
             }
             LinkReport::DownSeen => self.links.handle_down_seen(id),
@@ -1280,7 +1280,7 @@ impl<D: Driver> Control<D> {
         collector.expect(self.step_mesh(now, 0, Mesh::hand_over_with) + 1);
         self.leftover_wait = Some(LeftoverWait { _pending: PendingLink::new(&collector), next_check: now });
         // The collector must know of these lanes before any shard can export a link.
-        collector.set_unfinished(self.step_mesh(now, 0, |mesh, step| mesh.poll_unfinished_lanes(step)));
+        collector.set_unfinished(self.step_mesh(now, 0, Mesh::poll_unfinished_lanes));
         self.state = RunState::Stopping { hand_off: Some(collector) };
         self.run_mesh_actions(None, driver);
         self.check_leftovers(now);
@@ -1289,7 +1289,7 @@ impl<D: Driver> Control<D> {
     /// Updates the lanes on which a hand-off would lose frames now, and lets it proceed once that can no longer change.
     fn check_leftovers(&mut self, now: Instant) {
         let Some(wait) = self.leftover_wait.take() else { return };
-        let unfinished = self.step_mesh(now, 0, |mesh, step| mesh.poll_unfinished_lanes(step));
+        let unfinished = self.step_mesh(now, 0, Mesh::poll_unfinished_lanes);
         let RunState::Stopping { hand_off: Some(collector) } = &self.state else { return };
         collector.set_unfinished(unfinished);
         if self.mesh.has_open_leftovers() {

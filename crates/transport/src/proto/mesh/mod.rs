@@ -27,6 +27,7 @@ mod facts;
 mod leftovers;
 mod limits;
 mod link;
+mod link_set;
 mod liveness;
 mod pings;
 mod redial;
@@ -34,7 +35,7 @@ mod renewal;
 mod settings;
 mod warnings;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -61,16 +62,12 @@ pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 #[cfg(feature = "node")]
 pub(crate) use warnings::Warned;
 
-use crate::proto::live::chain::{Chain, Names, Tie};
-use crate::proto::live::drain::Replacement;
-use crate::proto::live::reports_fault;
-use close::down_reason;
-use leftovers::{Leftover, Leftovers};
-use link::{LinkTimeout, MeshLink};
+use crate::proto::live::chain::{Chain, Names};
+use link::MeshLink;
+use link_set::{Context, LinkSet, Output, is_other_process, is_unauthenticated};
 use liveness::OtherProcesses;
 pub(crate) use redial::Jitter;
 use redial::{Redial, VerifiedRefusal};
-use renewal::Renewal;
 use warnings::{LaneMonitor, PeerWarnings};
 
 /// The number of closing links per peer and lane at which further links are refused.
@@ -130,14 +127,10 @@ pub struct Mesh {
     settings: MeshSettings,
     /// The dial schedule of each peer and lane that this replica dials (H-1).
     redials: BTreeMap<(ReplicaId, u16), Redial>,
-    links: BTreeMap<LinkId, MeshLink>,
-    /// Which links continue which, by peer and lane.
-    chains: BTreeMap<(ReplicaId, u16), Chain<LinkId>>,
-    leftovers: Leftovers,
+    links: LinkSet,
     lanes: LaneMonitor,
     warnings: PeerWarnings,
     actions: VecDeque<Action>,
-    stopping: bool,
     /// When a reload last enabled additional protection flags. A handshake that began earlier offered too few, so its
     /// link is renewed.
     offers_more_since: Option<Instant>,
@@ -155,13 +148,10 @@ impl Mesh {
             local,
             settings,
             redials: BTreeMap::new(),
-            links: BTreeMap::new(),
-            chains: BTreeMap::new(),
-            leftovers: Leftovers::default(),
+            links: LinkSet::default(),
             lanes: LaneMonitor::default(),
             warnings: PeerWarnings::default(),
             actions: VecDeque::new(),
-            stopping: false,
             offers_more_since: None,
             outdated_before: None,
             admitted_began: None,
@@ -184,7 +174,7 @@ impl Mesh {
         let at_limit = self.peers_at_dial_limit();
         let dials = self.redials.iter().filter(|((peer, _), _)| !at_limit.contains_key(peer));
         let dials = dials.filter_map(|(_, redial)| redial.due());
-        let links = self.links.values().filter_map(|link| link.due(&self.settings));
+        let links = self.links.iter().filter_map(|(_, link)| link.due(&self.settings));
         dials.chain(links).chain(self.lanes.due()).min()
     }
 
@@ -196,10 +186,7 @@ impl Mesh {
     /// Like [`Mesh::handle_timeout`], for a caller that knows its links' facts.
     pub(crate) fn handle_timeout_with(&mut self, step: &mut Step<'_>) {
         let now = step.now;
-        let links: Vec<LinkId> = self.links.keys().copied().collect();
-        for link in links {
-            self.handle_link_timeout(link, step);
-        }
+        self.change_links(step, LinkSet::handle_timeout);
         for (peer, up) in self.lanes.take_due(now) {
             let lanes = self.settings.lanes;
             self.actions.push_back(Action::Warn(match up {
@@ -243,28 +230,28 @@ impl Mesh {
 
     /// Returns the link that is up to `peer` on `lane`.
     pub fn link(&self, peer: ReplicaId, lane: u16) -> Option<LinkId> {
-        let mut up = self.up_links();
-        up.find(|(_, link)| link.lane_key() == (peer, lane)).map(|(id, _)| id)
+        self.links.up_on(peer, lane)
     }
 
     /// Returns whether `link` is closing gracefully ([C-3](crate::protocol#c-3)).
     pub fn is_leaving(&self, link: LinkId) -> bool {
-        self.links.get(&link).is_some_and(|link| !link.is_up())
+        self.links.get(link).is_some_and(|link| !link.is_up())
     }
 
     /// Iterates over the links that are up, with their peers.
     pub fn links(&self) -> impl Iterator<Item = (LinkId, &Peer)> {
-        self.up_links().map(|(id, link)| (id, link.peer()))
+        self.links.up().map(|(id, link)| (id, link.peer()))
     }
 
     /// Returns the round-trip times of `link`, once a ping has been answered.
     pub fn round_trip(&self, link: LinkId) -> Option<RoundTrip> {
-        self.links.get(&link)?.round_trip()
+        self.links.get(link)?.round_trip()
     }
 
     /// Counts the links that are up and were authenticated with `key`. At zero the key is unused.
     pub fn key_in_use(&self, key: KeyId) -> usize {
-        self.up_links()
+        self.links
+            .up()
             .filter(|(_, link)| link.peer().authentication == Authentication::PreSharedKey(key))
             .count()
     }
@@ -273,7 +260,7 @@ impl Mesh {
     #[doc(hidden)]
     #[deprecated(note = "use `MeshSettings::permits`")]
     pub fn may_send(&self, link: LinkId, command: Command) -> bool {
-        let link = self.links.get(&link).filter(|link| link.is_up());
+        let link = self.links.get(link).filter(|link| link.is_up());
         link.is_some_and(|link| self.settings.permits(link.peer().replica, command))
     }
 
@@ -287,7 +274,7 @@ impl Mesh {
 
     /// Returns whether the mesh has been shut down and its last link is gone.
     pub fn is_finished(&self) -> bool {
-        self.stopping && self.links.is_empty()
+        self.links.is_finished()
     }
 
     /// Decides whether to admit a peer that has completed the handshake ([D-11](crate::protocol#d-11)). Call
@@ -316,7 +303,7 @@ impl Mesh {
         now: Instant,
     ) -> Verdict {
         let refuse = |status| Verdict::Refuse { status, retry_after_ms: 0 };
-        if self.stopping {
+        if self.links.is_stopping() {
             return Verdict::Refuse { status: Status::DRAINING, retry_after_ms: DRAINING_RETRY_MS };
         }
         // The handshake has checked the roster (H-1), the key (K-2) and the terms, but a reload may have changed them since.
@@ -358,12 +345,7 @@ impl Mesh {
 
     /// Returns the chain of a lane that has had a link.
     pub(crate) fn chain(&self, peer: ReplicaId, lane: u16) -> Option<&Chain<LinkId>> {
-        self.chains.get(&(peer, lane))
-    }
-
-    /// Returns whether a link that `id` continues is still closing.
-    fn has_older_link(&self, id: LinkId, peer: &Peer) -> bool {
-        self.chain(peer.replica, peer.lane).is_some_and(|chain| chain.before(id).next().is_some())
+        self.links.chain(peer, lane)
     }
 
     /// Returns whether `peer` is unauthenticated while its replica has an authenticated link (H-12).
@@ -371,7 +353,7 @@ impl Mesh {
     /// Closing links count too. A new link on their lane would become their replacement, and the embedder
     /// would send it the replies to their requests.
     fn is_outranked(&self, peer: &Peer) -> bool {
-        is_unauthenticated(peer) && self.links.values().any(|link| is_authenticated_link_of(link, peer))
+        is_unauthenticated(peer) && self.links.iter().any(|(_, link)| is_authenticated_link_of(link, peer))
     }
 
     /// Returns whether the same process already has a link on this lane from a later handshake (D-15).
@@ -379,7 +361,7 @@ impl Mesh {
     /// The dialer keeps that later link. If the delayed Finish replaced it here, each end would close the link that
     /// the other keeps.
     fn is_overtaken(&self, peer: &Peer, began: Instant) -> bool {
-        self.up_links().any(|(_, link)| {
+        self.links.up().any(|(_, link)| {
             let is_same_process = peer.version == Version::V2 && link.peer().incarnation == peer.incarnation;
             is_same_process && link.lane_key() == (peer.replica, peer.lane) && link.began() > began
         })
@@ -391,10 +373,10 @@ impl Mesh {
     /// because a process that has just been killed may have answered the previous ping.
     fn has_live_rival(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> bool {
         let is_rival = |link: &MeshLink| is_other_process(link, peer) && link.is_alive(&self.settings, now);
-        let Some(kept) = self.up_links().find(|(_, link)| is_rival(link)).map(|(id, _)| id) else {
+        let Some(kept) = self.links.up().find(|(_, link)| is_rival(link)).map(|(id, _)| id) else {
             return false;
         };
-        if let Some(link) = self.links.get_mut(&kept) {
+        if let Some(link) = self.links.get_mut(kept) {
             link.set_rival(address, began, now);
             self.actions.push_back(Action::Ping { link: kept });
         }
@@ -409,7 +391,7 @@ impl Mesh {
             let outranked = is_unauthenticated(link.peer()) && !is_unauthenticated(peer);
             (same_replica && (link.peer().lane == peer.lane || outranked)) || is_other_process(link, peer)
         };
-        self.up_links().filter(|(_, link)| is_replaced(link)).map(|(id, _)| id).collect()
+        self.links.up().filter(|(_, link)| is_replaced(link)).map(|(id, _)| id).collect()
     }
 
     /// Returns whether a handshake with `peer` has named a link that has failed or been replaced since.
@@ -485,7 +467,7 @@ impl Mesh {
         step: &mut Step<'_>,
     ) {
         let now = step.now;
-        debug_assert!(!self.links.contains_key(&link), "{link} was already established");
+        debug_assert!(self.links.get(link).is_none(), "{link} was already established");
         let (replica, lane) = (peer.replica, peer.lane);
         let began = match peer.side {
             Side::Dialer => self.redials.get(&(replica, lane)).and_then(Redial::dialing_since),
@@ -506,44 +488,46 @@ impl Mesh {
             }
             return;
         }
-        self.end_displaced_links(peer, step);
-        let has_goodbye = |id: &LinkId| self.links.get(id).is_some_and(MeshLink::has_goodbye);
+        self.change_links(step, |links, cx| links.end_displaced_links(peer, cx));
+        let has_goodbye = |id: &LinkId| self.links.get(*id).is_some_and(MeshLink::has_goodbye);
         let (superseded, ended): (Vec<_>, Vec<_>) =
             self.superseded_by(peer).into_iter().partition(has_goodbye);
         for old in ended {
             self.watch_for_clones(old, peer, address, now);
             // Such a peer renews no link, so it has lost this one (H-13).
-            self.abort(old, DownReason::Superseded, step);
+            self.change_links(step, |links, cx| links.abort(old, DownReason::Superseded, cx));
         }
-        let reason =
-            if self.stopping { Some(GoodbyeReason::SHUTDOWN) } else { self.settings.close_reason(peer) };
-        self.links.insert(link, MeshLink::new(*peer, address, began, &self.settings, now, &mut step.jitter));
-        self.chains.entry((replica, lane)).or_default().add(link, peer, names);
+        let reason = if self.links.is_stopping() {
+            Some(GoodbyeReason::SHUTDOWN)
+        } else {
+            self.settings.close_reason(peer)
+        };
+        self.links.insert(
+            link,
+            MeshLink::new(*peer, address, began, &self.settings, now, &mut step.jitter),
+            names,
+        );
         self.actions.push_back(Action::Up { link, peer: *peer, address });
         let warning = self.warnings.check_protection(peer.replica, address, self.settings.lacks(peer));
         self.actions.extend(warning.map(Action::Warn));
-        for (other, renewal) in renewals(&mut self.links).filter(|(other, _)| other.replica == replica) {
+        for (other, renewal) in self.links.renewals().filter(|(other, _)| other.replica == replica) {
             renewal.extend_retire_deadline(&other, &self.settings, now);
         }
-        self.update_lane_count(replica, now);
+        self.set_lanes_up(replica, self.links.lanes_up(replica, &self.settings), now);
         if let Some(redial) = self.redials.get_mut(&(replica, lane)) {
             redial.up(link);
         }
-        self.assign_replacement(link, peer, step);
+        self.change_links(step, |links, cx| links.assign_replacement(link, peer, cx));
         let renews = !superseded.is_empty();
         // Close the old links only after the `Up`, so that the embedder always has a link to send on.
         for old in superseded {
             self.watch_for_clones(old, peer, address, now);
-            let peer_finished = self.links.get(&old).is_some_and(MeshLink::awaits_replacement);
-            self.begin_close(old, GoodbyeReason::SUPERSEDED, None, step);
-            if peer_finished {
-                self.emit_replaced(old, link, step); // the old link has nothing left to deliver
-            }
+            self.change_links(step, |links, cx| links.supersede(old, link, cx));
         }
-        self.update_drains((replica, lane), now);
+        self.change_links(step, |links, cx| links.update_drains((replica, lane), cx));
         // A reload during the handshake applies to this link too.
         let began_before = |reload: Option<Instant>| reload.is_some_and(|reload| began <= reload);
-        let mut renewal = self.links.get_mut(&link).and_then(MeshLink::renewal_mut);
+        let mut renewal = self.links.get_mut(link).and_then(MeshLink::renewal_mut);
         if let Some(renewal) = &mut renewal {
             if began_before(self.offers_more_since) && self.settings.could_upgrade(peer) {
                 renewal.schedule_upgrade(peer, now, &mut step.jitter);
@@ -558,28 +542,12 @@ impl Mesh {
             (Some(GoodbyeReason::KEY_RETIRED), Some(renewal)) if renews && renewal.can_start(peer) => {
                 renewal.retire(now);
             }
-            (Some(reason), _) => self.close_gracefully(link, reason, step),
+            (Some(reason), _) => {
+                self.change_links(step, |links, cx| links.close_gracefully(link, reason, cx));
+            }
             (None, _) => self.handle_peer_reachable(replica, now),
         }
         self.check_invariants();
-    }
-
-    /// Ends the links that must not hold up a new link with `peer`.
-    fn end_displaced_links(&mut self, peer: &Peer, step: &mut Step<'_>) {
-        // Do not drain the links of a dead process: the new link's frames would be held behind them.
-        let others = self.links.iter().filter(|(_, link)| is_other_process(link, peer));
-        for old in others.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.begin_close(old, GoodbyeReason::SUPERSEDED, None, step);
-            self.emit_closed(old, step);
-            self.hurry(old);
-        }
-        // Anyone may hold a link without a key, so it sends its queue only until its replica has another link (H-12).
-        let unauthenticated = self.links.iter().filter(|(_, link)| {
-            link.peer().replica == peer.replica && is_unauthenticated(link.peer()) && !link.is_up()
-        });
-        for old in unauthenticated.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.abort(old, DownReason::Superseded, step);
-        }
     }
 
     /// Reports that `places` are now the only known addresses of `peer`.
@@ -589,7 +557,7 @@ impl Mesh {
     /// emits [`MeshWarning::Duplicate`].
     pub fn handle_addresses(&mut self, peer: ReplicaId, places: &[SocketAddr], now: Instant, random: u64) {
         let mut jitter = Jitter::new(random);
-        for link in self.links.values_mut().filter(|link| link.peer().replica == peer) {
+        for link in self.links.iter_mut().filter(|link| link.peer().replica == peer) {
             let (peer, is_stale) = (*link.peer(), !places.contains(&link.address()));
             if let Some(renewal) = link.renewal_mut().filter(|_| is_stale) {
                 renewal.schedule_upgrade(&peer, now, &mut jitter);
@@ -612,7 +580,7 @@ impl Mesh {
     /// bytes on other links. This restarts the heartbeat timeout, but does not defend the link against
     /// another process.
     pub fn handle_activity(&mut self, link: LinkId, now: Instant) {
-        if let Some(state) = self.links.get_mut(&link) {
+        if let Some(state) = self.links.get_mut(link) {
             state.handle_heard(now);
             state.handle_progress(&self.settings, now);
         }
@@ -621,7 +589,7 @@ impl Mesh {
     /// Reports that a link's send queue is still draining: the peer's machine acknowledges data or advertises
     /// a full window. Call it for [closing](Mesh::is_leaving) links before [`Mesh::handle_timeout`].
     pub fn handle_send_progress(&mut self, link: LinkId, now: Instant) {
-        if let Some(link) = self.links.get_mut(&link) {
+        if let Some(link) = self.links.get_mut(link) {
             link.handle_progress(&self.settings, now);
         }
     }
@@ -630,38 +598,34 @@ impl Mesh {
     #[cfg(feature = "node")]
     pub(crate) fn has_overdue_close(&self, now: Instant) -> bool {
         self.links
-            .values()
-            .any(|link| !link.is_up() && link.due(&self.settings).is_some_and(|due| due <= now))
+            .iter()
+            .any(|(_, link)| !link.is_up() && link.due(&self.settings).is_some_and(|due| due <= now))
     }
 
     /// Reports that a link can no longer be written, although it still has frames to deliver. Its lane is dialed again meanwhile.
     #[cfg(feature = "node")]
-    pub(crate) fn handle_write_failure(&mut self, link: LinkId, now: Instant, random: u64) {
-        let Some(state) = self.links.get(&link).filter(|state| state.is_up()) else { return };
-        if let Some(chain) = self.chains.get_mut(&state.lane_key()) {
-            chain.forget(link);
-        }
-        self.schedule_redial(link, now, &mut Jitter::new(random));
+    pub(crate) fn handle_write_failure(&mut self, link: LinkId, step: &mut Step<'_>) {
+        self.change_links(step, |links, cx| links.handle_write_failure(link, cx));
     }
 
     /// Returns whether the frames in the socket of `link` count as unsent until the peer's host has acknowledged them (D-14).
     #[cfg(feature = "node")]
     pub(crate) fn awaits_acknowledgements(&self, link: LinkId) -> bool {
-        self.links.get(&link).is_some_and(MeshLink::awaits_acknowledgements)
+        self.links.get(link).is_some_and(MeshLink::awaits_acknowledgements)
     }
 
     /// Reports whether a frame is partly received on a link. While it is, the peer is pinged at least
     /// once a second ([C-2](crate::protocol#c-2)). Call it when such a frame starts, and before
     /// [`Mesh::handle_timeout`].
     pub fn handle_partial_frame(&mut self, link: LinkId, arriving: bool, now: Instant) {
-        if let Some(link) = self.links.get_mut(&link) {
+        if let Some(link) = self.links.get_mut(link) {
             link.set_arriving(arriving, &self.settings, now);
         }
     }
 
     /// Reports that a ping with this counter was sent.
     pub fn handle_ping_sent(&mut self, link: LinkId, counter: u64, now: Instant) {
-        if let Some(link) = self.links.get_mut(&link) {
+        if let Some(link) = self.links.get_mut(link) {
             link.handle_ping_sent(counter, now);
         }
     }
@@ -670,7 +634,7 @@ impl Mesh {
     /// peer was alive when that ping was sent ([C-1](crate::protocol#c-1)). A pong that matches no unanswered
     /// ping is ignored.
     pub fn handle_pong(&mut self, link: LinkId, echo: u64, now: Instant) {
-        let Some(state) = self.links.get_mut(&link) else { return };
+        let Some(state) = self.links.get_mut(link) else { return };
         let OtherProcesses { rival, replacement } = state.handle_pong(echo, now);
         let ((peer, lane), address) = (state.lane_key(), state.address());
         if let Some(refused) = rival {
@@ -693,20 +657,10 @@ impl Mesh {
     /// Like [`Mesh::handle_goodbye`], for a caller that knows its links' facts.
     pub(crate) fn handle_goodbye_with(&mut self, link: LinkId, reason: GoodbyeReason, step: &mut Step<'_>) {
         let now = step.now;
-        let Some(state) = self.links.get_mut(&link) else { return };
-        state.handle_peer_goodbye(reason, now);
-        if reports_fault(reason) {
-            // The peer has discarded frames of this end, so a close that this end has begun is not graceful.
-            if !state.is_up() {
-                self.emit_down(link, DownReason::Left(reason), step);
-            }
-            self.fail(link, step);
-        }
-        let Some(state) = self.links.get_mut(&link) else { return };
+        self.change_links(step, |links, cx| links.handle_goodbye(link, reason, cx));
+        let Some(state) = self.links.get_mut(link) else { return };
         let (side, stayed_up) = (state.peer().side, state.has_stayed_up(&self.settings, now));
-        let Some(renewal) = state.renewal_mut() else {
-            return self.finish_close(link, reason, step);
-        };
+        let Some(renewal) = state.renewal_mut() else { return }; // This end has sent its goodbye already.
         let expects_replacement = match (reason, side) {
             // A peer that retires every new link immediately must not trigger a renewal loop without backoff.
             (GoodbyeReason::KEY_RETIRED, Side::Dialer) => {
@@ -718,10 +672,11 @@ impl Mesh {
             _ => false,
         };
         if expects_replacement {
-            self.await_replacement(link, now);
+            self.change_links(step, |links, cx| links.await_replacement(link, cx));
         } else {
             // Echo the reason. After `KEY_RETIRED` the peer is still there and is redialed at once.
-            self.begin_close(link, reason, Some(DownReason::Left(reason)), step);
+            let down = Some(DownReason::Left(reason));
+            self.change_links(step, |links, cx| links.begin_close(link, reason, down, cx));
         }
     }
 
@@ -735,15 +690,9 @@ impl Mesh {
     /// Like [`Mesh::handle_fault`], for a caller that knows its links' facts.
     pub(crate) fn handle_fault_with(&mut self, link: LinkId, reason: DownReason, step: &mut Step<'_>) {
         let now = step.now;
-        let Some(state) = self.links.get_mut(&link) else { return };
-        state.handle_fault();
+        let Some(state) = self.links.get(link) else { return };
         let (peer, address) = (*state.peer(), state.address());
-        match reason.owed() {
-            _ if !state.is_up() => self.emit_down(link, reason, step), // one goodbye is enough
-            Some(owed) if state.has_goodbye() => self.begin_close(link, owed, Some(reason), step),
-            _ => self.abort(link, reason, step),
-        }
-        self.fail(link, step);
+        self.change_links(step, |links, cx| links.handle_fault(link, reason, cx));
         self.handle_peer_fault(&peer, address, reason, now, &mut step.jitter);
     }
 
@@ -756,10 +705,9 @@ impl Mesh {
     /// Like [`Mesh::handle_closed`], for a caller that knows its links' facts.
     pub(crate) fn handle_closed_with(&mut self, link: LinkId, reason: DownReason, step: &mut Step<'_>) {
         let now = step.now;
-        let Some(state) = self.links.get_mut(&link) else { return };
+        let Some(state) = self.links.get(link) else { return };
         let (peer, address, was_up) = (*state.peer(), state.address(), state.is_up());
-        let Some(reason) = state.handle_disconnect(reason, (step.facts)(link)) else { return };
-        self.end_connection(link, reason, step);
+        self.change_links(step, |links, cx| links.handle_closed(link, reason, cx));
         if was_up {
             self.handle_peer_fault(&peer, address, reason, now, &mut step.jitter);
         }
@@ -793,7 +741,7 @@ impl Mesh {
     /// address. So the old link is pinged before its goodbye is sent. A dialer that is renewing the link has
     /// queued its own goodbye by then and sends no pong. A clone does not know about the new link, and answers.
     fn watch_for_clones(&mut self, old: LinkId, peer: &Peer, address: SocketAddr, now: Instant) {
-        let Some(link) = self.links.get_mut(&old) else { return };
+        let Some(link) = self.links.get_mut(old) else { return };
         let is_renewal = peer.side == Side::Dialer || link.awaits_replacement();
         let is_same_host = link.address().ip().to_canonical() == address.ip().to_canonical();
         if is_renewal || is_same_host || is_unauthenticated(link.peer()) != is_unauthenticated(peer) {
@@ -863,22 +811,13 @@ impl Mesh {
         for redial in self.redials.values_mut() {
             redial.reconfigure(settings, now, &mut step.jitter);
         }
-        if !self.stopping {
+        if !self.links.is_stopping() {
             self.add_redials(now);
         }
-        let mut removed: Vec<LinkId> = Vec::new();
-        for (&id, link) in &mut self.links {
+        for link in self.links.iter_mut() {
             link.reconfigure(&before, &self.settings, now, &mut step.jitter);
-            if link.is_up() && !self.settings.has_place(link.peer().replica, link.peer().lane) {
-                removed.push(id);
-            }
         }
-        for id in removed {
-            self.close_gracefully(id, GoodbyeReason::OPERATOR, step);
-        }
-        for lane_key in self.chains.keys().copied().collect::<Vec<_>>() {
-            self.update_drains(lane_key, now);
-        }
+        self.change_links(step, LinkSet::handle_reload);
         self.lanes.reconfigure(&self.settings);
         self.update_all_lane_counts(now);
     }
@@ -895,7 +834,7 @@ impl Mesh {
     pub fn renew_links(&mut self, now: Instant, random: u64) {
         let mut jitter = Jitter::new(random);
         self.outdated_before = Some(now);
-        for (peer, renewal) in renewals(&mut self.links) {
+        for (peer, renewal) in self.links.renewals() {
             renewal.mark_outdated(&peer, &self.settings, now, &mut jitter);
         }
     }
@@ -908,20 +847,8 @@ impl Mesh {
 
     /// Like [`Mesh::shutdown`], for a caller that knows its links' facts.
     pub(crate) fn shutdown_with(&mut self, step: &mut Step<'_>) {
-        self.begin_stopping();
-        let up: Vec<LinkId> = self.up_links().map(|(id, _)| id).collect();
-        for id in up {
-            self.close_gracefully(id, GoodbyeReason::SHUTDOWN, step);
-        }
-        self.stop_awaiting_replacements(step);
-    }
-
-    fn begin_stopping(&mut self) {
-        self.stopping = true;
         self.redials.clear();
-        for link in self.links.values_mut() {
-            link.drain.hurry();
-        }
+        self.change_links(step, LinkSet::shutdown);
     }
 
     /// Hands all links off to another process, without a goodbye, and stops dialing and admitting peers.
@@ -936,263 +863,63 @@ impl Mesh {
 
     /// Like [`Mesh::hand_over`], for a caller that knows its links' facts.
     pub(crate) fn hand_over_with(&mut self, step: &mut Step<'_>) -> usize {
-        let now = step.now;
-        let draining = self.links.iter().filter(|(_, link)| link.drain.is_extensible());
-        let draining: Vec<_> = draining.map(|(&id, _)| id).collect();
-        self.begin_stopping();
-        let close_reason = |peer: &Peer| {
-            let is_learned = self.settings.learned.contains(&peer.replica);
-            self.settings.close_reason(peer).or(is_learned.then_some(GoodbyeReason::SHUTDOWN))
-        };
-        let up: Vec<_> = self.up_links().map(|(id, link)| (id, close_reason(link.peer()))).collect();
-        let exported: Vec<_> =
-            up.iter().filter(|(_, retired)| retired.is_none()).map(|&(id, _)| id).collect();
-        for id in draining {
-            self.leave_behind(id, &exported);
-        }
-        for (id, retired) in up {
-            if let Some(reason) = retired {
-                // After `KEY_RETIRED` the dialer would keep the link until a replacement is up, but this
-                // process admits no more links.
-                let is_accepted = self.links.get(&id).is_some_and(|link| link.peer().side == Side::Acceptor);
-                let reason = match reason {
-                    GoodbyeReason::KEY_RETIRED if is_accepted => GoodbyeReason::SHUTDOWN,
-                    reason => reason,
-                };
-                self.close_gracefully(id, reason, step);
-                self.leave_behind(id, &[]);
-                continue;
-            }
-            self.actions.push_back(Action::HandOver { link: id });
-            self.end_link(id, step, |peer, lane| Action::Down {
-                link: id,
-                peer,
-                lane,
-                reason: DownReason::HandedOver,
-            });
-        }
-        // The new process reads no frames until this one has finished, so the exported links are silent in
-        // the meantime. Closing links must therefore end before the peers time out the exported ones.
-        if let Some(silence) = self.settings.hand_off_silence() {
-            for close in self.links.values_mut().filter_map(MeshLink::close_mut) {
-                close.shorten(now + silence);
-            }
-        }
-        self.stop_awaiting_replacements(step);
-        exported.len()
-    }
-
-    /// Records that a hand-off keeps the closing link `id`, which one of the `exported` links may continue.
-    fn leave_behind(&mut self, id: LinkId, exported: &[LinkId]) {
-        let Some(lane) = self.links.get(&id).map(MeshLink::lane_key) else { return };
-        let continues =
-            |&up: &LinkId| self.chains.get(&lane).is_some_and(|chain| chain.tie(id, up) != Tie::None);
-        let renewal = exported.iter().copied().find(continues);
-        self.leftovers.insert(id, Leftover { lane, renewal });
+        self.redials.clear();
+        self.change_links(step, LinkSet::hand_over)
     }
 
     /// Returns the lanes on which [`Mesh::hand_over`] has left a link that has not carried all of its frames.
     #[cfg(feature = "node")]
-    pub(crate) fn poll_unfinished_lanes(&mut self, step: &Step<'_>) -> UnfinishedLanes {
-        for (&id, _) in self.links.iter().filter(|&(&id, link)| !link.losses((step.facts)(id)).has_failed()) {
-            self.leftovers.handle_complete(id);
-        }
-        self.leftovers.lanes()
+    pub(crate) fn poll_unfinished_lanes(&mut self, step: &mut Step<'_>) -> UnfinishedLanes {
+        self.change_links(step, LinkSet::poll_unfinished_lanes)
     }
 
     /// Returns whether one of those links may still finish.
     #[cfg(feature = "node")]
     pub(crate) fn has_open_leftovers(&self) -> bool {
-        self.leftovers.ids().any(|id| self.links.contains_key(&id))
+        self.links.has_open_leftovers()
     }
 
     /// Reports that `link` was imported from another process. The link is renewed if it lacks flags that this
     /// process offers, as after a reload. If `link_max_age` is set it is renewed soon, because its age is
     /// unknown.
     pub fn handle_imported(&mut self, link: LinkId, now: Instant, random: u64) {
-        let Some(state) = self.links.get_mut(&link) else { return };
+        let Some(state) = self.links.get_mut(link) else { return };
         let peer = *state.peer();
         if let Some(renewal) = state.renewal_mut() {
             renewal.handle_import(&peer, &self.settings, now, &mut Jitter::new(random));
         }
     }
 
-    /// Starts a graceful close of an up link (C-3). Its lane is free immediately, but it delivers frames
-    /// until the peer's goodbye and only then goes down.
-    fn close_gracefully(&mut self, id: LinkId, reason: GoodbyeReason, step: &mut Step<'_>) {
-        // If the peer's goodbye has already arrived, there is nothing left to deliver.
-        let goodbye = self.links.get(&id).and_then(MeshLink::unanswered_goodbye);
-        self.begin_close(id, reason, goodbye.map(DownReason::Left), step);
-    }
-
-    /// Queues a goodbye on a link, unless it is already closing. With `down`, the link goes down now for that
-    /// reason and delivers nothing more.
-    fn begin_close(
+    /// Runs a `change` that may close or end links, and then adapts the dial schedules and the lane monitor to it.
+    fn change_links<T>(
         &mut self,
-        id: LinkId,
-        reason: GoodbyeReason,
-        down: Option<DownReason>,
         step: &mut Step<'_>,
-    ) {
-        let Some(link) = self.links.get(&id).filter(|link| link.is_up()) else { return };
-        let (peer, lane) = link.lane_key();
-        // Once links need a key, one without it only sends its queue. Anyone could be injecting frames into it (H-12).
-        let is_untrusted = is_unauthenticated(link.peer()) && reason == GoodbyeReason::KEY_RETIRED;
-        let down = down.or(is_untrusted.then(|| down_reason(reason)));
-        self.actions.push_back(Action::Goodbye { link: id, reason });
-        // The lane is free from here on, so its next link can come up while this one drains.
-        self.schedule_redial(id, step.now, &mut step.jitter);
-        if let Some(link) = self.links.get_mut(&id) {
-            link.begin_close(reason, &self.settings, step.now);
-        }
-        if let Some(down) = down {
-            self.emit_down(id, down, step);
-        }
-        if reason == GoodbyeReason::KEY_RETIRED {
-            self.expedite_redial(id, step.now); // The peer is still there, so there is no reason to back off.
-        }
-        self.update_drains((peer, lane), step.now);
-        self.update_lane_count(peer, step.now);
-    }
-
-    /// Handles the peer's goodbye on a closing link, whose frames have now all been delivered.
-    ///
-    /// Requests in flight are answered on the replacement if the link is renewed, and abandoned if it goes
-    /// down, so both ends must reach the same outcome. The dialer knows which it is, and the reason in its
-    /// goodbye decides (D-13).
-    fn finish_close(&mut self, id: LinkId, reason: GoodbyeReason, step: &mut Step<'_>) {
-        let Some(link) = self.links.get_mut(&id) else { return };
-        let ((replica, lane), side) = (link.lane_key(), link.peer().side);
-        let Some(close) = link.close_mut() else { return debug_assert!(false, "{id} is not closing") };
-        let dialer_reason = if side == Side::Dialer { close.goodbye() } else { reason };
-        // A dialer says `SUPERSEDED` only once it has the replacement, so only an acceptor can still be
-        // waiting for one.
-        let expects_replacement = !close.has_replacement() && !self.stopping;
-        // The peer notices no hand-off, and so counts the link as renewed.
-        if let (GoodbyeReason::SUPERSEDED, Some(by)) = (dialer_reason, self.leftovers.renewal(id)) {
-            return self.end_link(id, step, |peer, lane| Action::Renewed { link: id, peer, lane, by });
-        }
-        match (dialer_reason, self.link(replica, lane).or_else(|| self.closing_renewal(id))) {
-            (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_replaced(id, by, step),
-            (GoodbyeReason::SUPERSEDED, None) if expects_replacement => {
-                self.await_replacement(id, step.now);
-            }
-            _ => self.emit_closed(id, step),
-        }
-    }
-
-    /// Returns a renewal of `id` that is itself closing for its key. An acceptor has no link up until the dialer has renewed that one too.
-    fn closing_renewal(&self, id: LinkId) -> Option<LinkId> {
-        let chain = self.chains.get(&self.links.get(&id)?.lane_key())?;
-        let newest =
-            chain.ids().last().filter(|&newest| newest != id && chain.tie(id, newest) != Tie::None)?;
-        let link = self.links.get(&newest)?;
-        (link.drain.is_extensible() && !link.has_ended()).then_some(newest)
-    }
-
-    fn await_replacement(&mut self, id: LinkId, now: Instant) {
-        if let Some(link) = self.links.get_mut(&id) {
-            link.await_replacement(&self.settings, now);
-        }
-    }
-
-    /// Tells the closing links of a lane which link is up on it, because their time limits depend on that (D-14).
-    fn update_drains(&mut self, lane_key: (ReplicaId, u16), now: Instant) {
-        let Some(chain) = self.chains.get(&lane_key) else { return };
-        let up = chain.ids().filter(|id| self.links.get(id).is_some_and(MeshLink::is_up)).last();
-        let is_accepted = up.is_some_and(|up| self.settings.close_reason(self.links[&up].peer()).is_none());
-        for id in chain.ids().filter(|&id| Some(id) != up) {
-            let replacement =
-                up.map_or(Replacement::NONE, |up| Replacement { tie: chain.tie(id, up), is_accepted });
-            if let Some(link) = self.links.get_mut(&id) {
-                link.drain.set_replacement(replacement, now);
+        change: impl FnOnce(&mut LinkSet, Context<'_>) -> T,
+    ) -> T {
+        let now = step.now;
+        let result = change(&mut self.links, Context { settings: &self.settings, now, facts: step.facts });
+        while let Some(output) = self.links.poll_output() {
+            match output {
+                Output::Action(action) => self.actions.push_back(action),
+                Output::RenewalDue(link) => _ = self.renew(link, now),
+                Output::LaneFreed { link, lane, has_stayed_up } => {
+                    // A lane whose renewal has begun has its dial already.
+                    if let Some(redial) = self.redials.get_mut(&lane).filter(|redial| redial.is_up(link)) {
+                        if has_stayed_up {
+                            redial.reset_backoff();
+                        }
+                        redial.back_off(now, &mut step.jitter);
+                    }
+                }
+                Output::PeerAwaitsDial(lane) => {
+                    if let Some(redial) = self.redials.get_mut(&lane) {
+                        redial.expedite(now);
+                    }
+                }
+                Output::LanesUp { peer, lanes } => self.set_lanes_up(peer, lanes, now),
             }
         }
-    }
-
-    /// Keeps progress from extending the close of a link.
-    fn hurry(&mut self, id: LinkId) {
-        if let Some(link) = self.links.get_mut(&id) {
-            link.drain.hurry();
-        }
-    }
-
-    /// Records that a link has lost frames, and aborts the links that continue it, so that both ends learn of the gap.
-    fn fail(&mut self, id: LinkId, step: &mut Step<'_>) {
-        self.hurry(id);
-        let Some(link) = self.links.get(&id) else { return };
-        let Some(chain) = self.chains.get_mut(&link.lane_key()) else { return };
-        for later in chain.fail(id, link.failing_tie()) {
-            self.actions.push_back(Action::Close { link: later });
-            self.emit_down(later, DownReason::Lost(Loss::OlderLinkFailed), step);
-            self.remove_link(later, step);
-        }
-    }
-
-    /// Makes the new link `next` the replacement of all closing links on its lane.
-    fn assign_replacement(&mut self, next: LinkId, peer: &Peer, step: &mut Step<'_>) {
-        let lane_key = (peer.replica, peer.lane);
-        let mut awaited = Vec::new();
-        for (&id, link) in self.links.iter_mut().filter(|(_, link)| link.lane_key() == lane_key) {
-            if let Some(close) = link.close_mut() {
-                close.handle_replacement();
-                awaited.extend(link.awaits_replacement().then_some(id));
-            }
-        }
-        for id in awaited {
-            self.emit_replaced(id, next, step);
-        }
-    }
-
-    /// Emits the end of a fully delivered link whose lane has gone to link `by`, unless it has already been emitted.
-    fn emit_replaced(&mut self, id: LinkId, by: LinkId, step: &mut Step<'_>) {
-        debug_assert!(
-            self.links.get(&by).is_some_and(|by| !by.has_ended()),
-            "the replacement of {id} has ended"
-        );
-        let chain = self.links.get(&id).and_then(|link| self.chains.get(&link.lane_key()));
-        if chain.is_none_or(|chain| chain.tie(id, by) == Tie::None) {
-            // The dialer may have sent frames on a link in between, which never came up here.
-            return self.emit_closed(id, step);
-        }
-        self.end_link(id, step, |peer, lane| Action::Renewed { link: id, peer, lane, by });
-    }
-
-    /// Takes down the links that are waiting for a replacement, since none will be admitted any more.
-    fn stop_awaiting_replacements(&mut self, step: &mut Step<'_>) {
-        let links = self.links.iter().filter(|(_, link)| link.awaits_replacement());
-        for id in links.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.emit_closed(id, step);
-        }
-    }
-
-    /// Emits `Down`, unless the link's end has already been emitted.
-    fn emit_down(&mut self, id: LinkId, reason: DownReason, step: &mut Step<'_>) {
-        self.schedule_redial(id, step.now, &mut step.jitter);
-        self.end_link(id, step, |peer, lane| Action::Down { link: id, peer, lane, reason });
-    }
-
-    /// Like [`Self::emit_down`] for a closing link, with the reason for which this end closed it, unless that would hide unread frames.
-    fn emit_closed(&mut self, id: LinkId, step: &mut Step<'_>) {
-        let Some(link) = self.links.get(&id) else { return };
-        let Some(goodbye) = link.sent_goodbye() else { return };
-        let reason = if link.losses((step.facts)(id)).has_unread_frames() {
-            DownReason::Lost(Loss::Unfinished)
-        } else {
-            down_reason(goodbye)
-        };
-        self.emit_down(id, reason, step);
-    }
-
-    /// Emits the `report` of a link's end, at most once. Removes the link unless it is closing gracefully.
-    fn end_link(&mut self, id: LinkId, step: &Step<'_>, report: impl FnOnce(ReplicaId, u16) -> Action) {
-        let Some(link) = self.links.get_mut(&id) else { return };
-        if link.end() {
-            self.actions.push_back(report(link.peer().replica, link.peer().lane));
-        }
-        if link.is_finished() {
-            self.remove_link(id, step);
-        }
+        result
     }
 
     /// Asserts the invariants that relate links and dial schedules, in debug builds. It takes more than linear
@@ -1201,54 +928,20 @@ impl Mesh {
         if !cfg!(debug_assertions) {
             return;
         }
-        let mut lanes_up = BTreeSet::new();
-        let mut first_up = BTreeMap::new();
-        for (id, link) in self.up_links() {
-            let peer = link.peer();
-            assert!(!self.stopping, "{id} is up although the mesh is stopping");
-            assert!(
-                self.settings.has_place(peer.replica, peer.lane),
-                "{id} is up on an unknown peer or lane"
-            );
-            assert!(lanes_up.insert((peer.replica, peer.lane)), "{id} is the second link up on its lane");
-            let first = *first_up.entry(peer.replica).or_insert(link);
-            assert!(
-                !is_other_process(first, peer),
-                "{id} leads to a second process of replica {}",
-                peer.replica
-            );
-        }
-        for (id, link) in &self.links {
-            assert!(!link.is_finished(), "{id} has finished but was not removed");
-            let chain = self.chains.get(&link.lane_key());
-            assert!(
-                chain.is_some_and(|chain| chain.ids().any(|member| member == *id)),
-                "{id} is not in its chain"
-            );
-        }
-        let mut unauthenticated = BTreeMap::new();
-        for (id, link) in &self.links {
-            let this = is_unauthenticated(link.peer());
-            let others = *unauthenticated.entry(link.peer().replica).or_insert(this);
-            // An unauthenticated link would receive the answers that were meant for an authenticated one (H-12).
-            assert!(this == others, "the replica of {id} has links with and without authentication");
-        }
+        self.links.check_invariants(&self.settings);
         for (&(peer, lane), redial) in &self.redials {
             // Only the replica with the lower id dials (H-1).
-            let is_dialed = !self.stopping && peer > self.local && self.settings.has_place(peer, lane);
+            let is_dialed =
+                !self.links.is_stopping() && peer > self.local && self.settings.has_place(peer, lane);
             assert!(is_dialed, "lane {lane} of replica {peer} must not be dialed");
             if let Some(id) = redial.link() {
-                let link = self.links.get(&id).filter(|link| link.is_up());
+                let link = self.links.get(id).filter(|link| link.is_up());
                 assert!(
                     link.is_some_and(|link| link.lane_key() == (peer, lane)),
                     "lane {lane} of replica {peer} is not redialed although {id} is no longer up"
                 );
             }
         }
-    }
-
-    fn up_links(&self) -> impl Iterator<Item = (LinkId, &MeshLink)> {
-        self.links.iter().filter(|(_, link)| link.is_up()).map(|(&id, link)| (id, link))
     }
 
     /// Schedules a dial for every peer and lane that this replica dials and has no schedule for.
@@ -1262,56 +955,30 @@ impl Mesh {
         }
     }
 
-    fn handle_link_timeout(&mut self, id: LinkId, step: &mut Step<'_>) {
-        let has_older_link = self.links.get(&id).is_some_and(|link| self.has_older_link(id, link.peer()));
-        let Some(link) = self.links.get_mut(&id) else { return };
-        if let Some(renewal) = link.renewal_mut().filter(|_| has_older_link) {
-            renewal.handle_older_link(step.now);
-        }
-        match link.poll_timeout(&self.settings, step.now) {
-            Some(LinkTimeout::Ping) => self.actions.push_back(Action::Ping { link: id }),
-            Some(LinkTimeout::Renew) => _ = self.renew(id, step.now),
-            Some(LinkTimeout::Goodbye(reason)) => self.close_gracefully(id, reason, step),
-            Some(LinkTimeout::Abort(reason)) => self.abort(id, reason, step),
-            Some(LinkTimeout::GiveUp) => {
-                let reason = link.overdue_reason((step.facts)(id), &self.settings, step.now);
-                self.abort(id, reason, step);
-            }
-            Some(LinkTimeout::Down(reason)) => self.emit_down(id, reason, step),
-            None => {}
-        }
-    }
-
     /// Emits a warning about a persistent condition, at most once per [`WARN_AGAIN`].
     fn warn(&mut self, warning: MeshWarning, now: Instant) {
         self.actions.extend(self.warnings.limit(warning, now).map(Action::Warn));
     }
 
-    /// Updates the lane monitor after a link of `peer` has come up or gone.
-    fn update_lane_count(&mut self, peer: ReplicaId, now: Instant) {
+    /// Tells the lane monitor how many lanes of `peer` have a link.
+    fn set_lanes_up(&mut self, peer: ReplicaId, up: u16, now: Instant) {
         // H-1: only peers that dial this replica are monitored. For the others, dial failures are reported.
-        if peer >= self.local || self.stopping || !self.settings.members.contains_key(&peer) {
+        if peer >= self.local || self.links.is_stopping() || !self.settings.members.contains_key(&peer) {
             return self.lanes.forget(peer);
         }
-        let peer_links = || self.up_links().filter(|(_, link)| link.peer().replica == peer);
-        let up = if peer_links().any(|(_, link)| link.peer().version == Version::V1) {
-            self.settings.lanes // H-13: a version 1 peer has only one link
-        } else {
-            u16::try_from(peer_links().count()).unwrap_or(u16::MAX)
-        };
         self.lanes.changed(peer, up, &self.settings, now);
     }
 
     fn update_all_lane_counts(&mut self, now: Instant) {
         for peer in self.settings.members.keys().copied().collect::<Vec<_>>() {
-            self.update_lane_count(peer, now);
+            self.set_lanes_up(peer, self.links.lanes_up(peer, &self.settings), now);
         }
     }
 
     /// Schedules the dial of a replacement for a link, which stays up meanwhile. Returns false if the link
     /// cannot be renewed.
     fn renew(&mut self, id: LinkId, now: Instant) -> bool {
-        let Some(link) = self.links.get_mut(&id) else { return false };
+        let Some(link) = self.links.get_mut(id) else { return false };
         let (peer, redial) = (*link.peer(), self.redials.get_mut(&link.lane_key()));
         let Some(renewal) = link.renewal_mut().filter(|renewal| renewal.can_start(&peer)) else {
             return false;
@@ -1321,55 +988,6 @@ impl Mesh {
             renewal.start();
         }
         is_scheduled
-    }
-
-    /// Closes a link's connection immediately, takes the link down and removes it.
-    fn abort(&mut self, id: LinkId, reason: DownReason, step: &mut Step<'_>) {
-        self.actions.push_back(Action::Close { link: id });
-        self.end_connection(id, reason, step);
-    }
-
-    /// Takes down and removes a link whose connection is over.
-    fn end_connection(&mut self, id: LinkId, reason: DownReason, step: &mut Step<'_>) {
-        if self.links.get(&id).is_some_and(|link| link.losses((step.facts)(id)).has_failed()) {
-            self.fail(id, step);
-        }
-        self.emit_down(id, reason, step);
-        self.remove_link(id, step);
-    }
-
-    /// Removes a link whose end has been emitted.
-    fn remove_link(&mut self, id: LinkId, step: &Step<'_>) {
-        if let Some(link) = self.links.remove(&id) {
-            if self.leftovers.contains(id) && !link.losses((step.facts)(id)).has_failed() {
-                self.leftovers.handle_complete(id);
-            }
-            if let Some(chain) = self.chains.get_mut(&link.lane_key()) {
-                chain.remove(id);
-            }
-            self.update_drains(link.lane_key(), step.now);
-            self.update_lane_count(link.peer().replica, step.now);
-        }
-    }
-
-    /// Schedules a redial, with backoff, if `id` is the up link of a lane that this replica dials.
-    fn schedule_redial(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
-        let Some(link) = self.links.get(&id).filter(|link| link.is_up()) else { return };
-        let redial = self.redials.get_mut(&link.lane_key());
-        if let Some(redial) = redial.filter(|redial| redial.is_up(id)) {
-            if link.has_stayed_up(&self.settings, now) {
-                redial.reset_backoff();
-            }
-            redial.back_off(now, jitter);
-        }
-    }
-
-    /// Cuts short the backoff on the lane of link `id`.
-    fn expedite_redial(&mut self, id: LinkId, now: Instant) {
-        let Some(link) = self.links.get(&id) else { return };
-        if let Some(redial) = self.redials.get_mut(&link.lane_key()) {
-            redial.expedite(now);
-        }
     }
 }
 
@@ -1471,31 +1089,12 @@ impl std::fmt::Debug for Mesh {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Mesh")
             .field("local", &self.local)
-            .field("links", &self.links.keys())
-            .field("stopping", &self.stopping)
+            .field("links", &self.links.iter().map(|(id, _)| id).collect::<Vec<_>>())
+            .field("stopping", &self.links.is_stopping())
             .finish_non_exhaustive()
     }
 }
 
-/// Iterates over the renewal timers of the links that are up, with their peers.
-fn renewals(links: &mut BTreeMap<LinkId, MeshLink>) -> impl Iterator<Item = (Peer, &mut Renewal)> {
-    links.values_mut().filter_map(|link| Some((*link.peer(), link.renewal_mut()?)))
-}
-
-fn is_unauthenticated(peer: &Peer) -> bool {
-    peer.authentication == Authentication::Disabled
-}
-
 fn is_authenticated_link_of(link: &MeshLink, peer: &Peer) -> bool {
     link.peer().replica == peer.replica && !is_unauthenticated(link.peer())
-}
-
-/// Whether `link` belongs to the same replica as `peer` but to a different process.
-fn is_other_process(link: &MeshLink, peer: &Peer) -> bool {
-    let incarnation = |peer: &Peer| match peer.authentication {
-        Authentication::PreSharedKey(_) if peer.incarnation != 0 => Some(peer.incarnation),
-        _ => None,
-    };
-    let known = incarnation(link.peer()).zip(incarnation(peer));
-    link.peer().replica == peer.replica && known.is_some_and(|(old, new)| old != new)
 }

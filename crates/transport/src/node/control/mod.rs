@@ -1,14 +1,19 @@
 //! Control: the part of shard 0 that accepts connections, dials peers, and brings links up and down.
 //!
 //! The [`Mesh`] decides which links should exist. [`Control`] feeds it, carries out its actions, and connects
-//! it to seven parts that each own their state, and that never call each other:
+//! it to parts that each own their state, and that never call each other:
 //!
 //! - [`Listener`] accepts connections.
 //! - [`Handshakes`] turns connections and dials into authenticated sockets.
 //! - [`LinkTable`] tracks each link until it has finished.
+//! - [`WrittenLinks`] keeps a replaced link open until the peer's host has acknowledged its frames.
+//! - [`AckMonitor`] notices a vanished host on a link without heartbeats.
+//! - [`HandOff`] tracks the export of the links to another process.
+//! - [`ParkedLinks`] holds inherited links until their peers are in the roster.
 //! - [`Departures`] keeps the links of removed members up for the message layer.
 //! - [`Introductions`] handles joins and announcements of the roster.
 //! - [`AddressBook`] resolves the names of peers.
+//! - [`OwnAddressWatch`] checks that this replica's roster address leads to its listener.
 //! - [`Diagnostics`] counts, logs and emits events.
 //!
 //! Control never reads from a link. It talks to the owning shard through the mailboxes, even when that is
@@ -30,6 +35,7 @@
 //! [needs it](observations). So a busy link costs control nothing.
 
 mod diagnostics;
+mod hand_off;
 mod handshakes;
 mod links;
 mod listener;
@@ -45,14 +51,14 @@ use std::mem;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use replink_frame::{Flags, GoodbyeReason, Status};
 use replink_handshake::{Authenticated, Authentication, Availability, LinkName, NewestLink, Peer, Side};
 
 use super::Placement;
 use super::event::Event;
-use super::hand_off::collector::{Collector, PendingLink};
+use super::hand_off::collector::Collector;
 use super::kit::departures::Departures;
 use super::kit::introductions::{self, IntroductionCommand, Introductions};
 use super::kit::parked::ParkedLinks;
@@ -74,23 +80,18 @@ use crate::report::own_address::OwnAddressWatch;
 use crate::report::stats::RejectedBy;
 use crate::report::warning::Warning;
 use diagnostics::{Diagnostics, Origin};
+use hand_off::HandOff;
 use handshakes::{Candidate, Connection, Handshakes, Introduction, Outcome, PendingReject};
 use links::{LinkCommand, LinkEntry, LinkTable};
 use listener::Listener;
 use observations::{discount_unobserved_silence, link_facts, stays_open_for_socket, sync_activity};
 use resolver::{AddressBook, Resolver};
-use run_state::{LeftoverWait, RunState};
+use run_state::RunState;
 use scheduled_mesh::{CachedTimeout, ScheduledMesh};
 use written::WrittenLinks;
 
 /// The `retry_after_ms` sent to a replica that has too many links, probes or introductions.
 const BUSY_RETRY_MS: u32 = 250;
-
-/// The longest time that a hand-off waits for handshakes that the peer may already consider complete.
-const HAND_OFF_GRACE_MAX: Duration = Duration::from_millis(500);
-
-/// How often a hand-off checks whether the links that stay behind have finished.
-const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The node's control plane. Shard 0 drives it:
 ///
@@ -111,7 +112,6 @@ pub(super) struct Control<D: Driver> {
     handshakes: Handshakes<D::Socket>,
     links: LinkTable<D::Socket>,
     written: WrittenLinks,
-    leftover_wait: Option<LeftoverWait<D::Socket>>,
     departures: Departures,
     introductions: Introductions<D::Socket>,
     addresses: AddressBook,
@@ -178,7 +178,6 @@ impl<D: Driver> Control<D> {
             handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
             links: LinkTable::new(),
             written: WrittenLinks::default(),
-            leftover_wait: None,
             departures: Departures::default(),
             introductions: Introductions::new(Arc::clone(&shared), &settings),
             addresses,
@@ -307,17 +306,14 @@ impl<D: Driver> Control<D> {
     }
 
     fn compute_timeout(&self, now: Instant) -> Option<Instant> {
-        let hand_off = match self.state {
-            RunState::Stopped => return None,
-            RunState::AwaitingHandshakes { deadline, .. } => Some(deadline),
-            RunState::Stopping { .. } => self.leftover_wait.as_ref().map(|wait| wait.next_check),
-            RunState::Running => None,
-        };
+        if matches!(self.state, RunState::Stopped) {
+            return None;
+        }
         // Nothing is accepted or dialed before the first tick, so no I/O would trigger it.
         let first_tick = self.inherited.is_some().then_some(now);
         let timeouts = [
             first_tick,
-            hand_off,
+            self.state.hand_off().and_then(HandOff::next_timeout),
             self.parked.as_ref().map(ParkedLinks::deadline),
             self.listener.next_timeout(),
             self.handshakes.next_timeout(),
@@ -351,10 +347,8 @@ impl<D: Driver> Control<D> {
     /// Releases everything that waits for control, because shard 0 is being dropped.
     pub(super) fn abort(&mut self) {
         self.next_tick = CachedTimeout::Stale;
-        if let RunState::AwaitingHandshakes { collector, .. } =
-            mem::replace(&mut self.state, RunState::Stopped)
-        {
-            collector.expect(0);
+        if let RunState::HandingOff(hand_off) = mem::replace(&mut self.state, RunState::Stopped) {
+            hand_off.abandon();
         }
         self.send_deferred_downs();
     }
@@ -891,12 +885,10 @@ impl<D: Driver> Control<D> {
 
     /// Asks a link's owner to export it for the hand-off.
     fn export_link(&mut self, id: LinkId) {
-        let (RunState::Stopping { hand_off: Some(collector) }, Some(link)) =
-            (&self.state, self.links.get_connected(id))
-        else {
+        let Some((hand_off, link)) = self.state.hand_off().zip(self.links.get_connected(id)) else {
             return debug_assert!(false, "only connected links are exported, and only in a hand-off");
         };
-        let (link, pending) = (Arc::clone(link), PendingLink::for_link(collector, link));
+        let (link, pending) = (Arc::clone(link), hand_off.request(link));
         self.unroute(id);
         self.shared.mailboxes.send(link.shard(), ShardCommand::Export { link, pending });
         self.links.handle_disconnect(id);
@@ -1221,14 +1213,8 @@ impl<D: Driver> Control<D> {
 
     /// Closes all links with a goodbye, and stops admitting new connections.
     fn shut_down(&mut self, driver: &mut D) {
-        let abandoned = match mem::replace(&mut self.state, RunState::Stopping { hand_off: None }) {
-            RunState::Running => None,
-            RunState::AwaitingHandshakes { collector, .. } => Some(collector),
-            later => {
-                self.state = later;
-                None
-            }
-        };
+        let previous = (!self.state.is_stopping_or_stopped())
+            .then(|| mem::replace(&mut self.state, RunState::ShuttingDown));
         // H-12: a peer without a key gets no reply before its link is up. It would never see the
         // `draining` reject, and would lose a link on every attempt.
         let auth = &self.settings.config.auth;
@@ -1240,8 +1226,8 @@ impl<D: Driver> Control<D> {
         self.handshakes.cancel_dials(|_, _| true);
         self.run_mesh_actions(None, driver);
         // Only after the goodbyes: the hand-off would count a link that has not sent one as late.
-        if let Some(collector) = abandoned {
-            collector.expect(0);
+        if let Some(RunState::HandingOff(hand_off)) = previous {
+            hand_off.abandon();
         }
     }
 
@@ -1255,53 +1241,50 @@ impl<D: Driver> Control<D> {
         self.close_listener(driver); // The successor accepts from here on.
         self.handshakes.cancel_incomplete();
         self.publish_pending();
-        let now = driver.now();
-        let time_left = collector.deadline.map(|deadline| deadline.saturating_duration_since(now));
-        let limits = [self.settings.mesh.hand_off_silence(), time_left].into_iter().flatten();
-        let grace = limits.map(|limit| limit / 4).fold(HAND_OFF_GRACE_MAX, Duration::min);
-        self.state = RunState::AwaitingHandshakes { collector, deadline: now + grace };
+        self.state = RunState::HandingOff(HandOff::new(collector, &self.settings.mesh, driver.now()));
         self.continue_hand_off(driver);
     }
 
     /// Exports the links if a hand-off has finished waiting for handshakes.
     fn continue_hand_off(&mut self, driver: &mut D) {
-        let collector = match &self.state {
-            RunState::AwaitingHandshakes { collector, deadline }
-                if *deadline <= driver.now() || !self.handshakes.any_complete_for_peer() =>
-            {
-                Arc::clone(collector)
-            }
-            _ => return,
+        let is_due = |hand_off: &HandOff<_>| {
+            hand_off.is_export_due(self.handshakes.any_complete_for_peer(), driver.now())
         };
+        if !self.state.hand_off().is_some_and(is_due) {
+            return;
+        }
         self.handshakes.cancel_all();
         self.publish_pending();
-        // The extra count is that of the links that stay behind.
         let now = driver.now();
-        collector.expect(self.step_mesh(now, 0, Mesh::hand_over_with) + 1);
-        self.leftover_wait = Some(LeftoverWait { _pending: PendingLink::new(&collector), next_check: now });
-        // The collector must know of these lanes before any shard can export a link.
-        collector.set_unfinished(self.step_mesh(now, 0, Mesh::poll_unfinished_lanes));
-        self.state = RunState::Stopping { hand_off: Some(collector) };
+        let links = self.step_mesh(now, 0, Mesh::hand_over_with);
+        let unfinished = self.step_mesh(now, 0, Mesh::poll_unfinished_lanes);
+        if let Some(hand_off) = self.state.hand_off_mut() {
+            hand_off.begin_export(links, unfinished, now);
+        }
         self.run_mesh_actions(None, driver);
         self.check_leftovers(now);
     }
 
-    /// Updates the lanes on which a hand-off would lose frames now, and lets it proceed once that can no longer change.
+    /// Tells a hand-off how far the links that stay behind have got.
     fn check_leftovers(&mut self, now: Instant) {
-        let Some(wait) = self.leftover_wait.take() else { return };
+        if !self.state.hand_off().is_some_and(HandOff::awaits_leftovers) {
+            return;
+        }
         let unfinished = self.step_mesh(now, 0, Mesh::poll_unfinished_lanes);
-        let RunState::Stopping { hand_off: Some(collector) } = &self.state else { return };
-        collector.set_unfinished(unfinished);
-        if self.mesh.has_open_leftovers() {
-            self.leftover_wait = Some(LeftoverWait { next_check: now + LEFTOVER_CHECK_INTERVAL, ..wait });
+        if let Some(hand_off) = self.state.hand_off_mut() {
+            hand_off.handle_leftovers(unfinished, self.mesh.has_open_leftovers(), now);
         }
     }
 
     fn is_ready_to_stop(&self) -> bool {
-        let RunState::Stopping { hand_off } = &self.state else { return false };
+        let may_stop = match &self.state {
+            RunState::ShuttingDown => true,
+            RunState::HandingOff(hand_off) => hand_off.is_over(),
+            RunState::Running | RunState::Stopped => false,
+        };
         // A deferred final event waits for `DownSeen`, which a dropped shard may never send.
-        self.mesh.is_finished()
-            && hand_off.as_ref().is_none_or(|collector| collector.is_over())
+        may_stop
+            && self.mesh.is_finished()
             && (!self.links.has_deferred_downs() || self.shared.lifecycle.lost_shard().is_some())
     }
 

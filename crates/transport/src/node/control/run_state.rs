@@ -1,44 +1,42 @@
-//! [`RunState`]: the steps of a shutdown or a hand-off.
+//! [`RunState`]: whether the node runs, shuts down or hands off.
 
-use std::sync::Arc;
-use std::time::Instant;
-
-use crate::node::hand_off::collector::{Collector, PendingLink};
+use super::hand_off::HandOff;
+use crate::os::driver::Socket;
 
 /// How far the node is on its way to stopping.
 ///
 /// ```text
-/// Running --hand-off--> AwaitingHandshakes --> Stopping --> Stopped
-///    '---------------shutdown--'------------------^
+/// Running --> HandingOff -----------------------> Stopped
+///    |            | a shutdown before the export     ^
+///    |            v                                  |
+///    '------> ShuttingDown --------------------------'
 /// ```
 pub(super) enum RunState<S> {
     Running,
-    /// A hand-off waits until `deadline` for handshakes that the peer may already consider complete.
-    /// Cancelling those would lose the frames that the peer has sent.
-    AwaitingHandshakes {
-        collector: Arc<Collector<S>>,
-        deadline: Instant,
-    },
-    /// Links are closing, or are being exported to the `hand_off` collector.
-    Stopping {
-        hand_off: Option<Arc<Collector<S>>>,
-    },
+    HandingOff(HandOff<S>),
+    ShuttingDown,
     Stopped,
 }
 
-/// Keeps a hand-off from sending its links while those that stay behind are still closing, because it must report their losses.
-pub(super) struct LeftoverWait<S> {
-    pub(super) _pending: PendingLink<S>,
-    /// No report says that a queue has been written, so control checks periodically.
-    pub(super) next_check: Instant,
-}
-
-impl<S> RunState<S> {
+impl<S: Socket> RunState<S> {
     pub(super) fn is_running(&self) -> bool {
         matches!(self, Self::Running)
     }
 
+    /// Returns whether links can no longer come up. They still can while a hand-off waits for handshakes.
     pub(super) fn is_stopping_or_stopped(&self) -> bool {
-        matches!(self, Self::Stopping { .. } | Self::Stopped)
+        match self {
+            Self::Running => false,
+            Self::HandingOff(hand_off) => !hand_off.awaits_handshakes(),
+            Self::ShuttingDown | Self::Stopped => true,
+        }
+    }
+
+    pub(super) fn hand_off(&self) -> Option<&HandOff<S>> {
+        if let Self::HandingOff(hand_off) = self { Some(hand_off) } else { None }
+    }
+
+    pub(super) fn hand_off_mut(&mut self) -> Option<&mut HandOff<S>> {
+        if let Self::HandingOff(hand_off) = self { Some(hand_off) } else { None }
     }
 }

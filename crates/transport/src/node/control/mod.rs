@@ -775,7 +775,6 @@ impl<D: Driver> Control<D> {
                 self.step_mesh(now, random, |mesh, step| mesh.handle_goodbye_with(id, reason, step));
             }
             LinkReport::PeerFault(reason) => {
-                self.sync_all_activity(now);
                 // C-3: a probe that breaks the protocol gets a goodbye with the reason, as any peer does.
                 if let Some((probe, goodbye)) = self.links.probe(id).zip(reason.owed()) {
                     probe.outbound.goodbye(goodbye);

@@ -12,15 +12,15 @@
 //! Times of type `u64` are nanoseconds since the node's epoch, so that they fit in atomics.
 
 use std::io;
-use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{OnceLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::os::driver::Socket;
 use crate::proto::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
 use crate::proto::live::pulse::pings_faster_when_stuck;
-use crate::proto::mesh::{ARRIVING_INTERVAL, LinkId, MeshSettings};
+use crate::proto::mesh::{ARRIVING_INTERVAL, InputEnd, LinkId, MeshSettings};
 use crate::sys::start_thread;
 
 /// An embedder that runs this long between two polls may have made its shard miss signs of liveness.
@@ -30,7 +30,7 @@ const BUSY_NANOS_MIN: u64 = 10_000_000;
 const OVERRUN_NANOS_MIN: u64 = 50_000_000;
 
 /// Extra driver polls after the embedder was busy. Older kernels report readiness first and data later.
-const CATCH_UP_POLLS: u32 = 4;
+pub(super) const CATCH_UP_POLLS: u32 = 4;
 
 /// How long control waits for a shard that it has woken to confirm a peer's silence. It waits again if the shard has not polled by then.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(100);
@@ -137,6 +137,8 @@ pub(super) struct Activity {
     frames_at: AtomicU64,
     /// The counter echoed by the latest pong, or 0 once control has taken it.
     pong: AtomicU64,
+    /// What has ended the input.
+    end: OnceLock<InputEnd>,
 }
 
 /// How much of a peer's silence to hold against it. Returned by [`Activity::assess_silence`].
@@ -159,6 +161,7 @@ impl Activity {
             frames: AtomicU64::new(0),
             frames_at: AtomicU64::new(0),
             pong: AtomicU64::new(0),
+            end: OnceLock::new(),
         }
     }
 
@@ -178,7 +181,7 @@ impl Activity {
 
     /// Records that all input has been decoded. Returns whether to report a partial frame to control (C-2).
     ///
-    /// Only input that was a `shows_liveness` resets the heartbeat timer (C-1).
+    /// Only input that `shows_liveness` resets the heartbeat timer (C-1).
     #[inline]
     pub(super) fn input_decoded(&self, shows_liveness: bool, partial_frame: bool, now: u64) -> bool {
         self.record(shows_liveness, partial_frame, now);
@@ -217,20 +220,29 @@ impl Activity {
         (delivered > 0).then(|| if is_recorded { self.frames_at.load(Ordering::Relaxed) } else { now })
     }
 
-    /// Returns whether a frame waits or has arrived in part. That must be assumed if shard `owner` has not looked for `window`.
-    pub(super) fn has_unread_frame(
-        &self,
-        clocks: &[ShardClock],
-        owner: usize,
-        window: Duration,
-        now: u64,
-    ) -> bool {
-        let pending_since = Some(self.pending_since.load(Ordering::Acquire)).filter(|&since| since != 0);
-        // Control runs in a poll of shard 0, so that shard has just looked.
-        let polled_at = clocks[owner].busy_since().filter(|_| owner != 0);
-        let mut unseen_since = pending_since.into_iter().chain(polled_at);
+    /// Returns whether a frame waited or had arrived in part when the owner last decoded the input.
+    pub(super) fn has_unread_frame(&self) -> bool {
         self.partial_frame.load(Ordering::Acquire)
-            || unseen_since.any(|since| now.saturating_sub(since) >= as_nanos(window))
+    }
+
+    /// Returns whether the driver has reported input that may hold the link's first unread frame.
+    pub(super) fn has_undecoded_input(&self) -> bool {
+        self.pending_since.load(Ordering::Acquire) != 0 && !self.has_unread_frame()
+    }
+
+    /// Returns whether [`Activity::has_unread_frame`] may be out of date, because shard `owner` has not looked at all input.
+    pub(super) fn has_unseen_input(&self, clocks: &[ShardClock], owner: usize) -> bool {
+        // Control runs in a poll of shard 0, so that shard has just looked.
+        (owner != 0 && clocks[owner].busy_since().is_some()) || self.has_undecoded_input()
+    }
+
+    /// Records what has ended the input. Only the first cause is kept.
+    pub(super) fn record_end(&self, end: InputEnd) {
+        let _ = self.end.set(end);
+    }
+
+    pub(super) fn end(&self) -> Option<InputEnd> {
+        self.end.get().copied()
     }
 
     fn should_report_partial_frame(&self) -> bool {

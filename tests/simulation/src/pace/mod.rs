@@ -2,6 +2,8 @@
 //! each batch after its poll, or leave their events for later. Unlike in the other scenarios, time passes within a poll.
 
 pub(crate) mod embedder;
+#[cfg(test)]
+mod end_tests;
 pub(crate) mod pair;
 mod script;
 mod server;

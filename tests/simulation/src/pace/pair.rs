@@ -231,6 +231,36 @@ impl PacedPair {
     }
 }
 
+#[cfg(test)]
+impl PacedPair {
+    /// Keeps one thread of a replica's first process from running for `time`.
+    pub(super) fn suspend_shard(&mut self, id: ReplicaId, shard: usize, time: u64) {
+        let until = self.network.lock().now() + time;
+        let mut threads = self.threads.iter_mut().filter(|thread| thread.replica == id);
+        threads.nth(shard).unwrap().suspended_until = until;
+    }
+
+    /// Freezes a replica for good, and starts it again on another host, with a new server.
+    pub(super) fn replace(&mut self, id: ReplicaId) {
+        self.suspend(id, 3600 * SECOND);
+        let (host, process) = (HostId(2), ProcessId(3));
+        let move_it = |config: &mut Config| config.nodes[usize::from(id.0)].address = address_of(host).into();
+        let mut config = self.server(id).handle.config();
+        move_it(&mut config);
+        let peer = self.server(id).peer();
+        self.reload(peer, move_it);
+        self.server(id).handle.shutdown(); // This only keeps its shards from logging an error when they are dropped.
+        let site = Site { network: &self.network, host, process, shards: 1 };
+        let shard = site
+            .start(Identity::new(id, process), config, NodeOptions::new(id), no_names())
+            .unwrap()
+            .remove(0);
+        let server = Rc::new(RefCell::new(Server::new(shard.shard.handle(), &self.network)));
+        self.threads.push(Thread::new(shard, &server, &self.network));
+        self.servers[usize::from(id.0)] = server;
+    }
+}
+
 impl<S: Embedder> Drop for PacedPair<S> {
     /// The shards are not polled again. This only keeps them from logging an error.
     fn drop(&mut self) {

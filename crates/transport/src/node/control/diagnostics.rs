@@ -236,24 +236,9 @@ impl Diagnostics {
         tracing::info!(replica = %self.replica, peer = %peer.replica, %address, lane = peer.lane, "link renewed");
     }
 
-    /// Reports a link that has gone down.
-    pub(super) fn link_down(&mut self, peer: &Peer, address: SocketAddr, reason: DownReason, now: Instant) {
-        self.counters.downs.count((peer.replica, reason.name()));
+    /// Records that a link has gone down, whatever the reason. [`report_down`] reports that.
+    pub(super) fn link_down(&mut self, peer: &Peer, now: Instant) {
         self.outages.link_down(peer.into(), now);
-        let (replica, peer, lane) = (self.replica, peer.replica, peer.lane);
-        match reason {
-            // `Rejected` already got a rate-limited warning from `rejected_late`.
-            DownReason::Left(_)
-            | DownReason::Ended(_)
-            | DownReason::Superseded
-            | DownReason::HandedOver
-            | DownReason::Rejected(_) => {
-                tracing::info!(name: LOGGED_EVENT, %replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
-            }
-            _ => {
-                tracing::warn!(name: LOGGED_EVENT, %replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
-            }
-        }
     }
 
     /// Reports a failed `accept`. Only errors that `paused` the listener deserve a warning.
@@ -671,6 +656,31 @@ impl Outages {
             outage.lanes.retain(|&lane, _| keep(PeerLane { peer, lane }));
             !outage.lanes.is_empty()
         });
+    }
+}
+
+/// Counts and logs the end of a link of `replica`. Control calls this, or the link's owner if that has settled the reason.
+pub(in crate::node) fn report_down(
+    counters: &Counters,
+    replica: ReplicaId,
+    peer: &Peer,
+    address: SocketAddr,
+    reason: DownReason,
+) {
+    counters.downs.count((peer.replica, reason.name()));
+    let PeerLane { peer, lane } = peer.into();
+    match reason {
+        // `Rejected` already got a rate-limited warning from `rejected_late`.
+        DownReason::Left(_)
+        | DownReason::Ended(_)
+        | DownReason::Superseded
+        | DownReason::HandedOver
+        | DownReason::Rejected(_) => {
+            tracing::info!(name: LOGGED_EVENT, %replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
+        }
+        _ => {
+            tracing::warn!(name: LOGGED_EVENT, %replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
+        }
     }
 }
 

@@ -79,6 +79,7 @@ use crate::proto::peer_lane::PeerLane;
 use crate::report::own_address::OwnAddressWatch;
 use crate::report::stats::RejectedBy;
 use crate::report::warning::Warning;
+pub(super) use diagnostics::report_down;
 use diagnostics::{Diagnostics, Origin};
 use hand_off::HandOff;
 use handshakes::{Candidate, Connection, Handshakes, Introduction, Outcome, PendingReject};
@@ -647,7 +648,7 @@ impl<D: Driver> Control<D> {
     ) {
         let names = Names::new(&open.inbound, &open.outbound, predecessor);
         self.step_mesh(driver.now(), driver.random(), |mesh, step| {
-            mesh.add_link(id, open.peer(), names, address, step)
+            mesh.add_link(id, open.peer(), names, address, step);
         });
         self.run_mesh_actions(Some((id, open)), driver);
     }
@@ -843,8 +844,15 @@ impl<D: Driver> Control<D> {
         random: u64,
         report: impl FnOnce(&mut Mesh, &mut Step<'_>) -> T,
     ) -> T {
-        let facts = |id| link_facts(id, &self.links, &self.shared, &self.settings.mesh, now);
-        report(&mut self.mesh, &mut Step::new(now, random, &facts))
+        let facts = |id| link_facts(id, &self.links, &self.shared, now);
+        let mut step = Step::new(now, random, &facts);
+        let result = report(&mut self.mesh, &mut step);
+        for (id, reason) in step.open_reasons {
+            if let Some(link) = self.links.get(id) {
+                let _ = link.open_reason.set(reason); // A link ends only once.
+            }
+        }
+        result
     }
 
     /// Gives the mesh the `settings`, and keeps the departing members in them.
@@ -859,9 +867,9 @@ impl<D: Driver> Control<D> {
             self.links.up_entries_mut().filter(|entry| !self.settings.mesh.pings(entry.link.peer()));
         let watched = watched.map(|entry| (entry.link.id(), entry.link.socket(), &mut entry.acks));
         for id in self.acks.poll_vanished(watched, now) {
-            self.close_link(id);
             let reason = DownReason::Lost(Loss::of(io::ErrorKind::TimedOut));
             self.step_mesh(now, driver.random(), |mesh, step| mesh.handle_closed_with(id, reason, step));
+            self.close_link(id); // Only now is it known whether the reason is open.
         }
     }
 
@@ -878,7 +886,12 @@ impl<D: Driver> Control<D> {
     /// Shuts down the socket of a link or probe, and has its owner drop it.
     fn disconnect(&self, link: Arc<SharedLink<D::Socket>>) {
         link.outbound.close();
-        link.socket().shutdown();
+        if link.open_reason.get().is_some() {
+            // Some systems discard a socket's input at a full shutdown, and the owner has yet to read it.
+            link.socket().finish();
+        } else {
+            link.socket().shutdown();
+        }
         self.shared.mailboxes.send(link.shard(), ShardCommand::Close(link));
     }
 
@@ -905,7 +918,10 @@ impl<D: Driver> Control<D> {
         match end.mesh_reason() {
             None => self.diagnostics.link_renewed(peer, address),
             Some(reason) => {
-                self.diagnostics.link_down(peer, address, reason, now);
+                self.diagnostics.link_down(peer, now);
+                if link.open_reason.get().is_none() {
+                    report_down(&self.shared.counters, self.shared.replica, peer, address, reason);
+                }
                 if let DownReason::Lost(Loss::Silent(_) | Loss::TimedOut) = reason {
                     self.addresses.demote(peer.replica, address);
                 }

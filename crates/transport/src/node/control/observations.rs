@@ -12,29 +12,28 @@ use crate::node::link::SharedLink;
 use crate::node::shared::Shared;
 use crate::os::driver::Socket;
 use crate::proto::live::drain::{holds_frames, is_host_answering};
-use crate::proto::live::losses::arriving_window;
 use crate::proto::live::pulse::pings_faster_when_stuck;
-use crate::proto::mesh::{LinkFacts, LinkId, Mesh, MeshSettings};
+use crate::proto::mesh::{Input, LinkFacts, LinkId, Mesh, MeshSettings};
 
 /// Returns what link `id` would lose if it ended now.
 pub(super) fn link_facts<S: Socket>(
     id: LinkId,
     links: &LinkTable<S>,
     shared: &Shared<S>,
-    settings: &MeshSettings,
     now: Instant,
 ) -> LinkFacts {
     // A link enters the table only after the mesh has accepted it. It has carried nothing until then.
     let Some(LinkEntry { link, is_read_to_end, .. }) = links.entry(id) else { return LinkFacts::default() };
     let nanos = shared.nanos(now);
-    let has_unread_frame = if *is_read_to_end {
-        link.activity.poll_partial_frame()
+    let input = if !is_read_to_end && link.activity.has_unseen_input(&shared.clocks, link.shard()) {
+        Input::Unseen
+    } else if link.activity.has_unread_frame() {
+        Input::Unread
     } else {
-        let window = arriving_window(settings.leave_max());
-        link.activity.has_unread_frame(&shared.clocks, link.shard(), window, nanos)
+        Input::Taken
     };
     LinkFacts {
-        has_unread_frame,
+        input,
         last_frame: link
             .activity
             .last_frame(link.received.stats().frames, nanos)

@@ -194,7 +194,7 @@ impl Losses {
 
 /// Returns for how long after its last frame a peer counts as still sending (D-14). The frames of the first half of a close may have been
 /// on their way when it began.
-pub(crate) fn arriving_window(leave_max: Duration) -> Duration {
+fn arriving_window(leave_max: Duration) -> Duration {
     leave_max / 2
 }
 

@@ -6,19 +6,32 @@
 use std::time::Instant;
 
 use super::LinkId;
+use super::close_reason::CloseReason;
 use super::redial::Jitter;
 
 /// What a link would lose if it ended now. The default is a link that would lose nothing.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct LinkFacts {
-    /// Whether a frame waits for the embedder, or has arrived in part.
-    pub(crate) has_unread_frame: bool,
+    pub(crate) input: Input,
     /// When the embedder last took a frame.
     pub(crate) last_frame: Option<Instant>,
     /// Whether the send queue holds more than the goodbye, or has dropped frames.
     pub(crate) has_queued_frames: bool,
     /// Whether the socket holds frames that the peer's host has not acknowledged.
     pub(crate) has_frames_in_socket: bool,
+}
+
+/// What is known about the input that the embedder has not taken.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node reports facts"))]
+pub(crate) enum Input {
+    /// There is none.
+    #[default]
+    Taken,
+    /// A frame waits, or has arrived in part.
+    Unread,
+    /// The link's owner has not looked at all that may have arrived.
+    Unseen,
 }
 
 /// Returns the present facts of a link.
@@ -29,11 +42,14 @@ pub(crate) struct Step<'a> {
     pub(super) now: Instant,
     pub(super) jitter: Jitter,
     pub(super) facts: Facts<'a>,
+    /// The links that this step has ended with unseen input. Their `Down` actions carry the best case, and the caller must have
+    /// these reasons settled.
+    pub(crate) open_reasons: Vec<(LinkId, CloseReason)>,
 }
 
 impl<'a> Step<'a> {
     pub(crate) fn new(now: Instant, random: u64, facts: Facts<'a>) -> Self {
-        Self { now, jitter: Jitter::new(random), facts }
+        Self { now, jitter: Jitter::new(random), facts, open_reasons: Vec::new() }
     }
 
     /// For the public methods of the mesh, whose callers report no facts.

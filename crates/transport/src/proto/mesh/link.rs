@@ -29,7 +29,7 @@ use replink_frame::{GoodbyeReason, ReplicaId};
 use replink_handshake::Peer;
 
 use super::close::{GracefulClose, down_reason, has_goodbye};
-use super::facts::LinkFacts;
+use super::facts::{Input, LinkFacts};
 use super::liveness::{Liveness, OtherProcesses};
 use super::pings::Pings;
 use super::redial::Jitter;
@@ -244,9 +244,9 @@ impl MeshLink {
         }
     }
 
-    /// Records that the connection has ended, for `reason`. Returns the reason to take the link down with, or
-    /// `None` if the link is kept until its replacement arrives.
-    pub(super) fn handle_disconnect(&mut self, reason: DownReason, facts: LinkFacts) -> Option<DownReason> {
+    /// Records that the connection has ended, for `reason`. Returns whether to take the link down. If not, it is kept until
+    /// its replacement arrives.
+    pub(super) fn handle_disconnect(&mut self, reason: DownReason, facts: LinkFacts) -> bool {
         if reason == DownReason::Lost(Loss::Ended) {
             self.goodbyes.handle_end_of_stream();
         }
@@ -256,11 +256,11 @@ impl MeshLink {
                 if !losses.has_failed() =>
             {
                 self.phase = LinkPhase::AwaitingReplacement(LocalEnd::Disconnected(close));
-                None
+                false
             }
             other => {
                 self.phase = other;
-                Some(losses.graceful_reason().map_or(reason, down_reason))
+                true
             }
         }
     }
@@ -293,16 +293,17 @@ impl MeshLink {
     /// Combines the goodbyes with the caller's `facts`.
     pub(super) fn losses(&self, facts: LinkFacts) -> Losses {
         let mut losses = self.goodbyes;
-        losses.set_unread(facts.has_unread_frame);
+        losses.set_unread(facts.input != Input::Taken);
         if let Some(at) = facts.last_frame {
             losses.handle_frame(at);
         }
         losses.unsent.in_queue |= facts.has_queued_frames;
-        losses.unsent.in_socket = facts.has_frames_in_socket && self.awaits_acknowledgements();
+        losses.unsent.in_socket = facts.has_frames_in_socket && self.drain.is_continued();
         losses
     }
 
     /// Returns whether the frames in the socket count as unsent until the peer's host has acknowledged them (D-14).
+    #[cfg(feature = "node")]
     pub(super) fn awaits_acknowledgements(&self) -> bool {
         self.goodbyes.peer_goodbye().is_some() && self.drain.is_continued()
     }
@@ -310,18 +311,6 @@ impl MeshLink {
     /// See [`Losses::failing_tie`].
     pub(super) fn failing_tie(&self) -> Tie {
         self.goodbyes.failing_tie()
-    }
-
-    /// Returns the reason to report for a close that has run out of time.
-    pub(super) fn overdue_reason(
-        &self,
-        facts: LinkFacts,
-        settings: &MeshSettings,
-        now: Instant,
-    ) -> DownReason {
-        let mut losses = self.losses(facts);
-        losses.handle_timeout(settings.leave_max(), now);
-        losses.graceful_reason().map_or(DownReason::Lost(Loss::Unfinished), down_reason)
     }
 
     // Timers.

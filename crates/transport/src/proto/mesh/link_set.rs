@@ -27,7 +27,7 @@
 //!                                              └────────────────────────────────────────────────┘
 //! ```
 //!
-//! `emit_closed`, `handle_closed` and an overdue close ask for the link's [facts](super::facts) to choose the reason.
+//! `emit_closed`, `handle_closed` and an overdue close ask for the link's [facts](super::facts) to choose the [reason](super::close_reason).
 //! `end_connection` asks for them to decide whether the link has failed (R-3). [`link`](super::link) has the phases of a single link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -37,7 +37,8 @@ use replink_frame::{GoodbyeReason, ReplicaId, Version};
 use replink_handshake::{Authentication, Peer, Side};
 
 use super::close::down_reason;
-use super::facts::Facts;
+use super::close_reason::{Cause, CloseReason};
+use super::facts::{Facts, Input};
 #[cfg(feature = "node")]
 use super::leftovers::UnfinishedLanes;
 use super::leftovers::{Leftover, Leftovers};
@@ -72,6 +73,8 @@ pub(super) struct Context<'a> {
 pub(super) enum Output {
     /// Work for the mesh's caller.
     Action(Action),
+    /// The owner of this link must settle its reason.
+    OpenReason(LinkId, CloseReason),
     /// It is time to dial a replacement for this link.
     RenewalDue(LinkId),
     /// This end no longer sends on `link`, so its lane needs another.
@@ -259,7 +262,8 @@ impl LinkSet {
             Some(LinkTimeout::Goodbye(reason)) => self.close_gracefully(id, reason, cx),
             Some(LinkTimeout::Abort(reason)) => self.abort(id, reason, cx),
             Some(LinkTimeout::GiveUp) => {
-                let reason = link.overdue_reason((cx.facts)(id), cx.settings, cx.now);
+                let cause = Cause::Overdue { at: cx.now, leave_max: cx.settings.leave_max() };
+                let reason = self.choose_reason(id, cause, cx);
                 self.abort(id, reason, cx);
             }
             Some(LinkTimeout::Down(reason)) => self.emit_down(id, reason, cx),
@@ -299,7 +303,8 @@ impl LinkSet {
     /// Handles the end of a link's connection.
     pub(super) fn handle_closed(&mut self, id: LinkId, reason: DownReason, cx: Context<'_>) {
         let Some(link) = self.links.get_mut(&id) else { return };
-        if let Some(reason) = link.handle_disconnect(reason, (cx.facts)(id)) {
+        if link.handle_disconnect(reason, (cx.facts)(id)) {
+            let reason = self.choose_reason(id, Cause::Disconnected(reason), cx);
             self.end_connection(id, reason, cx);
         }
     }
@@ -530,14 +535,24 @@ impl LinkSet {
 
     /// Like [`Self::emit_down`] for a closing link, with the reason for which this end closed it, unless that would hide unread frames.
     fn emit_closed(&mut self, id: LinkId, cx: Context<'_>) {
-        let Some(link) = self.links.get(&id) else { return };
-        let Some(goodbye) = link.sent_goodbye() else { return };
-        let reason = if link.losses((cx.facts)(id)).has_unread_frames() {
-            DownReason::Lost(Loss::Unfinished)
-        } else {
-            down_reason(goodbye)
-        };
-        self.emit_down(id, reason, cx);
+        if let Some(goodbye) = self.links.get(&id).and_then(MeshLink::sent_goodbye) {
+            let reason = self.choose_reason(id, Cause::Dismissed(goodbye), cx);
+            self.emit_down(id, reason, cx);
+        }
+    }
+
+    /// Returns the reason to report for link `id`, which must exist. If its unseen input may change that reason, leaves it open.
+    fn choose_reason(&mut self, id: LinkId, cause: Cause, cx: Context<'_>) -> DownReason {
+        let link = &self.links[&id];
+        let facts = (cx.facts)(id);
+        let reason = CloseReason { losses: link.losses(facts), cause };
+        match reason.best_case() {
+            Some(best_case) if facts.input == Input::Unseen && !link.has_ended() => {
+                self.outputs.push_back(Output::OpenReason(id, reason));
+                best_case
+            }
+            _ => reason.decide(),
+        }
     }
 
     /// Emits `Down`, unless the link's end has already been emitted.

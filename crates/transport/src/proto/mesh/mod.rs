@@ -22,6 +22,7 @@
 
 mod action;
 mod close;
+mod close_reason;
 mod down;
 mod facts;
 mod leftovers;
@@ -51,10 +52,12 @@ pub use crate::proto::standing::PROBE_LANE;
 pub use action::{Action, LinkId, MeshWarning, Verdict};
 #[cfg(feature = "node")]
 pub(crate) use close::has_goodbye;
-pub use down::{DownReason, Loss};
 #[cfg(feature = "node")]
-pub(crate) use facts::LinkFacts;
+pub(crate) use close_reason::{CloseReason, InputEnd, LastInput};
+pub use down::{DownReason, Loss};
 pub(crate) use facts::Step;
+#[cfg(feature = "node")]
+pub(crate) use facts::{Input, LinkFacts};
 #[cfg(feature = "node")]
 pub(crate) use leftovers::UnfinishedLanes;
 pub use limits::{RETRY_AFTER_MAX, WARN_AGAIN};
@@ -901,6 +904,7 @@ impl Mesh {
         while let Some(output) = self.links.poll_output() {
             match output {
                 Output::Action(action) => self.actions.push_back(action),
+                Output::OpenReason(link, reason) => step.open_reasons.push((link, reason)),
                 Output::RenewalDue(link) => _ = self.renew(link, now),
                 Output::LaneFreed { link, lane, has_stayed_up } => {
                     // A lane whose renewal has begun has its dial already.

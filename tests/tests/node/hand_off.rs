@@ -28,7 +28,7 @@ use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
 use replink_transport::membership::{CommittedRoster, LogRosters};
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
-    HandOverError, LinkDown, Node, NodeOptions, Placement, ReloadError, TakeOverError, Warning,
+    HandOverError, HandedOver, LinkDown, Node, NodeOptions, Placement, ReloadError, TakeOverError, Warning,
 };
 use replink_transport::{Inbound, Outbound, SendCause};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -546,5 +546,48 @@ fn handshake_that_the_peer_has_finished_is_handed_off() {
         assert_eq!(node[0].ups().count(), 1);
         assert_eq!(node[0].downs().next().unwrap().reason, DownReason::HandedOver);
         poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());
+    });
+}
+
+/// Hands off a node within `time`, while a peer that has the Challenge sends its Finish after `delay`, or never.
+fn hand_off_during_a_handshake(delay: Option<Duration>, time: Duration) -> HandedOver {
+    let fixture = ClusterFixture::new(2, "");
+    let config = fixture.config(&format!("{AUTH}\nhandshake_timeout = \"10m\""), FAST_RECONNECT);
+    let options = || NodeOptions::new(ReplicaId(1));
+    let mut node = [Replica::start(&fixture, config.clone(), options(), 1)];
+    let (peer, mut link) = (RawPeer::new(0, SECRET), fixture.raw(1, 1));
+    let hello = peer.hello();
+    link.send(&hello);
+    let challenge = poll_while(&mut node, || link.read());
+    let (ours, theirs) = UnixStream::pair().unwrap();
+    let handle = node[0].handle();
+    poll_while(&mut node, || {
+        let giving = thread::spawn(move || handle.hand_over(&ours, Instant::now() + time));
+        let taking = thread::spawn(move || Node::take_over(config, options(), &theirs, test_deadline()));
+        if let Some(delay) = delay {
+            thread::sleep(delay);
+            link.send(&peer.finish(&hello, &challenge));
+        }
+        taking.join().unwrap().unwrap();
+        giving.join().unwrap().unwrap()
+    })
+}
+
+#[test]
+fn slow_handshake_gets_the_time_of_a_drain() {
+    with_watchdog(|| {
+        let done = hand_off_during_a_handshake(Some(Duration::from_millis(1500)), Duration::from_secs(600));
+        assert!(done.links == 1 && done.lost.is_empty(), "{done:?}");
+    });
+}
+
+#[test]
+fn handshake_that_outlasts_a_hand_off_is_reported_with_its_lane() {
+    with_watchdog(|| {
+        let done = hand_off_during_a_handshake(None, Duration::from_secs(8));
+        assert!(
+            matches!(done.lost[..], [HandOffError::Unfinished { peer: ReplicaId(0), lane: 0 }]),
+            "{done:?}"
+        );
     });
 }

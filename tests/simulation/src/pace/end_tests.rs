@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use replink_frame::GoodbyeReason;
+use replink_sim::Random;
 use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
 use replink_sim::internals::trace::Trace;
 use replink_transport::mesh::Loss;
@@ -140,4 +141,32 @@ fn a_busy_shard_whose_peer_restarts_reports_a_loss_only_for_an_unread_frame() {
             pair.check_linked().unwrap();
         });
     }
+}
+
+/// The hand-off begins at each moment of a renewal, whose dialer polls too seldom to finish it within the half second.
+#[test]
+fn a_hand_off_during_a_renewal_loses_nothing_or_says_so() {
+    let mut losses = 0;
+    for seed in 0..40 {
+        let mut pair = linked(seed, 1);
+        pair.server(DIALER).pace = Pace::SELDOM;
+        pair.rotate(DIALER, 0).unwrap();
+        pair.set_keys(ACCEPTOR, &[1, 0]); // The old link may move to the successor.
+        let has_begun = (0..1000).any(|_| {
+            pair.wait(10 * MILLISECOND).unwrap();
+            pair.server(ACCEPTOR).handle.stats().pending > 0
+        });
+        assert!(has_begun, "seed {seed}");
+        pair.wait(seed * 50 * MILLISECOND).unwrap();
+        let has_reported_loss = pair.hand_off(ACCEPTOR, &mut Random::new(seed)).unwrap();
+        losses += u32::from(has_reported_loss);
+        pair.exchange(10, 5).unwrap();
+        pair.settle().unwrap();
+        pair.check_linked().unwrap();
+        if !has_reported_loss {
+            assert_eq!(pair.server(DIALER).downs, [], "seed {seed}");
+            assert_eq!(pair.server(ACCEPTOR).lanes[0].received, 50, "seed {seed}");
+        }
+    }
+    assert!((1..30).contains(&losses), "{losses} hand-offs have reported a loss");
 }

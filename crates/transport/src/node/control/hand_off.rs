@@ -13,7 +13,7 @@
 //!
 //! | Phase | The mesh | It ends when |
 //! |---|---|---|
-//! | `AwaitingHandshakes` | runs as usual | no peer may consider a link up whose handshake is unfinished here, or after a short time |
+//! | `AwaitingHandshakes` | runs as usual | no peer may consider a link up whose handshake is unfinished here, or after a short time. The lanes of those that remain count as lost. |
 //! | `AwaitingLeftovers` | has had its links exported, and closes the *leftovers*, which cannot move | the last of those has finished or failed |
 //! | `AwaitingShards` | has no link that matters to the successor | each shard has given up its links |
 
@@ -24,8 +24,10 @@ use crate::node::hand_off::collector::{Collector, PendingLink};
 use crate::node::link::SharedLink;
 use crate::os::driver::Socket;
 use crate::proto::mesh::{MeshSettings, UnfinishedLanes};
+use crate::proto::peer_lane::PeerLane;
 
-/// The longest time that control waits for handshakes that the peer may already consider complete.
+/// The longest time that control waits for handshakes that the peer may already consider complete. The caller has waited for
+/// those that had got so far before.
 const HANDSHAKE_GRACE_MAX: Duration = Duration::from_millis(500);
 
 /// How often control checks whether the leftovers have finished. No report says that a queue has been written.
@@ -34,6 +36,8 @@ const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct HandOff<S> {
     collector: Arc<Collector<S>>,
     phase: Phase<S>,
+    /// The lanes whose handshakes were cancelled although their peers may consider them complete.
+    cut_lanes: Vec<PeerLane>,
 }
 
 enum Phase<S> {
@@ -54,7 +58,7 @@ impl<S: Socket> HandOff<S> {
         let time_left = collector.deadline.map(|deadline| deadline.saturating_duration_since(now));
         let limits = [settings.hand_off_silence(), time_left].into_iter().flatten();
         let grace = limits.map(|limit| limit / 4).fold(HANDSHAKE_GRACE_MAX, Duration::min);
-        Self { collector, phase: Phase::AwaitingHandshakes { deadline: now + grace } }
+        Self { collector, phase: Phase::AwaitingHandshakes { deadline: now + grace }, cut_lanes: Vec::new() }
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
@@ -84,11 +88,18 @@ impl<S: Socket> HandOff<S> {
     }
 
     /// Announces the number of `links` that the shards will export, and the lanes that are `unfinished` so far. The collector
-    /// must know both before any shard exports a link.
-    pub(super) fn begin_export(&mut self, links: usize, unfinished: UnfinishedLanes, now: Instant) {
+    /// must know both before any shard exports a link. Control has cancelled the handshakes of `cut_lanes`.
+    pub(super) fn begin_export(
+        &mut self,
+        links: usize,
+        unfinished: UnfinishedLanes,
+        cut_lanes: Vec<PeerLane>,
+        now: Instant,
+    ) {
         debug_assert!(self.awaits_handshakes());
         self.collector.expect(links + 1); // The leftovers together count as one more.
-        self.collector.set_unfinished(unfinished);
+        self.cut_lanes = cut_lanes;
+        self.report_losses(unfinished);
         self.phase =
             Phase::AwaitingLeftovers { _pending: PendingLink::new(&self.collector), next_check: now };
     }
@@ -101,13 +112,21 @@ impl<S: Socket> HandOff<S> {
 
     /// Records the lanes that would lose frames now, and lets the caller proceed once no leftover `is_open`.
     pub(super) fn handle_leftovers(&mut self, unfinished: UnfinishedLanes, is_open: bool, now: Instant) {
+        self.report_losses(unfinished);
         let Phase::AwaitingLeftovers { next_check, .. } = &mut self.phase else { return };
-        self.collector.set_unfinished(unfinished);
         if is_open {
             *next_check = now + LEFTOVER_CHECK_INTERVAL;
         } else {
             self.phase = Phase::AwaitingShards;
         }
+    }
+
+    fn report_losses(&self, mut unfinished: UnfinishedLanes) {
+        for &PeerLane { peer, lane } in &self.cut_lanes {
+            // The lane's exported link precedes this gap, so the successor may still deliver its frames.
+            unfinished.entry((peer, lane)).or_default();
+        }
+        self.collector.set_unfinished(unfinished);
     }
 
     /// Tells the caller to expect no link, unless the export has begun.

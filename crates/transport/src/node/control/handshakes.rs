@@ -25,6 +25,7 @@ use crate::proto::exchange::{
 };
 use crate::proto::gate::{Gate, Refused, Slot, Terms};
 use crate::proto::memory::{BLOCK_SIZE, ReceiveMemory};
+use crate::proto::mesh::MeshSettings;
 use crate::proto::peer_lane::PeerLane;
 
 /// All handshakes in flight, and the [`Gate`] that limits the incoming ones.
@@ -164,6 +165,17 @@ impl<S: Socket> Stage<S> {
             Self::Dialing(exchange) => exchange.may_be_complete_for_peer(),
             Self::Accepting { exchange, .. } => exchange.may_be_complete_for_peer(),
             Self::Rejecting { .. } | Self::Announcing { .. } | Self::Answering(_) => false,
+        }
+    }
+
+    /// Returns the peer and the lane that the connection is for, if that is known yet.
+    fn target(&self) -> Option<PeerLane> {
+        match self {
+            Self::Dialing(exchange) => Some(exchange.target().into()),
+            Self::Accepting { exchange, .. } => {
+                exchange.claimed_lane().map(|(peer, lane)| PeerLane { peer, lane })
+            }
+            Self::Rejecting { .. } | Self::Announcing { .. } | Self::Answering(_) => None,
         }
     }
 }
@@ -474,6 +486,15 @@ impl<S: Socket> Handshakes<S> {
     /// Returns whether any peer may consider its link up although the handshake has not finished here.
     pub(super) fn any_complete_for_peer(&self) -> bool {
         self.in_flight.values().any(|(_, handshake)| handshake.stage.may_be_complete_for_peer())
+    }
+
+    /// Returns the lanes of those handshakes, in no order. Their peers may have given up an older link, and sent frames on the new one.
+    ///
+    /// Probes and introductions carry no frames, and `settings` have no place for their lane.
+    pub(super) fn lanes_complete_for_peer(&self, settings: &MeshSettings) -> impl Iterator<Item = PeerLane> {
+        let stages = self.in_flight.values().map(|(_, handshake)| &handshake.stage);
+        let targets = stages.filter(|stage| stage.may_be_complete_for_peer()).filter_map(Stage::target);
+        targets.filter(|target| settings.has_place(target.peer, target.lane))
     }
 
     /// Cancels every handshake.

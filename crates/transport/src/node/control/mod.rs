@@ -286,7 +286,7 @@ impl<D: Driver> Control<D> {
         self.check_leftovers(now);
         self.run_introductions(driver);
         self.diagnostics.report_suppressed(now);
-        self.publish_pending();
+        self.publish_handshakes();
         if self.is_ready_to_stop() {
             self.stop(driver);
         }
@@ -1255,7 +1255,7 @@ impl<D: Driver> Control<D> {
         self.start(driver);
         self.close_listener(driver); // The successor accepts from here on.
         self.handshakes.cancel_incomplete();
-        self.publish_pending();
+        self.publish_handshakes();
         self.state = RunState::HandingOff(HandOff::new(collector, &self.settings.mesh, driver.now()));
         self.continue_hand_off(driver);
     }
@@ -1268,13 +1268,14 @@ impl<D: Driver> Control<D> {
         if !self.state.hand_off().is_some_and(is_due) {
             return;
         }
+        let cut_lanes = self.handshakes.lanes_complete_for_peer(&self.settings.mesh).collect();
         self.handshakes.cancel_all();
-        self.publish_pending();
+        self.publish_handshakes();
         let now = driver.now();
         let links = self.step_mesh(now, 0, Mesh::hand_over_with);
         let unfinished = self.step_mesh(now, 0, Mesh::poll_unfinished_lanes);
         if let Some(hand_off) = self.state.hand_off_mut() {
-            hand_off.begin_export(links, unfinished, now);
+            hand_off.begin_export(links, unfinished, cut_lanes, now);
         }
         self.run_mesh_actions(None, driver);
         self.check_leftovers(now);
@@ -1307,7 +1308,7 @@ impl<D: Driver> Control<D> {
         self.state = RunState::Stopped;
         self.close_listener(driver);
         self.handshakes.cancel_all();
-        self.publish_pending();
+        self.publish_handshakes();
         self.shared.set_stopped();
         self.send_deferred_downs();
         for shard in 0..self.shared.mailboxes.shard_count() {
@@ -1327,8 +1328,11 @@ impl<D: Driver> Control<D> {
         self.shared.listener.close();
     }
 
-    /// Updates the statistics' count of connections that have not authenticated.
-    fn publish_pending(&self) {
+    /// Tells other threads about the handshakes in flight. Call it after the mesh's actions, so that a hand-off that sees a
+    /// renewal's handshake end also sees the older link drain.
+    fn publish_handshakes(&self) {
         self.shared.counters.pending.store(self.handshakes.pending(), Ordering::Relaxed);
+        let is_unfinished = self.handshakes.lanes_complete_for_peer(&self.settings.mesh).next().is_some();
+        self.shared.has_unfinished_link.store(is_unfinished, Ordering::Release);
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
@@ -43,7 +44,8 @@ const LAYER_STEP_MAX: Duration = Duration::from_secs(2);
 pub struct HandedOver {
     /// The number of links that the successor has taken.
     pub links: usize,
-    /// One error for each link that was closed instead, and may have lost frames. The peers reconnect those.
+    /// One error for each link that was closed instead, or lane whose new link was, and that may have lost frames. The peers
+    /// reconnect those.
     pub lost: Vec<HandOffError>,
     /// The number of messages, requests and replies that a `Messenger` or `Cluster` had accepted, and that may not
     /// arrive. That includes those in the link to a peer that has fallen silent or is too slow for the drain, which
@@ -126,12 +128,14 @@ impl Handle {
     ///
     /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
     /// shard emits [`Event::Stopped`](crate::node::Event::Stopped). The embedder must pass on its own state, such
-    /// as its log position, before the successor handles any frame. A handshake that the peer may already
-    /// consider complete gets up to half a second to finish, and other handshakes are cancelled. Links that a
-    /// reload has retired close with a goodbye instead.
+    /// as its log position, before the successor handles any frame. Links that a reload has retired close with a goodbye instead.
     ///
-    /// A link that is still draining after a key rotation cannot move, so this first waits for it, for at most half of the time. If it does
-    /// not finish, its lane is lost ([`HandOffError::Unfinished`]). The successor then sees that lane's link go down without a frame.
+    /// Two things cannot move, so this first waits for them, for at most half of the time. If one does not finish, its lane is lost
+    /// ([`HandOffError::Unfinished`]):
+    ///
+    /// - A link that is still draining after a renewal. The successor then sees that lane's link go down without a frame.
+    /// - A handshake that the peer may already consider complete. It gets up to half a second more, as does one that comes so far only
+    ///   afterwards. Other handshakes are cancelled, which loses nothing.
     ///
     /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
     /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
@@ -139,7 +143,7 @@ impl Handle {
     /// that case exit the process once the other shards have stopped, because a stuck shard 0 keeps accepting
     /// connections.
     ///
-    /// If shards have a `Messenger`, that half of the time goes to their drain instead. The successor waits
+    /// If shards have a `Messenger`, that half of the time goes to their drain instead, and a handshake gets only the half second. The successor waits
     /// meanwhile, so its deadline must allow for that.
     ///
     /// Afterwards, drop every [`LinkSender`](crate::node::LinkSender) or exit soon. A sender keeps its connection
@@ -165,7 +169,9 @@ impl Handle {
 
         // A layer's own drain covers the older links, and a layer may have stopped reading by now.
         if self.shared.layer.removal_grace().is_none() {
-            wait_until(drain_until, || !has_draining_link(&self.shared));
+            // A renewal's handshake ends in a drain, so it is checked first.
+            let has_unfinished_link = || self.shared.has_unfinished_link.load(Ordering::Acquire);
+            wait_until(drain_until, || !has_unfinished_link() && !has_draining_link(&self.shared));
         }
         // The layers drain before the listener is sent, so the node keeps running if the successor fails meanwhile.
         let layers = LayerHandOff::begin(&self.shared, drain_until).ok_or(HandOverError::Stopping)?;

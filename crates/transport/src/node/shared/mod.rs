@@ -13,6 +13,7 @@ pub(super) mod routes;
 pub(super) mod spare_listener;
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -59,6 +60,8 @@ pub(super) struct Shared<S> {
     pub(super) routes: Routes<S>,
     pub(super) closing: ClosingLinks<S>,
     pub(super) lanes: Lanes,
+    /// Whether a peer may consider a link up whose handshake has not finished here. A hand-off waits for that.
+    pub(super) has_unfinished_link: AtomicBool,
     /// One clock per shard.
     pub(super) clocks: Vec<ShardClock>,
     pub(super) counters: Arc<Counters>,
@@ -89,6 +92,7 @@ impl<S: Socket> Shared<S> {
             routes: Routes::new(),
             closing: ClosingLinks::new(),
             lanes: Lanes::default(),
+            has_unfinished_link: AtomicBool::new(false),
             clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
             counters: Arc::default(),
             attempts: Arc::default(),

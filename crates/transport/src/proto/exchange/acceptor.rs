@@ -31,9 +31,19 @@ pub struct Accepting<L> {
     /// Set while this node is migrating (H-12): the identity and roster with which it accepts a Hello without
     /// a key.
     migrating: Option<(Local, Roster)>,
-    /// The replica that the Hello names, once this end has answered it.
+    /// What the Hello asks for, once this end has answered it.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes and endpoints record failures"))]
-    claimed: Option<ReplicaId>,
+    claim: Option<Claim>,
+}
+
+/// The link that a Hello asks for. Only the Finish proves its sender.
+#[derive(Clone, Copy)]
+#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes and endpoints ask for it"))]
+struct Claim {
+    replica: ReplicaId,
+    lane: u16,
+    /// Whether KEM records follow the Finish (K-6).
+    has_kem: bool,
 }
 
 #[expect(clippy::large_enum_variant, reason = "boxing a state would allocate for an unauthenticated peer")]
@@ -119,7 +129,7 @@ impl<L> Accepting<L> {
         };
         let state = State::Hello { waiting, incoming: Incoming::new(Step::Hello) };
         let migrating = endpoint.is_migrating().then(|| (endpoint.local().clone(), endpoint.roster()));
-        Self { state, deadline, keys: None, key_index: 0, migrating, claimed: None }
+        Self { state, deadline, keys: None, key_index: 0, migrating, claim: None }
     }
 
     /// Lets `keys` choose the key for a version 1 dialer, whose Hello names none
@@ -140,14 +150,20 @@ impl<L> Accepting<L> {
             }
             State::AwaitingAnswer { waiting: Hello::Authenticated(waiting), incoming: hello } => {
                 let claimed = GenericHeader::view(hello.bytes()).replica;
-                self.claimed = Some(claimed);
+                let claim = Claim { replica: claimed, lane: 0, has_kem: false };
+                self.claim = Some(claim);
                 self.key_index = self.keys.as_ref().map_or(0, |keys| keys.index(claimed));
                 match waiting.trying_key(self.key_index).receive(hello.bytes(), availability, fresh) {
-                    Ok((waiting, challenge)) => State::Finish {
-                        waiting,
-                        outgoing: Outgoing::new(Step::Challenge, challenge.bytes()),
-                        incoming: Incoming::new(Step::Finish),
-                    },
+                    Ok((waiting, challenge)) => {
+                        let fields = challenge.fields();
+                        let has_kem = fields.flags().contains(Flags::POST_QUANTUM);
+                        self.claim = Some(Claim { lane: fields.lane.get(), has_kem, ..claim });
+                        State::Finish {
+                            waiting,
+                            outgoing: Outgoing::new(Step::Challenge, challenge.bytes()),
+                            incoming: Incoming::new(Step::Finish),
+                        }
+                    }
                     Err(rejected) => self.reject(rejected, now),
                 }
             }
@@ -175,15 +191,22 @@ impl<L> Accepting<L> {
         };
     }
 
-    /// Whether the peer may already consider the link established: it may have received the challenge, or it
-    /// expects none (H-12).
+    /// Whether the peer may already consider the link established: it may have received this end's last
+    /// message, or it expects none (H-12).
     #[cfg(feature = "node")]
     pub(crate) fn may_be_complete_for_peer(&self) -> bool {
         match &self.state {
-            State::Finish { .. } | State::Kem(_) => true,
+            State::Finish { .. } => self.claim.is_some_and(|claim| !claim.has_kem),
+            State::Kem(_) => true,
             State::Hello { waiting, .. } => matches!(waiting, Hello::Disabled(_)) || self.migrating.is_some(),
             State::AwaitingAnswer { .. } | State::Done(_) => false,
         }
+    }
+
+    /// Returns the replica and the lane that the Hello claims, once this end has answered it.
+    #[cfg(feature = "node")]
+    pub(crate) fn claimed_lane(&self) -> Option<(ReplicaId, u16)> {
+        self.claim.map(|claim| (claim.replica, claim.lane))
     }
 
     /// If the connection has stalled or ended after its Hello, returns whose it claims to be, and how far it got.
@@ -195,7 +218,7 @@ impl<L> Accepting<L> {
             AcceptFailure::Stream(_) | AcceptFailure::Left(_) => false,
             _ => return None,
         };
-        Some(super::Unfinished { claimed: self.claimed?, is_in_kem })
+        Some(super::Unfinished { claimed: self.claim?.replica, is_in_kem })
     }
 
     /// Returns the outcome. An unfinished exchange is treated as timed out.

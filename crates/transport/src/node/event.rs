@@ -141,11 +141,12 @@ pub struct LinkDown {
     pub address: SocketAddr,
     /// Why the link ended.
     pub reason: DownReason,
-    /// The number of queued frames that will never be written, including pings and pongs.
+    /// The number of the server's queued frames that will never be written. Pings and pongs do not count.
     ///
     /// Frames that were written may be lost too, unless the peer has read up to this end's goodbye. After a graceful close
     /// this is 0, the queue is still written, and [`Warning::Undelivered`] counts what remains of it. Everything that a
-    /// previous process had sealed before a hand-off counts as one frame, both here and in that warning.
+    /// previous process had sealed before a hand-off counts as one frame, both here and in that warning. So does each ping
+    /// or pong that it had queued.
     pub undelivered: u64,
 }
 

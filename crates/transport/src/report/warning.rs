@@ -56,7 +56,7 @@ pub enum Warning {
         lane: u16,
         /// The link. Its shard emits [`Event::Down`](crate::Event::Down) or [`Event::Renewed`](crate::Event::Renewed) for it.
         link: LinkId,
-        /// The number of frames that were not written, including pings and pongs.
+        /// The number of the server's frames that were not written. Pings and pongs do not count.
         frames: u64,
     },
     /// Reports of refused connections were suppressed, because there were too many.

@@ -170,3 +170,31 @@ fn a_hand_off_during_a_renewal_loses_nothing_or_says_so() {
     }
     assert!((1..30).contains(&losses), "{losses} hand-offs have reported a loss");
 }
+
+#[test]
+fn pings_do_not_count_as_undelivered_frames() {
+    for id in ENDS {
+        for is_graceful in [true, false] {
+            let mut pair = linked(1, 1);
+            let peer = pair.server(id).peer();
+            let queued = |pair: &PacedPair| pair.server(id).handle.stats().links[0].sent.queued_frames as u64;
+            pair.server(peer).pace = Pace::NO_EVENTS;
+            pair.server(id).produce(1000);
+            pair.wait(SECOND).unwrap();
+            let before = queued(&pair);
+            // These frames wait behind pings, and more pings follow them.
+            pair.server(id).produce(10);
+            pair.wait(10 * SECOND).unwrap();
+            assert!(queued(&pair) >= before + 20, "the pings do not wait in the queue");
+            if is_graceful {
+                pair.server(id).handle.shutdown();
+            } else {
+                pair.suspend(peer, 60 * SECOND);
+            }
+            pair.wait(7 * SECOND).unwrap();
+            // The count before includes the pings and pongs of one second.
+            let undelivered = pair.server(id).undelivered;
+            assert!((before + 6..=before + 10).contains(&undelivered), "{undelivered} of {before} and 10");
+        }
+    }
+}

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use replink_sim::Handle;
 use replink_sim::internals::network::Network;
 use replink_transport::mesh::LinkId;
+use replink_transport::node::Warning;
 use replink_transport::{Bytes, Command, DownReason, Event, GenericHeader, ReplicaId};
 
 use super::embedder::{Embedder, Pace};
@@ -36,6 +37,8 @@ pub(crate) struct Server {
     pub(super) pace: Pace,
     pub(super) lanes: Vec<Lane>,
     pub(super) downs: Vec<DownReason>,
+    /// The frames that `Down` events and warnings have reported as never written.
+    pub(super) undelivered: u64,
     pub(super) longest_poll: u64,
     /// The first rule that an event has broken.
     broken: Option<Broken>,
@@ -51,6 +54,7 @@ impl Server {
             handle,
             pace: Pace::PROMPT,
             downs: Vec::new(),
+            undelivered: 0,
             longest_poll: 0,
             broken: None,
             links: BTreeSet::new(),
@@ -158,12 +162,14 @@ impl Embedder for Server {
                 self.note(format_args!("{} is down: {}", down.link, down.reason));
                 self.links.remove(&down.link);
                 self.downs.push(down.reason);
+                self.undelivered += down.undelivered;
                 self.retry(down.peer.lane, Awaited::Drained);
             }
             Event::Adopted { link, .. } => {
                 self.check_open(link);
                 self.network.lock().trace.count("link moved");
             }
+            Event::Warning(Warning::Undelivered { frames, .. }) => self.undelivered += frames,
             Event::Reloaded(_) => self.note(format_args!("reloaded")),
             _ => {}
         }

@@ -814,7 +814,7 @@ impl<D: Driver> Control<D> {
     fn has_only_its_socket_left(&self, id: LinkId) -> bool {
         self.links
             .get(id)
-            .is_some_and(|link| link.outbound.undelivered() == 0 && stays_open_for_socket(&self.mesh, link))
+            .is_some_and(|link| !link.outbound.has_backlog() && stays_open_for_socket(&self.mesh, link))
     }
 
     fn handle_pong(&mut self, id: LinkId, now: Instant) {

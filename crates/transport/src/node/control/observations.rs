@@ -38,7 +38,7 @@ pub(super) fn link_facts<S: Socket>(
             .activity
             .last_frame(link.received.stats().frames, nanos)
             .map(|at| shared.instant(at)),
-        has_queued_frames: link.outbound.undelivered() > 0,
+        has_queued_frames: link.outbound.has_backlog(),
         has_frames_in_socket: holds_frames(link.socket().unacknowledged_bytes()),
     }
 }

@@ -143,6 +143,9 @@ pub struct Outbound {
     ends: VecDeque<u64>,
     /// The total number of frames queued so far.
     ever_queued: u64,
+    /// The numbers of the control frames, the oldest first. Those that have been written are dropped only when another is queued, so
+    /// that a write pays nothing for this list.
+    control_frames: VecDeque<u64>,
     /// The end offset of the last frame that was fully written.
     last_end: u64,
     /// The number of entries in `ends` for withdrawn frames. Each equals the entry before it.
@@ -171,6 +174,7 @@ impl Outbound {
             written: 0,
             ends: VecDeque::new(),
             ever_queued: 0,
+            control_frames: VecDeque::new(),
             last_end: 0,
             withdrawn: 0,
             lent: false,
@@ -294,8 +298,21 @@ impl Outbound {
     }
 
     fn push_control(&mut self, frame: &ControlFrame) {
+        self.control_frames.drain(..self.written_control_frames());
+        self.control_frames.push_back(self.ever_queued);
         self.segments.push_control(frame.header().bytes());
         self.count(frame.header().size.get());
+    }
+
+    /// Returns how many entries of `control_frames` have left the queue.
+    fn written_control_frames(&self) -> usize {
+        let first_queued = self.ever_queued - self.ends.len() as u64;
+        self.control_frames.partition_point(|&number| number < first_queued)
+    }
+
+    /// Like [`Outbound::queued_frames`], without the pings, the pongs and the goodbye.
+    fn queued_data_frames(&self) -> usize {
+        self.queued_frames() - (self.control_frames.len() - self.written_control_frames())
     }
 
     #[inline]
@@ -397,6 +414,8 @@ impl Outbound {
                 sealing.relax();
             }
             self.ends.shrink_to(CONTROL_FRAMES_MAX);
+            self.control_frames.clear();
+            self.control_frames.shrink_to(CONTROL_FRAMES_MAX);
         }
     }
 

@@ -30,6 +30,8 @@ pub(super) struct Queue {
     pub(super) written_bytes: u64,
     pub(super) writes: u64,
     pub(super) dropped_frames: u64,
+    /// Those of them that were no control frames.
+    pub(super) dropped_data_frames: u64,
 }
 
 /// Whether a thread is writing to the link.
@@ -119,6 +121,7 @@ impl Queue {
     pub(super) fn end_with(&mut self, end: End) -> (Segments, Option<Box<Segments>>) {
         self.end = Some(end);
         self.dropped_frames += self.outbound.held().map_or(0, Outbound::queued_frames) as u64;
+        self.dropped_data_frames += self.outbound.held().map_or(0, Outbound::queued_data_frames) as u64;
         (self.outbound.clear(), self.front.take())
     }
 }

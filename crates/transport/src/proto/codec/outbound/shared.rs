@@ -146,6 +146,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             written_bytes: 0,
             writes: 0,
             dropped_frames: 0,
+            dropped_data_frames: 0,
         };
         Self {
             peer,
@@ -751,18 +752,29 @@ impl<W> SharedOutbound<W> {
         self.lock().end == Some(End::Left)
     }
 
-    /// Returns the number of unwritten or dropped frames, not counting the goodbye.
+    /// Returns the number of the caller's frames that are unwritten or were dropped.
     #[cfg(feature = "node")]
     pub(crate) fn undelivered(&self) -> u64 {
         let queue = self.lock();
+        queue.dropped_data_frames + queue.outbound.held().map_or(0, Outbound::queued_data_frames) as u64
+    }
+
+    /// Returns whether anything but the goodbye is unwritten or was dropped. Even a ping counts, because it shows that the socket is
+    /// full or has failed.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_backlog(&self) -> bool {
+        let queue = self.lock();
         let queued = queue.outbound.held().map_or(0, Outbound::queued_frames) as u64;
-        (queue.dropped_frames + queued).saturating_sub(queue.has_goodbye.into())
+        queue.dropped_frames + queued > queue.has_goodbye.into()
     }
 
     /// Drops a queue from `take_for_hand_off` whose hand-off failed, and counts its frames as dropped.
     #[cfg(feature = "node")]
     pub(crate) fn drop_taken(&self, outbound: Outbound) {
-        self.lock().dropped_frames += outbound.queued_frames() as u64;
+        let mut queue = self.lock();
+        queue.dropped_frames += outbound.queued_frames() as u64;
+        queue.dropped_data_frames += outbound.queued_data_frames() as u64;
+        drop(queue);
         drop(outbound); // outside the lock, because it may free a lot of memory
     }
 

@@ -1,6 +1,7 @@
 //! Tests of complete nodes on loopback, through the API and events that an embedder sees.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod busy_close;
 mod busy_embedder;
 mod cluster;
 mod diagnostics;

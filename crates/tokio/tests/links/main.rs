@@ -1,6 +1,7 @@
 //! Tests of framed links, handshakes over streams, and shards as tasks.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod busy_close;
 mod cluster;
 mod deadlines;
 mod framed_link;

@@ -137,6 +137,9 @@ impl Handle {
     /// - A handshake that the peer may already consider complete. It gets up to half a second more, as does one that comes so far only
     ///   afterwards. Other handshakes are cancelled, which loses nothing.
     ///
+    /// This does not wait for frames that a renewed link has written to its socket. They outlive the hand-off only for as long as the
+    /// kernel keeps a closed socket, which is a few minutes if the peer reads nothing. The result does not report their loss.
+    ///
     /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
     /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
     /// quarters of that time, or for so long that the other links would time out. Their peers reconnect. In

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  new                      begin_export                        handle_leftovers,
-//! -----> AwaitingHandshakes ------------> AwaitingLeftovers ----------------------> AwaitingShards
+//! -----> AwaitingHandshakes ------------> AwaitingLeftovers ----------------------> Exporting
 //!                |                                              when none is open
 //!                | abandon: a shutdown came first
 //!                v
@@ -15,7 +15,7 @@
 //! |---|---|---|
 //! | `AwaitingHandshakes` | runs as usual | no peer may consider a link up whose handshake is unfinished here, or after a short time. The lanes of those that remain count as lost. |
 //! | `AwaitingLeftovers` | has had its links exported, and closes the *leftovers*, which cannot move | the last of those has finished or failed |
-//! | `AwaitingShards` | has no link that matters to the successor | each shard has given up its links |
+//! | `Exporting` | has no link that matters to the successor | each shard has given up its links |
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -50,7 +50,7 @@ enum Phase<S> {
         _pending: PendingLink<S>,
         next_check: Instant,
     },
-    AwaitingShards,
+    Exporting,
 }
 
 impl<S: Socket> HandOff<S> {
@@ -65,7 +65,7 @@ impl<S: Socket> HandOff<S> {
         match self.phase {
             Phase::AwaitingHandshakes { deadline } => Some(deadline),
             Phase::AwaitingLeftovers { next_check, .. } => Some(next_check),
-            Phase::AwaitingShards => None,
+            Phase::Exporting => None,
         }
     }
 
@@ -117,7 +117,7 @@ impl<S: Socket> HandOff<S> {
         if is_open {
             *next_check = now + LEFTOVER_CHECK_INTERVAL;
         } else {
-            self.phase = Phase::AwaitingShards;
+            self.phase = Phase::Exporting;
         }
     }
 

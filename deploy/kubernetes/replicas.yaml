@@ -96,6 +96,12 @@ spec:
           ports:
             - {name: replica, containerPort: 7400}
             - {name: metrics, containerPort: 9400}
+          # A server may answer only once it has recovered its state. The other probes wait for this one, which
+          # allows periodSeconds times failureThreshold for that: ten minutes.
+          startupProbe:
+            httpGet: {path: /healthz, port: metrics}
+            periodSeconds: 5
+            failureThreshold: 120
           # Restarts a replica that hangs, but not one that is partitioned, since that would not help.
           livenessProbe:
             httpGet: {path: /healthz, port: metrics}

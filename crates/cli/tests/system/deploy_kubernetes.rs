@@ -177,6 +177,7 @@ fn pods_become_ready_on_the_first_start() {
         });
         pods.push(Running::listening(pod_command(id).args(arguments)));
         if id == 0 {
+            assert!(page(0, "startupProbe").starts_with("HTTP/1.1 200"));
             assert!(page(0, "livenessProbe").starts_with("HTTP/1.1 200"));
             assert!(page(0, "readinessProbe").starts_with("HTTP/1.1 503"));
         }

@@ -65,12 +65,13 @@ groups:
           description: "replink_shard_last_turn_seconds shows which shard is stuck."
 
       # Goodbyes and superseded links are planned (rotations, restarts, hand-offs). A crash ends each lane
-      # only once.
+      # only once, so the first threshold grows with the lanes. The second finds one bad lane among many.
       - alert: ReplinkLinksFlap
         expr: >
           sum without (reason) (
           increase(replink_links_ended_total{reason!~"goodbye_.*|left|superseded|handed_over"}[10m])
           ) > 3 * count without (lane) (replink_peer_up)
+          or max without (lane, reason) (replink_peer_recent_losses) > 3
         labels: {severity: warning}
         annotations:
           summary: "links between {{ $labels.instance }} and replica {{ $labels.peer }} are flapping"
@@ -158,19 +159,31 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is using more than 80% of its file descriptor limit"
 
-      # Half of the default send_queue_frames and send_queue_bytes. Large frames reach the byte limit long
-      # before the frame limit. A waiting message counts as a frame. The message layer queues only 8 MiB per
-      # class, so the next two rules cover large messages.
+      # The peers may see nothing, because a protocol with a bounded pipeline fills no queue.
+      - alert: ReplinkFramesNotTaken
+        expr: replink_peer_frame_wait_seconds > 60
+        labels: {severity: warning}
+        annotations:
+          summary: "the server on {{ $labels.instance }} takes no frames from replica {{ $labels.peer }} on lane {{ $labels.lane }}"
+          description: "It has paused the lane, or takes no events. Check its disk."
+
+      # A quarter of the default send_queue_frames and send_queue_bytes, on average: the queue of a sender
+      # that waits for room keeps emptying. Large frames reach the byte limit long before the frame limit. A
+      # waiting message counts as a frame. The message layer queues only 8 MiB per class, so the next two
+      # rules cover large messages.
       - alert: ReplinkSlowPeer
-        expr: replink_link_queue_frames > 512 or replink_link_queue_bytes > 67108864
+        expr: >
+          avg_over_time(replink_link_queue_frames[2m]) > 256
+          or avg_over_time(replink_link_queue_bytes[2m]) > 33554432
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "replica {{ $labels.peer }} is reading more slowly than {{ $labels.instance }} is sending"
 
       # A sender that waits leaves only 256 KiB in the queue and is never refused, so no other rule sees it.
+      # Each grant of credit resets the gauge for a moment.
       - alert: ReplinkSlowApplication
-        expr: replink_link_waits_for_credit == 1
+        expr: avg_over_time(replink_link_waits_for_credit[2m]) > 0.5
         for: 5m
         labels: {severity: warning}
         annotations:

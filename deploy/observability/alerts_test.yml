@@ -173,6 +173,22 @@ tests:
             exp_annotations:
               summary: links between a and replica 2 are flapping
 
+  - name: one bad lane among many is flapping, but one loss on each lane is not
+    interval: 15s
+    input_series:
+      - {series: 'replink_peer_recent_losses{instance="a", peer="1", lane="9", reason="violation"}', values: '1+1x8'}
+      - {series: 'replink_peer_recent_losses{instance="a", peer="2", lane="0", reason="reset"}', values: '1x8'}
+      - {series: 'replink_peer_recent_losses{instance="a", peer="2", lane="1", reason="reset"}', values: '1x8'}
+      - {series: 'replink_peer_recent_losses{instance="a", peer="2", lane="2", reason="reset"}', values: '1x8'}
+      - {series: 'replink_peer_recent_losses{instance="a", peer="2", lane="3", reason="reset"}', values: '1x8'}
+    alert_rule_test:
+      - {alertname: ReplinkLinksFlap, eval_time: 30s, exp_alerts: []}
+      - alertname: ReplinkLinksFlap
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, peer: "1"}
+            exp_annotations: {summary: links between a and replica 1 are flapping}
+
   - name: the first refused handshake fires on both a long-running and a new process
     interval: 15s
     input_series:
@@ -233,12 +249,13 @@ tests:
       - {alertname: ReplinkWeakerLink, eval_time: 30m30s, exp_alerts: []}
       - {alertname: ReplinkRefused, eval_time: 25m45s, exp_alerts: []}
 
-  - name: a peer that grants no credit for five minutes fires, and short waits do not
+  - name: a peer that grants little or no credit for five minutes fires, and short waits do not
     interval: 15s
     input_series:
       - {series: 'replink_link_waits_for_credit{instance="a", peer="1", lane="0"}', values: '1x40'}
       - {series: 'replink_link_waits_for_credit{instance="a", peer="2", lane="0"}', values: '1x12 0 1x12 0 1x12'}
       - {series: 'replink_link_waits_for_credit{instance="a", peer="3", lane="0"}', values: '0x40'}
+      - {series: 'replink_link_waits_for_credit{instance="a", peer="4", lane="0"}', values: '1x6 0x6 1x6 0x20'}
     alert_rule_test:
       - {alertname: ReplinkSlowApplication, eval_time: 4m, exp_alerts: []}
       - alertname: ReplinkSlowApplication
@@ -247,6 +264,36 @@ tests:
           - exp_labels: {severity: warning, instance: a, peer: "1", lane: "0"}
             exp_annotations:
               summary: the application on replica 1 is not taking the messages of a, or takes them too slowly
+          - exp_labels: {severity: warning, instance: a, peer: "2", lane: "0"}
+            exp_annotations:
+              summary: the application on replica 2 is not taking the messages of a, or takes them too slowly
+
+  - name: a queue that keeps filling and emptying fires, and a single burst does not
+    interval: 15s
+    input_series:
+      - {series: 'replink_link_queue_frames{instance="a", peer="1", lane="0"}', values: '900 500 100 700 0 900 500 100 700 0 900 500 100'}
+      - {series: 'replink_link_queue_frames{instance="a", peer="2", lane="0"}', values: '0x5 1024 0x6'}
+    alert_rule_test:
+      - alertname: ReplinkSlowPeer
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, peer: "1", lane: "0"}
+            exp_annotations: {summary: replica 1 is reading more slowly than a is sending}
+
+  - name: a frame that is not taken for a minute fires, and a server that keeps taking frames does not
+    interval: 15s
+    input_series:
+      - {series: 'replink_peer_frame_wait_seconds{instance="a", peer="1", lane="2"}', values: '0+15x8'}
+      - {series: 'replink_peer_frame_wait_seconds{instance="a", peer="2", lane="0"}', values: '0 15 30 45 2 17 32 47 1'}
+    alert_rule_test:
+      - {alertname: ReplinkFramesNotTaken, eval_time: 1m, exp_alerts: []}
+      - alertname: ReplinkFramesNotTaken
+        eval_time: 1m45s
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, peer: "1", lane: "2"}
+            exp_annotations:
+              summary: the server on a takes no frames from replica 1 on lane 2
+              description: It has paused the lane, or takes no events. Check its disk.
 
   - name: queues that stay half full for a minute fire, by frames or by bytes
     interval: 15s

@@ -25,7 +25,7 @@ pub struct Unhealthy {
     pub stalled_for: Duration,
 }
 
-/// The error of [`ready`]: a shard is stalled, too few voters are reachable, or the replica may not serve.
+/// The error of [`ready`]: the node has stopped, a shard is stalled, too few voters are reachable, or the replica may not serve.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct NotReady {
@@ -35,6 +35,7 @@ pub struct NotReady {
     pub voters: usize,
     /// Whether a cluster with the same name and key but another history counts this replica as a member.
     pub is_contested: bool,
+    is_stopped: bool,
     stall: Option<Unhealthy>,
     not_serving: Option<NotServing>,
 }
@@ -43,6 +44,9 @@ impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(stall) = self.stall {
             return stall.fmt(f);
+        }
+        if self.is_stopped {
+            return f.write_str("the node has stopped");
         }
         if let Some(not_serving) = self.not_serving {
             return not_serving.fmt(f);
@@ -56,7 +60,7 @@ impl fmt::Display for NotReady {
 /// # Errors
 ///
 /// Fails if a shard is stalled, which includes a paused `Cluster`. Such a shard delivers nothing, although it keeps its
-/// links for up to `NodeOptions::busy_max`.
+/// links for up to `NodeOptions::busy_max`. A shard that has stopped in an orderly way is not stalled.
 pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
     Criteria::new(&handle.config(), handle.replica()).healthy(&handle.stats())
 }
@@ -65,24 +69,29 @@ pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
 ///
 /// # Errors
 ///
-/// Fails if either does not hold, or if [`Handle::may_serve`] fails: the replica is catching up, contested or removed.
+/// Fails if either does not hold, if the node has stopped, or if [`Handle::may_serve`] fails: the replica is catching up, contested or
+/// removed.
 pub fn ready(handle: &Handle) -> Result<(), NotReady> {
-    Criteria::new(&handle.config(), handle.replica()).ready(&handle.stats(), handle.may_serve().err())
+    let criteria =
+        Criteria { is_stopped: handle.is_stopped(), ..Criteria::new(&handle.config(), handle.replica()) };
+    criteria.ready(&handle.stats(), handle.may_serve().err())
 }
 
-/// The settings that the checks depend on.
+/// What the checks depend on, besides the statistics.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Criteria {
     /// How long a shard may go without polling before it counts as stalled.
     pub(crate) heartbeat_timeout: Duration,
     /// Whether this replica is one of the voters.
     pub(crate) is_voter: bool,
+    /// Whether the node has stopped. A sole voter is a majority even then.
+    pub(crate) is_stopped: bool,
 }
 
 impl Criteria {
     pub(crate) fn new(config: &Config, replica: ReplicaId) -> Self {
         let is_voter = config.node(replica).is_some_and(|node| node.role == Role::Voter);
-        Self { heartbeat_timeout: config.link.heartbeat_timeout, is_voter }
+        Self { heartbeat_timeout: config.link.heartbeat_timeout, is_voter, is_stopped: false }
     }
 
     pub(crate) fn healthy(self, stats: &NodeStats) -> Result<(), Unhealthy> {
@@ -105,10 +114,10 @@ impl Criteria {
         let is_contested = not_serving == Some(NotServing::Contested);
         // A stalled shard does not notice that its links have closed, so `reachable` may be too high.
         let stall = self.healthy(stats).err();
-        if 2 * reachable > voters && not_serving.is_none() && stall.is_none() {
+        if 2 * reachable > voters && not_serving.is_none() && stall.is_none() && !self.is_stopped {
             Ok(())
         } else {
-            Err(NotReady { reachable, voters, is_contested, stall, not_serving })
+            Err(NotReady { reachable, voters, is_contested, is_stopped: self.is_stopped, stall, not_serving })
         }
     }
 }
@@ -120,7 +129,7 @@ mod tests {
     use super::*;
 
     fn criteria(is_voter: bool) -> Criteria {
-        Criteria { heartbeat_timeout: Duration::from_secs(5), is_voter }
+        Criteria { heartbeat_timeout: Duration::from_secs(5), is_voter, is_stopped: false }
     }
 
     #[test]
@@ -138,6 +147,16 @@ mod tests {
         assert!(without.healthy(&stats).is_err());
         stats.shards[1].last_turn = Duration::from_millis(10);
         assert_eq!(without.healthy(&stats), Ok(()));
+    }
+
+    #[test]
+    fn stopped_node_is_healthy_but_not_ready() {
+        let stopped = Criteria { is_stopped: true, ..criteria(true) };
+        assert_eq!(stopped.healthy(&NodeStats::default()), Ok(()));
+        assert_eq!(
+            stopped.ready(&NodeStats::default(), None).unwrap_err().to_string(),
+            "the node has stopped"
+        );
     }
 
     #[test]

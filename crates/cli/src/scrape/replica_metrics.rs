@@ -135,7 +135,9 @@ pub(crate) struct Link {
     /// How often the link was lost in the last five minutes, and the latest reason.
     pub(crate) recent_losses: Option<(u64, String)>,
     /// The time since the peer was last heard.
-    last_life: Option<Duration>,
+    pub(crate) last_life: Option<Duration>,
+    /// How long a frame has been ready without the server taking any from this lane.
+    pub(crate) frame_wait: Option<Duration>,
     version: Option<u8>,
     /// Whether the page has `replink_peer_up` for this link. Samples of other links are discarded at the end.
     is_listed: bool,
@@ -305,6 +307,7 @@ impl Collector {
                 |link, sample| link.is_inside_tls = boolean(sample.value) == Some(true)
             }
             "replink_peer_last_life_seconds" => |link, sample| link.last_life = duration(sample.value),
+            "replink_peer_frame_wait_seconds" => |link, sample| link.frame_wait = duration(sample.value),
             "replink_link_up_seconds" => |link, sample| link.up_for = duration(sample.value),
             "replink_link_round_trip_seconds" => |link, sample| link.round_trip = duration(sample.value),
             "replink_link_queue_frames" => |link, sample| link.queue_frames = count(sample.value),

@@ -62,6 +62,7 @@ impl Json<'_> {
             "up_since": up_since.map(|since| humantime::format_rfc3339_millis(since).to_string()),
             "round_trip_ms": link.round_trip.map(|time| time.as_micros() as f64 / 1e3),
             "silent_seconds": self.metrics.silence(link).map(|silence| silence.as_secs_f64()),
+            "frame_wait_seconds": link.frame_wait.map(|wait| wait.as_secs_f64()),
             "sealed": link.is_sealed,
             "inside_tls": link.is_up.then_some(link.is_inside_tls),
             "forward_secret": link.is_forward_secret,

@@ -27,6 +27,12 @@ const ROWS_MAX: usize = 4096;
 /// From this many recent losses, a link keeps failing. A peer that crashes or is killed causes only one.
 const LOSSES_MIN: u64 = 3;
 
+/// From this wait on, a lane's frames count as not taken. A server that is merely busy has shorter ones.
+const FRAME_WAIT_MIN: Duration = Duration::from_secs(5);
+
+/// How much older than the peer's last sign of liveness a failed attempt must be to count as past. A late reject is both at once.
+const REFUSAL_MARGIN: Duration = Duration::from_secs(1);
+
 const SILENCE_CAUSES: &str = "the peer is stalled, or the network drops all packets or only large ones";
 
 /// The width and colour settings of the output.
@@ -76,6 +82,7 @@ pub(super) fn text(metrics: &ReplicaMetrics, style: Style) -> Text {
     let notes = membership_notes(&metrics.membership)
         .chain(problems(metrics))
         .chain(silent_links(metrics))
+        .chain(waiting_frames(&metrics.links))
         .chain(failing_links(&metrics.links))
         .chain(closing_notes(&metrics.closing_links))
         .chain(reload_warning(metrics))
@@ -259,6 +266,20 @@ fn silent_links(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
     })
 }
 
+/// Returns one line per peer whose frames this replica's server does not take, for the lane that has waited longest.
+fn waiting_frames(links: &[Link]) -> impl Iterator<Item = String> {
+    links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
+        let link = lanes.iter().max_by_key(|link| link.frame_wait)?;
+        let ready = ago(link.frame_wait.filter(|&wait| wait >= FRAME_WAIT_MIN)?);
+        let lane = if lanes.len() > 1 { format!(" on lane {}", link.lane) } else { String::new() };
+        Some(format!(
+            "this replica's server TAKES NO FRAMES from replica {}{lane}: one was ready {ready} (it has paused the lane, or \
+             takes no events; check its disk)",
+            link.peer
+        ))
+    })
+}
+
 /// Returns one line per peer that has a link down. Several lanes usually fail for the same reason.
 fn problems(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
     metrics.links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
@@ -345,8 +366,23 @@ fn refusal(failure: &Failure, link: &Link) -> String {
     format!("{past}{}{by}, {}", failure.reason, ago(failure.ago))
 }
 
+/// Returns whether the lane has lost a link since `failure`. It may be down long before its server has taken the `Down`.
 fn has_ended_since(link: &Link, failure: &Failure) -> bool {
-    link.last_down.as_ref().is_some_and(|down| down.ago < failure.ago)
+    let was_heard_since = link.last_life.is_some_and(|heard| heard + REFUSAL_MARGIN < failure.ago);
+    link.last_down.as_ref().is_some_and(|down| down.ago < failure.ago) || (!link.is_up && was_heard_since)
+}
+
+/// Says what a lane waits for that has had a link, and no failed attempt since.
+fn next_step(metrics: &ReplicaMetrics, link: &Link) -> &'static str {
+    // The peer with the lower ID dials (H-1).
+    let is_dialed = Some(link.peer) < metrics.replica;
+    let has_frames_left = link.frame_wait.is_some_and(|wait| !wait.is_zero())
+        || metrics.closing_links.iter().any(|closing| (closing.peer, closing.lane) == (link.peer, link.lane));
+    match (is_dialed, has_frames_left) {
+        (true, _) => "this replica waits for it to dial",
+        (false, true) => "this replica lets the last link deliver its frames, and then dials again",
+        (false, false) => "this replica is dialing it",
+    }
 }
 
 /// Explains why a link is down, with a hint where one is known.
@@ -372,7 +408,9 @@ fn problem(metrics: &ReplicaMetrics, link: &Link) -> String {
         };
         format!("{who}: {}{advice}{keys}", refused.reason)
     });
-    let parts: Vec<_> = refused.into_iter().chain(ended).collect();
+    let has_had_link = link.last_life.is_some() || last_down.is_some();
+    let cause = refused.or_else(|| has_had_link.then(|| next_step(metrics, link).to_owned()));
+    let parts: Vec<_> = cause.into_iter().chain(ended).collect();
     // The peer with the lower ID dials (H-1). A connection that fails before its Hello names no replica.
     let may_have_dialed = Some(link.peer) < metrics.replica && metrics.failed_connections > 0;
     if !parts.is_empty() {

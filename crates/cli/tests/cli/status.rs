@@ -445,6 +445,36 @@ fn a_failure_from_before_a_link_that_has_ended_is_marked_as_past() {
     }
 }
 
+/// The server is behind, so it has not taken the link's `Down` yet.
+#[test]
+fn a_failure_from_before_a_link_that_still_delivers_is_not_the_cause() {
+    let samples = r#"replink_peer_up{peer="1",lane="0"} 0
+        replink_peer_last_life_seconds{peer="1",lane="0"} 3
+        replink_closing_links{peer="1",lane="0",key_id="ab"} 1
+        replink_peer_last_refusal_seconds{peer="1",reason="refused"} 12"#;
+    let shown = status_of(samples.to_owned(), &[]);
+    assert!(shown.contains("no link to replica 1: this replica lets the last link deliver"), "{shown}");
+    assert!(shown.ends_with("  earlier: refused, 12s ago"), "{shown}");
+}
+
+#[test]
+fn frames_that_the_server_does_not_take_are_reported() {
+    for (wait, is_reported) in [(0.5, false), (75.0, true)] {
+        let samples = format!(
+            r#"replink_peer_up{{peer="1",lane="0"}} 1
+            replink_peer_frame_wait_seconds{{peer="1",lane="0"}} {wait}"#
+        );
+        let shown = status_of(samples.clone(), &[]);
+        assert_eq!(
+            shown.contains("TAKES NO FRAMES from replica 1: one was ready 1m 15s ago"),
+            is_reported,
+            "{shown}"
+        );
+        let shown: Value = serde_json::from_str(&status_of(samples, &["--json"])).unwrap();
+        assert_eq!(shown["links"][0]["frame_wait_seconds"], wait);
+    }
+}
+
 #[test]
 fn closing_links_and_tls_are_shown() {
     let samples = r#"replink_peer_up{peer="1",lane="0"} 1

@@ -146,6 +146,14 @@ impl Snapshot {
             .iter()
             .filter_map(|link| Some((lane_labels(link.peer, link.lane), link.last_life?.as_secs_f64())));
         page.gauge("replink_peer_last_life_seconds", "Time since the peer was last heard from.", last_heard);
+        let frame_wait = links.iter().filter(|_| self.has_node).map(|link| {
+            (lane_labels(link.peer, link.lane), link.frame_wait.unwrap_or_default().as_secs_f64())
+        });
+        page.gauge(
+            "replink_peer_frame_wait_seconds",
+            "How long a frame has been ready without the server taking any from this lane.",
+            frame_wait,
+        );
         page.gauge(
             "replink_heartbeat_interval_seconds",
             "The configured time between pings; 0 if they are disabled.",

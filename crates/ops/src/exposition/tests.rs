@@ -59,6 +59,7 @@ fn stats() -> NodeStats {
     stats.dial_failures = vec![(ReplicaId(2), UnreachableReason::Refused, 5)];
     stats.peers = [0, 2].map(|id| PeerStats::new(ReplicaId(id), 0, Role::Voter)).into();
     (stats.peers[1].up, stats.peers[1].last_life) = (true, Some(Duration::from_millis(250)));
+    stats.peers[1].frame_wait = Some(Duration::from_millis(61_500));
     stats.shards = vec![ShardStats::new(Duration::from_millis(500))];
     (stats.backpressure, stats.links_renewed) = (3, vec![(ReplicaId(2), 7)]);
     let milliseconds = Duration::from_millis;
@@ -98,7 +99,11 @@ fn snapshot(stats: NodeStats) -> Snapshot {
                 invites_sighup: true,
             }),
             hash: "0123456789abcdef".to_owned(),
-            criteria: Criteria { heartbeat_timeout: Duration::from_secs(5), is_voter: true },
+            criteria: Criteria {
+                heartbeat_timeout: Duration::from_secs(5),
+                is_voter: true,
+                is_stopped: false,
+            },
             heartbeat_interval: Duration::from_millis(500),
             reloads: (4, 2),
             has_failed_reload: true,
@@ -139,6 +144,7 @@ fn every_statistic_appears_exactly_once() {
         "replink_peer_up{peer=\"0\",lane=\"0\"} 0",
         "replink_peer_up{peer=\"2\",lane=\"0\"} 1",
         "replink_peer_last_life_seconds{peer=\"2\",lane=\"0\"} 0.25",
+        "replink_peer_frame_wait_seconds{peer=\"2\",lane=\"0\"} 61.5",
         "replink_links_ended_total{peer=\"2\",reason=\"silent\"} 8",
         "replink_links_ended_total{peer=\"7\",reason=\"left\"} 1",
         "replink_dial_failures_total{peer=\"2\",reason=\"refused\"} 5",

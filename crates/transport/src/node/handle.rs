@@ -356,7 +356,7 @@ impl<S: Socket> Handle<S> {
                 sent,
                 is_inside_tls: false,
                 waits_for_credit: waiting.lacks_credit,
-                round_trip: link.round_trip(),
+                round_trip: self.shared.reported_round_trip(link, now),
             }
         };
         // Under this lock each link is either routed or in the totals, never both or neither.
@@ -632,7 +632,8 @@ impl<S: Socket> Handle<S> {
             let heard = link.as_ref().map(|link| link.activity.last_heard(now));
             let heard = heard.or_else(|| self.shared.counters.last_heard(target));
             let last_life = heard.map(|heard| Duration::from_nanos(now.saturating_sub(heard)));
-            PeerStats { peer, lane, role, up: link.is_some(), last_life }
+            let frame_wait = self.shared.lanes.frame_wait(target, now);
+            PeerStats { peer, lane, role, up: link.is_some(), last_life, frame_wait }
         };
         let peers = settings.mesh.roster().filter(|&(peer, _)| peer != self.shared.replica);
         peers
@@ -663,8 +664,7 @@ impl<S: Socket> Handle<S> {
 
     fn shard_stats(&self) -> Vec<ShardStats> {
         let now = self.shared.nanos(self.shared.now());
-        let polled_at = self.shared.clocks.iter().map(|clock| clock.busy_since().unwrap_or(now));
-        polled_at.map(|at| ShardStats::new(Duration::from_nanos(now.saturating_sub(at)))).collect()
+        self.shared.clocks.iter().map(|clock| ShardStats::new(clock.unpolled_for(now))).collect()
     }
 }
 

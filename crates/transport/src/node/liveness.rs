@@ -55,6 +55,8 @@ pub(super) struct ShardClock {
     away_since: AtomicU64,
     /// Until when the shard counts as having a backlog, because a poll has run out of time with frames left.
     backlog_until: AtomicU64,
+    /// Whether the shard has ended in an orderly way, so that nobody has to poll it any more.
+    is_retired: AtomicBool,
 }
 
 /// A shard's wait in its driver, from [`ShardClock::begin_wait`] to [`ShardClock::end_wait`].
@@ -113,6 +115,17 @@ impl ShardClock {
         now < self.backlog_until.load(Ordering::Relaxed)
     }
 
+    /// Records that the shard needs no more polls.
+    pub(super) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns for how long a poll of the shard has been due.
+    pub(super) fn unpolled_for(&self, now: u64) -> Duration {
+        let since = self.busy_since().filter(|_| !self.is_retired.load(Ordering::Relaxed));
+        Duration::from_nanos(now.saturating_sub(since.unwrap_or(now)))
+    }
+
     /// Returns when the shard last checked for input, or `None` while it waits in its driver.
     pub(super) fn busy_since(&self) -> Option<u64> {
         (!self.waiting.load(Ordering::Relaxed)).then(|| self.polled_at.load(Ordering::Relaxed))
@@ -125,6 +138,10 @@ pub(super) struct Activity {
     heard_at: AtomicU64,
     /// Since when input has been waiting to be decoded, or 0 if there is none.
     pending_since: AtomicU64,
+    /// Since when a whole frame has kept the link from being read, or 0. It ends once the input is decoded to its end.
+    held_since: AtomicU64,
+    /// For how long earlier frames have done that, in total.
+    held_for: AtomicU64,
     /// When the current owner adopted the link. No shard watches a link while it moves.
     adopted_at: AtomicU64,
     /// Whether a frame has arrived in part, or is whole but held back (C-2).
@@ -155,6 +172,8 @@ impl Activity {
         Self {
             heard_at: AtomicU64::new(now),
             pending_since: AtomicU64::new(0),
+            held_since: AtomicU64::new(0),
+            held_for: AtomicU64::new(0),
             adopted_at: AtomicU64::new(now),
             partial_frame: AtomicBool::new(false),
             partial_frame_reported: AtomicBool::new(false),
@@ -184,6 +203,9 @@ impl Activity {
     /// Only input that `shows_liveness` resets the heartbeat timer (C-1).
     #[inline]
     pub(super) fn input_decoded(&self, shows_liveness: bool, partial_frame: bool, now: u64) -> bool {
+        if self.held_since.load(Ordering::Relaxed) != 0 {
+            self.end_hold(now);
+        }
         self.record(shows_liveness, partial_frame, now);
         self.pending_since.store(0, Ordering::Release);
         partial_frame && self.should_report_partial_frame()
@@ -193,8 +215,26 @@ impl Activity {
     ///
     /// The peer's pings may be stuck behind that frame, so control treats it as partial and pings (C-2).
     pub(super) fn frame_held(&self, shows_liveness: bool, now: u64) -> bool {
+        if self.held_since.load(Ordering::Relaxed) == 0 {
+            self.held_since.store(now.max(1), Ordering::Relaxed);
+        }
         self.record(shows_liveness, true, now);
         self.should_report_partial_frame()
+    }
+
+    /// Lets the silence count on from where it stood still. The peer's next sign of liveness may still be in the socket (C-2).
+    #[cold]
+    fn end_hold(&self, now: u64) {
+        self.heard_at.store(self.last_heard(now), Ordering::Relaxed);
+        self.held_for.store(self.time_held(now), Ordering::Relaxed);
+        self.held_since.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns for how long frames that waited have kept the link from being read, since it came up.
+    pub(super) fn time_held(&self, now: u64) -> u64 {
+        let since = self.held_since.load(Ordering::Relaxed);
+        let current = if since == 0 { 0 } else { now.saturating_sub(since) };
+        self.held_for.load(Ordering::Relaxed).saturating_add(current)
     }
 
     #[inline]
@@ -515,6 +555,17 @@ mod tests {
         activity.input_pending(160);
         assert!(activity.frame_held(true, 161));
         assert_eq!(activity.last_heard(900), 900);
+    }
+
+    /// C-2: the frame showed liveness when it arrived, and does not do so again when it is taken.
+    #[test]
+    fn the_time_that_a_frame_was_held_never_counts_as_silence() {
+        let activity = Activity::new(100);
+        activity.input_pending(160);
+        activity.frame_held(true, 161);
+        activity.input_decoded(false, false, 900);
+        assert_eq!(activity.last_heard(940), 900);
+        assert_eq!(activity.time_held(940), 739);
     }
 
     /// C-1: the grace must not renew itself, because the peer may have died during the move.

@@ -56,6 +56,7 @@ mod loom_tests;
 )]
 mod mailbox;
 mod options;
+mod ping_log;
 mod settings;
 mod shard;
 mod shared;

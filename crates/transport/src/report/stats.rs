@@ -122,12 +122,15 @@ pub struct PeerStats {
     /// The time since the peer's last sign of liveness on this lane ([C-1](crate::protocol#c-1)), on the current
     /// or an earlier link. `None` if there has been none.
     pub last_life: Option<Duration>,
+    /// How long a frame has been ready without the server taking any from this lane, across renewals. `None` if no frame is known to wait,
+    /// and on links without a node.
+    pub frame_wait: Option<Duration>,
 }
 
 impl PeerStats {
     /// Creates the entry for a lane that has never been up. Useful for testing code that reads statistics.
     pub fn new(peer: ReplicaId, lane: u16, role: Role) -> Self {
-        Self { peer, lane, role, up: false, last_life: None }
+        Self { peer, lane, role, up: false, last_life: None, frame_wait: None }
     }
 }
 
@@ -135,7 +138,7 @@ impl PeerStats {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ShardStats {
-    /// The time since the shard was last polled. Zero while it waits for I/O.
+    /// The time since the shard was last polled. Zero while it waits for I/O, and after an orderly stop.
     pub last_turn: Duration,
 }
 
@@ -269,6 +272,9 @@ pub struct LinkStats {
     /// Whether the link's handshake is bound to a TLS session, which protects its frames even if they are not sealed.
     pub is_inside_tls: bool,
     /// The round-trip time, once a ping has been answered.
+    ///
+    /// On a node it is never shorter than the age of the oldest unanswered ping. A ping does not count if its pong has mostly waited behind
+    /// frames that this server had not taken.
     pub round_trip: Option<RoundTrip>,
 }
 

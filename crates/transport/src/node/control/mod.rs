@@ -821,13 +821,15 @@ impl<D: Driver> Control<D> {
         let Some(link) = self.links.get(id) else { return }; // The link finished first, or is a probe.
         // Take the pong first: the ping that it answers is then certain to be in the list.
         let echo = link.activity.take_pong();
-        for (counter, sent) in link.take_pings() {
+        for (counter, sent) in link.pings().take_unreported() {
             self.mesh.handle_ping_sent(id, counter, sent);
         }
         self.mesh.handle_pong(id, echo, now);
         if let Some(round_trip) = self.mesh.round_trip(id) {
             link.set_round_trip(round_trip);
-            self.shared.counters.round_trips.count(round_trip.last);
+        }
+        if let Some(sample) = link.pings().handle_pong(echo, self.shared.moment(link, now)) {
+            self.shared.counters.round_trips.count(sample);
         }
     }
 
@@ -914,7 +916,6 @@ impl<D: Driver> Control<D> {
         };
         self.unroute_for_good(id);
         let (peer, address) = (link.peer(), link.address);
-        self.shared.counters.record_last_heard(peer.into(), link.activity.last_heard(self.shared.nanos(now)));
         match end.mesh_reason() {
             None => self.diagnostics.link_renewed(peer, address),
             Some(reason) => {
@@ -935,6 +936,9 @@ impl<D: Driver> Control<D> {
     /// Stops routing frames to a link, which may keep delivering, and moves its traffic into the totals of ended links. Idempotent.
     fn unroute(&mut self, id: LinkId) {
         if let Some(LinkEntry { link, tally, .. }) = self.links.entry_mut(id) {
+            // The statistics find a lane's last sign of liveness through its route. The `Down` may follow much later.
+            let heard = link.activity.last_heard(self.shared.nanos(self.shared.now()));
+            self.shared.counters.record_last_heard(link.peer().into(), heard);
             self.shared.retire(link, tally, || self.shared.routes.remove(link));
         }
     }

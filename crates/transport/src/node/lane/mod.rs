@@ -2,6 +2,7 @@
 //!
 //! Every link of a lane refers to the same value. So nothing has to be passed on when a link is renewed, moved or replaced.
 
+mod frame_wait;
 mod gate;
 mod line;
 
@@ -9,7 +10,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use self::frame_wait::FrameWait;
+pub(super) use self::frame_wait::ReadyFrame;
 use self::gate::Gate;
 use self::line::Line;
 pub(super) use self::line::Ticket;
@@ -26,13 +30,19 @@ pub(super) struct Lane {
     pub(super) gate: Gate,
     /// Orders the sends that wait.
     pub(super) line: Line,
+    pub(super) frame_wait: FrameWait,
     /// The id of the newest link, until it is certain that no renewal will continue it. Only control writes this.
     connected_by: AtomicU64,
 }
 
 impl Default for Lane {
     fn default() -> Self {
-        Self { gate: Gate::default(), line: Line::default(), connected_by: AtomicU64::new(NO_LINK) }
+        Self {
+            gate: Gate::default(),
+            line: Line::default(),
+            frame_wait: FrameWait::default(),
+            connected_by: AtomicU64::new(NO_LINK),
+        }
     }
 }
 
@@ -64,6 +74,10 @@ impl Lanes {
 
     pub(super) fn is_connected(&self, target: PeerLane) -> bool {
         lock(&self.0).get(&target).is_some_and(|lane| lane.is_connected())
+    }
+
+    pub(super) fn frame_wait(&self, target: PeerLane, now: u64) -> Option<Duration> {
+        lock(&self.0).get(&target)?.frame_wait.elapsed(now)
     }
 }
 

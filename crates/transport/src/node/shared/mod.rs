@@ -32,10 +32,11 @@ use super::lane::{Lane, Lanes};
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::{self, Activity, Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
+use super::ping_log::Moment;
 use super::settings::{ReloadError, Settings};
 use crate::os::driver::{Clock, Socket};
 use crate::proto::memory::FrameMemory;
-use crate::proto::mesh::{DownReason, Loss};
+use crate::proto::mesh::{DownReason, Loss, RoundTrip};
 use crate::proto::peer_lane::PeerLane;
 use crate::report::failures::Failures;
 use crate::report::stats::{Counters, Tally};
@@ -200,7 +201,9 @@ impl<S: Socket> Shared<S> {
         let replica = self.replica;
         if thread::panicking() {
             tracing::error!(%replica, shard, "a shard was dropped by a panic; this replica is closing its links");
-        } else if is_first && !self.lifecycle.is_shutdown_requested() {
+        } else if self.lifecycle.is_shutdown_requested() {
+            self.clocks[shard].retire();
+        } else if is_first {
             tracing::error!(
                 %replica,
                 shard,
@@ -236,9 +239,24 @@ impl<S: Socket> Shared<S> {
 
     /// Sends a ping on `link`, from any thread.
     pub(super) fn ping(&self, link: &SharedLink<S>, now: Instant) {
-        if link.ping(now) {
+        if link.ping(self.moment(link, now)) {
             self.flusher.after_write(link);
         }
+    }
+
+    /// Pairs `now` with the time for which frames that waited have kept `link` from being read.
+    pub(super) fn moment(&self, link: &SharedLink<S>, now: Instant) -> Moment {
+        Moment { at: now, own_delay: Duration::from_nanos(link.activity.time_held(self.nanos(now))) }
+    }
+
+    /// Returns the round trip that the statistics show for `link`.
+    pub(super) fn reported_round_trip(&self, link: &SharedLink<S>, now: Instant) -> Option<RoundTrip> {
+        let (owner, mut now) = (link.shard(), self.moment(link, now));
+        // A shard that is away reads no pongs either.
+        if !self.waits_in_outer_loop(owner) {
+            now.own_delay += self.busy_for(owner, now.at).unwrap_or_default();
+        }
+        link.pings().round_trip(now)
     }
 
     /// Moves a link's traffic into the totals of ended links, and takes it out of the routes with `unroute`.

@@ -20,6 +20,13 @@ impl RoundTrip {
     pub fn new(last: Duration) -> Self {
         Self { last, smoothed: last }
     }
+
+    /// Returns the estimate that follows from the one `before` and a new sample.
+    pub(crate) fn after(before: Option<Self>, last: Duration) -> Self {
+        let smoothed =
+            before.map_or(last, |before| before.smoothed.saturating_mul(7).saturating_add(last) / 8);
+        Self { last, smoothed }
+    }
 }
 
 /// The unanswered pings of one link, and the results so far.
@@ -57,14 +64,8 @@ impl RoundTrips {
         // A pong also settles earlier pings, whose pongs a slow peer may have dropped.
         self.in_flight.drain(..=index);
         let last = now.saturating_duration_since(sent);
-        let (smoothed, shortest) = match self.round_trip {
-            Some(before) => {
-                ((before.smoothed.saturating_mul(7).saturating_add(last)) / 8, self.shortest.min(last))
-            }
-            None => (last, last),
-        };
-        self.shortest = shortest;
-        self.round_trip = Some(RoundTrip { last, smoothed });
+        self.shortest = if self.round_trip.is_some() { self.shortest.min(last) } else { last };
+        self.round_trip = Some(RoundTrip::after(self.round_trip, last));
         Some(sent)
     }
 }

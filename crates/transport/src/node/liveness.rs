@@ -6,7 +6,6 @@
 //!
 //! - [`ShardClock`] records when each shard last polled its driver.
 //! - [`Activity`] records what the owning shard has seen on one link.
-//! - [`AckMonitor`] detects vanished hosts on links that have no heartbeats.
 //! - [`spawn_keepalive`] starts the thread that pings while a shard is busy.
 //!
 //! Times of type `u64` are nanoseconds since the node's epoch, so that they fit in atomics.
@@ -17,10 +16,8 @@ use std::sync::{OnceLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::os::driver::Socket;
-use crate::proto::live::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
 use crate::proto::live::pulse::pings_faster_when_stuck;
-use crate::proto::mesh::{ARRIVING_INTERVAL, InputEnd, LinkId, MeshSettings};
+use crate::proto::mesh::{ARRIVING_INTERVAL, InputEnd, MeshSettings};
 use crate::sys::start_thread;
 
 /// An embedder that runs this long between two polls may have made its shard miss signs of liveness.
@@ -198,6 +195,11 @@ impl Activity {
         }
     }
 
+    /// Returns whether input waits to be decoded. The peer's silence does not count meanwhile.
+    pub(super) fn has_pending_input(&self) -> bool {
+        self.pending_since.load(Ordering::Acquire) != 0
+    }
+
     /// Records that all input has been decoded. Returns whether to report a partial frame to control (C-2).
     ///
     /// Only input that `shows_liveness` resets the heartbeat timer (C-1).
@@ -267,7 +269,7 @@ impl Activity {
 
     /// Returns whether the driver has reported input that may hold the link's first unread frame.
     pub(super) fn has_undecoded_input(&self) -> bool {
-        self.pending_since.load(Ordering::Acquire) != 0 && !self.has_unread_frame()
+        self.has_pending_input() && !self.has_unread_frame()
     }
 
     /// Returns whether [`Activity::has_unread_frame`] may be out of date, because shard `owner` has not looked at all input.
@@ -381,43 +383,6 @@ impl Activity {
     fn grace(&self, unobserved: bool, lead: Duration, now: u64) -> u64 {
         let unwatched_at = if unobserved { now } else { self.adopted_at.load(Ordering::Acquire) };
         unwatched_at.saturating_sub(as_nanos(lead))
-    }
-}
-
-/// Detects vanished hosts on links without heartbeats: version 1 links, or all links if heartbeats are off.
-///
-/// TCP keepalive covers such a link while it is idle. It stops once data is in flight, so this type
-/// periodically checks how long that data has gone unacknowledged.
-#[derive(Default)]
-pub(super) struct AckMonitor {
-    next_check: Option<Instant>,
-}
-
-impl AckMonitor {
-    /// Enables TCP keepalive on `socket` and makes sure that a check is scheduled.
-    pub(super) fn watch(&mut self, socket: &impl Socket, now: Instant) {
-        socket.keep_alive();
-        self.next_check.get_or_insert(now + ACK_CHECK_INTERVAL);
-    }
-
-    pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.next_check
-    }
-
-    /// Checks the `watched` links if a check is due, and returns those whose host has vanished.
-    pub(super) fn poll_vanished<'a, S: Socket>(
-        &mut self,
-        watched: impl Iterator<Item = (LinkId, &'a S, &'a mut AckTimeout)>,
-        now: Instant,
-    ) -> Vec<LinkId> {
-        if self.next_check.is_none_or(|due| due > now) {
-            return Vec::new();
-        }
-        let mut watched = watched.peekable();
-        self.next_check = watched.peek().map(|_| now + ACK_CHECK_INTERVAL);
-        watched
-            .filter_map(|(id, socket, acks)| acks.is_over(socket.unacknowledged_for(), now).then_some(id))
-            .collect()
     }
 }
 

@@ -240,15 +240,33 @@ impl PacedPair {
         threads.nth(shard).unwrap().suspended_until = until;
     }
 
+    /// Ends the process of a replica, whose host closes its sockets.
+    pub(super) fn kill(&mut self, id: ReplicaId) {
+        self.suspend(id, 3600 * SECOND);
+        self.network.lock().kill(self.processes[usize::from(id.0)], false);
+    }
+
     /// Freezes a replica for good, and starts it again on another host, with a new server.
     pub(super) fn replace(&mut self, id: ReplicaId) {
         self.suspend(id, 3600 * SECOND);
-        let (host, process) = (HostId(2), ProcessId(3));
+        let host = HostId(2);
         let move_it = |config: &mut Config| config.nodes[usize::from(id.0)].address = address_of(host).into();
         let mut config = self.server(id).handle.config();
         move_it(&mut config);
         let peer = self.server(id).peer();
         self.reload(peer, move_it);
+        self.start_again(id, host, config);
+    }
+
+    /// Kills a replica, and starts it again with a new server.
+    pub(super) fn restart(&mut self, id: ReplicaId) {
+        self.kill(id);
+        let config = self.server(id).handle.config();
+        self.start_again(id, HostId(id.0), config);
+    }
+
+    fn start_again(&mut self, id: ReplicaId, host: HostId, config: Config) {
+        let process = self.new_process(id);
         self.server(id).handle.shutdown(); // This only keeps its shards from logging an error when they are dropped.
         let site = Site { network: &self.network, host, process, shards: 1 };
         let shard = site

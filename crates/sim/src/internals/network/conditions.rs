@@ -29,6 +29,8 @@ pub struct Conditions {
     pub drivers_pause: bool,
     /// If not, the end of one direction also ends the other, as it does behind some proxies.
     pub passes_half_close: bool,
+    /// Whether bytes that have arrived can still be read after a reset or a shutdown, as on Linux.
+    pub keeps_arrived_bytes: bool,
     /// One in this many connection registrations fails; 0 for none.
     pub register_errors: usize,
     pub names: NameServer,
@@ -48,6 +50,7 @@ impl Conditions {
             lateness: NORMAL_LATENESS,
             drivers_pause: true,
             passes_half_close: true,
+            keeps_arrived_bytes: false,
             register_errors: 0,
             names: NameServer::Answers,
         }

@@ -331,6 +331,15 @@ impl State {
         tcp.kill(env, *drivers, process, silently);
     }
 
+    /// Simulates acknowledgements on all established connections. Otherwise only those with keepalive have them.
+    pub fn track_acknowledgements(&mut self) {
+        for connection in self.established() {
+            for side in 0..2 {
+                self.keep_alive(EndId { connection, side });
+            }
+        }
+    }
+
     pub(crate) fn keep_alive(&mut self, end: EndId) {
         let (env, tcp, _) = &mut self.split();
         tcp.keep_alive(env, end);

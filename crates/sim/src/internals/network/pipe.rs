@@ -89,11 +89,10 @@ impl Pipe {
         landed
     }
 
-    /// Discards everything that has not been read.
-    pub(super) fn lose(&mut self) {
+    /// Discards everything that has not arrived.
+    pub(super) fn lose_in_flight(&mut self) {
         self.in_flight.clear();
         self.bytes_in_flight = 0;
-        self.arrived.clear();
     }
 
     /// Returns the size of the receive buffer in bytes.

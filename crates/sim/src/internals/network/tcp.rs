@@ -457,7 +457,7 @@ impl Tcp {
     ) -> io::Result<usize> {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return Ok(0) };
         let (this, pipe) = (&connection.ends[end.side], &connection.pipes[1 - end.side]);
-        // Buffered data is read before an error is reported. A reset has already discarded it.
+        // Buffered data is read before an error is reported. A reset may have discarded it.
         if let Some(kind) = this.failed.filter(|_| pipe.arrived.is_empty()) {
             return Err(kind.into());
         }
@@ -465,7 +465,12 @@ impl Tcp {
             return Err(kind.into());
         }
         let available = pipe.arrived.len().min(max);
-        if this.shut || (pipe.arrived.is_empty() && pipe.end_arrived) {
+        let is_over = if pipe.arrived.is_empty() {
+            this.shut || pipe.end_arrived
+        } else {
+            this.shut && !env.conditions.keeps_arrived_bytes
+        };
+        if is_over {
             return Ok(0);
         }
         if available == 0 {
@@ -583,7 +588,11 @@ impl Tcp {
     /// Handles a reset that arrives at `end`.
     fn handle_reset(&mut self, env: &mut Environment<'_>, ready: &mut dyn Readiness, end: EndId) {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
-        connection.pipes[1 - end.side].lose();
+        let pipe = &mut connection.pipes[1 - end.side];
+        pipe.lose_in_flight();
+        if !env.conditions.keeps_arrived_bytes {
+            pipe.arrived.clear();
+        }
         if connection.ends[end.side].failed.is_some() {
             return;
         }

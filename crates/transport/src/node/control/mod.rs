@@ -7,7 +7,7 @@
 //! - [`Handshakes`] turns connections and dials into authenticated sockets.
 //! - [`LinkTable`] tracks each link until it has finished.
 //! - [`WrittenLinks`] keeps a replaced link open until the peer's host has acknowledged its frames.
-//! - [`AckMonitor`] notices a vanished host on a link without heartbeats.
+//! - [`AckMonitor`] notices a vanished host where heartbeats cannot.
 //! - [`HandOff`] tracks the export of the links to another process.
 //! - [`ParkedLinks`] holds inherited links until their peers are in the roster.
 //! - [`Departures`] keeps the links of removed members up for the message layer.
@@ -34,6 +34,7 @@
 //! Owners do not report each frame. They update a link's `Activity`, which control reads only when the mesh
 //! [needs it](observations). So a busy link costs control nothing.
 
+mod ack_monitor;
 mod diagnostics;
 mod hand_off;
 mod handshakes;
@@ -63,7 +64,6 @@ use super::kit::departures::Departures;
 use super::kit::introductions::{self, IntroductionCommand, Introductions};
 use super::kit::parked::ParkedLinks;
 use super::link::{Ending, LinkOwner, OpenLink, OwnedLink, SharedLink};
-use super::liveness::AckMonitor;
 use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
 use super::settings::Settings;
 use super::shared::Shared;
@@ -79,6 +79,7 @@ use crate::proto::peer_lane::PeerLane;
 use crate::report::own_address::OwnAddressWatch;
 use crate::report::stats::RejectedBy;
 use crate::report::warning::Warning;
+use ack_monitor::AckMonitor;
 pub(super) use diagnostics::report_down;
 use diagnostics::{Diagnostics, Origin};
 use hand_off::HandOff;
@@ -278,7 +279,7 @@ impl<D: Driver> Control<D> {
             self.reconfigure_mesh(&Arc::clone(&self.settings), now, driver);
         }
         self.continue_hand_off(driver);
-        self.close_vanished_links(now, driver);
+        self.fail_vanished_links(now, driver);
         let unauthenticated = || self.links.up().filter(|link| !link.is_authenticated()).count();
         self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
         // Every step above, and every report since the last tick, may have queued actions.
@@ -798,13 +799,7 @@ impl<D: Driver> Control<D> {
                 self.step_mesh(now, random, |mesh, step| mesh.handle_closed_with(id, reason, step));
                 self.links.handle_disconnect(id);
             }
-            LinkReport::WriteFailed { is_held } => {
-                self.unroute_for_good(id);
-                // Any other link first delivers what it has. A link with a restarted peer would discard that.
-                if is_held {
-                    self.step_mesh(now, random, |mesh, step| mesh.handle_write_failure(id, step));
-                }
-            }
+            LinkReport::WriteFailed { is_held } => self.handle_write_failure(id, is_held, now, random),
             LinkReport::DownSeen => self.links.handle_down_seen(id),
         }
         self.run_link_commands();
@@ -863,16 +858,20 @@ impl<D: Driver> Control<D> {
         self.step_mesh(now, driver.random(), |mesh, step| mesh.reconfigure_with(settings, step));
     }
 
-    /// Closes the links without heartbeats whose peer has stopped acknowledging data.
-    fn close_vanished_links(&mut self, now: Instant, driver: &mut D) {
-        let watched =
-            self.links.up_entries_mut().filter(|entry| !self.settings.mesh.pings(entry.link.peer()));
-        let watched = watched.map(|entry| (entry.link.id(), entry.link.socket(), &mut entry.acks));
-        for id in self.acks.poll_vanished(watched, now) {
-            let reason = DownReason::Lost(Loss::of(io::ErrorKind::TimedOut));
-            self.step_mesh(now, driver.random(), |mesh, step| mesh.handle_closed_with(id, reason, step));
-            self.close_link(id); // Only now is it known whether the reason is open.
+    /// Treats each link whose peer's host has vanished as if a write had failed. The frames that have arrived are still delivered.
+    fn fail_vanished_links(&mut self, now: Instant, driver: &mut D) {
+        for id in self.acks.poll_vanished(&mut self.links, &self.settings.mesh, now) {
+            let Some(link) = self.links.get_connected(id) else { continue };
+            link.outbound.fail_with(io::ErrorKind::TimedOut);
+            link.socket().shutdown();
+            // The owner reports this too, but it may be busy.
+            self.handle_write_failure(id, false, now, driver.random());
         }
+    }
+
+    fn handle_write_failure(&mut self, id: LinkId, is_held: bool, now: Instant, random: u64) {
+        self.unroute_for_good(id);
+        self.step_mesh(now, random, |mesh, step| mesh.handle_write_failure(id, is_held, step));
     }
 
     /// Closes a link's connection at once.

@@ -155,7 +155,6 @@ impl<Id: Copy + Eq> Chain<Id> {
     }
 
     /// Keeps any further link from continuing `id`, which is about to lose frames.
-    #[cfg(feature = "node")]
     pub(crate) fn forget(&mut self, id: Id) {
         self.newest.take_if(|newest| newest.id == id);
     }

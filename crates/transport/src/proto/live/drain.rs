@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | accept the link | continues it | without a limit |
 //! | accept the link | does not, or none is up | for a minute, if the close [is for a key](is_for_key) |
+//! | accept the link, whose connection has broken | does not, or none is up | without a limit, if the close is for a key |
 //! | refuse only its key | vouches for it | without a limit |
 //! | refuse its key, version or flags | does not vouch for it | as if they accepted it, but the link ends a minute after the reload |
 //! | have removed its peer | | not at all, and the link ends `leave_max` after the reload |
@@ -100,11 +101,13 @@ pub(crate) struct Drain {
     acceptance: Acceptance,
     replacement: Replacement,
     close: Close,
+    /// Whether the connection has broken, so that the peer cannot add to the input.
+    is_broken: bool,
     /// Set while the settings refuse the link, and no replacement vouches for it.
     retired_until: Option<Instant>,
     /// Set while the peer is not on the roster.
     removed_until: Option<Instant>,
-    /// Set while the link closes for a key, and no link continues it.
+    /// Set while the link closes for a key, no link continues it, and its peer can still send.
     unreplaced_until: Option<Instant>,
 }
 
@@ -114,6 +117,7 @@ impl Drain {
             acceptance: Acceptance::Accepted,
             replacement: Replacement::NONE,
             close: Close::Ordinary,
+            is_broken: false,
             retired_until: None,
             removed_until: None,
             unreplaced_until: None,
@@ -155,6 +159,14 @@ impl Drain {
         }
     }
 
+    /// Records that the connection has broken. Returns whether that is news.
+    #[cfg(feature = "node")]
+    pub(crate) fn handle_break(&mut self, now: Instant) -> bool {
+        let is_news = !std::mem::replace(&mut self.is_broken, true);
+        self.update_timers(now);
+        is_news
+    }
+
     /// Stops all further extensions, because this end is stopping, or wants nothing more from the peer.
     pub(crate) fn hurry(&mut self) {
         self.close = Close::Hurried;
@@ -170,7 +182,7 @@ impl Drain {
             Acceptance::Refused => true,
         };
         run_while(&mut self.retired_until, is_retired, now + RETIRED_MAX);
-        let is_unreplaced = self.close == Close::ForKey && !self.is_continued();
+        let is_unreplaced = self.close == Close::ForKey && !self.is_continued() && !self.is_broken;
         run_while(&mut self.unreplaced_until, is_unreplaced, now + UNREPLACED_MAX);
     }
 

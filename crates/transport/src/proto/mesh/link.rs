@@ -54,6 +54,8 @@ pub(super) struct MeshLink {
     liveness: Liveness,
     pings: Pings,
     round_trips: RoundTrips,
+    /// When a dialer stops waiting for the embedder to take the frames of a broken connection (D-14).
+    redial_at: Option<Instant>,
 }
 
 enum LinkPhase {
@@ -85,6 +87,8 @@ pub(super) enum LinkTimeout {
     Ping,
     /// Dial a replacement.
     Renew,
+    /// Dial the lane of this broken link again.
+    Redial,
     /// Begin a graceful close.
     Goodbye(GoodbyeReason),
     /// Close the connection and take the link down.
@@ -153,6 +157,7 @@ impl MeshLink {
             liveness: Liveness::new(now),
             pings: Pings::new(&peer, settings, now),
             round_trips: RoundTrips::default(),
+            redial_at: None,
         }
     }
 
@@ -224,6 +229,14 @@ impl MeshLink {
 
     pub(super) fn handle_fault(&mut self) {
         self.goodbyes.handle_fault();
+    }
+
+    /// Records that the connection has broken. Only the first call has an effect.
+    #[cfg(feature = "node")]
+    pub(super) fn handle_write_failure(&mut self, settings: &MeshSettings, now: Instant) {
+        if self.drain.handle_break(now) && self.peer.side == replink_handshake::Side::Dialer {
+            self.redial_at = Some(now + settings.leave_max());
+        }
     }
 
     /// Starts the wait for the replacement that the peer's goodbye has announced.
@@ -331,11 +344,14 @@ impl MeshLink {
             }
             other => [other.close().map(GracefulClose::deadline), None, None],
         };
-        timers.into_iter().flatten().chain(self.drain.cutoff()).min()
+        timers.into_iter().flatten().chain(self.drain.cutoff()).chain(self.redial_at).min()
     }
 
     /// Returns what to do about the most important timer that has expired.
     pub(super) fn poll_timeout(&mut self, settings: &MeshSettings, now: Instant) -> Option<LinkTimeout> {
+        if self.redial_at.take_if(|at| *at <= now).is_some() {
+            return Some(LinkTimeout::Redial);
+        }
         let is_due = self.due(settings).is_some_and(|due| due <= now);
         match &mut self.phase {
             LinkPhase::Up(_) if self.drain.cutoff().is_some_and(|at| at <= now) => {

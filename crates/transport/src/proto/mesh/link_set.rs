@@ -259,6 +259,7 @@ impl LinkSet {
         match link.poll_timeout(cx.settings, cx.now) {
             Some(LinkTimeout::Ping) => self.emit(Action::Ping { link: id }),
             Some(LinkTimeout::Renew) => self.outputs.push_back(Output::RenewalDue(id)),
+            Some(LinkTimeout::Redial) => self.redial_broken(id, cx),
             Some(LinkTimeout::Goodbye(reason)) => self.close_gracefully(id, reason, cx),
             Some(LinkTimeout::Abort(reason)) => self.abort(id, reason, cx),
             Some(LinkTimeout::GiveUp) => {
@@ -309,9 +310,19 @@ impl LinkSet {
         }
     }
 
-    /// Handles a link that is up, but can no longer be written.
+    /// Handles a link that can no longer be written.
     #[cfg(feature = "node")]
-    pub(super) fn handle_write_failure(&mut self, id: LinkId, cx: Context<'_>) {
+    pub(super) fn handle_write_failure(&mut self, id: LinkId, is_held: bool, cx: Context<'_>) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        link.handle_write_failure(cx.settings, cx.now);
+        // Any other link first gets time to deliver what it has. A link with a restarted peer would discard that.
+        if is_held {
+            self.redial_broken(id, cx);
+        }
+    }
+
+    /// Lets the lane of a link that is up but broken be dialed again. The link goes on delivering.
+    fn redial_broken(&mut self, id: LinkId, cx: Context<'_>) {
         let Some(link) = self.links.get(&id).filter(|link| link.is_up()) else { return };
         if let Some(chain) = self.chains.get_mut(&link.lane_key()) {
             chain.forget(id);

@@ -605,10 +605,10 @@ impl Mesh {
             .any(|(_, link)| !link.is_up() && link.due(&self.settings).is_some_and(|due| due <= now))
     }
 
-    /// Reports that a link can no longer be written, although it still has frames to deliver. Its lane is dialed again meanwhile.
+    /// Reports that a link can no longer be written, although it still has frames to deliver (D-14). It may be held behind an older one.
     #[cfg(feature = "node")]
-    pub(crate) fn handle_write_failure(&mut self, link: LinkId, step: &mut Step<'_>) {
-        self.change_links(step, |links, cx| links.handle_write_failure(link, cx));
+    pub(crate) fn handle_write_failure(&mut self, link: LinkId, is_held: bool, step: &mut Step<'_>) {
+        self.change_links(step, |links, cx| links.handle_write_failure(link, is_held, cx));
     }
 
     /// Returns whether the frames in the socket of `link` count as unsent until the peer's host has acknowledged them (D-14).

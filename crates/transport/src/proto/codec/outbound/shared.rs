@@ -289,6 +289,15 @@ impl<W: GatherWrite> SharedOutbound<W> {
         }
     }
 
+    /// Ends the queue as if a write had failed with `kind`. Does nothing if the link has already ended.
+    #[cfg(feature = "node")]
+    pub(crate) fn fail_with(&self, kind: io::ErrorKind) {
+        let queue = self.lock();
+        if queue.end.and_then(End::error).is_none() {
+            self.fail(queue, kind);
+        }
+    }
+
     /// Returns why the queue accepts no more frames, or `None` while it is open. The cause is
     /// [`SendCause::Leaving`], [`SendCause::Closed`], [`SendCause::HandedOff`] or [`SendCause::Failed`].
     pub fn ended(&self) -> Option<SendCause> {

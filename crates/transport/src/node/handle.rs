@@ -169,7 +169,8 @@ impl<S: Socket> Handle<S> {
     /// [`SendError`] gives the frame back. No cause is worth a retry:
     ///
     /// - [Misuse](SendError::is_misuse) and [`SendCause::StaleReply`], which do not wait for their turn.
-    /// - [`SendCause::NotConnected`] if the peer has been removed from the roster.
+    /// - [`SendCause::NotConnected`] if the peer has been removed from the roster. As with [`Handle::when_up`], that holds until the
+    ///   [`Reloaded`](super::Event::Reloaded) that restores it, and a replica that was never in the roster is waited for.
     /// - [`SendCause::Closed`] if the node has stopped.
     pub async fn queue_when_ready(
         &self,
@@ -277,7 +278,7 @@ impl<S: Socket> Handle<S> {
     /// Returns whether `peer` is connected on `lane`: the lane has a link, or is only between the two links of a renewal.
     ///
     /// While the node runs, this becomes `false` only if a [`Down`](super::Event::Down) follows or has been emitted. It does so once
-    /// the link is lost without a replacement, even if a [pause](Handle::pause) delays that event. It is `false` after the node has stopped.
+    /// this end knows that the link has no replacement, even if a [pause](Handle::pause) delays that event. It is `false` after the node has stopped.
     ///
     /// It does not replace `Down`. A lane can lose frames and have its next link before the caller asks again.
     pub fn is_connected(&self, peer: ReplicaId, lane: u16) -> bool {

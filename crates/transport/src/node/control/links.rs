@@ -47,7 +47,7 @@ use crate::report::stats::Tally;
 /// stall the oldest link and reconnect until this node runs out of descriptors.
 ///
 /// Unauthenticated links do not count against an authenticated peer, so a queue can hold twice this many.
-const QUEUED_LINKS_MAX: usize = 16;
+pub(in crate::node) const QUEUED_LINKS_MAX: usize = 16;
 
 /// The most probes served at once.
 const PROBES_MAX: usize = 16;
@@ -126,9 +126,12 @@ impl<S: Socket> LinkTable<S> {
         self.order.has_capacity(peer.into(), peer.authentication != Authentication::Disabled)
     }
 
-    /// Returns whether another authenticated link may come up on `target`.
-    pub(super) fn has_capacity_on(&self, target: PeerLane) -> bool {
-        self.order.has_capacity(target, true)
+    /// Returns whether an authenticated renewal may come up on `target`.
+    ///
+    /// An optional one, such as for age, gets only half of the places. The dialer cannot see that links wait here for the embedder, and
+    /// would leave no place for a rotation.
+    pub(super) fn has_capacity_for_renewal(&self, target: PeerLane, is_optional: bool) -> bool {
+        self.order.count(target, true) < if is_optional { QUEUED_LINKS_MAX / 2 } else { QUEUED_LINKS_MAX }
     }
 
     /// Returns whether `target` may be dialed. The resulting link may have no key, so every link counts.
@@ -332,10 +335,14 @@ struct QueuedLink {
 }
 
 impl DeliveryOrder {
-    /// Returns whether another link fits. Only authenticated links count against an `authenticated` one.
     fn has_capacity(&self, target: PeerLane, authenticated: bool) -> bool {
+        self.count(target, authenticated) < QUEUED_LINKS_MAX
+    }
+
+    /// Returns the number of links that count against a new one. Only authenticated links count against an `authenticated` one.
+    fn count(&self, target: PeerLane, authenticated: bool) -> usize {
         let queue = self.0.get(&target).into_iter().flatten();
-        queue.filter(|link| link.authenticated || !authenticated).count() < QUEUED_LINKS_MAX
+        queue.filter(|link| link.authenticated || !authenticated).count()
     }
 
     /// Appends a link. Returns whether it is at the front.

@@ -54,7 +54,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use replink_frame::{Flags, GoodbyeReason, Status};
+use replink_frame::{Flags, Status};
 use replink_handshake::{Authenticated, Authentication, Availability, LinkName, NewestLink, Peer, Side};
 
 use super::Placement;
@@ -84,6 +84,7 @@ pub(super) use diagnostics::report_down;
 use diagnostics::{Diagnostics, Origin};
 use hand_off::HandOff;
 use handshakes::{Candidate, Connection, Handshakes, Introduction, Outcome, PendingReject};
+pub(super) use links::QUEUED_LINKS_MAX;
 use links::{LinkCommand, LinkEntry, LinkTable};
 use listener::Listener;
 use observations::{discount_unobserved_silence, link_facts, stays_open_for_socket, sync_activity};
@@ -477,7 +478,8 @@ impl<D: Driver> Control<D> {
 
     fn answer_renewal(&mut self, token: Token, target: PeerLane, driver: &mut D) {
         // A full lane must say so now. After its Finish the dialer has given up its old link, and a reject would lose frames (D-14).
-        let is_full = self.mesh.is_lane_full(target.peer, target.lane) || !self.links.has_capacity_on(target);
+        let is_full = self.mesh.is_lane_full(target.peer, target.lane)
+            || !self.links.has_capacity_for_renewal(target, self.has_link_on_offered_key(target));
         let lane =
             if is_full { Availability::Busy { retry_after_ms: BUSY_RETRY_MS } } else { Availability::Open };
         let newest = self.newest_link(target);
@@ -486,6 +488,12 @@ impl<D: Driver> Control<D> {
         {
             self.handle_outcome(outcome, driver);
         }
+    }
+
+    /// Returns whether `target` has a link that no rotation needs to replace.
+    fn has_link_on_offered_key(&self, target: PeerLane) -> bool {
+        let key = self.shared.routes.find(target).and_then(|link| link.peer().authentication.key_id());
+        key.is_some_and(|key| self.settings.config.auth.keys.iter().any(|ring| ring.is_offered(key)))
     }
 
     /// Acts on a finished handshake.
@@ -675,8 +683,8 @@ impl<D: Driver> Control<D> {
                 Action::Goodbye { link, reason } => match self.links.get(link) {
                     Some(shared) => {
                         shared.outbound.goodbye(reason);
-                        // D-13: only an acceptor's goodbye for its key can still lead to a renewal.
-                        if shared.peer().side == Side::Acceptor && reason == GoodbyeReason::KEY_RETIRED {
+                        // D-13: the dialer's goodbye decides, so an acceptor that still admits links may yet see a renewal.
+                        if shared.peer().side == Side::Acceptor && self.state.is_running() {
                             self.unroute(link);
                         } else {
                             self.unroute_for_good(link);

@@ -4,6 +4,7 @@
 
 use std::io::IoSlice;
 use std::ops::Range;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -223,23 +224,30 @@ fn idle_links_need_about_as_much_memory_with_io_uring_as_with_poll() {
     });
 }
 
-/// Connects two nodes with 100 links and sends a few frames on each. Once the links are idle, returns the most
-/// bytes that both nodes hold during several heartbeats.
-fn peak_memory_of_idle_links(driver: &str) -> isize {
-    const LINKS: u16 = 100;
+const MANY_LINKS: u16 = 100;
+
+/// Connects two nodes with [`MANY_LINKS`], on one shard each.
+fn pair_with_many_links(driver: &str, heartbeat_interval: &str) -> [Replica; 2] {
     let fixture = ClusterFixture::new(2, "");
-    let heartbeats = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"2h\"";
-    let link = format!("{FAST_RECONNECT}{heartbeats}\nlanes = {LINKS}\ndriver = \"{driver}\"\n");
-    let before = HELD.get();
+    let heartbeats = format!("heartbeat_interval = \"{heartbeat_interval}\"\nheartbeat_timeout = \"2h\"");
+    let link = format!("{FAST_RECONNECT}{heartbeats}\nlanes = {MANY_LINKS}\ndriver = \"{driver}\"\n");
     let mut replicas = [0, 1].map(|id| {
         let options = NodeOptions::new(ReplicaId(id)).busy_max(Duration::ZERO);
         let node = Node::with_listener(fixture.config(AUTH, &link), options, fixture.listener(id)).unwrap();
         Replica::of(ReplicaId(id), node.into_shards(1).unwrap())
     });
-    let links = usize::from(LINKS);
+    let links = usize::from(MANY_LINKS);
     poll_until(&mut replicas, "the links are up", |all| all.iter().all(|one| one.ups().count() == links));
+    replicas
+}
+
+/// Sends a few frames on each of many links. Once they are idle, returns the most bytes that both nodes hold during several heartbeats.
+fn peak_memory_of_idle_links(driver: &str) -> isize {
+    let before = HELD.get();
+    let mut replicas = pair_with_many_links(driver, "50ms");
+    let links = usize::from(MANY_LINKS);
     for round in 1..=3 {
-        for lane in 0..LINKS {
+        for lane in 0..MANY_LINKS {
             replicas[0].handle().queue((ReplicaId(1), lane), &prepare(0, 0), "").unwrap();
         }
         poll_until(&mut replicas, "the frames have arrived", |all| all[1].frames().count() == round * links);
@@ -261,6 +269,52 @@ fn peak_memory_of_idle_links(driver: &str) -> isize {
     PEAK.set(HELD.get());
     await_heartbeats();
     PEAK.get() - before
+}
+
+/// A leader hears from all of its followers at once. One receive block must serve them all.
+#[test]
+fn steady_traffic_on_many_links_allocates_no_large_buffer() {
+    let has_io_uring = SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).is_ok();
+    with_descriptors(250, || {
+        for driver in ["poll", "io_uring"] {
+            if driver == "io_uring" && !has_io_uring {
+                return skipped("io_uring is unavailable");
+            }
+            for has_outer_loop in [false, true] {
+                let largest = largest_allocation_of_busy_links(driver, has_outer_loop);
+                assert!(largest < 64 * 1024, "{largest} bytes with {driver}; outer loop: {has_outer_loop}");
+            }
+        }
+    });
+}
+
+/// Returns the largest allocation of two nodes in a round, in which one sends a frame on each of their links.
+fn largest_allocation_of_busy_links(driver: &str, has_outer_loop: bool) -> usize {
+    let mut replicas = pair_with_many_links(driver, "1h");
+    if has_outer_loop {
+        let _ = replicas[1].shards[0].as_fd(); // From now on, the driver serves an outer loop.
+    }
+    let (sender, deadline) = (replicas[0].handle(), Instant::now() + TEST_TIME_MAX);
+    let mut round = || {
+        for lane in 0..MANY_LINKS {
+            sender.send((ReplicaId(1), lane), &prepare(0, 0), "").unwrap();
+        }
+        let mut arrived = 0;
+        while arrived < MANY_LINKS {
+            assert!(Instant::now() < deadline, "{arrived} frames have arrived");
+            for shard in replicas.iter_mut().flat_map(|replica| &mut replica.shards) {
+                let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
+                while let Some(event) = events.next() {
+                    arrived += u16::from(matches!(event, Event::Frame { .. }));
+                }
+            }
+        }
+    };
+    (0..100).for_each(|_| round()); // The ring of provided blocks grows by one after each shortage.
+    // A ping can make a link look idle, which frees a block. So this is the median round.
+    let mut largest: Vec<_> = (0..21).map(|_| counted(&mut round).largest).collect();
+    largest.sort_unstable();
+    largest[10]
 }
 
 /// Sending a pong needs a buffer too. No later frame may follow, so the buffer must still be released.

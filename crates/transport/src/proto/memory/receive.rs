@@ -227,11 +227,6 @@ impl SpareBlocks {
         }
     }
 
-    #[cfg(test)]
-    pub(crate) fn len(&self) -> usize {
-        self.blocks.len()
-    }
-
     /// Returns `memory` to the pool if it is a block, and frees it otherwise.
     pub(crate) fn put_memory(&mut self, memory: ReceiveMemory) {
         if let Some(block) = memory.into_block() {
@@ -243,6 +238,15 @@ impl SpareBlocks {
 #[allow(dead_code, reason = "only the io_uring driver uses these methods")]
 #[cfg(feature = "node")]
 impl SpareBlocks {
+    pub(crate) fn len(&self) -> usize {
+        self.blocks.len()
+    }
+
+    /// Returns the number of blocks that were lent, and have not been reused since.
+    pub(crate) fn lent(&self) -> usize {
+        self.lent
+    }
+
     /// Raises the pool's limit for `blocks` blocks that are in use and will be needed again.
     pub(crate) fn lend(&mut self, blocks: usize) {
         self.lent += blocks;

@@ -79,11 +79,15 @@ impl ProvidedBlocks {
         if waiting >= wanted {
             return;
         }
-        for _ in waiting..wanted {
+        // Picked blocks that are still being decoded soon return. Replacing them now would allocate in every burst, whereas a receive
+        // that finds no block only reads later, into one that it shares.
+        let (missing, in_pool) = (wanted - waiting, spare.len());
+        let reused = missing.min(in_pool);
+        for _ in 0..reused.max(missing.saturating_sub(spare.lent().saturating_sub(in_pool))) {
             let number = self.unused.pop().expect("the target is at most WAITING_MAX");
             self.offer(number, spare.take());
         }
-        spare.take_back(wanted - waiting, self.wanted);
+        spare.take_back(reused, self.wanted);
         // SAFETY: the tail is an aligned `u16` in the reserved field of the first entry, which lives as long
         // as `self`. Only this code writes it, and the kernel reads it atomically.
         let tail = unsafe { AtomicU16::from_ptr(BufRingEntry::tail(self.entries.as_ptr()).cast_mut()) };

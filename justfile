@@ -106,7 +106,7 @@ timing filter="":
 
 # Search a process's memory for secrets after everything that held one was dropped.
 memory:
-    cargo test --test memory --test memory_environment
+    cargo test --test wiping --test wiping_environment
     .ci/run optimized_wiping
 
 # Run the handshake inside a TLS session, and show that it detects a relay.

@@ -6,19 +6,19 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod memory {
+mod wiping {
     pub(super) mod oracle;
     pub(super) mod scan;
     pub(super) mod sources;
     pub(super) mod work;
 }
 
-use memory::scan::{Found, Scanner};
-use memory::{oracle, sources, work};
 use replink_frame::Flags;
 use replink_tests::alone::alone;
 use replink_tests::fixtures::HYBRID;
 use replink_transport::config::Config;
+use wiping::scan::{Found, Scanner};
+use wiping::{oracle, sources, work};
 
 /// The entry point of the oracle process. It does nothing in a normal test run.
 #[test]

@@ -7,7 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 #[cfg(target_os = "linux")]
-mod memory {
+mod wiping {
     pub(super) mod oracle;
     pub(super) mod scan;
     #[allow(dead_code, reason = "another test uses the rest")]
@@ -23,7 +23,7 @@ fn main() {}
 #[cfg(target_os = "linux")]
 fn main() {
     let taken = replink_transport::config::TakenVariable::take();
-    if memory::oracle::run_if_asked() {
+    if wiping::oracle::run_if_asked() {
         return;
     }
     if let Some(folder) = std::env::var_os(FOLDER) {
@@ -46,15 +46,15 @@ fn main() {
 /// Checks that the secret is gone from the environment block and the stack too, so no child can inherit it.
 #[cfg(target_os = "linux")]
 fn nothing_is_left(taken: replink_transport::config::TakenVariable, folder: &std::path::Path) {
-    use memory::{oracle, scan::Scanner, sources};
     use replink_transport::config::{Config, SECRET_VARIABLE, TakenVariable};
+    use wiping::{oracle, scan::Scanner, sources};
 
     let scanner = Scanner::start();
     assert!(TakenVariable::take().is_err(), "another thread may be reading the environment");
     sources::write_others(folder);
     let patterns = oracle::ask(folder, "source");
     let names =
-        |found: Vec<_>| found.into_iter().map(|found: memory::scan::Found| found.name).collect::<Vec<_>>();
+        |found: Vec<_>| found.into_iter().map(|found: wiping::scan::Found| found.name).collect::<Vec<_>>();
     assert_eq!(
         names(scanner.find(&patterns)),
         ["secret", "secret"],

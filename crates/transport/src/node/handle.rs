@@ -530,9 +530,10 @@ impl<S: Socket> Handle<S> {
         self.shared.mailboxes.send_to_control(ControlCommand::Shutdown);
     }
 
-    /// Returns how long a link may take to close gracefully.
+    /// Returns how long a link may take to close gracefully in a shutdown or after a removal.
     ///
-    /// This is `heartbeat_timeout`, or [`LEAVE_MAX`](crate::mesh::LEAVE_MAX) if there is none.
+    /// This is `heartbeat_timeout`, or [`LEAVE_MAX`](crate::mesh::LEAVE_MAX) if there is none. A renewed link drains for as long as it
+    /// makes progress.
     pub fn leave_max(&self) -> Duration {
         self.shared.settings.current().mesh.leave_max()
     }

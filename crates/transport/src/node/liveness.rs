@@ -142,9 +142,9 @@ pub(super) struct Activity {
     /// When the current owner adopted the link. No shard watches a link while it moves.
     adopted_at: AtomicU64,
     /// Whether a frame has arrived in part, or is whole but held back (C-2).
-    partial_frame: AtomicBool,
-    /// Whether a partial frame was reported since control last saw that there was none.
-    partial_frame_reported: AtomicBool,
+    frame_pending: AtomicBool,
+    /// Whether such a frame was reported since control last saw that there was none.
+    frame_pending_reported: AtomicBool,
     /// The number of frames that had been delivered when the input was last decoded to its end.
     frames: AtomicU64,
     /// When that number last grew, or 0.
@@ -172,8 +172,8 @@ impl Activity {
             held_since: AtomicU64::new(0),
             held_for: AtomicU64::new(0),
             adopted_at: AtomicU64::new(now),
-            partial_frame: AtomicBool::new(false),
-            partial_frame_reported: AtomicBool::new(false),
+            frame_pending: AtomicBool::new(false),
+            frame_pending_reported: AtomicBool::new(false),
             frames: AtomicU64::new(0),
             frames_at: AtomicU64::new(0),
             pong: AtomicU64::new(0),
@@ -204,13 +204,13 @@ impl Activity {
     ///
     /// Only input that `shows_liveness` resets the heartbeat timer (C-1).
     #[inline]
-    pub(super) fn input_decoded(&self, shows_liveness: bool, partial_frame: bool, now: u64) -> bool {
+    pub(super) fn input_decoded(&self, shows_liveness: bool, frame_pending: bool, now: u64) -> bool {
         if self.held_since.load(Ordering::Relaxed) != 0 {
             self.end_hold(now);
         }
-        self.record(shows_liveness, partial_frame, now);
+        self.record(shows_liveness, frame_pending, now);
         self.pending_since.store(0, Ordering::Release);
-        partial_frame && self.should_report_partial_frame()
+        frame_pending && self.should_report_frame_pending()
     }
 
     /// Records that a whole frame waits for the embedder or for an older link. Returns whether to report it to control.
@@ -221,7 +221,7 @@ impl Activity {
             self.held_since.store(now.max(1), Ordering::Relaxed);
         }
         self.record(shows_liveness, true, now);
-        self.should_report_partial_frame()
+        self.should_report_frame_pending()
     }
 
     /// Lets the silence count on from where it stood still. The peer's next sign of liveness may still be in the socket (C-2).
@@ -240,8 +240,8 @@ impl Activity {
     }
 
     #[inline]
-    fn record(&self, shows_liveness: bool, partial_frame: bool, now: u64) {
-        self.partial_frame.store(partial_frame, Ordering::Release);
+    fn record(&self, shows_liveness: bool, frame_pending: bool, now: u64) {
+        self.frame_pending.store(frame_pending, Ordering::Release);
         if shows_liveness {
             self.heard_at.store(now, Ordering::Relaxed);
         }
@@ -264,7 +264,7 @@ impl Activity {
 
     /// Returns whether a frame waited or had arrived in part when the owner last decoded the input.
     pub(super) fn has_unread_frame(&self) -> bool {
-        self.partial_frame.load(Ordering::Acquire)
+        self.frame_pending.load(Ordering::Acquire)
     }
 
     /// Returns whether the driver has reported input that may hold the link's first unread frame.
@@ -287,17 +287,17 @@ impl Activity {
         self.end.get().copied()
     }
 
-    fn should_report_partial_frame(&self) -> bool {
-        !self.partial_frame_reported.load(Ordering::Relaxed)
-            && !self.partial_frame_reported.swap(true, Ordering::AcqRel)
+    fn should_report_frame_pending(&self) -> bool {
+        !self.frame_pending_reported.load(Ordering::Relaxed)
+            && !self.frame_pending_reported.swap(true, Ordering::AcqRel)
     }
 
-    /// Returns whether a frame has arrived in part. If not, the next one will be reported.
-    pub(super) fn poll_partial_frame(&self) -> bool {
-        self.partial_frame.load(Ordering::Acquire) || {
-            self.partial_frame_reported.store(false, Ordering::Release);
+    /// Returns whether a frame has arrived in part, or waits. If not, the next one will be reported.
+    pub(super) fn poll_frame_pending(&self) -> bool {
+        self.frame_pending.load(Ordering::Acquire) || {
+            self.frame_pending_reported.store(false, Ordering::Release);
             // A frame may have started just before reporting was enabled again.
-            self.partial_frame.load(Ordering::Acquire)
+            self.frame_pending.load(Ordering::Acquire)
         }
     }
 
@@ -327,6 +327,15 @@ impl Activity {
 
     /// Decides how long the peer counts as silent, given that shard `owner` may not have been watching (C-1). Control's
     /// timer is `late_by` this much.
+    ///
+    /// The most generous allowance applies:
+    ///
+    /// | Situation | Allowance |
+    /// |---|---|
+    /// | The link has moved | Time to answer a ping, from its adoption |
+    /// | The timeout has passed during a long absence of the owner, or while the machine may have been suspended | Time to answer a ping, from now |
+    /// | It has passed during a short absence | [`CONFIRMATION_WAIT`], in which the owner checks its sockets |
+    /// | The owner has seen it pass, and has been busy since | None, but only the observed silence is reported |
     pub(super) fn assess_silence(
         &self,
         clocks: &[ShardClock],

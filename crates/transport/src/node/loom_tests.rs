@@ -194,7 +194,7 @@ fn every_accepted_frame_is_written_or_exported() {
         let [mut one, mut other] = [0, 1].map(|index| ModelShard::new(index, &mailboxes));
         one.link = Some(link(&mailboxes));
         let shared = Arc::clone(&one.link.as_ref().unwrap().shared);
-        collector.expect(1);
+        collector.set_expected(1);
         let first = thread::spawn(move || {
             one.move_link(1);
             one.handle_messages();

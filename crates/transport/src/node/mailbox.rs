@@ -81,8 +81,8 @@ pub(super) enum ControlCommand<S> {
 pub(super) enum LinkReport {
     /// A pong arrived. The link's `Activity` holds its counter.
     Pong,
-    /// A frame has arrived in part.
-    PartialFrame,
+    /// A frame has arrived in part, or waits for the embedder.
+    FramePending,
     /// The peer sent its goodbye.
     Goodbye(GoodbyeReason),
     /// The peer broke the protocol or the command policy. Delivery has stopped.

@@ -97,7 +97,7 @@ impl<S: Socket> HandOff<S> {
         now: Instant,
     ) {
         debug_assert!(self.awaits_handshakes());
-        self.collector.expect(links + 1); // The leftovers together count as one more.
+        self.collector.set_expected(links + 1); // The leftovers together count as one more.
         self.cut_lanes = cut_lanes;
         self.report_losses(unfinished);
         self.phase =
@@ -132,7 +132,7 @@ impl<S: Socket> HandOff<S> {
     /// Tells the caller to expect no link, unless the export has begun.
     pub(super) fn abandon(self) {
         if self.awaits_handshakes() {
-            self.collector.expect(0);
+            self.collector.set_expected(0);
         }
     }
 }

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //!   insert           handle_down
-//!  --------> Up ---------------------> Closing
+//!  --------> Up -----------------------> Down
 //!            |                            |
 //!            | handle_disconnect          | handle_disconnect
 //!            v            handle_down     v
@@ -83,7 +83,7 @@ enum LinkState {
     /// The mesh has not declared the link down. It may have started to exchange goodbyes.
     Up,
     /// The link is down, but its connection is still open. If `graceful`, queued frames are still written.
-    Closing { graceful: bool },
+    Down { graceful: bool },
     /// The connection has ended or was exported, and the mesh has yet to declare the link down.
     Disconnected,
 }
@@ -160,9 +160,9 @@ impl<S: Socket> LinkTable<S> {
         };
         let (link, graceful) = (Arc::clone(&entry.link), end.is_graceful());
         match entry.state {
-            LinkState::Up => entry.state = LinkState::Closing { graceful },
+            LinkState::Up => entry.state = LinkState::Down { graceful },
             LinkState::Disconnected => self.finish(id, graceful),
-            LinkState::Closing { .. } => debug_assert!(false, "{id} went down twice"),
+            LinkState::Down { .. } => debug_assert!(false, "{id} went down twice"),
         }
         self.emit_down(link, end);
     }
@@ -176,7 +176,7 @@ impl<S: Socket> LinkTable<S> {
         if let Some(entry) = self.entries.get_mut(&id) {
             match entry.state {
                 LinkState::Up | LinkState::Disconnected => entry.state = LinkState::Disconnected,
-                LinkState::Closing { graceful } => self.finish(id, graceful),
+                LinkState::Down { graceful } => self.finish(id, graceful),
             }
         }
     }
@@ -286,7 +286,7 @@ impl<S: Socket> LinkTable<S> {
         assert!(self.commands.is_empty(), "control runs every command");
         for (&id, entry) in &self.entries {
             assert!(!self.probes.contains_key(&id), "{id} is both a link and a probe");
-            if !matches!(entry.state, LinkState::Closing { .. }) {
+            if !matches!(entry.state, LinkState::Down { .. }) {
                 assert!(
                     self.order.position(id).is_some(),
                     "{id} is not down, but has left its delivery queue"

@@ -776,7 +776,7 @@ impl<D: Driver> Control<D> {
         let (now, random) = (driver.now(), driver.random());
         match report {
             LinkReport::Pong => self.handle_pong(id, now),
-            LinkReport::PartialFrame => self.mesh.handle_partial_frame(id, true, now),
+            LinkReport::FramePending => self.mesh.handle_partial_frame(id, true, now),
             LinkReport::Goodbye(reason) => {
                 // The mesh knows no probes, so control answers their goodbyes itself (C-3).
                 if let Some(probe) = self.links.probe(id) {
@@ -1260,7 +1260,7 @@ impl<D: Driver> Control<D> {
     /// Starts to export all links to `collector`.
     fn begin_hand_off(&mut self, collector: Arc<Collector<D::Socket>>, driver: &mut D) {
         if self.state.is_stopping_or_stopped() {
-            return collector.expect(0); // A shutdown came first.
+            return collector.set_expected(0); // A shutdown came first.
         }
         tracing::info!(replica = %self.shared.replica, links = self.mesh.links().count(), "handing off");
         self.start(driver);

@@ -63,7 +63,7 @@ pub(super) fn sync_activity<S: Socket>(
         mesh.handle_send_progress(id, now);
     }
     if pings_faster_when_stuck(settings.heartbeat_interval) {
-        mesh.handle_partial_frame(id, link.activity.poll_partial_frame(), now);
+        mesh.handle_partial_frame(id, link.activity.poll_frame_pending(), now);
     }
 }
 

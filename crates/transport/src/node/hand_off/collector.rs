@@ -29,7 +29,7 @@ impl<S> fmt::Debug for ExportedLink<S> {
 
 /// Collects the exported links of all shards.
 ///
-/// Control announces their number with [`Collector::expect`], and sends each owner a [`PendingLink`].
+/// Control announces their number with [`Collector::set_expected`], and sends each owner a [`PendingLink`].
 pub(in crate::node) struct Collector<S> {
     state: Mutex<State<S>>,
     changed: Condvar,
@@ -68,7 +68,7 @@ impl<S> Collector<S> {
     }
 
     /// Announces how many [`PendingLink`]s to wait for.
-    pub(in crate::node) fn expect(&self, links: usize) {
+    pub(in crate::node) fn set_expected(&self, links: usize) {
         self.lock().outstanding = Some(links);
         self.changed.notify_all();
     }

@@ -164,7 +164,7 @@ fn an_export_waits_for_a_write_in_progress() {
     with_watchdog(|| {
         let (mut shard, link, barriers) = shard();
         let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
-        collector.expect(1);
+        collector.set_expected(1);
         let sending = Arc::clone(&link);
         let sender = thread::spawn(move || sending.outbound.send(&prepare(), "").unwrap());
         barriers[0].wait();
@@ -203,7 +203,7 @@ fn an_export_wakes_capacity_waiters() {
     let woken = Arc::new(WakeCounter(AtomicU32::new(0)));
     link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
-    collector.expect(1);
+    collector.set_expected(1);
     shard.handle_command(ShardCommand::Export { link, pending: PendingLink::new(&collector) });
     assert_eq!((collector.take().exported.len(), woken.0.load(Ordering::Relaxed)), (1, 1));
 }
@@ -429,7 +429,7 @@ fn export_and_take_down(
     is_late: bool,
 ) -> (DownReason, u64) {
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
-    collector.expect(1);
+    collector.set_expected(1);
     if is_late {
         collector.take();
     }
@@ -524,7 +524,7 @@ fn a_link_with_a_lost_buffer_is_neither_moved_nor_exported() {
             )));
         } else {
             let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
-            collector.expect(1);
+            collector.set_expected(1);
             shard.handle_command(ShardCommand::Export {
                 link: Arc::clone(&link),
                 pending: PendingLink::new(&collector),
@@ -544,7 +544,7 @@ fn a_write_that_fails_during_an_export_is_reported_as_a_loss() {
         let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
         drop(barriers);
         let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
-        collector.expect(1);
+        collector.set_expected(1);
         let id = link.id();
         shard.links.get_mut(id).unwrap().state.begin_export();
         shard.handle_command(ShardCommand::Down { link: Arc::clone(&link), end: Ending::HandOff });

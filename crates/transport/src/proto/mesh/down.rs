@@ -12,6 +12,14 @@ use crate::proto::live::{LinkEnd, owed_for};
 
 /// Why a link went down. Section 4 of the protocol distinguishes a peer that *left* with a goodbye from one
 /// that was *lost*.
+///
+/// Two [names](DownReason::name) do not belong to the variants that they resemble:
+///
+/// | Variant | Name | Who has ended the link |
+/// |---|---|---|
+/// | `Left` | `goodbye_shutdown` and others, by its reason | the peer |
+/// | `Ended` | `left` | this end |
+/// | `Lost(Loss::Ended)` | `ended` | neither end has said goodbye |
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum DownReason {

@@ -10,12 +10,14 @@ use std::path::Path;
 use std::process::{Command as Program, Stdio};
 
 use replink_tests::children::{Guard, Guarded};
+use replink_tests::fixtures::SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::shard_threads::ShardThreads;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::{Config, SECRET_VARIABLE};
 use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::node::{Event, Node, NodeOptions};
+use tempfile::TempDir;
 
 /// For each program: the document that shows it, its name, its executable, and a line that it prints on success.
 const PROGRAMS: [(&str, &str, &str, &str); 6] = [
@@ -77,8 +79,8 @@ fn documented_programs_link_with_a_peer() {
     }
 }
 
-#[test]
-fn two_processes_of_the_first_program_greet_each_other() {
+/// Returns the README's `cluster.toml`, with free ports.
+fn first_configuration() -> String {
     let blocks = include_str!("../../../README.md").split("```");
     let mut files = blocks.filter_map(|block| block.strip_prefix("toml\n"));
     let mut text = files.find(|file| file.starts_with("[cluster]")).unwrap().to_owned();
@@ -86,18 +88,44 @@ fn two_processes_of_the_first_program_greet_each_other() {
         assert!(text.contains(documented), "{text}");
         text = text.replace(documented, &free.to_string());
     }
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("cluster.toml"), text).unwrap();
-    let key = folder.path().join("cluster.key");
-    fs::write(&key, replink_tests::fixtures::SECRET).unwrap();
-    fs::set_permissions(key, Permissions::from_mode(0o600)).unwrap();
+    text
+}
 
+/// Returns a folder for the README's program.
+fn folder_with(configuration: &str, secret: &[u8]) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("cluster.toml"), configuration).unwrap();
+    let key = folder.path().join("cluster.key");
+    fs::write(&key, secret).unwrap();
+    fs::set_permissions(key, Permissions::from_mode(0o600)).unwrap();
+    folder
+}
+
+fn start_first_program(folder: &TempDir, id: &str) -> Guarded {
+    let mut program = Program::new(env!("CARGO_BIN_EXE_page-compio"));
+    program.arg(id).current_dir(folder).env_remove(SECRET_VARIABLE);
+    program.stdout(Stdio::piped()).spawn_guarded().unwrap()
+}
+
+#[test]
+fn two_processes_of_the_first_program_with_different_keys_say_so() {
+    let configuration = first_configuration();
+    let folders = [SECRET, b"another secret for tests, 32 bytes or more"]
+        .map(|secret| folder_with(&configuration, secret));
     with_watchdog(move || {
-        let start = |id| {
-            let mut program = Program::new(env!("CARGO_BIN_EXE_page-compio"));
-            program.arg(id).current_dir(&folder).env_remove(SECRET_VARIABLE);
-            program.stdout(Stdio::piped()).spawn_guarded().unwrap()
-        };
+        let mut replicas = [start_first_program(&folders[0], "0"), start_first_program(&folders[1], "1")];
+        for replica in &mut replicas {
+            let mut lines = BufReader::new(replica.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
+            assert!(lines.any(|line| line.starts_with("no link: ") && line.contains("key")));
+        }
+    });
+}
+
+#[test]
+fn two_processes_of_the_first_program_greet_each_other() {
+    let folder = folder_with(&first_configuration(), SECRET);
+    with_watchdog(move || {
+        let start = |id| start_first_program(&folder, id);
         let mut first = start("0");
         // The second round is a restart of replica 1.
         for _ in 0..2 {

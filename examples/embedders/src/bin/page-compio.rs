@@ -35,6 +35,8 @@ async fn serve(shard: Shard) -> std::io::Result<()> {
                     println!("replica {peer} sent {:?} on lane {lane}", frame.into_body());
                 }
                 Event::Down(down) => println!("replica {}: {}", down.peer.replica, down.reason),
+                Event::Rejected(refusal) => println!("no link: {}", refusal.explanation),
+                Event::Unreachable(failure) => println!("no link: {}", failure.explanation),
                 _ => {}
             }
         }

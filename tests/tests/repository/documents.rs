@@ -100,7 +100,8 @@ fn the_index_lists_every_example() {
 /// A published package contains only its own directory.
 #[test]
 fn documents_in_a_crate_link_only_within_it() {
-    for package in fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path()) {
+    let entries = fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path());
+    for package in entries.filter(|path| path.is_dir()) {
         for document in markdown_files(&package) {
             let depth = document.strip_prefix(&package).unwrap().components().count();
             for link in local_links(&prose(&document)) {

@@ -18,7 +18,11 @@ from support import CURRENT, DEADLINE_SECONDS, ROOT, Process, free_addresses, re
 TARGET_LABELS = {"instance", "job", "namespace"}
 
 # The metrics that a store at rest lacks, with their labels.
-ABSENT = {"replink_link_inside_tls": {"peer", "lane"}, "replink_closing_links": {"peer", "lane", "key_id"}}
+ABSENT = {
+    "replink_link_inside_tls": {"peer", "lane"},
+    "replink_closing_links": {"peer", "lane", "key_id"},
+    "replink_peer_recent_losses": {"peer", "lane", "reason"},
+}
 
 
 def unit_setting(name: str) -> str:

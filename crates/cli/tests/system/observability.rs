@@ -59,6 +59,7 @@ fn dashboard_and_alert_queries_work_in_prometheus() {
         names["data"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
     // `replink serve` takes no part in introductions and has no TLS, so it has no series of these metrics.
     names.extend(["replink_other_history_peers", "replink_link_inside_tls"]);
+    names.insert("replink_peer_recent_losses"); // No link has been lost.
     prometheus.wait_until("every rule was evaluated", |prometheus| {
         let rules = prometheus.api("rules")["data"]["groups"][0]["rules"].as_array().unwrap().clone();
         assert!(rules.len() > 10, "{rules:?}");

@@ -24,7 +24,7 @@ fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
             let (fixture, mut node) = acceptor(&link);
             let (mut sender, mut receiver) = dialed(&fixture, &mut node, 5);
             receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
-            let (mut pings, began) = (Vec::new(), Instant::now());
+            let (mut pings, mut sent, began) = (Vec::new(), 0, Instant::now());
             poll_until(&mut node, "the last timely pong is stale", |node| {
                 expect_no_link_timeout(node);
                 if let Some(Received::Control(ControlMessage::Ping { counter })) = receiver.receive().unwrap()
@@ -38,8 +38,11 @@ fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
                     sender.pong(pings.remove(0)).unwrap();
                 }
                 sender.send(&prepare(1, 0), Bytes::new()).unwrap();
+                sent += 1;
                 began.elapsed() > Duration::from_millis(900) * scale && pings.len() == 8
             });
+            // A frame that is still unread would make the link's end a loss.
+            poll_until(&mut node, "all frames are taken", |node| node[0].frames().count() == sent);
             assert_eq!(
                 (node[0].links(), node[0].downs().count()),
                 (1, 0),

@@ -107,7 +107,9 @@ fn links_recover_from_one_way_packet_loss() {
 fn expect_lost(cluster: &mut Deployment) {
     for (at, peer) in BOTH_ENDS {
         let dials = at < peer; // H-1
-        cluster.expect_down(at, peer, if dials { &["silent"] } else { &["silent", "superseded"] });
+        // If the new link comes first, an acceptor closes the old one, and gets no answer (D-14).
+        let replaced = &["silent", "superseded", "timed_out"];
+        cluster.expect_down(at, peer, if dials { &["silent"] } else { replaced });
     }
 }
 

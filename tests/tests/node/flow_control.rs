@@ -68,6 +68,13 @@ fn waiting_send(handle: &Handle, to: impl Into<To>, view: u32) -> Task<Result<()
     task
 }
 
+/// Polls only `node`, until it has written all of its frames. A write may be short.
+fn write_queued(node: &mut Replica) {
+    poll_until(std::slice::from_mut(node), "the frames are written", |nodes| {
+        nodes[0].handle().stats().links.iter().all(|link| link.sent.queued_frames == 0)
+    });
+}
+
 /// Fills the queue to replica 1 with frames of view 0. It stays full until its shard is polled.
 fn fill_queue(handle: &Handle) {
     while handle.queue(ONE, &prepare(0, 0), "").is_ok() {}
@@ -127,7 +134,7 @@ fn a_pause_from_the_handler_stops_the_next_frame_and_holds_after_a_move() {
         for view in 0..3 {
             sender.queue(ONE, &prepare(view, 0), "").unwrap();
         }
-        nodes[0].poll(Duration::ZERO);
+        write_queued(&mut nodes[0]);
         let link = *server.stats().links.iter().find(|link| link.peer.replica == ZERO).unwrap();
         let mut pauses = Vec::new();
         while pauses.is_empty() {
@@ -346,7 +353,7 @@ fn a_server_that_holds_back_with_a_steady_rhythm_serves_each_link() {
                 for view in 0..50 {
                     nodes[id].handle().queue(ONE, &prepare(view, 0), "").unwrap();
                 }
-                nodes[id].poll(Duration::ZERO);
+                write_queued(&mut nodes[id]);
             }
             let shard = &mut nodes[1].shards[0];
             let mut peers = Vec::new();

@@ -272,7 +272,7 @@ impl Activity {
         self.has_pending_input() && !self.has_unread_frame()
     }
 
-    /// Returns whether [`Activity::has_unread_frame`] may be out of date, because shard `owner` has not looked at all input.
+    /// Returns whether [`Activity::has_unread_frame`] may be out of date, because shard `owner` may have unread input.
     pub(super) fn has_unseen_input(&self, clocks: &[ShardClock], owner: usize) -> bool {
         // Control runs in a poll of shard 0, so that shard has just looked.
         (owner != 0 && clocks[owner].busy_since().is_some()) || self.has_undecoded_input()

@@ -30,7 +30,7 @@ pub(crate) enum Input {
     Taken,
     /// A frame waits, or has arrived in part.
     Unread,
-    /// The link's owner has not looked at all that may have arrived.
+    /// More input may have arrived than the link's owner has read.
     Unseen,
 }
 

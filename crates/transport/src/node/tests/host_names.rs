@@ -1,10 +1,7 @@
 //! Tests of nodes whose peers have host names, with a resolver that each test controls.
 
-#[cfg(target_os = "linux")]
-mod socket_options;
-
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -18,55 +15,25 @@ use replink_harness::skip::has_other_loopback_addresses;
 use replink_harness::timeouts::{join_all, timed_out, with_growing_times};
 use replink_harness::watchdog::with_watchdog;
 use socket2::{Domain, Socket, Type};
-use zeroize::Zeroizing;
 
-use super::control::resolver::{Resolver, threaded_resolver};
-use super::event::Event;
-use super::limits::LOOKUP_THREADS_MAX;
-use super::{Node, NodeOptions};
+use super::{DEADLINE, NoSources, config, listen};
 use crate::blocking;
-use crate::config::{Address, Config, SecretFileError, Sources};
+use crate::config::{Address, Config};
+use crate::node::control::resolver::{Resolver, threaded_resolver};
+use crate::node::event::Event;
+use crate::node::limits::LOOKUP_THREADS_MAX;
+use crate::node::{Node, NodeOptions};
 use crate::os::link::Link;
 use crate::report::warning::Warning;
 
 /// A timeout or delay that outlasts the test.
 const NEVER: Duration = Duration::from_secs(12 * 3600);
 
-/// The deadline for conditions that a working build meets quickly.
-const DEADLINE: Duration = Duration::from_secs(120);
-
-struct NoSources;
-
-impl Sources for NoSources {
-    fn environment(&self, _: &str) -> Option<Zeroizing<Vec<u8>>> {
-        None
-    }
-
-    fn secret_file(&self, _: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
-        Err(std::io::Error::from(std::io::ErrorKind::NotFound).into())
-    }
-}
-
-pub(super) fn config(driver: &str) -> Config {
-    let text = format!(
-        "[cluster]\nname = \"orders\"\n\
-         [cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nhandshake_timeout = \"4s\"\n\
-         [cluster.link]\ndriver = \"{driver}\"\nreconnect_min = \"20s\"\nreconnect_max = \"20s\"\n\
-         [[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:7400\"\n\
-         [[cluster.nodes]]\nid = 1\naddress = \"one.example:7401\"\n"
-    );
-    Config::parse(&text, Path::new("/cluster.toml"), &NoSources).unwrap()
-}
-
 #[expect(clippy::unnecessary_wraps, reason = "it is the type of `Node::resolver`")]
 fn resolver(
     look_up: impl Fn(&Address) -> std::io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
 ) -> Option<Resolver> {
     Some(threaded_resolver(LOOKUP_THREADS_MAX, look_up))
-}
-
-fn listen() -> TcpListener {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap()
 }
 
 /// How an unrelated server at the peer's first address reacts to the Hello.
@@ -237,27 +204,6 @@ fn a_hanging_name_server_blocks_nothing_else() {
         handle.shutdown();
         wait_for("Stopped");
         drop(answer);
-    });
-}
-
-/// A process that was killed may hold its port for a moment.
-#[test]
-fn a_node_waits_for_its_port() {
-    with_watchdog(|| {
-        let held = listen();
-        let text = format!(
-            "[cluster]\nname = \"orders\"\n\
-         [cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\n\
-         [[cluster.nodes]]\nid = 0\naddress = \"{}\"\n",
-            held.local_addr().unwrap()
-        );
-        let config = Config::parse(&text, Path::new("/cluster.toml"), &NoSources).unwrap();
-        thread::scope(|scope| {
-            let starting = scope.spawn(|| Node::bind(config, NodeOptions::new(ReplicaId(0))).map(drop));
-            thread::sleep(Duration::from_millis(200));
-            drop(held);
-            starting.join().unwrap().unwrap();
-        });
     });
 }
 

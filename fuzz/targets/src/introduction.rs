@@ -97,8 +97,9 @@ impl Call {
         settings.flags = FlagPolicy::default();
         let (endpoint, now) = (Endpoint::new(settings).expect("valid settings"), Instant::now());
         let request = Request::Roster(CommittedRoster::default());
-        let target = (ReplicaId(ACCEPTOR.replica), vec![(Ipv4Addr::LOCALHOST, 7400).into()]);
-        let mut caller = Caller::new(&endpoint, target, &request, (TIMEOUT, now + 2 * TIMEOUT), now);
+        let peer = ReplicaId(ACCEPTOR.replica);
+        let addresses = vec![(Ipv4Addr::LOCALHOST, 7400).into()];
+        let mut caller = Caller::new(&endpoint, peer, addresses, &request, TIMEOUT, now + 2 * TIMEOUT, now);
         caller.connected((), Randomness::new(Role::Dialer, 1).fresh(), now);
 
         let hello = take_written(&mut caller, now).try_into().expect("a Hello");

@@ -348,8 +348,7 @@ fn answer_hello(exchange: &mut dyn Exchange<Link = ()>, now: Instant, answer: im
 fn failed_call(settings: EndpointSettings, answer: impl Fn(&Frame) -> Frame) -> CallError {
     let (endpoint, now) = (Endpoint::new(settings).unwrap(), Instant::now());
     let request = Request::Roster(CommittedRoster::default());
-    let mut caller =
-        Caller::new(&endpoint, (ReplicaId(1), addresses()), &request, (TIMEOUT, now + TIMEOUT), now);
+    let mut caller = Caller::new(&endpoint, ReplicaId(1), addresses(), &request, TIMEOUT, now + TIMEOUT, now);
     caller.connected((), fresh(1), now);
     answer_hello(&mut caller, now, |hello| {
         assert_eq!(hello[at::VERSION], 2);

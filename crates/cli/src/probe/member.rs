@@ -41,7 +41,7 @@ pub(super) fn probe(
     // No replica learns anything from the empty roster.
     let (request, now) = (Request::Roster(CommittedRoster::default()), Instant::now());
     let timeout = config.auth.handshake_timeout;
-    let caller = Caller::new(&endpoint, (replica, addresses), &request, (timeout, now + 2 * timeout), now);
+    let caller = Caller::new(&endpoint, replica, addresses, &request, timeout, now + 2 * timeout, now);
     let refusal = |status, authenticated, by_us, explanation| Outcome::Rejected {
         status,
         authenticated,

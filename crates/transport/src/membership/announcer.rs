@@ -5,7 +5,7 @@ use std::time::Instant;
 use replink_frame::ReplicaId;
 
 use super::caller::Contact;
-use super::conversation::CallError;
+use super::request_stage::CallError;
 use super::{CommittedRoster, View};
 use crate::config::NodeConfig;
 use crate::proto::backoff::Backoff;

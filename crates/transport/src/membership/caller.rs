@@ -1,4 +1,6 @@
 //! [`Caller`]: the dialer's side of one introduction, from the connect to the reply.
+//!
+//! An [introduction](super) has two stages: the handshake ([`Dialing`]), and then one request and its reply ([`RequestStage`]).
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,7 +10,7 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_handshake::{ChannelBinding, DialTarget, Fresh, Peer};
 
-use super::conversation::{CallError, Conversation};
+use super::request_stage::{CallError, RequestStage};
 use super::wire::{Reply, Request};
 use crate::config::Address;
 use crate::proto::endpoint::Endpoint;
@@ -37,7 +39,7 @@ pub struct Caller<L> {
 
 enum State<L> {
     Dialing(Box<Dialing<L>>),
-    Talking(Box<Conversation<L>>),
+    Requesting(Box<RequestStage<L>>),
     Failed(DialFailure),
 }
 
@@ -46,9 +48,11 @@ impl<L> Caller<L> {
     /// may the reply, but nothing continues after `deadline`.
     pub fn new(
         endpoint: &Endpoint,
-        (replica, addresses): (ReplicaId, Vec<SocketAddr>),
+        replica: ReplicaId,
+        addresses: Vec<SocketAddr>,
         request: &Request,
-        (timeout, deadline): (Duration, Instant),
+        timeout: Duration,
+        deadline: Instant,
         now: Instant,
     ) -> Self {
         let target = DialTarget::new(replica).lane(PROBE_LANE);
@@ -73,9 +77,9 @@ impl<L> Caller<L> {
     pub fn finish(self) -> Result<(Peer, Reply), CallError> {
         let error = match self.state {
             State::Dialing(dialing) => dialing.finish().err().map(CallError::from),
-            State::Talking(conversation) => match conversation.body() {
-                Some(body) => return Ok((*conversation.peer(), Reply::decode(body)?)),
-                None => conversation.into_error(),
+            State::Requesting(stage) => match stage.body() {
+                Some(body) => return Ok((*stage.peer(), Reply::decode(body)?)),
+                None => stage.into_error(),
             },
             State::Failed(failure) => Some(failure.into()),
         };
@@ -91,15 +95,15 @@ impl<L> Caller<L> {
                     return;
                 }
             }
-            State::Talking(conversation) => return report(&mut **conversation),
+            State::Requesting(stage) => return report(&mut **stage),
             State::Failed(_) => return,
         }
         if let State::Dialing(dialing) = mem::replace(&mut self.state, State::Failed(DialFailure::NoAddress))
         {
             self.state = dialing.finish().map_or_else(State::Failed, |link| {
-                let mut conversation = Conversation::new(link, self.deadline.min(now + self.timeout));
-                conversation.send(mem::take(&mut self.request));
-                State::Talking(conversation.into())
+                let mut stage = RequestStage::new(link, self.deadline.min(now + self.timeout));
+                stage.send(mem::take(&mut self.request));
+                State::Requesting(stage.into())
             });
         }
     }
@@ -111,7 +115,7 @@ impl<L> Exchange for Caller<L> {
     fn want(&mut self) -> Want<'_, L> {
         match &mut self.state {
             State::Dialing(dialing) => dialing.want(),
-            State::Talking(conversation) => conversation.want(),
+            State::Requesting(stage) => stage.want(),
             State::Failed(_) => Want::Done,
         }
     }
@@ -119,7 +123,7 @@ impl<L> Exchange for Caller<L> {
     fn until(&self) -> Instant {
         match &self.state {
             State::Dialing(dialing) => dialing.until(),
-            State::Talking(conversation) => conversation.until(),
+            State::Requesting(stage) => stage.until(),
             State::Failed(_) => self.deadline,
         }
     }

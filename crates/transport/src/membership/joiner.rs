@@ -11,7 +11,7 @@ use replink_handshake::{DialError, Peer};
 use thiserror::Error;
 
 use super::caller::{Caller, Contact};
-use super::conversation::CallError;
+use super::request_stage::CallError;
 use super::wire::{JOIN_DATA_MAX, Reply, Request};
 use super::{CommittedRoster, Member};
 use crate::DURATION_MAX;
@@ -215,8 +215,8 @@ impl Joiner {
 
     /// Starts an attempt at the `addresses` that [`Joiner::address`] resolves to.
     pub fn call<L>(&self, addresses: Vec<SocketAddr>, now: Instant) -> Caller<L> {
-        let limits = (self.attempt_timeout, self.deadline);
-        Caller::new(&self.endpoint, (self.next.replica, addresses), &self.request, limits, now)
+        let Self { endpoint, next, request, attempt_timeout, deadline, .. } = self;
+        Caller::new(endpoint, next.replica, addresses, request, *attempt_timeout, *deadline, now)
     }
 
     /// Handles the result of an attempt. Returns the outcome, or how long to wait before the next attempt.

@@ -19,7 +19,6 @@ mod blocking;
 mod caller;
 #[cfg(feature = "node")]
 mod claims;
-mod conversation;
 #[cfg(feature = "node")]
 mod event;
 #[cfg(feature = "node")]
@@ -38,6 +37,7 @@ mod log_rosters;
 mod not_serving;
 #[cfg(feature = "node")]
 mod request;
+mod request_stage;
 mod roster;
 #[cfg(feature = "node")]
 mod rosters;
@@ -74,15 +74,15 @@ pub mod internals {
     pub use super::blocking::call;
 
     pub use super::caller::{Caller, Contact};
-    pub use super::conversation::CallError;
     pub use super::joiner::Joiner;
+    pub use super::request_stage::CallError;
     pub use super::wire::{Malformed, Reply, Request};
 }
 
 #[cfg(feature = "node")]
 pub(crate) use {
-    conversation::Conversation,
     request::{Decision, Proposal},
+    request_stage::RequestStage,
     rosters::Rosters,
     tracker::{Action, Findings, Tracker},
     view::{Sender, View},

@@ -54,7 +54,7 @@ fn ask(config: &Config, peer: &Member, request: &Request) -> Option<Reply> {
     let addresses = peer.address.to_socket_addrs().ok()?.collect();
     let timeout = config.auth.handshake_timeout;
     let now = Instant::now();
-    let caller = Caller::new(&endpoint, (peer.id, addresses), request, (timeout, now + 2 * timeout), now);
+    let caller = Caller::new(&endpoint, peer.id, addresses, request, timeout, now + 2 * timeout, now);
     let (answering, reply) = call(&endpoint, caller).ok()?;
     (answering.replica == peer.id).then_some(reply)
 }

@@ -180,10 +180,11 @@ impl Flood {
 
     fn call(&self, world: &mut World, now: Instant) -> Call {
         let request = &self.requests[world.random.below(self.requests.len())];
-        let target = (self.target.id, vec![address_of(host_of(&self.target.address))]);
+        let addresses = vec![address_of(host_of(&self.target.address))];
         let timeout = Duration::from_secs(3);
-        let call =
-            Call::new(Caller::new(&self.endpoint, target, request, (timeout, now + timeout), now), self.host);
+        let caller =
+            Caller::new(&self.endpoint, self.target.id, addresses, request, timeout, now + timeout, now);
+        let call = Call::new(caller, self.host);
         // After the Hello and the Finish, it holds a place in the quota.
         if world.random.once_in(2) { call.stalling_after(2 * HEADER_SIZE + 10) } else { call }
     }

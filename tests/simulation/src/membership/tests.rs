@@ -61,8 +61,9 @@ impl Bench {
         let own = NodeConfig::new(ReplicaId(from), address_of(HostId(from)), Role::Standby);
         let config = self.cluster.world.plan.config(own.id, 0, std::slice::from_ref(&own));
         let (endpoint, timeout) = (Joiner::endpoint_of(&config, 7).unwrap(), Duration::from_secs(10));
-        let (target, now) = ((ReplicaId(to), vec![address_of(HostId(to))]), self.now());
-        let caller = Caller::new(&endpoint, target, request, (timeout, now + timeout), now);
+        let addresses = vec![address_of(HostId(to))];
+        let now = self.now();
+        let caller = Caller::new(&endpoint, ReplicaId(to), addresses, request, timeout, now + timeout, now);
         self.calls.push(Call::new(caller, HostId(50 + from)).stalling_after(bytes));
     }
 

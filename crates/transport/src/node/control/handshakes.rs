@@ -15,7 +15,7 @@ use replink_handshake::{
     Authenticated, Availability, ChannelBinding, DialTarget, LinkName, NewestLink, Peer, Rejection, Verified,
 };
 
-use crate::membership::Conversation;
+use crate::membership::RequestStage;
 use crate::membership::internals::{CallError, Caller, Contact, Reply, Request};
 use crate::os::driver::{Driver, Registration, Socket, Token};
 use crate::proto::endpoint::Endpoint;
@@ -145,7 +145,7 @@ enum Stage<S> {
         contact: Contact,
     },
     /// An authenticated incoming introduction. It holds no gate slot.
-    Answering(Box<Conversation<S>>),
+    Answering(Box<RequestStage<S>>),
 }
 
 impl<S: Socket> Stage<S> {
@@ -344,7 +344,7 @@ impl<S: Socket> Handshakes<S> {
         let Candidate { verified, slot, connection: Connection { token, began, registration, .. } } =
             candidate;
         self.gate.release(slot);
-        let stage = Stage::Answering(Conversation::new(verified.admit(), deadline).into());
+        let stage = Stage::Answering(RequestStage::new(verified.admit(), deadline).into());
         self.advance(token, Handshake { stage, registration, began }, endpoint, driver)
     }
 

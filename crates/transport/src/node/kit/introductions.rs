@@ -106,8 +106,8 @@ impl<S: Socket> Introductions<S> {
         let addresses = settings.dialable(contact.replica, &contact.address, addresses);
         let request = Request::Roster(self.tracker.roster_for(contact, view).clone());
         let timeout = settings.config.auth.handshake_timeout;
-        let limits = (timeout, now + 2 * timeout);
-        Some(Caller::new(&settings.endpoint, (contact.replica, addresses), &request, limits, now))
+        let deadline = now + 2 * timeout;
+        Some(Caller::new(&settings.endpoint, contact.replica, addresses, &request, timeout, deadline, now))
     }
 
     /// Handles the end of an announcement. `record` receives its error, or `None` if the reply is accepted.

@@ -1,4 +1,4 @@
-//! [`Conversation`]: the part of an introduction after the handshake, with one sealed frame in each direction (I-3).
+//! [`RequestStage`]: the part of an introduction after the handshake, with one sealed frame in each direction (I-3).
 
 use std::io::{self, IoSlice};
 use std::time::Instant;
@@ -65,7 +65,7 @@ impl From<DialFailure> for CallError {
 }
 
 /// An authenticated introduction. It reports [`Want::Answer`] while the acceptor has yet to reply.
-pub(crate) struct Conversation<L> {
+pub(crate) struct RequestStage<L> {
     link: L,
     cluster: ClusterId,
     inbound: Inbound,
@@ -91,8 +91,8 @@ enum State {
     Failed(CallError),
 }
 
-impl<L> Conversation<L> {
-    /// Starts by reading. A dialer calls [`Conversation::send`] next.
+impl<L> RequestStage<L> {
+    /// Starts by reading. A dialer calls [`RequestStage::send`] next.
     pub(crate) fn new(link: Authenticated<L>, deadline: Instant) -> Self {
         let (link, session) = link.into_parts();
         let cluster = session.cluster();
@@ -134,7 +134,7 @@ impl<L> Conversation<L> {
         if let State::Received(body) = &self.state { Some(body) } else { None }
     }
 
-    /// Returns the error that has ended the conversation, if any.
+    /// Returns the error that has ended the introduction, if any.
     pub(crate) fn into_error(self) -> Option<CallError> {
         if let State::Failed(error) = self.state { Some(error) } else { None }
     }
@@ -174,7 +174,7 @@ fn command_of(side: Side) -> Command {
     }
 }
 
-impl<L> Exchange for Conversation<L> {
+impl<L> Exchange for RequestStage<L> {
     type Link = L;
 
     fn want(&mut self) -> Want<'_, L> {

@@ -55,10 +55,17 @@ macro_rules! define_group {
             /// Finds out whether the node `id`, whose log is empty, may start. It may have lost its disk, and would then found
             /// a second cluster or help to elect a leader that lacks a committed entry.
             ///
-            /// Call this while the network is being [served](crate::Network::serve), and before `Raft::new`. A node that has a
-            /// log, or has just joined, needs no check. One that has joined at an earlier start does, and its cluster must have
-            /// `ClusterOptions::joined_in`. Each group that is checked must run on every replica. Only the one that
-            /// [drives the roster](Self::drive_roster) is kept out of elections while it catches up.
+            /// Call this while the network is being [served](crate::Network::serve), and before `Raft::new`:
+            ///
+            /// | The node | Must call this |
+            /// |---|---|
+            /// | has a log | No |
+            /// | has joined during this start | No |
+            /// | has an empty log, and joined at an earlier start | Yes. Its cluster must have `ClusterOptions::joined_in`. |
+            /// | has an empty log, and never joined | Yes |
+            ///
+            /// Each group that is checked must run on every replica. Only the group that [drives the roster](Self::drive_roster)
+            /// is kept out of elections while it catches up.
             ///
             /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise it waits for a
             /// majority of the founders, and for at least `listen`. That gives members outside the configuration the time to

@@ -10,7 +10,7 @@ pub(crate) const URGENT_WINDOW: u64 = 256 * 1024;
 /// The number of requests to one peer that may await a reply. Further requests wait.
 pub(crate) const PENDING_REQUESTS_MAX: usize = 4096;
 
-/// The number of streams that a peer without the extension serves at once.
+/// The number of streams that a peer without the flag *extended* serves at once.
 pub(crate) const BASIC_STREAMS_MAX: usize = 64;
 
 const RECEIVE_WINDOW_MIN: u64 = 8 << 20;

@@ -112,7 +112,7 @@ impl Conversations {
         true
     }
 
-    /// Makes the reader of `call` count its window in parts, for a responder without the extension.
+    /// Makes the reader of `call` count its window in parts, for a responder whose status lacks the flag *extended*.
     pub(crate) fn window_by_parts(&mut self, call: Token) {
         self.streams.window_by_parts(call);
     }

@@ -611,7 +611,7 @@ impl Call {
 
 /// Stops a stream that the responder has opened for a call that had already ended, or that a predecessor made (M-43).
 fn stop_late_stream(lane: u16, item: &Item, lanes: &mut Lanes, cx: &mut Context) {
-    // A responder with the extension got a stop when the call ended, unless this is its first part.
+    // A responder with the flag *extended* got a stop when the call ended, unless this is its first part.
     let is_extended = lanes.session(lane).is_some_and(|session| session.peer_limits().is_extended);
     match item.tag {
         Tag::Part if item.value == 0 || !is_extended => {

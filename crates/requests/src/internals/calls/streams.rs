@@ -126,7 +126,8 @@ impl Streams {
         self.insert_reader(call, wire_id, Content::Reply).granted = STREAM_WINDOW;
     }
 
-    /// Gives the reader of a request that went to a responder without the extension a window in parts.
+    /// Makes the reader of a reply count its window in parts, and not in bytes. A responder whose status lacks the flag *extended*
+    /// understands only that (M-9).
     pub(crate) fn window_by_parts(&mut self, call: Token) {
         if let Some(reader) = self.readers.get_mut(&call) {
             self.growth -= reader.growth();

@@ -1,4 +1,9 @@
 //! The transitions between the [`Phase`]s of a layer, and what each means for the peers.
+//!
+//! - A *round* waits for the work with one peer that had begun when the phase began, and for none that begins later. So it ends even
+//!   under steady load. `peer/round.rs` has its steps.
+//! - An item is *doubtful* if it may be lost although its link goes to a successor. Either the link has not taken it yet, or the
+//!   peer is late in confirming it.
 
 use std::mem::discriminant;
 use std::time::Instant;

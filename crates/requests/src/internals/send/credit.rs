@@ -47,7 +47,7 @@ impl SendCredit {
         self.limits[account].saturating_sub(self.sent[account])
     }
 
-    /// Returns whether a window has closed since the last status (M-16). A receiver without the extension then needs
+    /// Returns whether a window has closed since the last status (M-16). A receiver without the flag *extended* then needs
     /// the totals, because it does not count the items that it discards.
     pub(crate) fn has_run_out(&self) -> bool {
         let has_closed = |account| !self.is_open(account) && self.sent[account] != self.announced[account];

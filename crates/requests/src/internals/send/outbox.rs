@@ -84,7 +84,7 @@ pub(crate) enum Restraint {
     None,
     /// The peer is pausing, so new requests and bulk wait for its successor (M-57).
     PeerPauses,
-    /// This end is handing off, and the peer has the extension. If both ends kept their messages for the other's
+    /// This end is handing off, and the peer has the flag *extended*. If both ends kept their messages for the other's
     /// successor, neither would ever drain (M-51).
     CannotAwaitSuccessor,
 }

@@ -80,7 +80,7 @@ impl Place {
 pub(crate) struct PeerLimits {
     pub(crate) awaits_status: bool,
     pub(crate) payload_max: usize,
-    /// Whether the peer is known to have the extension.
+    /// Whether the peer is known to have the flag *extended*.
     pub(crate) is_extended: bool,
     /// Whether it is known to lack it. Both are `false` until the peer has sent something.
     pub(crate) lacks_extension: bool,

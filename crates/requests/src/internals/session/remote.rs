@@ -61,7 +61,7 @@ impl Remote {
         }
     }
 
-    /// Returns whether the peer is known to lack the extension. A silent one may only be slow (M-45, M-50).
+    /// Returns whether the peer is known to lack the flag *extended*. A silent one may only be slow (M-45, M-50).
     #[inline]
     pub(crate) fn lacks_extension(&self) -> bool {
         matches!(self, Self::Plain | Self::Known(Status { extension: None, .. }))

@@ -92,7 +92,7 @@ pub(crate) struct Status {
     pub(crate) handing_off: bool,
     /// The sender has seen `handing_off`, and sends only plain frames from now on.
     pub(crate) ready_for_hand_off: bool,
-    /// `None` if the sender lacks the extension (M-9).
+    /// `None` if the sender lacks the flag *extended* (M-9).
     pub(crate) extension: Option<Extension>,
 }
 

@@ -11,7 +11,7 @@ pub const COMMAND: Command = Command(247);
 /// M-4: the credit that an item costs in addition to its payload. It covers the receiver's bookkeeping.
 pub(crate) const ITEM_COST: u64 = 64;
 
-/// The window in parts, for a responder without the extension (M-44).
+/// The window in parts, for a responder without the flag *extended* (M-44).
 pub(crate) const PART_WINDOW: u32 = 8;
 
 /// What a request streams.
@@ -59,7 +59,7 @@ impl Kind {
     }
 }
 
-/// The meaning of an item, and of its `value` (M-7, M-12, M-13). Only a peer with the extension gets the tags after
+/// The meaning of an item, and of its `value` (M-7, M-12, M-13). Only a peer with the flag *extended* gets the tags after
 /// `Refusal`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tag {

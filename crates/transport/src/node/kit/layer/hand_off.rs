@@ -1,4 +1,12 @@
-//! [`LayerHandOff`]: takes the message layers of all shards through the steps that precede the export of their links.
+//! [`LayerHandOff`]: lets the message layers finish their work before a hand-off takes their links.
+//!
+//! A successor gets the links, but not the queued messages and open requests of a `Messenger`. So the thread that hands off asks the
+//! layer of every shard to take two steps, and waits after each:
+//!
+//! | Step | Each layer | Can be cancelled |
+//! |---|---|---|
+//! | [`LayerHandOff::begin`] | Drains, and then pauses | Yes. The layers resume, and the node keeps running. |
+//! | [`LayerHandOff::begin_export`] | Prepares its links for the successor, and counts the items that may be lost | No |
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,5 +1,8 @@
 //! The scenario of reconnects: two to five idle nodes with the default timeouts, which must recover from a minute of
 //! faults without dialing too often.
+//!
+//! A run has 60 resets, restarts and changes of the secret. The nodes must reconnect (rule 7), and dial each peer at most 20 times per lane
+//! in ten seconds (rule 9).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,8 @@
 //! The flow control, the priorities and the drains of the message layer, in virtual time.
+//!
+//! The tests script the nodes of the scenario of messages, without faults. They show that a body of 1 GiB stays within the memory cap, that peers
+//! share `bulk_rate` equally, that an urgent request passes a full window, and that windows grow with the delay. They also run two layers
+//! without nodes on a path of 1 Gbit/s, where a request behind bulk must take at most 5 ms of virtual time.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 

@@ -8,6 +8,9 @@
 //! ```
 //!
 //! The network has no faults. The [`Ledger`](ledger::Ledger) therefore expects every item, and each urgent one in time.
+//!
+//! An answer is up to 700 ms late, and a snapshot is 12 MiB of replies. In some runs a bulk queue is always full, or a third replica is
+//! frozen.
 
 mod application;
 mod endpoint;

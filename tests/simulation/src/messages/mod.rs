@@ -1,4 +1,4 @@
-//! The second scenario: three nodes with a message layer each, and applications that use all of it.
+//! The scenario of messages: three nodes with a message layer each, and applications that use all of it.
 //!
 //! ```text
 //!   Script ───► Cluster ─► Process ─┬─► Application ─► Task ─┐
@@ -7,6 +7,15 @@
 //! ```
 //!
 //! The applications tell the [`Ledger`](ledger::Ledger) what they did and saw. It judges the layer only by that.
+//!
+//! Each layer is driven as `Cluster` drives it. The applications send, broadcast, request, stream, push, cancel, stall and reply late. They
+//! retry an operation only when the layer wakes it. All layers have the same release, and no command policy.
+//!
+//! | Phase | What happens |
+//! |---|---|
+//! | Faults | Slow links, partitions, resets, crashes, busy shards, removals, changed frame limits, closed inboxes, full queues, and pauses and shutdowns that run out of time. |
+//! | Calm | Renewals, key rotations, stalls, changes of `bulk_rate`, and hand-offs that have time, also of two replicas at once. |
+//! | Drains | A removal, or the shutdown of one or two replicas, with items in flight. |
 
 mod application;
 mod calls;

@@ -1,6 +1,22 @@
 //! Three real `Cluster`s, with many tasks that send in every way, under random cuts and renewals.
 //!
 //! `REPLINK_SEEDS` sets the number of seeds, and `REPLINK_SEED` selects a single one. A seed always gives the same run.
+//!
+//! Three replicas each run six tasks, which make about 500 calls in all: `send`, `try_send`, `broadcast`, requests, `majority`,
+//! `Replies::next`, streams and pushes, and the urgent and bulk forms of messages and requests. A task may have used up its cooperative
+//! budget when it calls. It polls its futures in random order, leaves some unpolled for up to 600 ms, and drops others. Receivers stall,
+//! answer late and abandon requests. The seed also chooses one or two lanes, renewals, and cuts. The default of 8 seeds covers each
+//! combination of those three. A failure names the seed and one of the rules in `tests/simulation/src/rules.rs`:
+//!
+//! | Rule | Check |
+//! |---|---|
+//! | 21 | Items arrive at most once and unchanged. Messages and requests arrive in the order of their first polls, even if the next poll is late. |
+//! | 22, 23 | The sender of a lost message gets `PeerDown`, and the receiver gets one at the gap. A run without cuts has none. |
+//! | 24, 25 | A request gets its own reply, every error has a cause in the run, and an incomplete stream ends with an error. No item arrives after an error whose `may_have_arrived` is false. |
+//! | 27 | Every call and every request handler ends. |
+//! | 26, 29 | At rest, all queues are empty. A shutdown then ends, with nothing undelivered. |
+//!
+//! These runs have one thread, and no crashes, hand-offs or roster changes.
 
 use std::cell::{Cell, RefCell};
 use std::panic::catch_unwind;

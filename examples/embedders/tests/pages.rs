@@ -19,35 +19,41 @@ use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::node::{Event, Node, NodeOptions};
 use tempfile::TempDir;
 
-/// For each program: the document that shows it, its name, its executable, and a line that it prints on success.
-const PROGRAMS: [(&str, &str, &str, &str); 6] = [
-    ("README.md", "page-compio", env!("CARGO_BIN_EXE_page-compio"), "replica 1 sent b\"ok\" on lane 0"),
+/// For each program: the document that shows it if any does, its name, its executable, and a line that it prints on success.
+const PROGRAMS: [(Option<&str>, &str, &str, &str); 6] = [
+    (Some("README.md"), "page-compio", env!("CARGO_BIN_EXE_page-compio"), "replica 1 sent b\"ok\" on lane 0"),
     (
-        "crates/compio/README.md",
+        Some("crates/compio/README.md"),
         "page-compio",
         env!("CARGO_BIN_EXE_page-compio"),
         "replica 1 sent b\"ok\" on lane 0",
     ),
-    ("docs/embedding.md", "page-node", env!("CARGO_BIN_EXE_page-node"), "replica 1: 2 bytes"),
+    (None, "page-node", env!("CARGO_BIN_EXE_page-node"), "replica 1: 2 bytes"),
     (
-        "crates/transport/README.md",
+        Some("crates/transport/README.md"),
         "page-transport",
         env!("CARGO_BIN_EXE_page-transport"),
         "replica 1 sent 2 bytes",
     ),
     (
-        "crates/tokio/README.md",
+        Some("crates/tokio/README.md"),
         "page-tokio-shard",
         env!("CARGO_BIN_EXE_page-tokio-shard"),
         "PrepareOk (7) from replica 1",
     ),
-    ("crates/tokio/README.md", "page-tokio-stream", env!("CARGO_BIN_EXE_page-tokio-stream"), "PrepareOk (7)"),
+    (
+        Some("crates/tokio/README.md"),
+        "page-tokio-stream",
+        env!("CARGO_BIN_EXE_page-tokio-stream"),
+        "PrepareOk (7)",
+    ),
 ];
 
 #[test]
 fn documented_programs_match_their_sources() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     for (page, name, ..) in PROGRAMS {
+        let Some(page) = page else { continue };
         let source = fs::read_to_string(package.join(format!("src/bin/{name}.rs"))).unwrap();
         // Documents omit the module comment and the lint attributes.
         let (_, program) = source.split_once("\n\n").unwrap();

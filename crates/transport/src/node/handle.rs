@@ -307,6 +307,8 @@ impl<S: Socket> Handle<S> {
     /// that was removed can be waited for again after the [`Event::Reloaded`](super::Event::Reloaded) that
     /// restores it.
     ///
+    /// A new link wakes all of its waiting tasks at once. [`LinkSender::when_drained`] says what that needs on compio.
+    ///
     /// # Errors
     ///
     /// [`WaitError::Stopped`], [`WaitError::Removed`] or [`WaitError::NoSuchLink`].

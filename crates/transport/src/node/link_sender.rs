@@ -162,8 +162,9 @@ impl<S: Socket> LinkSender<S> {
     /// the queue again. The task that has waited longest gets its turn first. The future may not resolve while senders that never wait
     /// keep the queue from emptying.
     ///
-    /// An empty queue wakes all of its waiting tasks. If 64 or more of them run on another thread's compio runtime, raise its
-    /// `sync_queue_size`.
+    /// An empty queue wakes all of its waiting tasks at once. compio holds only 64 wake-ups from other threads, and two threads that exceed
+    /// that for each other wait forever. So if 64 or more tasks of one thread may be woken by another, raise
+    /// `RuntimeBuilder::sync_queue_size` above their number. `queue_when_ready` wakes only one task for each lane.
     ///
     /// # Errors
     ///

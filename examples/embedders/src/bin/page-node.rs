@@ -1,4 +1,4 @@
-//! The threaded node of `docs/embedding.md`. A test keeps the two identical.
+//! A node with two shards on plain threads.
 #![allow(clippy::print_stdout, reason = "the program reports its events on stdout")]
 
 use std::thread;

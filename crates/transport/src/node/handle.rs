@@ -296,6 +296,21 @@ impl<S: Socket> Handle<S> {
     /// waits too.
     ///
     /// Do not pause a lane that a `Messenger` uses, because its credit and replies would wait as well.
+    ///
+    /// # Limits
+    ///
+    /// These also hold for a shard that leaves its events for later.
+    ///
+    /// | During a pause | What happens |
+    /// |---|---|
+    /// | Key rotations | A lane has room for the old links of eight. A further one finds no replacement, and ends the link. |
+    /// | `link_max_age` passes again and again | Those renewals soon wait until you take the frames. An acceptor refuses them as `busy`, and then has room left for only one rotation. |
+    /// | A full link is renewed | Its `Drained` follows its `Renewed`, and so waits for its frames too. |
+    /// | A hand-off | A link that has been renewed meanwhile stays behind. Its frames are reported as lost unless you take them. |
+    /// | The connection breaks | With version 1 or without a key, you notice it only if you send. Any new link may then drop the frames that had arrived. |
+    /// | It breaks after a renewal | The frames of the renewed link have lost their replacement. They are kept for a minute, and then lost. |
+    /// | The peer's host vanishes, or the network is cut | On Linux, the connection counts as broken within 30 seconds, or up to ten seconds after `heartbeat_timeout` if that is later. That takes minutes if your own sends already face a full window. Behind a proxy, it depends on the proxy. |
+    /// | A retired key without a replacement | The link still ends after a minute, and may count as connected until then. A dialer may not see that its peer has dropped a key, so reload the dialer within that minute too. |
     pub fn pause(&self, peer: ReplicaId, lane: u16) -> Pause {
         let target = PeerLane { peer, lane };
         Pause::new(self.shared.lane(target), target)

@@ -158,7 +158,7 @@ reviewed:
 release-check: reviewed features msrv minimal-versions packages docs-rs compat semver
     ! grep -n '^repository = "https://example' Cargo.toml
 
-# Compare replink with raw TCP, rustls, tonic and quinn, in 6 minutes. See --help, or try: just workloads quorum
+# Compare replink with raw TCP, rustls, tonic and quinn, in 10 minutes. See --help, or try: just workloads quorum
 workloads *options:
     cargo run --release -p replink-workloads --features aws-lc -- {{options}}
 

@@ -6,11 +6,14 @@ use crate::job::{Contender, Shape, Workload};
 use crate::ratios;
 use crate::results::Series;
 
-/// Small and large frames, alone and pipelined. They include the workloads on which TLS does best.
-const WORKLOADS: [Workload; 5] = [
+/// Small and large frames, alone and pipelined. They are a sample: TLS is further ahead on busy lanes and with a second task.
+///
+/// Single commits run on one core. On two, their ratio depends on how long the machine takes to wake the other core.
+const WORKLOADS: [Workload; 6] = [
     Workload::Stream { size: 0 },
     Workload::Stream { size: 4 << 10 },
-    Workload::Quorum { size: 128, in_flight: 1, shape: Shape::BASIC },
+    Workload::Quorum { size: 128, in_flight: 1, shape: Shape::ONE_CORE },
+    Workload::Quorum { size: 128, in_flight: 1, shape: Shape { followers: 20, ..Shape::ONE_CORE } },
     Workload::Quorum { size: 128, in_flight: 64, shape: Shape::BASIC },
     Workload::Quorum { size: 128, in_flight: 64, shape: Shape { followers: 20, ..Shape::BASIC } },
 ];

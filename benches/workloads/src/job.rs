@@ -22,10 +22,12 @@ pub(crate) struct Job {
 
 impl Job {
     pub(crate) fn base(&self) -> Base {
+        // The bases with messages make no bare round trips, and have only the basic shape.
+        let needs_frames =
+            matches!(self.workload, Workload::RoundTrip { .. }) || self.workload.shape() != Shape::BASIC;
         if self.contender.has_frames_on_tokio() {
             Base::FramesOnTokio
-        } else if self.contender.is_on_compio() || matches!(self.workload, Workload::RoundTrip { .. }) {
-            // The bases with messages make no bare round trips.
+        } else if self.contender.is_on_compio() || needs_frames {
             Base::FramesOnCompio
         } else if self.contender.is_multi_thread() {
             Base::MessagesOnThreads
@@ -152,26 +154,38 @@ impl Workload {
     }
 }
 
-/// The replicas and the tasks that take part in a commit.
+/// The replicas, links and tasks that take part in a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Shape {
     pub(crate) followers: u8,
+    /// The links to each follower. Each lane commits entries of its own, as one of many consensus groups would.
+    pub(crate) lanes: u16,
     /// Whether each replica passes the frames that it receives to a second task, which does all of its sending.
     pub(crate) has_second_task: bool,
+    /// Whether a follower syncs each entry to a disk before it answers.
+    pub(crate) syncs: bool,
+    /// Whether the leader shares the core of its followers. The time that another core needs to wake up then hides no cost.
+    pub(crate) is_on_one_core: bool,
 }
 
 impl Shape {
     /// The shape that every contender supports.
-    pub(crate) const BASIC: Self = Self { followers: 2, has_second_task: false };
+    pub(crate) const BASIC: Self =
+        Self { followers: 2, lanes: 1, has_second_task: false, syncs: false, is_on_one_core: false };
+
+    pub(crate) const ONE_CORE: Self = Self { is_on_one_core: true, ..Self::BASIC };
 
     /// Describes how the shape differs from the basic one.
     fn suffix(self) -> String {
-        let task = if self.has_second_task { ", second task" } else { "" };
-        if self.followers == Self::BASIC.followers {
-            task.to_owned()
-        } else {
-            format!(", {} followers{task}", self.followers)
-        }
+        let differences = [
+            (self.lanes != Self::BASIC.lanes, format!(" on each of {} lanes", self.lanes)),
+            (self.followers != Self::BASIC.followers, format!(", {} followers", self.followers)),
+            (self.has_second_task, ", second task".to_owned()),
+            (self.syncs, ", synced".to_owned()),
+            (self.is_on_one_core, ", one core".to_owned()),
+        ];
+        differences.into_iter().filter_map(|(differs, text)| differs.then_some(text)).collect()
     }
 }
 
@@ -185,6 +199,7 @@ pub(crate) const REQUEST_SIZE: usize = 128;
 pub(crate) const REQUEST_INTERVAL: Duration = Duration::from_millis(1);
 pub(crate) const BULK_SIZE: usize = 8 << 20;
 pub(crate) const IDLE_LINKS: u16 = 100;
+pub(crate) const BUSY_LANES: u16 = 10;
 
 /// A transport under measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]
@@ -205,6 +220,8 @@ pub(crate) enum Contender {
     Compio,
     /// A shard that a compio task waits for
     CompioShard,
+    /// The same shard with its thread to itself, for commits on one core
+    ShardThread,
     /// rustls on compio with AES-128-GCM and large buffers, behind futures-rustls
     CompioTls,
     /// The same rustls with direct writes. The faster of the two is the base of the ratios on compio
@@ -244,6 +261,7 @@ impl Contender {
             Self::ShardPoll => "replink, shard API, `poll`",
             Self::Compio => "replink-compio",
             Self::CompioShard => "replink, a shard on compio",
+            Self::ShardThread => "replink, a shard on its own thread",
             Self::CompioTls => "rustls on compio, tuned",
             Self::CompioTlsDirect => "rustls on compio, direct",
             Self::CompioTcp => "raw TCP on compio",
@@ -292,10 +310,11 @@ impl Contender {
     pub(crate) fn supports(self, workload: Workload) -> bool {
         use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, Stream};
         let shape = workload.shape();
-        if shape != Shape::BASIC {
-            return self.is_on_compio() || (self.has_frames_on_tokio() && !shape.has_second_task);
-        }
         match self {
+            Self::ShardThread => shape.is_on_one_core,
+            _ if shape != Shape::BASIC => {
+                self.is_on_compio() || (self.has_frames_on_tokio() && !shape.has_second_task)
+            }
             Self::Compio => matches!(workload, Stream { .. } | Quorum { .. } | RoundTrip { .. } | Idle),
             Self::CompioShard
             | Self::CompioTls

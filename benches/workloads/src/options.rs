@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgAction, Parser, ValueEnum, value_parser};
 
-use crate::job::{Contender, Driver, Provider, Shape, Tuning, Workload};
+use crate::job::{BUSY_LANES, Contender, Driver, Provider, Shape, Tuning, Workload};
 
 /// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their size.
 const SIZE_MAX: usize = 1 << 20;
@@ -35,7 +35,7 @@ pub(crate) struct Options {
     /// The workloads to run
     #[arg(
         value_delimiter = ',',
-        default_value = "stream,quorum,shapes,request,round-trip,handshake,bulk,distance,idle"
+        default_value = "stream,quorum,shapes,one-core,request,round-trip,handshake,bulk,distance,idle"
     )]
     kinds: Vec<Kind>,
     /// The transports to measure
@@ -43,21 +43,22 @@ pub(crate) struct Options {
         short,
         long,
         value_delimiter = ',',
-        default_value = "compio,compio-shard,compio-tls,compio-tls-direct,compio-tcp,framed-link,tokio-tls,\
-                         tokio-tls-direct,async,messenger,shard,shard-poll,rustls-tuned,async-threads,\
-                         rustls-threads,tonic,tonic-stream,quinn,tcp"
+        default_value = "compio,compio-shard,shard-thread,compio-tls,compio-tls-direct,compio-tcp,framed-link,\
+                         tokio-tls,tokio-tls-direct,async,messenger,shard,shard-poll,rustls-tuned,\
+                         async-threads,rustls-threads,tonic,tonic-stream,quinn,tcp"
     )]
     pub(crate) contenders: Vec<Contender>,
     /// The libraries that encrypt for rustls. tonic, quinn and the workloads on a shaped link use only the first
     #[arg(long, value_delimiter = ',', default_values_t = Provider::BUILT.to_vec(), value_enum)]
     pub(crate) providers: Vec<Provider>,
-    /// Message sizes [default: 0,64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 128 for shapes, 4KiB,64KiB for distance]
+    /// Message sizes [default: 0,64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 128 for shapes and one-core, 4KiB,64KiB for distance]
     #[arg(short, long, value_delimiter = ',', value_parser = parse_size)]
     sizes: Vec<usize>,
-    /// Uncommitted entries in the quorum and shapes workloads, and unanswered requests or round trips
+    /// Uncommitted entries in the quorum and shapes workloads, and unanswered requests or round trips.
+    /// Busy lanes and the one-core workload need 1 among them
     #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = value_parser!(u8).range(1..=128))]
     in_flight: Vec<u8>,
-    /// Followers in the shapes workload. Nodes form a full mesh, so more than 20 may need a higher `ulimit -n`
+    /// Followers in the shapes and one-core workloads. Busy lanes have the highest number
     #[arg(long, value_delimiter = ',', default_value = "2,20", value_parser = value_parser!(u8).range(2..=64))]
     followers: Vec<u8>,
     /// Lanes, connections or QUIC streams in the bulk workload
@@ -69,7 +70,7 @@ pub(crate) struct Options {
     /// The most rounds that include the distance workload
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u16).range(1..))]
     distance_rounds: u16,
-    /// The measured time of a contender in one round on loopback, which is divided into turns
+    /// The measured time of a contender in one round on loopback, which is divided into turns. Busy lanes get ten times as long for both
     #[arg(short, long, default_value = "125ms", value_parser = parse_duration)]
     pub(crate) window: Duration,
     /// How long a contender runs on loopback before the next one does
@@ -128,8 +129,10 @@ enum Kind {
     Stream,
     /// Quorum commits over loopback
     Quorum,
-    /// Commits of frames with more followers, and with a second task that sends
+    /// Commits of frames with more followers, with a second task that sends, and on ten busy lanes of one core
     Shapes,
+    /// Single commits of frames with all replicas on one core, also with followers that sync a file in `TMPDIR`
+    OneCore,
     /// Requests and replies of 128 B over loopback
     Request,
     /// Frames of 128 B and their echoes over loopback
@@ -153,21 +156,13 @@ impl Options {
             let sizes = sizes(&[0, 64, 4 << 10, 64 << 10, 1 << 20]);
             workloads.extend(sizes.into_iter().map(|size| Workload::Stream { size }));
         }
-        let mut add_commits = |default_sizes: &[usize], shape: Shape| {
-            for size in sizes(default_sizes).into_iter().filter(|&size| size > 0) {
+        for shape in self.shapes() {
+            let sizes = sizes(if shape == Shape::BASIC { &[128, 16 << 10] } else { &[128] });
+            // Only a single commit waits for a wake-up of the other core.
+            let in_flight = self.in_flight.iter().filter(|&&count| count == 1 || !shape.is_on_one_core);
+            for size in sizes.into_iter().filter(|&size| size > 0) {
                 let quorum = |&in_flight: &u8| Workload::Quorum { size, in_flight: in_flight.into(), shape };
-                workloads.extend(self.in_flight.iter().map(quorum));
-            }
-        };
-        if self.kinds.contains(&Kind::Quorum) {
-            add_commits(&[128, 16 << 10], Shape::BASIC);
-        }
-        if self.kinds.contains(&Kind::Shapes) {
-            for has_second_task in [false, true] {
-                let shapes = self.followers.iter().map(|&followers| Shape { followers, has_second_task });
-                for shape in shapes.filter(|&shape| shape != Shape::BASIC) {
-                    add_commits(&[128], shape);
-                }
+                workloads.extend(in_flight.clone().map(quorum));
             }
         }
         if self.kinds.contains(&Kind::Request) {
@@ -193,6 +188,27 @@ impl Options {
             workloads.push(Workload::Idle);
         }
         workloads
+    }
+
+    /// Returns the shapes of all selected commits.
+    fn shapes(&self) -> Vec<Shape> {
+        let with_followers =
+            |shape: Shape| self.followers.iter().map(move |&followers| Shape { followers, ..shape });
+        let mut shapes = Vec::new();
+        if self.kinds.contains(&Kind::Quorum) {
+            shapes.push(Shape::BASIC);
+        }
+        if self.kinds.contains(&Kind::Shapes) {
+            shapes.extend(with_followers(Shape::BASIC).filter(|&shape| shape != Shape::BASIC));
+            shapes.extend(with_followers(Shape { has_second_task: true, ..Shape::BASIC }));
+            let busy_lanes = with_followers(Shape { lanes: BUSY_LANES, ..Shape::ONE_CORE });
+            shapes.extend(busy_lanes.max_by_key(|shape| shape.followers));
+        }
+        if self.kinds.contains(&Kind::OneCore) {
+            shapes.extend(with_followers(Shape::ONE_CORE));
+            shapes.push(Shape { syncs: true, ..Shape::ONE_CORE });
+        }
+        shapes
     }
 
     pub(crate) fn rounds_of(&self, workload: Workload) -> usize {

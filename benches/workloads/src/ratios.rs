@@ -38,8 +38,7 @@ pub(crate) fn of_rate(contender: Contender, workload: Workload, all: &[Series]) 
 /// Compares `series` with the base that has the highest median rate. Returns `None` for that base itself, and if no base
 /// was measured.
 ///
-/// The range is that of the rounds' ratios. The median is the ratio of the two medians, so that it agrees with the
-/// figures that a table shows beside it. It always lies within the range.
+/// Each ratio pairs two windows of one round. The ratio of two medians could pair a fast spell of the machine with a slow one.
 pub(crate) fn of(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<Spread> {
     let rate = |series: &Series| series.median(|outcome| outcome.rate);
     let bases = all.iter().filter(|other| other.job.is_compared_with(&series.job) && is_base(other, all));
@@ -48,5 +47,5 @@ pub(crate) fn of(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -
         return None;
     }
     let rounds = iter::zip(&series.outcomes, &base.outcomes).map(|(own, base)| figure(own) / figure(base));
-    Some(Spread { median: series.median(figure) / base.median(figure), ..Spread::of(rounds) })
+    Some(Spread::of(rounds))
 }

@@ -49,14 +49,23 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
             grid(&format!("CPU µs per round trip{suffix}"), &round_trips, cpu),
         ]
     };
-    let has_more_followers =
-        |workload: Workload| workload.shape() != Shape::BASIC && !workload.shape().has_second_task;
-    let has_second_task = |workload: Workload| workload.shape().has_second_task;
+    let on_both_runtimes = |title: &str, wanted| {
+        [
+            grid(title, &select_on(&[Base::FramesOnCompio], wanted), rate),
+            grid(&format!("{title} on tokio"), &select_on(&[Base::FramesOnTokio], wanted), rate),
+        ]
+    };
     let other_shapes = [
-        grid("More followers", &select_on(&[Base::FramesOnCompio], has_more_followers), rate),
-        grid("More followers on tokio", &select_on(&[Base::FramesOnTokio], has_more_followers), rate),
-        grid("A second task sends", &select_on(&[Base::FramesOnCompio], has_second_task), rate),
+        on_both_runtimes("More followers", |workload| {
+            let shape = workload.shape();
+            shape != Shape::BASIC && shape == Shape { followers: shape.followers, ..Shape::BASIC }
+        }),
+        on_both_runtimes("A second task sends", |workload| workload.shape().has_second_task),
+        on_both_runtimes("Busy lanes", |workload| workload.shape().lanes > 1),
     ];
+    let one_core = on_both_runtimes("Single commits", |workload| {
+        workload.shape().is_on_one_core && workload.shape().lanes == 1
+    });
     let shaped = select(|workload| matches!(workload, Workload::Bulk { .. }));
     let distant_replies =
         grid(&format!("Streamed reply, {} ms round trip", ROUND_TRIP.as_millis()), &replies, rate);
@@ -67,7 +76,8 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
         section("summary", [summary(all)]),
         section("compio", frames(Base::FramesOnCompio, "")),
         section("tokio", frames(Base::FramesOnTokio, " on tokio")),
-        section("shapes", other_shapes),
+        section("one-core", one_core),
+        section("shapes", other_shapes.into_iter().flatten()),
         section("streams", [grid("Stream", &streams, rate), grid("CPU µs per message", &streams, cpu)]),
         section(
             "commits",
@@ -319,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_agrees_with_the_rates_beside_it_and_its_range_pairs_the_rounds() {
+    fn a_ratio_is_the_median_of_the_ratios_of_the_rounds() {
         let all = [
             stream(Contender::Shard, 64, [10.0, 1.2, 6.0]),
             stream(Contender::Rustls, 64, [10.0, 4.0, 2.0]),
@@ -329,7 +339,7 @@ mod tests {
         let expected = "\
             | Stream | 64 B | 4 KiB |\n\
             |---|---:|---:|\n\
-            | replink, shard API | 6.00 M/s, **1.50×** (0.30–3.00) | 4.10 GB/s, **2.00×** (2.00–2.00) |\n\
+            | replink, shard API | 6.00 M/s, **1.00×** (0.30–3.00) | 4.10 GB/s, **2.00×** (2.00–2.00) |\n\
             | tokio-rustls | 4.00 M/s | 2.05 GB/s |\n";
         assert_contains("streams", all, &[expected]);
     }

@@ -137,12 +137,14 @@ fn probe_delay_line() -> Result<()> {
 
 /// Returns an empty series for each contender on `workload`.
 fn plan(options: &Options, workload: Workload) -> Vec<Series> {
+    // Busy lanes commit in bursts of one entry each, so a turn needs that many times as long to count enough bursts.
+    let lanes = u32::from(workload.shape().lanes);
     let (warm_up, length) = match workload {
         Workload::Stream { .. }
         | Workload::Quorum { .. }
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
-        | Workload::Handshake => (WARM_UP_MAX.min(options.window / 5), options.window),
+        | Workload::Handshake => (WARM_UP_MAX.min(options.window / 5), options.window * lanes),
         // Congestion control needs longer to settle on a shaped link.
         Workload::Bulk { .. } => (options.shaped_window / 2, options.shaped_window),
         // By default, the warm-up lasts 16 round trips, in which the congestion and flow-control windows grow.
@@ -152,7 +154,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         Workload::Idle => (Duration::ZERO, options.idle),
     };
     // A shaped link would drain while its process is stopped.
-    let turn = workload.is_cpu_bound().then(|| options.turn.min(length));
+    let turn = workload.is_cpu_bound().then(|| length.min(options.turn * lanes));
     let tuning = options.tuning();
 
     let current = options.contenders.iter().map(|&contender| (contender, None));

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use tokio::runtime::Builder;
 
 use crate::exit::exit_on_error;
-use crate::job::Contender;
+use crate::job::Job;
 pub(crate) use crate::network::End;
 use crate::network::ShapedLink;
 
@@ -30,13 +30,15 @@ pub(crate) struct Testbed {
 }
 
 impl Testbed {
-    /// Uses the first two cores that the process may run on. If there is only one, the ends share it.
-    pub(crate) fn new(link: Option<ShapedLink>, contender: Contender) -> Result<Self> {
+    /// Uses the first two cores that the process may run on. The ends share the first if there is no second, or if
+    /// `job` asks for that.
+    pub(crate) fn new(link: Option<ShapedLink>, job: Job) -> Result<Self> {
         let allowed = sched_getaffinity(CALLING_THREAD)?;
         let cores: Vec<_> = (0..CpuSet::count()).filter(|&core| allowed.is_set(core) == Ok(true)).collect();
+        let second = if job.workload.shape().is_on_one_core { 0 } else { 1 % cores.len() };
         Ok(Self {
-            cores: [cores[0], cores[1 % cores.len()]],
-            is_multi_thread: contender.is_multi_thread(),
+            cores: [cores[0], cores[second]],
+            is_multi_thread: job.contender.is_multi_thread(),
             link: link.map(Arc::new),
         })
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 use std::{fs, iter, panic, process, thread};
 
 use anyhow::{Context, Result, ensure};
-use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 use nix::sys::time::TimeValLike;
 use replink_benches::Spread;
 
@@ -28,6 +28,9 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(crate) fn run(job: Job) -> Result<Outcome> {
     exit_on_panic();
+    // With busy lanes, this process holds both ends of over 2,000 links.
+    let (_, descriptors_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, descriptors_max, descriptors_max)?;
     let link = match job.workload {
         Workload::Bulk { .. } => Some(ShapedLink::without_delay()?),
         Workload::DistantReply { .. } | Workload::DistantBulk => Some(ShapedLink::with_delay()?),
@@ -38,7 +41,7 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
         | Workload::Handshake
         | Workload::Idle => None,
     };
-    contenders::start(&Testbed::new(link, job.contender)?, job)?;
+    contenders::start(&Testbed::new(link, job)?, job)?;
 
     let ready = if job.workload == Workload::Idle { IDLE_LINKS.into() } else { 1 };
     ensure!(wait_until(START_TIMEOUT, || METER.progress() >= ready), "the contender made no progress");

@@ -120,6 +120,39 @@ fn frames_are_committed_with_more_followers_and_from_a_second_task() {
     }
 }
 
+#[test]
+fn frames_are_committed_on_busy_lanes() {
+    let report = report(&["shapes", "--followers=2,3", "--in-flight=1"]);
+    for (title, contenders) in [("Busy lanes", 6), ("Busy lanes on tokio", 3)] {
+        let rows = rows(
+            &report,
+            &format!("{title} | 128 B, 1 in flight on each of 10 lanes, 3 followers, one core |"),
+        );
+        assert_eq!(rows.len(), contenders, "{report}");
+        assert_one_rustls_is_the_base(&rows);
+    }
+}
+
+#[test]
+fn single_commits_run_on_one_core_with_and_without_a_sync() {
+    let report = report(&["one-core", "--followers=2"]);
+    let columns = "128 B, 1 in flight, one core | 128 B, 1 in flight, synced, one core";
+    for (title, contenders) in [("Single commits", 6), ("Single commits on tokio", 3)] {
+        let rows = rows(&report, &format!("{title} | {columns} |"));
+        assert_eq!(rows.len(), contenders, "{report}");
+        assert_one_rustls_is_the_base(&rows);
+    }
+}
+
+#[test]
+fn followers_that_sync_need_the_temporary_directory() {
+    let arguments = ["one-core", "--followers=2", "--contenders=compio-tcp", "--rounds=1", "--window=20ms"];
+    let output =
+        Command::new(PROGRAM).args(arguments).env("TMPDIR", "/nonexistent").output_guarded().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("cannot create a file in the temporary"), "{error}");
+}
+
 fn assert_one_rustls_is_the_base(rows: &[Vec<&str>]) {
     let bases: Vec<_> = rows.iter().filter(|row| !row[1].contains('×')).collect();
     assert!(matches!(bases[..], [base] if base[0].starts_with("rustls")), "{rows:?}");

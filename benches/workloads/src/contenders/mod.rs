@@ -40,6 +40,7 @@ pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
         Contender::Messenger => messenger::start(testbed, workload, tuning),
         Contender::Compio
         | Contender::CompioShard
+        | Contender::ShardThread
         | Contender::CompioTls
         | Contender::CompioTlsDirect
         | Contender::CompioTcp

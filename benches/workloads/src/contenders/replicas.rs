@@ -76,7 +76,7 @@ pub(super) fn configure(
         | Workload::Handshake
         | Workload::DistantReply { .. }
         | Workload::DistantBulk => (1, 1),
-        Workload::Quorum { shape, .. } => (shape.followers, 1),
+        Workload::Quorum { shape, .. } => (shape.followers, shape.lanes),
         Workload::Bulk { lanes } => (1, lanes),
         Workload::Idle => (1, IDLE_LINKS),
     };

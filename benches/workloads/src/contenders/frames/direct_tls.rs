@@ -12,7 +12,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use anyhow::{Result, ensure};
-use replink_transport::frame::{HEADER_SIZE, ReplicaId};
+use replink_transport::frame::HEADER_SIZE;
+use replink_transport::handshake::DialTarget;
 use rustls::{ClientConnection, ServerConnection};
 
 use super::framing::{FrameWriter, Sink, frame_size};
@@ -66,7 +67,7 @@ impl<S: Socket> Transport for DirectTls<S> {
         Box::pin(Self::shake_hands(socket, session.into())).await
     }
 
-    async fn dial(&self, _: ReplicaId, address: SocketAddr) -> Result<Connection<Self>> {
+    async fn dial(&self, _: DialTarget, address: SocketAddr) -> Result<Connection<Self>> {
         let socket = S::connect_to(address).await?;
         let session = ClientConnection::new(self.configs.client.clone(), SERVER_NAME.try_into()?)?;
         Box::pin(Self::shake_hands(socket, session.into())).await

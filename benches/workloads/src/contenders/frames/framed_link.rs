@@ -10,7 +10,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use bytes::Bytes;
 use replink_tokio::{FramedLink, StreamEndpoint, accept, initiate};
-use replink_transport::frame::ReplicaId;
+use replink_transport::handshake::DialTarget;
 use replink_transport::memory::OwnMemory;
 
 use super::sockets::{Socket, TokioSocket};
@@ -33,7 +33,7 @@ impl Transport for FramedLinks {
         Ok(SharedLink::split(Box::pin(accept(&self.0, socket)).await?))
     }
 
-    async fn dial(&self, peer: ReplicaId, address: SocketAddr) -> Result<Connection<Self>> {
+    async fn dial(&self, peer: DialTarget, address: SocketAddr) -> Result<Connection<Self>> {
         let socket = TokioSocket::connect_to(address).await?;
         Ok(SharedLink::split(Box::pin(initiate(&self.0, socket, peer)).await?))
     }

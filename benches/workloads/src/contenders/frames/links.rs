@@ -6,7 +6,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use replink_compio::{AsyncLink, AsyncSender, LinkEndpoint};
-use replink_transport::frame::{ClusterId, ReplicaId};
+use replink_transport::frame::ClusterId;
+use replink_transport::handshake::DialTarget;
 use replink_transport::incarnation;
 use replink_transport::memory::OwnMemory;
 
@@ -46,7 +47,7 @@ impl Transport for Links {
         Ok(self.split(self.endpoint.accept(socket).await?.context("a probe has connected")?))
     }
 
-    async fn dial(&self, peer: ReplicaId, address: SocketAddr) -> Result<Connection<Self>> {
+    async fn dial(&self, peer: DialTarget, address: SocketAddr) -> Result<Connection<Self>> {
         Ok(self.split(self.endpoint.dial(peer, [address]).await?))
     }
 }

@@ -8,6 +8,7 @@ mod framed_link;
 mod framing;
 mod inbox;
 mod links;
+mod log;
 mod shard;
 mod sockets;
 mod tcp;
@@ -38,7 +39,7 @@ const LARGE_BODY_MIN: usize = 16 << 10;
 
 pub(super) fn start(testbed: &Testbed, job: Job) -> Result<()> {
     match job.contender {
-        Contender::CompioShard => shard::start(testbed, job.workload, job.tuning),
+        Contender::CompioShard | Contender::ShardThread => shard::start(testbed, job),
         Contender::CompioTls => traffic::start::<CompioTls>(testbed, job),
         Contender::CompioTlsDirect => traffic::start::<DirectTls<CompioSocket>>(testbed, job),
         Contender::CompioTcp => traffic::start::<Tcp>(testbed, job),

@@ -1,5 +1,6 @@
-//! A node's shard, which a compio task waits for.
+//! A node's shard, which a compio task waits for, or which has its thread to itself.
 
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,15 +12,16 @@ use compio::time::sleep;
 use replink_compio::AsyncShard;
 use replink_transport::frame::ReplicaId;
 use replink_transport::memory::OwnMemory;
-use replink_transport::node::{Event, Handle};
+use replink_transport::node::{Event, Events, Handle, Shard, To};
 
 use super::inbox::Inbox;
+use super::log::Log;
 use super::sockets::{CompioSocket, Socket};
 use super::{Frame, header};
 use crate::contenders::replicas::{self, RECEIVER, Replica, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
-use crate::job::{REQUEST_SIZE, Shape, Tuning, Workload};
+use crate::job::{Contender, Job, REQUEST_SIZE, Shape, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed};
@@ -27,24 +29,26 @@ use crate::testbed::{End, Testbed};
 /// The number of replicas that have all their links. The traffic waits for them, so that no handshake falls into the window.
 static MESHED: AtomicUsize = AtomicUsize::new(0);
 
-pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Result<()> {
+pub(super) fn start(testbed: &Testbed, Job { workload, contender, tuning, .. }: Job) -> Result<()> {
     let (sender, receivers) = replicas::configure(testbed, workload, tuning)?;
     let peers = receivers.len();
+    let links = peers * usize::from(workload.shape().lanes);
     for receiver in receivers {
         CompioSocket::spawn_thread(testbed, End::Receiver, async move || {
-            let mut task = Task::new(receiver)?;
-            task.wait_for_mesh(peers).await?;
+            let mut task = Task::new(receiver, contender)?;
+            let log = Log::open(workload)?;
+            task.wait_for_mesh(links).await?;
             match workload {
                 Workload::Stream { size } => task.receive_stream(size).await,
-                Workload::RoundTrip { .. } => task.answer(payload(REQUEST_SIZE)).await,
+                Workload::RoundTrip { .. } => task.answer(log, payload(REQUEST_SIZE)).await,
                 _ if workload.shape().has_second_task => task.acknowledge_from_inbox().await,
-                _ => task.answer(Bytes::new()).await,
+                _ => task.answer(log, Bytes::new()).await,
             }
         });
     }
     CompioSocket::spawn_thread(testbed, End::Sender, async move || {
-        let mut task = Task::new(sender)?;
-        task.wait_for_mesh(peers).await?;
+        let mut task = Task::new(sender, contender)?;
+        task.wait_for_mesh(links).await?;
         while MESHED.load(Ordering::Relaxed) <= peers {
             task.shard.poll(Some(Duration::ZERO)).await?;
             sleep(Duration::from_millis(1)).await;
@@ -59,8 +63,32 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
     Ok(())
 }
 
+/// A shard, and how its task waits for it.
+enum Poller {
+    Compio(AsyncShard),
+    /// The shard blocks the thread, so the runtime takes no part in the traffic.
+    Blocking(Shard),
+}
+
+impl Poller {
+    #[inline]
+    async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Events<'_>> {
+        match self {
+            Self::Compio(shard) => shard.poll(wait_max).await,
+            Self::Blocking(shard) => shard.poll(wait_max),
+        }
+    }
+}
+
+/// The link on which a frame has arrived.
+#[derive(Clone, Copy)]
+struct Origin {
+    peer: ReplicaId,
+    lane: u16,
+}
+
 struct Task {
-    shard: AsyncShard,
+    shard: Poller,
     outbox: Outbox,
     memory: Arc<OwnMemory<Vec<u8>>>,
     /// The number of links that have come up.
@@ -73,8 +101,8 @@ struct Outbox(Handle);
 impl Outbox {
     /// Returns `false` if the send queue is full.
     #[inline]
-    fn try_queue(&self, peer: ReplicaId, sequence: u64, body: &Bytes) -> Result<bool> {
-        match self.0.queue(peer, &header(self.0.cluster(), sequence, body.len()), body.clone()) {
+    fn try_queue(&self, to: impl Into<To>, sequence: u64, body: &Bytes) -> Result<bool> {
+        match self.0.queue(to, &header(self.0.cluster(), sequence, body.len()), body.clone()) {
             Ok(()) => Ok(true),
             Err(error) if error.is_backpressure() => Ok(false),
             Err(error) => Err(error.into()),
@@ -82,27 +110,32 @@ impl Outbox {
     }
 
     #[inline]
-    fn queue(&self, peer: ReplicaId, sequence: u64, body: &Bytes) -> Result<()> {
-        if self.try_queue(peer, sequence, body)? { Ok(()) } else { bail!("the send queue is full") }
+    fn queue(&self, to: impl Into<To>, sequence: u64, body: &Bytes) -> Result<()> {
+        if self.try_queue(to, sequence, body)? { Ok(()) } else { bail!("the send queue is full") }
     }
 }
 
 impl Task {
-    fn new(replica: Replica) -> Result<Self> {
+    fn new(replica: Replica, contender: Contender) -> Result<Self> {
         let memory = Arc::new(OwnMemory::new(|len| vec![0; len]));
         let shard =
             replica.into_node_with(|options| options.memory(memory.clone()))?.into_shards(1)?.remove(0);
-        Ok(Self { outbox: Outbox(shard.handle()), shard: AsyncShard::new(shard)?, memory, links: 0 })
+        let outbox = Outbox(shard.handle());
+        let shard = match contender {
+            Contender::ShardThread => Poller::Blocking(shard),
+            _ => Poller::Compio(AsyncShard::new(shard)?),
+        };
+        Ok(Self { shard, outbox, memory, links: 0 })
     }
 
     /// Polls once, and passes each frame to `take`. Fails if a link goes down.
     #[inline]
-    async fn poll(&mut self, mut take: impl FnMut(&Outbox, ReplicaId, Frame) -> Result<()>) -> Result<()> {
+    async fn poll(&mut self, mut take: impl FnMut(&Outbox, Origin, Frame) -> Result<()>) -> Result<()> {
         let mut events = self.shard.poll(None).await?;
         while let Some(event) = events.next() {
             match event {
-                Event::Frame { peer, frame, .. } => {
-                    take(&self.outbox, peer, Frame::take(frame, &self.memory))?;
+                Event::Frame { peer, lane, frame, .. } => {
+                    take(&self.outbox, Origin { peer, lane }, Frame::take(frame, &self.memory))?;
                 }
                 Event::Up(_) => self.links += 1,
                 Event::Down(down) => bail!("a link went down: {}", down.reason),
@@ -112,8 +145,8 @@ impl Task {
         Ok(())
     }
 
-    async fn wait_for_mesh(&mut self, peers: usize) -> Result<()> {
-        while self.links < peers {
+    async fn wait_for_mesh(&mut self, links: usize) -> Result<()> {
+        while self.links < links {
             self.poll(|_, _, _| Ok(())).await?;
         }
         MESHED.fetch_add(1, Ordering::Relaxed);
@@ -126,8 +159,8 @@ impl Task {
         let filled = Rc::clone(&inbox);
         CompioSocket::spawn_task(async move {
             loop {
-                self.poll(|_, peer, frame| {
-                    filled.push(peer, frame);
+                self.poll(|_, origin, frame| {
+                    filled.push(origin.peer, frame);
                     Ok(())
                 })
                 .await?;
@@ -164,10 +197,14 @@ impl Task {
         }
     }
 
-    /// Answers each frame with one that has the same number, and `body`.
-    async fn answer(mut self, body: Bytes) -> Result<()> {
+    /// Stores each frame, and answers it with one that has the same number, and `body`.
+    async fn answer(mut self, log: Log, body: Bytes) -> Result<()> {
         loop {
-            self.poll(|outbox, peer, frame| outbox.queue(peer, frame.sequence(), &body)).await?;
+            self.poll(|outbox, Origin { peer, lane }, frame| {
+                log.store(&frame)?;
+                outbox.queue((peer, lane), frame.sequence(), &body)
+            })
+            .await?;
         }
     }
 
@@ -185,27 +222,34 @@ impl Task {
     async fn lead(mut self, size: usize, in_flight: usize, shape: Shape) -> Result<()> {
         let body = payload(size);
         let outbox = self.outbox.clone();
-        let propose = |quorum: &mut Quorum| {
-            while let Some(sequence) = quorum.propose() {
-                for follower in 1..=shape.followers {
-                    outbox.queue(ReplicaId(follower), sequence, &body)?;
+        let propose = |lanes: &mut [Quorum]| {
+            for (lane, quorum) in (0..).zip(lanes) {
+                while let Some(sequence) = quorum.propose() {
+                    for follower in 1..=shape.followers {
+                        outbox.queue((ReplicaId(follower), lane), sequence, &body)?;
+                    }
                 }
             }
             anyhow::Ok(())
         };
-        let mut quorum = Quorum::with_followers(in_flight, shape.followers.into());
+        let mut lanes: Vec<_> =
+            (0..shape.lanes).map(|_| Quorum::with_followers(in_flight, shape.followers.into())).collect();
         if shape.has_second_task {
+            // No workload has both a second task and a second lane.
             let inbox = self.spawn_reader();
             loop {
-                propose(&mut quorum)?;
+                propose(&mut lanes)?;
                 for (peer, frame) in inbox.take().await {
-                    quorum.acknowledge(follower_index(peer), frame.sequence())?;
+                    lanes[0].acknowledge(follower_index(peer), frame.sequence())?;
                 }
             }
         }
         loop {
-            propose(&mut quorum)?;
-            self.poll(|_, peer, frame| quorum.acknowledge(follower_index(peer), frame.sequence())).await?;
+            propose(&mut lanes)?;
+            self.poll(|_, Origin { peer, lane }, frame| {
+                lanes[usize::from(lane)].acknowledge(follower_index(peer), frame.sequence())
+            })
+            .await?;
         }
     }
 }

@@ -4,7 +4,7 @@ use std::io::IoSlice;
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use replink_transport::frame::ReplicaId;
+use replink_transport::handshake::DialTarget;
 
 use super::framing::{FrameReader, FrameWriter, Sink};
 use super::sockets::{CompioSocket, DirectWrite, Socket};
@@ -27,7 +27,7 @@ impl Transport for Tcp {
         Ok((FrameWriter::new(Unencrypted(write_half)), FrameReader::new(read_half)))
     }
 
-    async fn dial(&self, _: ReplicaId, address: SocketAddr) -> Result<Connection<Self>> {
+    async fn dial(&self, _: DialTarget, address: SocketAddr) -> Result<Connection<Self>> {
         self.accept(CompioSocket::connect_to(address).await?).await
     }
 }

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use anyhow::{Result, ensure};
 use compio::io::compat::AsyncStream;
 use futures_util::io::{AsyncRead, AsyncWrite};
-use replink_transport::frame::ReplicaId;
+use replink_transport::handshake::DialTarget;
 use tokio::io::BufReader;
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt};
 
@@ -52,7 +52,7 @@ impl Transport for CompioTls {
         Ok(split(stream.into()))
     }
 
-    async fn dial(&self, _: ReplicaId, address: SocketAddr) -> Result<Connection<Self>> {
+    async fn dial(&self, _: DialTarget, address: SocketAddr) -> Result<Connection<Self>> {
         let connector = futures_rustls::TlsConnector::from(self.0.client.clone());
         let socket = Self::buffered(CompioSocket::connect_to(address).await?);
         let name = SERVER_NAME.try_into()?;
@@ -80,7 +80,7 @@ impl Transport for TokioTls {
         Ok(split(tokio_rustls::TlsStream::from(stream).compat()))
     }
 
-    async fn dial(&self, _: ReplicaId, address: SocketAddr) -> Result<Connection<Self>> {
+    async fn dial(&self, _: DialTarget, address: SocketAddr) -> Result<Connection<Self>> {
         let connector = tokio_rustls::TlsConnector::from(self.0.client.clone());
         let socket = BufReader::with_capacity(TUNED_BUFFER_SIZE, TokioSocket::connect_to(address).await?);
         let name = SERVER_NAME.try_into()?;

@@ -12,9 +12,11 @@ use futures_util::StreamExt;
 use futures_util::future::try_join;
 use futures_util::stream::{self, Stream};
 use replink_transport::frame::ReplicaId;
+use replink_transport::handshake::DialTarget;
 
 use super::Frame;
 use super::inbox::Inbox;
+use super::log::Log;
 use super::sockets::Socket;
 use crate::contenders::replicas::{self, Replica, SENDER, follower_index};
 use crate::contenders::round_trips::RoundTrips;
@@ -38,7 +40,7 @@ pub(super) trait Transport: Sized + Send + 'static {
 
     async fn accept(&self, socket: Self::Socket) -> Result<Connection<Self>>;
 
-    async fn dial(&self, peer: ReplicaId, address: SocketAddr) -> Result<Connection<Self>>;
+    async fn dial(&self, peer: DialTarget, address: SocketAddr) -> Result<Connection<Self>>;
 }
 
 pub(super) type Connection<T> = (<T as Transport>::Sender, <T as Transport>::Receiver);
@@ -69,27 +71,26 @@ pub(super) fn start<T: Transport>(testbed: &Testbed, Job { workload, tuning, .. 
         T::Socket::spawn_thread(testbed, End::Receiver, move || serve(transport, listener, workload));
     }
     T::Socket::spawn_thread(testbed, End::Sender, async move || {
-        let dial = |index: usize| sender.dial(peers[index].0, peers[index].1);
+        let dial = |index: usize| sender.dial(peers[index].0.into(), peers[index].1);
         match workload {
             Workload::Stream { size } => send_stream::<T>(dial(0).await?, size).await,
-            Workload::Quorum { size, in_flight, shape: Shape::BASIC } => {
+            Workload::Quorum { size, in_flight, shape: Shape::BASIC | Shape::ONE_CORE } => {
                 lead_two::<T>([dial(0).await?, dial(1).await?], size, in_flight).await
             }
             Workload::Quorum { size, in_flight, shape } => {
-                let quorum = Quorum::with_followers(in_flight, peers.len());
-                let mut leader = Leader { senders: Vec::new(), quorum, body: payload(size) };
-                let mut receivers = Vec::new();
-                for index in 0..peers.len() {
-                    let (sender, receiver) = dial(index).await?;
-                    leader.senders.push(sender);
-                    receivers.push(receiver);
+                // No handshake may fall into the window, so all lanes connect before the first one starts.
+                let mut lanes = Vec::new();
+                for lane in 0..shape.lanes {
+                    let mut followers = Vec::new();
+                    for &(id, address) in &peers {
+                        followers.push((id, sender.dial(DialTarget::new(id).lane(lane), address).await?));
+                    }
+                    lanes.push(followers);
                 }
-                if shape.has_second_task {
-                    let followers = peers.iter().map(|&(id, _)| id);
-                    leader.run_on_inbox(&spawn_readers::<T>(followers.zip(receivers))).await
-                } else {
-                    leader.run(receivers).await
+                for followers in lanes {
+                    T::Socket::spawn_task(lead::<T>(followers, size, in_flight, shape));
                 }
+                pending().await
             }
             Workload::RoundTrip { in_flight } => make_round_trips::<T>(dial(0).await?, in_flight).await,
             Workload::Idle => {
@@ -108,15 +109,16 @@ async fn serve<T: Transport>(transport: T, listener: net::TcpListener, workload:
     let listener = T::Socket::listen(listener)?;
     loop {
         let connection = transport.accept(T::Socket::accept_from(&listener).await?).await?;
+        let log = Log::open(workload)?;
         match workload {
             Workload::Stream { size } => T::Socket::spawn_task(receive_stream::<T>(connection, size)),
             Workload::RoundTrip { .. } => {
-                T::Socket::spawn_task(answer::<T>(connection, payload(REQUEST_SIZE)));
+                T::Socket::spawn_task(answer::<T>(connection, log, payload(REQUEST_SIZE)));
             }
             _ if workload.shape().has_second_task => {
                 T::Socket::spawn_task(acknowledge_from_inbox::<T>(connection));
             }
-            _ => T::Socket::spawn_task(answer::<T>(connection, Bytes::new())),
+            _ => T::Socket::spawn_task(answer::<T>(connection, log, Bytes::new())),
         }
     }
 }
@@ -156,10 +158,15 @@ async fn receive_stream<T: Transport>((_sender, mut receiver): Connection<T>, si
     }
 }
 
-/// Answers each frame with one that has the same number, and `body`.
-async fn answer<T: Transport>((mut sender, mut receiver): Connection<T>, body: Bytes) -> Result<()> {
+/// Stores each frame, and answers it with one that has the same number, and `body`.
+async fn answer<T: Transport>(
+    (mut sender, mut receiver): Connection<T>,
+    log: Log,
+    body: Bytes,
+) -> Result<()> {
     loop {
         let frame = flush_before_waiting(receiver.receive(), async || sender.flush().await).await??;
+        log.store(&frame)?;
         sender.send(frame.sequence(), &body).await?;
     }
 }
@@ -200,6 +207,27 @@ async fn lead_two<T: Transport>(followers: [Connection<T>; 2], size: usize, in_f
     }
 }
 
+/// Commits the entries of one lane.
+async fn lead<T: Transport>(
+    followers: Vec<(ReplicaId, Connection<T>)>,
+    size: usize,
+    in_flight: usize,
+    shape: Shape,
+) -> Result<()> {
+    let quorum = Quorum::with_followers(in_flight, followers.len());
+    let mut leader = Leader { senders: Vec::new(), quorum, body: payload(size) };
+    let mut receivers = Vec::new();
+    for (id, (sender, receiver)) in followers {
+        leader.senders.push(sender);
+        receivers.push((id, receiver));
+    }
+    if shape.has_second_task {
+        leader.run_on_inbox(&spawn_readers::<T>(receivers)).await
+    } else {
+        leader.run(receivers).await
+    }
+}
+
 /// A leader of any number of followers.
 struct Leader<S> {
     senders: Vec<S>,
@@ -209,11 +237,10 @@ struct Leader<S> {
 
 impl<S: Sender> Leader<S> {
     /// Takes all acknowledgements of one follower before it turns to the next.
-    async fn run(mut self, receivers: Vec<impl Receiver>) -> Result<()> {
+    async fn run(mut self, receivers: Vec<(ReplicaId, impl Receiver)>) -> Result<()> {
         let mut streams: Vec<_> = receivers
             .into_iter()
-            .enumerate()
-            .map(|(index, receiver)| Box::pin(frames(index, receiver)))
+            .map(|(id, receiver)| Box::pin(frames(follower_index(id), receiver)))
             .collect();
         loop {
             self.propose().await?;

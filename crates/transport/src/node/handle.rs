@@ -382,11 +382,11 @@ impl<S: Socket> Handle<S> {
         let links: Vec<_> = self.shared.routes.all().iter().map(link_stats).collect();
         let mut ended = *totals;
         let mut closing_links = Vec::new();
-        for (link, mut tally) in self.shared.closing.all() {
+        for link in self.shared.closing.all() {
             // The items that wait in the message layer go to the link that is up.
             let stats =
                 LinkStats { sent: link.outbound.stats(), waits_for_credit: false, ..link_stats(&link) };
-            ended.add(stats.received, stats.sent, &mut tally);
+            ended.add(stats.received, stats.sent, &mut link.tally());
             closing_links.push(stats);
         }
         drop(totals);

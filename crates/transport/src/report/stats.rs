@@ -350,6 +350,12 @@ pub(crate) struct Tally {
     sent: OutboundStats,
 }
 
+impl Tally {
+    pub(crate) fn is_counted(&self) -> bool {
+        self.counted
+    }
+}
+
 /// A link's receive counters. Only the owning shard writes them, so they need no atomic addition.
 #[derive(Default)]
 pub(crate) struct ReceiveCounters {

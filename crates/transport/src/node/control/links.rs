@@ -39,7 +39,6 @@ use crate::os::driver::Socket;
 use crate::proto::live::ack_timeout::AckTimeout;
 use crate::proto::mesh::LinkId;
 use crate::proto::peer_lane::PeerLane;
-use crate::report::stats::Tally;
 
 /// The most links that may be in the delivery queue of one peer and lane.
 ///
@@ -69,8 +68,6 @@ pub(super) struct LinkTable<S> {
 /// A link that has not finished.
 pub(super) struct LinkEntry<S> {
     pub(super) link: Arc<SharedLink<S>>,
-    /// How much of its traffic is already in the totals of ended links.
-    pub(super) tally: Tally,
     /// Its state for the `AckMonitor`.
     pub(super) acks: AckTimeout,
     /// Whether its owner has read to the end of the connection, and has dropped it.
@@ -101,7 +98,7 @@ pub(super) enum LinkCommand<S> {
     EmitDown(Arc<SharedLink<S>>, Ending),
     /// Count the rest of the link's traffic. If the close was `graceful`, warn about frames that were not
     /// sent.
-    Finish { link: Arc<SharedLink<S>>, tally: Tally, graceful: bool },
+    Finish { link: Arc<SharedLink<S>>, graceful: bool },
 }
 
 impl<S> LinkEntry<S> {
@@ -143,7 +140,6 @@ impl<S: Socket> LinkTable<S> {
     pub(super) fn insert(&mut self, link: &Arc<SharedLink<S>>) -> bool {
         let entry = LinkEntry {
             link: Arc::clone(link),
-            tally: Tally::default(),
             acks: AckTimeout::default(),
             is_read_to_end: false,
             state: LinkState::Up,
@@ -302,8 +298,8 @@ impl<S: Socket> LinkTable<S> {
     }
 
     fn finish(&mut self, id: LinkId, graceful: bool) {
-        let LinkEntry { link, tally, .. } = self.entries.remove(&id).expect("the caller has just found it");
-        self.commands.push_back(LinkCommand::Finish { link, tally, graceful });
+        let LinkEntry { link, .. } = self.entries.remove(&id).expect("the caller has just found it");
+        self.commands.push_back(LinkCommand::Finish { link, graceful });
     }
 
     /// Emits a link's final event, or defers it until the embedder has seen those of all older links.

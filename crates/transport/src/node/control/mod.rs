@@ -748,10 +748,8 @@ impl<D: Driver> Control<D> {
         let routes = &self.shared.routes;
         link.lane.handle_up(link.id()); // First, so that a lane with a link is always connected.
         // A displaced link moves into the totals at the same moment, or the counters would dip.
-        match routes.find(link.peer().into()).and_then(|displaced| self.links.entry_mut(displaced.id())) {
-            Some(displaced) => {
-                self.shared.retire(&displaced.link, &mut displaced.tally, || routes.insert(link));
-            }
+        match routes.find(link.peer().into()).and_then(|displaced| self.links.get(displaced.id())) {
+            Some(displaced) => self.shared.retire(displaced, || routes.insert(link)),
             None => routes.insert(link),
         }
         link.lane.line.handle_new_link(|reply_link| link.is_or_succeeds(reply_link));
@@ -942,11 +940,11 @@ impl<D: Driver> Control<D> {
 
     /// Stops routing frames to a link, which may keep delivering, and moves its traffic into the totals of ended links. Idempotent.
     fn unroute(&mut self, id: LinkId) {
-        if let Some(LinkEntry { link, tally, .. }) = self.links.entry_mut(id) {
+        if let Some(link) = self.links.get(id) {
             // The statistics find a lane's last sign of liveness through its route. The `Down` may follow much later.
             let heard = link.activity.last_heard(self.shared.nanos(self.shared.now()));
             self.shared.counters.record_last_heard(link.peer().into(), heard);
-            self.shared.retire(link, tally, || self.shared.routes.remove(link));
+            self.shared.retire(link, || self.shared.routes.remove(link));
         }
     }
 
@@ -970,8 +968,8 @@ impl<D: Driver> Control<D> {
                         self.links.handle_down_seen(id); // A dropped shard never reports it.
                     }
                 }
-                LinkCommand::Finish { link, mut tally, graceful } => {
-                    self.shared.finish(&link, &mut tally);
+                LinkCommand::Finish { link, graceful } => {
+                    self.shared.finish(&link);
                     let frames = link.outbound.undelivered();
                     if graceful && frames > 0 {
                         let PeerLane { peer, lane } = link.peer().into();

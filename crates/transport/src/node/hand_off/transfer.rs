@@ -208,7 +208,7 @@ impl Handle {
 
 /// Returns whether a link is still closing although its lane has a newer one.
 fn has_draining_link(node: &Shared<Link>) -> bool {
-    node.closing.all().iter().any(|(link, _)| node.routes.find(link.peer().into()).is_some())
+    node.closing.all().iter().any(|link| node.routes.find(link.peer().into()).is_some())
 }
 
 pub(super) fn errors_of(unfinished: UnfinishedLanes) -> impl Iterator<Item = HandOffError> {

@@ -30,7 +30,6 @@ use crate::proto::exchange::EntropyError;
 use crate::proto::exchange::tests::session;
 use crate::proto::memory::{Block, ReceiveMemory, SendBatch};
 use crate::proto::mesh::{DownReason, LinkId, Loss};
-use crate::report::stats::Tally;
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };
 
@@ -363,10 +362,25 @@ fn a_waker_may_read_statistics() {
     thread::spawn(move || {
         let asking = Arc::new(StatsReader(Arc::clone(&shard.shared), AtomicU32::new(0)));
         link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&asking)));
-        shard.shared.retire(&link, &mut Tally::default(), || {});
+        shard.shared.retire(&link, || {});
         done.send(asking.1.load(Ordering::Relaxed))
     });
     assert_eq!(is_done.recv_timeout(Duration::from_secs(120)), Ok(1), "the waker deadlocked");
+}
+
+/// Control finishes a link when it asks for the export, and the owner may be in the middle of a poll.
+#[test]
+fn an_export_counts_the_frames_that_were_delivered_after_its_request() {
+    let (mut shard, link, _) = shard();
+    link.received.count_frame();
+    shard.shared.retire(&link, || {});
+    shard.shared.finish(&link);
+    link.received.count_frame();
+    let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
+    collector.set_expected(1);
+    shard.handle_command(ShardCommand::Export { link, pending: PendingLink::new(&collector) });
+    let stats = shard.handle().stats();
+    assert_eq!((stats.received().frames, stats.ended.links), (2, 1));
 }
 
 /// A waker that requests `Drained`, as another sender might at that moment.

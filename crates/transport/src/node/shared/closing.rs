@@ -6,12 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use crate::node::link::SharedLink;
 use crate::os::driver::Socket;
 use crate::proto::mesh::LinkId;
-use crate::report::stats::Tally;
 
-/// Each link, with the part of its traffic that is already in the totals. A `Handle` that outlives control must keep no socket open.
-type Table<S> = BTreeMap<LinkId, (Weak<SharedLink<S>>, Tally)>;
+/// A `Handle` that outlives control must keep no socket open.
+type Table<S> = BTreeMap<LinkId, Weak<SharedLink<S>>>;
 
-/// Change it, and read its tallies, only under the lock of the totals, so that a snapshot counts each frame once.
+/// Change it only under the lock of the totals, so that a snapshot counts each frame once.
 pub(in crate::node) struct ClosingLinks<S>(Mutex<Table<S>>);
 
 impl<S: Socket> ClosingLinks<S> {
@@ -19,16 +18,16 @@ impl<S: Socket> ClosingLinks<S> {
         Self(Mutex::default())
     }
 
-    pub(super) fn insert(&self, link: &Arc<SharedLink<S>>, tally: Tally) {
-        self.lock().insert(link.id(), (Arc::downgrade(link), tally));
+    pub(super) fn insert(&self, link: &Arc<SharedLink<S>>) {
+        self.lock().insert(link.id(), Arc::downgrade(link));
     }
 
     pub(super) fn remove(&self, id: LinkId) {
         self.lock().remove(&id);
     }
 
-    pub(in crate::node) fn all(&self) -> Vec<(Arc<SharedLink<S>>, Tally)> {
-        self.lock().values().filter_map(|(link, tally)| Some((link.upgrade()?, *tally))).collect()
+    pub(in crate::node) fn all(&self) -> Vec<Arc<SharedLink<S>>> {
+        self.lock().values().filter_map(Weak::upgrade).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Table<S>> {

@@ -39,7 +39,7 @@ use crate::proto::memory::FrameMemory;
 use crate::proto::mesh::{DownReason, Loss, RoundTrip};
 use crate::proto::peer_lane::PeerLane;
 use crate::report::failures::Failures;
-use crate::report::stats::{Counters, Tally};
+use crate::report::stats::Counters;
 
 /// The state behind every `Shard` and `Handle` of one node.
 pub(super) struct Shared<S> {
@@ -262,20 +262,30 @@ impl<S: Socket> Shared<S> {
     /// Moves a link's traffic into the totals of ended links, and takes it out of the routes with `unroute`.
     ///
     /// Both happen under one lock, so a statistics snapshot counts the link exactly once.
-    pub(super) fn retire(&self, link: &Arc<SharedLink<S>>, tally: &mut Tally, unroute: impl FnOnce()) {
+    pub(super) fn retire(&self, link: &Arc<SharedLink<S>>, unroute: impl FnOnce()) {
         let mut ended = self.counters.ended();
         unroute();
-        ended.add(link.received.stats(), link.outbound.stats(), tally);
-        self.closing.insert(link, *tally);
+        link.add_traffic_to(&mut ended);
+        self.closing.insert(link);
         drop(ended); // A waker may run arbitrary code, including `Handle::stats`.
         link.capacity_waiters.wake();
     }
 
     /// Adds the rest of a retired link's traffic to the totals, because its connection has ended.
-    pub(super) fn finish(&self, link: &SharedLink<S>, tally: &mut Tally) {
+    pub(super) fn finish(&self, link: &SharedLink<S>) {
         let mut ended = self.counters.ended();
-        ended.add(link.received.stats(), link.outbound.stats(), tally);
+        link.add_traffic_to(&mut ended);
         self.closing.remove(link.id());
+    }
+
+    /// Brings the totals up to date with a link that its owner gives up, if that link has been retired.
+    ///
+    /// Control finishes a link as soon as it has asked for a close or an export. The owner may deliver frames until it sees that request.
+    pub(super) fn count_late_traffic(&self, link: &SharedLink<S>) {
+        let mut ended = self.counters.ended();
+        if link.tally().is_counted() {
+            link.add_traffic_to(&mut ended);
+        }
     }
 
     /// Ends a link whose shard is being dropped.

@@ -6,6 +6,7 @@
 
 pub mod monoio_shard;
 pub mod protocol;
+pub mod tick;
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -139,6 +139,8 @@ pub enum Defect {
     DrainAwaitsIdle,
     /// A server with a full inbox stops polling.
     FullInboxStopsPolls,
+    /// A server with a tick gets only short polls, although frames wait.
+    PollsStayShort,
     /// A pause does not hold for the lane's next link.
     PauseEndsWithItsLink,
     /// After a `Down`, the server resends only at the next `Up`, even if the lane has a link.
@@ -149,7 +151,7 @@ pub enum Defect {
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 69] = [
+    pub const ALL: [Self; 70] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -216,6 +218,7 @@ impl Defect {
         Self::FrozenPeerStopsReading,
         Self::DrainAwaitsIdle,
         Self::FullInboxStopsPolls,
+        Self::PollsStayShort,
         Self::PauseEndsWithItsLink,
         Self::ResendAwaitsNextUp,
         Self::RenewalDisconnects,
@@ -229,6 +232,7 @@ impl Defect {
             }
             Self::DialsRepeated => Scenario::Reconnects,
             Self::FullInboxStopsPolls => Scenario::Pace,
+            Self::PollsStayShort => Scenario::IrregularPace,
             Self::PauseEndsWithItsLink | Self::ResendAwaitsNextUp | Self::RenewalDisconnects => {
                 Scenario::FlowControl
             }
@@ -293,6 +297,7 @@ impl Defect {
             Self::VotesWaitForBulk | Self::FrozenPeerStopsReading => Rule::Urgency,
             Self::DrainAwaitsIdle => Rule::DrainTime,
             Self::FullInboxStopsPolls => Rule::Pace,
+            Self::PollsStayShort => Rule::CatchUp,
             Self::PauseEndsWithItsLink => Rule::Pauses,
             Self::ResendAwaitsNextUp => Rule::Resends,
             Self::RenewalDisconnects => Rule::IsConnected,

@@ -129,6 +129,10 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
         Scenario::Pace => {
             leak_on_failure(pace::Script::new(&network, seed, options.defect), pace::Script::run)
         }
+        Scenario::IrregularPace => leak_on_failure(
+            pace::irregular::Script::new(&network, seed, options.defect),
+            pace::irregular::Script::run,
+        ),
         Scenario::FlowControl => leak_on_failure(
             flow_control::Script::new(&network, seed, options.defect),
             flow_control::Script::run,

@@ -109,6 +109,8 @@ pub enum Rule {
     Resends = 50,
     /// A lane that has a link is connected. It stops being so once its link is lost, and only if a `Down` follows.
     IsConnected = 51,
+    /// A server with a tick that needs at most half of its time for frames catches up after its last stall.
+    CatchUp = 52,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -128,7 +130,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 52] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -180,6 +182,7 @@ impl Rule {
         Self::Pauses,
         Self::Resends,
         Self::IsConnected,
+        Self::CatchUp,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

@@ -20,6 +20,8 @@ pub enum Scenario {
     MessengerLoad,
     /// Two nodes whose servers poll seldom, take long for each frame, or leave their events for later.
     Pace,
+    /// Two nodes, of which one takes a steady stream with jitter and stalls.
+    IrregularPace,
     /// Two nodes whose servers pause lanes, wait for room and resend, as the manual says.
     FlowControl,
 }

@@ -29,13 +29,14 @@ const RECONNECTS_SEED: &str = "REPLINK_RECONNECTS_SEED";
 const CLUSTER_LOAD_SEED: &str = "REPLINK_CLUSTER_LOAD_SEED";
 const MESSENGER_LOAD_SEED: &str = "REPLINK_MESSENGER_LOAD_SEED";
 
-/// Like [`SEED`], for the scenario of the server's pace.
+/// Like [`SEED`], for the two scenarios of the server's pace.
 const PACE_SEED: &str = "REPLINK_PACE_SEED";
+const IRREGULAR_PACE_SEED: &str = "REPLINK_IRREGULAR_PACE_SEED";
 
 /// Like [`SEED`], for the scenario of flow control.
 const FLOW_CONTROL_SEED: &str = "REPLINK_FLOW_CONTROL_SEED";
 
-const SCENARIOS: [Scenario; 9] = [
+const SCENARIOS: [Scenario; 10] = [
     Scenario::Links,
     Scenario::Messages,
     Scenario::Membership,
@@ -44,6 +45,7 @@ const SCENARIOS: [Scenario; 9] = [
     Scenario::ClusterLoad,
     Scenario::MessengerLoad,
     Scenario::Pace,
+    Scenario::IrregularPace,
     Scenario::FlowControl,
 ];
 
@@ -81,6 +83,10 @@ const PACE_TO_MEET: &[&str] = &[
     "link moved",
     "slow frames",
 ];
+
+/// Like [`TO_MEET`], for the scenario of an irregular pace.
+const IRREGULAR_PACE_TO_MEET: &[&str] =
+    &["batches are stored after the poll", "one stall", "repeated stalls"];
 
 /// Like [`TO_MEET`], for the scenario of flow control.
 const FLOW_CONTROL_TO_MEET: &[&str] = &[
@@ -364,6 +370,11 @@ fn no_pace_of_a_server_ends_a_link_or_hides_a_loss() {
 }
 
 #[test]
+fn a_server_with_an_irregular_pace_keeps_its_links_and_catches_up() {
+    check_seeds(Scenario::IrregularPace, IRREGULAR_PACE_TO_MEET);
+}
+
+#[test]
 fn a_server_that_follows_the_manual_gets_every_frame_to_its_peer() {
     check_seeds(Scenario::FlowControl, FLOW_CONTROL_TO_MEET);
 }
@@ -389,6 +400,7 @@ fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
         | Scenario::ClusterLoad
         | Scenario::MessengerLoad
         | Scenario::Pace
+        | Scenario::IrregularPace
         | Scenario::FlowControl => 1,
     };
     let met = run_all(scenario, from, from + to.saturating_sub(from).div_ceil(share));
@@ -469,6 +481,7 @@ fn seed_variable(scenario: Scenario) -> &'static str {
         Scenario::ClusterLoad => CLUSTER_LOAD_SEED,
         Scenario::MessengerLoad => MESSENGER_LOAD_SEED,
         Scenario::Pace => PACE_SEED,
+        Scenario::IrregularPace => IRREGULAR_PACE_SEED,
         Scenario::FlowControl => FLOW_CONTROL_SEED,
     }
 }

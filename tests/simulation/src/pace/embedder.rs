@@ -51,6 +51,11 @@ pub(crate) trait Embedder: 'static {
     /// Records that a poll has taken this many nanoseconds.
     fn handle_poll(&mut self, _duration: u64) {}
 
+    /// Returns by how many nanoseconds the next poll is late, after one that has delivered this many frames.
+    fn next_delay(&mut self, _frames: u64) -> u64 {
+        0
+    }
+
     /// Runs the server's other tasks, after each step of any thread. Returns the first rule that has been broken since the last call.
     fn run_tasks(&mut self) -> Result<(), Broken>;
 

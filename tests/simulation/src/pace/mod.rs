@@ -5,14 +5,18 @@
 //! through a proxy that passes no half-close, and no link may end (rule 48). A close or a hand-off follows, which must report exactly whether
 //! it has lost frames (rule 19).
 //!
+//! These paces are regular. [`irregular`] is a scenario of its own, whose polls come late.
+//!
 //! `tests.rs` checks each limit by itself. `end_tests.rs` checks what a link's end reports when a shard is busy, or when a hand-off meets a
 //! renewal. `behind_tests.rs` checks what a server that holds back its input still notices.
 
 #[cfg(test)]
 mod behind_tests;
+mod delays;
 pub(crate) mod embedder;
 #[cfg(test)]
 mod end_tests;
+pub(crate) mod irregular;
 pub(crate) mod pair;
 mod script;
 mod server;

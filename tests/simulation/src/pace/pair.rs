@@ -119,6 +119,15 @@ impl<S: Embedder> PacedPair<S> {
 
     /// Takes the steps of a rotation. `first` drops the old key, and its peer does so after `gap`.
     pub(crate) fn rotate(&mut self, first: ReplicaId, gap: u64) -> Result<(), Broken> {
+        self.begin_rotation()?;
+        self.drop_old_key(first);
+        self.wait(gap)?;
+        self.drop_old_key(ReplicaId(1 - first.0));
+        Ok(())
+    }
+
+    /// Makes both ends accept the next key, and then offer it. That renews no link yet.
+    pub(super) fn begin_rotation(&mut self) -> Result<(), Broken> {
         let old = self.key;
         self.key += 1;
         for keys in [[old, self.key], [self.key, old]] {
@@ -127,11 +136,11 @@ impl<S: Embedder> PacedPair<S> {
             }
             self.wait(2 * SECOND)?;
         }
-        let second = ReplicaId(1 - first.0);
-        self.set_keys(first, &[self.key]);
-        self.wait(gap)?;
-        self.set_keys(second, &[self.key]);
         Ok(())
+    }
+
+    pub(super) fn drop_old_key(&self, id: ReplicaId) {
+        self.set_keys(id, &[self.key]);
     }
 
     /// Hands the links of a replica to a successor with one shard, which starts once the old process has stopped. Returns whether the

@@ -8,6 +8,7 @@ use replink_transport::mesh::LinkId;
 use replink_transport::node::Warning;
 use replink_transport::{Bytes, Command, DownReason, Event, GenericHeader, ReplicaId};
 
+use super::delays::Delays;
 use super::embedder::{Embedder, Pace};
 use crate::rules::{Broken, broken};
 
@@ -35,6 +36,7 @@ enum Awaited {
 pub(crate) struct Server {
     pub(super) handle: Handle,
     pub(super) pace: Pace,
+    pub(super) delays: Delays,
     pub(super) lanes: Vec<Lane>,
     pub(super) downs: Vec<DownReason>,
     /// The frames that `Down` events and warnings have reported as never written.
@@ -53,6 +55,7 @@ impl Server {
             lanes: vec![Lane::default(); handle.config().link.lanes.into()],
             handle,
             pace: Pace::PROMPT,
+            delays: Delays::new(0, 0),
             downs: Vec::new(),
             undelivered: 0,
             longest_poll: 0,
@@ -132,6 +135,10 @@ impl Embedder for Server {
 
     fn handle_poll(&mut self, duration: u64) {
         self.longest_poll = self.longest_poll.max(duration);
+    }
+
+    fn next_delay(&mut self, frames: u64) -> u64 {
+        self.delays.next(frames)
     }
 
     fn handle_event(&mut self, event: &Event<'_>) {

@@ -105,7 +105,8 @@ async fn serve(
         }
         server.borrow_mut().handle_poll(now() - began);
         thread.shard.check_invariants();
-        thread.busy_until = (began + pace.tick).max(now() + frames * pace.store_time);
+        let due = (began + pace.tick).max(now() + frames * pace.store_time);
+        thread.busy_until = due + server.borrow_mut().next_delay(frames);
         thread.wait((pace.tick > 0).then_some(Duration::ZERO));
     }
 }

@@ -12,6 +12,7 @@ pub const NORMAL_LATENESS: (usize, usize) = (8, 3_000_000);
 
 /// The current network conditions. Faults change these fields.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent of each other")]
 pub struct Conditions {
     /// The minimum and maximum one-way delay, in nanoseconds.
     pub delay: (u64, u64),
@@ -27,6 +28,8 @@ pub struct Conditions {
     pub lateness: (usize, usize),
     /// Whether a driver may keep a completion back until its next call.
     pub drivers_pause: bool,
+    /// Whether every driver reads a link when its shard asks for more input, as the system's drivers do. Otherwise that may take a wait.
+    pub receives_on_demand: bool,
     /// If not, the end of one direction also ends the other, as it does behind some proxies.
     pub passes_half_close: bool,
     /// Whether bytes that have arrived can still be read after a reset or a shutdown, as on Linux.
@@ -49,6 +52,7 @@ impl Conditions {
             connect_drops: 0,
             lateness: NORMAL_LATENESS,
             drivers_pause: true,
+            receives_on_demand: false,
             passes_half_close: true,
             keeps_arrived_bytes: false,
             register_errors: 0,

@@ -345,8 +345,8 @@ impl Drivers {
     /// Randomly defers a long receive until the shard calls `next_received`. Returns whether it did.
     fn defer_receive(&mut self, env: &mut Environment<'_>, operation: OperationId) -> bool {
         let table = self.table(operation.driver);
-        let times = if table.is_long(operation) { table.profile.defers_receives } else { 0 };
-        let is_deferred = happens(env.random, times);
+        let is_deferred = table.is_long(operation)
+            && (env.conditions.receives_on_demand || happens(env.random, table.profile.defers_receives));
         if is_deferred {
             self.table(operation.driver).to_receive.insert(operation);
         }

@@ -36,7 +36,10 @@ pub(super) struct PollBudget {
 /// How long the polls of the present backlog may last.
 ///
 /// An absence need not be a pause. An embedder that stores the frames of a poll afterwards stays away longer after a longer poll, and
-/// would earn ever longer ones. So the polls grow step by step, and only while the absence does not grow with them.
+/// would earn ever longer ones. So the polls grow step by step, and start again from one slice whenever the absence has grown with them.
+///
+/// A single stall looks the same, so nothing that an absence has shown may last. A smaller step back would not do: only a poll of one slice
+/// corrects a `usual_absence` that was itself a stall.
 struct Growth {
     /// The most that an absence can earn now.
     limit: Duration,
@@ -44,24 +47,20 @@ struct Growth {
     granted: Duration,
     /// The absence after the last poll of one slice.
     usual_absence: Duration,
-    /// Whether a longer poll has led to a longer absence.
-    has_stopped: bool,
 }
 
 impl Growth {
-    const NEW: Self =
-        Self { limit: SLICE, granted: SLICE, usual_absence: Duration::ZERO, has_stopped: false };
+    const NEW: Self = Self { limit: SLICE, granted: SLICE, usual_absence: Duration::ZERO };
 
     /// Returns how long the poll after `absence` may last.
     fn grant(&mut self, absence: Duration) -> Duration {
         if self.granted < SLICE * 2 {
             self.usual_absence = absence;
-        } else if self.is_unusual(absence) {
-            self.limit = SLICE.max(self.granted / 2);
-            self.has_stopped = true;
         }
         let earned = (SLICE + absence * CATCH_UP_FACTOR).min(CATCH_UP_MAX);
-        if !self.has_stopped && earned > self.limit {
+        if self.is_unusual(absence) {
+            self.limit = SLICE;
+        } else if earned > self.limit {
             self.limit *= 2;
         }
         self.granted = earned.min(self.limit);
@@ -228,7 +227,7 @@ mod tests {
 
     /// Returns the slices of eight polls under a backlog. After a poll of so many slices, the embedder stays away for `absence`, and then
     /// waits for its runtime. All times are in milliseconds.
-    fn slices_of_polls(absence: impl Fn(u32) -> u32, runtime_wait: u32) -> [u32; 8] {
+    fn slices_of_polls(mut absence: impl FnMut(u32) -> u32, runtime_wait: u32) -> [u32; 8] {
         let (mut budget, mut now) = (PollBudget::new(), Instant::now());
         std::array::from_fn(|_| {
             budget.begin_poll(now, || now);
@@ -262,9 +261,22 @@ mod tests {
     }
 
     #[test]
-    fn polls_fall_back_once_the_absence_grows_with_them() {
-        assert_eq!(slices_of_polls(|slices| 800 * slices, 0), [1, 2, 1, 1, 1, 1, 1, 1]);
-        assert_eq!(slices_of_polls(|slices| 100 + 20 * slices, 0), [1, 2, 4, 8, 4, 4, 4, 4]);
+    fn polls_start_again_whenever_the_absence_grows_with_them() {
+        assert_eq!(slices_of_polls(|slices| 800 * slices, 0), [1, 2, 1, 2, 1, 2, 1, 2]);
+        assert_eq!(slices_of_polls(|slices| 100 + 20 * slices, 0), [1, 2, 4, 8, 1, 2, 4, 8]);
+    }
+
+    #[test]
+    fn polls_grow_again_after_a_late_tick() {
+        let mut stalls = [0, 150].into_iter();
+        assert_eq!(slices_of_polls(|_| 80 + stalls.next().unwrap_or(0), 0), [1, 2, 1, 2, 4, 8, 16, 32]);
+    }
+
+    #[test]
+    fn a_stall_enlarges_the_batches_of_an_embedder_only_once() {
+        let mut stall = Some(300);
+        let absence = |slices| 100 * slices + stall.take().unwrap_or(0);
+        assert_eq!(slices_of_polls(absence, 0), [1, 2, 4, 8, 1, 2, 1, 2]);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 # Prometheus alerts for the metrics of `replink serve --metrics`. docs/reference.md explains the metrics, and
 # docs/operating.md how to find a cause. Test the rules with `promtool test rules alerts_test.yml`.
 #
+# The rules suit a scrape interval of up to a minute.
+#
 # Counters start at 0, so `increase` sees the first event. But a replica that has just started may already
 # report more than 0 in its first scrape, so some rules also fire on a nonzero counter in a young process.
 # They use the process's start time rather than the series' earlier absence, which any gap in scraping would
@@ -175,15 +177,16 @@ groups:
         expr: >
           avg_over_time(replink_link_queue_frames[2m]) > 256
           or avg_over_time(replink_link_queue_bytes[2m]) > 33554432
-        for: 1m
+        # Longer than the window, which one full sample can lift above the threshold.
+        for: 2m15s
         labels: {severity: warning}
         annotations:
           summary: "replica {{ $labels.peer }} is reading more slowly than {{ $labels.instance }} is sending"
 
       # A sender that waits leaves only 256 KiB in the queue and is never refused, so no other rule sees it.
-      # Each grant of credit resets the gauge for a moment.
+      # Each grant of credit resets the gauge for a moment, and the window may hold only two samples.
       - alert: ReplinkSlowApplication
-        expr: avg_over_time(replink_link_waits_for_credit[2m]) > 0.5
+        expr: avg_over_time(replink_link_waits_for_credit[2m]) >= 0.5
         for: 5m
         labels: {severity: warning}
         annotations:

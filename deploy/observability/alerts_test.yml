@@ -295,7 +295,7 @@ tests:
               summary: the server on a takes no frames from replica 1 on lane 2
               description: It has paused the lane, or takes no events. Check its disk.
 
-  - name: queues that stay half full for a minute fire, by frames or by bytes
+  - name: queues that stay half full for minutes fire, by frames or by bytes
     interval: 15s
     input_series:
       - {series: 'replink_link_queue_frames{instance="a", peer="1", lane="0"}', values: '600x20'}
@@ -306,7 +306,7 @@ tests:
       - {series: 'replink_link_queue_bytes{instance="a", peer="3", lane="0"}', values: '15360x20'}
     alert_rule_test:
       - alertname: ReplinkSlowPeer
-        eval_time: 2m
+        eval_time: 3m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "1", lane: "0"}
             exp_annotations: {summary: replica 1 is reading more slowly than a is sending}

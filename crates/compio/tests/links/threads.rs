@@ -28,7 +28,9 @@ const SILENT: &str = "heartbeat_interval = \"0s\"\nheartbeat_timeout = \"1h\"\n"
 const PEER: ReplicaId = ReplicaId(0);
 
 fn shards(fixture: &ClusterFixture, config: &Config, count: usize) -> Vec<Shard> {
-    let node = Node::with_listener(config.clone(), NodeOptions::new(ReplicaId(1)), fixture.listener(1));
+    // A panic can take seconds to print its backtrace. A ping on behalf of the busy shard would meanwhile write its queued frames.
+    let options = NodeOptions::new(ReplicaId(1)).busy_max(Duration::ZERO);
+    let node = Node::with_listener(config.clone(), options, fixture.listener(1));
     node.unwrap().into_shards(count).unwrap()
 }
 

@@ -162,9 +162,10 @@ impl<S: Socket> LinkSender<S> {
     /// the queue again. The task that has waited longest gets its turn first. The future may not resolve while senders that never wait
     /// keep the queue from emptying.
     ///
-    /// An empty queue wakes all of its waiting tasks at once. compio holds only 64 wake-ups from other threads, and two threads that exceed
-    /// that for each other wait forever. So if 64 or more tasks of one thread may be woken by another, raise
-    /// `RuntimeBuilder::sync_queue_size` above their number. `queue_when_ready` wakes only one task for each lane.
+    /// An empty queue wakes all of its waiting tasks at once. compio holds only 64 wake-ups from other threads. Beyond that, it can leave a task
+    /// asleep, and two threads can wait for each other forever. So if 64 or more tasks of one thread may be woken by another, raise
+    /// `RuntimeBuilder::sync_queue_size` above their number. After a shard's panic, every wake-up comes from another thread, even for the
+    /// tasks beside that shard. `queue_when_ready` wakes only one task for each lane.
     ///
     /// # Errors
     ///

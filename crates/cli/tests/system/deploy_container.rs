@@ -1,5 +1,6 @@
 //! Tests `deploy/container` without building an image: the build context is complete, and the binary runs in
-//! a minimal read-only root, as an unnamed user, without `io_uring`. `.ci/run container` builds and runs the real image.
+//! a minimal read-only root, as an unnamed user, without `io_uring`. The documented commands work in such a root.
+//! `.ci/run container` builds and runs the real image.
 
 use std::fmt::Write;
 use std::fs;
@@ -8,12 +9,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::support::cluster::Cluster;
-use crate::support::process::{Running, replink};
+use crate::support::process::{Running, finish, replink};
 use crate::support::sandbox::Sandbox;
+use replink_tests::alone::in_own_network;
 use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::{root, run};
+use replink_tests::shard_threads::wait_until;
 use replink_tests::skip::skipped;
+use tempfile::TempDir;
 
 fn containerfile() -> String {
     fs::read_to_string(root().join("deploy/container/Containerfile")).unwrap()
@@ -70,35 +74,113 @@ fn containerfile_copies_a_complete_workspace_and_uses_the_pinned_toolchain() {
     );
 }
 
-/// Copies `command` to the path `name` in `image`, with its shared libraries. The real image gets them from its base.
-fn fill(image: &Path, command: &str, name: &str) {
-    let copy = |from: &Path, to: &str| {
-        let to = image.join(to.trim_start_matches('/'));
-        fs::create_dir_all(to.parent().unwrap()).unwrap();
-        fs::copy(from, to).unwrap();
-    };
-    copy(Path::new(command), name);
-    let linked = String::from_utf8(run(Command::new("ldd").arg(command)).stdout).unwrap();
+/// Copies `file` to the absolute path `destination` in `image`.
+fn copy_into(image: &Path, file: impl AsRef<Path>, destination: &str) {
+    let destination = image.join(destination.trim_start_matches('/'));
+    fs::create_dir_all(destination.parent().unwrap()).unwrap();
+    fs::copy(file, destination).unwrap();
+}
+
+/// Returns a root with `program` at `destination`, and with its shared libraries. The real image gets them from its base.
+fn root_with(program: &str, destination: &str) -> TempDir {
+    let image = tempfile::tempdir().unwrap();
+    fs::create_dir(image.path().join("proc")).unwrap();
+    copy_into(image.path(), program, destination);
+    let linked = String::from_utf8(run(Command::new("ldd").arg(program)).stdout).unwrap();
     for library in linked.split_whitespace().filter(|word| word.starts_with('/')) {
-        copy(Path::new(library), library);
+        copy_into(image.path(), library, library);
     }
+    image
+}
+
+/// Runs `program` as a container engine would: in a read-only root with only `/proc` mounted, as a user with no passwd entry.
+fn enter(image: &Path, program: &str) -> Command {
+    const ENTER: &str = "mount --bind \"$0\" \"$0\" && mount --rbind /proc \"$0/proc\" && \
+        mount -o remount,bind,ro \"$0\" && \
+        exec unshare --map-user=65532 --map-group=65532 --root=\"$0\" --wd=/ \"$@\"";
+    let mut enter = Command::new("unshare");
+    enter.args(["--map-root-user", "--mount", "sh", "-c", ENTER]).arg(image).arg(program);
+    for (name, _) in replink().get_envs() {
+        enter.env_remove(name);
+    }
+    enter.stdin(Stdio::null());
+    enter
+}
+
+/// Returns a root with the binary where the Containerfile puts it. Reports a skip if this machine cannot create a container.
+fn image() -> Option<TempDir> {
+    // Try another program first. If only replink fails in a container, that is a fault.
+    let probe = root_with("/bin/true", "/true");
+    let tried = enter(probe.path(), "/true").output_guarded();
+    if !tried.as_ref().is_ok_and(|output| output.status.success()) {
+        skipped(format_args!("cannot create a container: {tried:?}"));
+        return None;
+    }
+    let text = containerfile();
+    let destination = between(&text, "\nCOPY --from=build ", "\n").rsplit(' ').next().unwrap();
+    Some(root_with(env!("CARGO_BIN_EXE_replink"), destination))
+}
+
+/// Returns the part of `text` from the first `start` to the next `end`.
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(start).unwrap_or_else(|| panic!("no {start:?} in {text}"));
+    rest.split_once(end).unwrap_or_else(|| panic!("no {end:?} in {rest}")).0
+}
+
+/// Starts the `podman run` command of the Containerfile's comment, with the files that it mounts.
+fn run_as_documented(image: &Path) -> Running {
+    let text = containerfile().replace("\\\n#", "");
+    let command = between(&text, "podman run ", "\n");
+    let tag = between(&text, "--tag ", " ");
+    let (options, arguments) = command.split_once(&format!(" {tag} ")).unwrap();
+
+    let cluster = Cluster::of(free_addresses(2));
+    let key_path = between(&text, "shared_secret_file = \"", "\"");
+    cluster.write_config(&format!("shared_secret_file = '{key_path}'"), "");
+    let volume = between(options, "--volume ./config:", ":");
+    copy_into(image, cluster.config(), &format!("{volume}/cluster.toml"));
+    let secret = between(options, "--secret ", ",");
+    copy_into(image, cluster.path("cluster.key"), &format!("/run/secrets/{secret}"));
+
+    let mut serve = enter(image, between(&text, "\nENTRYPOINT [\"", "\"]"));
+    // The test reads the events, to learn that the replica has started.
+    Running::listening(serve.args(arguments.split_whitespace()).arg("--events=json"))
+}
+
+#[test]
+fn commands_of_the_manual_succeed_beside_the_replica_of_the_containerfile() {
+    // The commands use a fixed port.
+    in_own_network(|| {
+        let Some(image) = image() else { return };
+        // A command in exec form gets neither a shell nor the entry point.
+        let exec = |command: &str| {
+            let mut words = command.split(' ');
+            finish(enter(image.path(), words.next().unwrap()).args(words))
+        };
+        let manual = fs::read_to_string(root().join("docs/operating.md")).unwrap();
+        let row = between(&manual, "| [`container`]", "\n");
+        let health_check = row.split('`').find(|code| code.contains("replink status")).unwrap();
+        let commands = [health_check, between(&manual, " exec replink-0 -- ", "`")];
+        for command in commands {
+            let unanswered = exec(command);
+            assert_eq!(unanswered.status.code(), Some(3), "{command}: {}", unanswered.stderr);
+        }
+        let _replica = run_as_documented(image.path());
+        for command in commands {
+            wait_until(command, || {
+                let finished = exec(command);
+                // The metrics port opens before the replica's own.
+                assert!(!finished.stderr.contains("can't connect"), "{command}: {}", finished.stderr);
+                finished.status.success()
+            });
+        }
+    });
 }
 
 #[test]
 fn binary_runs_in_a_minimal_container() {
-    // Imitate a container engine: a read-only root with only `/proc` mounted, and a user with no passwd
-    // entry.
-    const ENTER: &str = "mount --bind \"$0\" \"$0\" && mount --rbind /proc \"$0/proc\" && \
-        mount -o remount,bind,ro \"$0\" && \
-        exec unshare --map-user=65532 --map-group=65532 --root=\"$0\" --wd=/ \"$@\"";
-    let enter = |image: &Path, program: &str| {
-        let mut enter = Command::new("unshare");
-        enter.args(["--map-root-user", "--mount", "sh", "-c", ENTER]).arg(image).arg(program);
-        enter
-            .envs(replink().get_envs().filter_map(|(name, value)| Some((name, value?))))
-            .stdin(Stdio::null());
-        enter
-    };
+    let Some(image) = image() else { return };
+    let image = image.path();
     let peers = free_addresses(2);
     let cluster = Cluster::of(peers.clone());
     cluster.write_config("shared_secret_file = \"cluster.key\"", "");
@@ -111,27 +193,14 @@ fn binary_runs_in_a_minimal_container() {
     }
     assert!(toml.contains("replica-1.test:"), "{toml}");
     fs::write(cluster.config(), toml).unwrap();
-    let image = cluster.path("image");
-    fill(&image, env!("CARGO_BIN_EXE_replink"), "/replink");
-    for folder in ["proc", "etc/replink"] {
-        fs::create_dir_all(image.join(folder)).unwrap();
+    for file in ["cluster.toml", "cluster.key"] {
+        copy_into(image, cluster.path(file), &format!("/etc/replink/{file}"));
     }
     fs::write(image.join("etc/hosts"), hosts).unwrap();
-    for file in ["cluster.toml", "cluster.key"] {
-        fs::copy(cluster.path(file), image.join("etc/replink").join(file)).unwrap();
-    }
-    // Another program shows whether this machine can create a container. If only replink fails there, that is a fault.
-    let probe = cluster.path("probe");
-    fill(&probe, "/bin/true", "/true");
-    fs::create_dir(probe.join("proc")).unwrap();
-    let tried = enter(&probe, "/true").output_guarded();
-    if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        return skipped(format_args!("cannot create a container: {tried:?}"));
-    }
 
     let profile = Sandbox::denying(&["io_uring_setup", "io_uring_enter", "io_uring_register"]);
     let mut replicas = ["0", "1"].map(|id| {
-        let mut serve = enter(&image, "/replink");
+        let mut serve = enter(image, "/replink");
         serve.args(["serve", "--events=json", "--config=/etc/replink/cluster.toml", "--replica-id", id]);
         Running::new(profile.spawn(serve.stdout(Stdio::piped()).stderr(Stdio::piped())))
     });

@@ -1,7 +1,6 @@
 //! A cluster.toml under rotation: its stage, the steps that advance it, and their undo.
 
 use std::fmt::Display;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use replink_transport::config::{Config, ConfigErrors, Origin, SecretRemark, SecretSource};
@@ -10,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::credentials::Credentials;
 use super::settings::Key;
-use super::{disk, edit};
+use super::{disk, edit, key_name};
 use crate::arguments::OwnFile;
 use crate::configuration::{self, describe};
 use crate::node_option;
@@ -34,6 +33,8 @@ pub(super) struct ConfigFile {
     key_file: PathBuf,
     /// The path of the new key as it is written into this file.
     key_name: String,
+    /// Whether the file named its key by a relative path when this run began.
+    had_relative_key: bool,
     /// The ID of the new key.
     pub(super) new: KeyId,
     /// The warnings about the new key and its file.
@@ -71,7 +72,8 @@ impl ConfigFile {
             return Err(problem(path, reason));
         }
         disk::check_single_link(path).map_err(|error| problem(path, error))?;
-        let credential = edit::offered_file(&text).and_then(|old| credentials.name_beside(&old, &key_file));
+        let old_name = edit::offered_file(&text);
+        let credential = old_name.as_ref().and_then(|old| credentials.name_beside(old, &key_file));
         let is_credential = credential.is_some();
         match &config.auth.secret_source {
             _ if is_credential => {}
@@ -79,7 +81,9 @@ impl ConfigFile {
             Some(SecretSource::Inline) => disk::check_readers(path, new_key).map_err(Text::line)?,
             _ => {}
         }
-        let key_name = credential.or_else(|| key_name(&key_file, path));
+        let old_name = old_name.as_deref().map(Path::new);
+        let key_name =
+            credential.or_else(|| key_name::choose(&key_file, path, old_name).to_str().map(str::to_owned));
         let key_name = key_name.ok_or_else(|| problem(&key_file, "the path is not valid UTF-8"))?;
         // Try both steps in memory. That validates the new key and yields its ID.
         let parse = |text: &str| {
@@ -96,6 +100,7 @@ impl ConfigFile {
             path: path.to_owned(),
             key_file,
             key_name,
+            had_relative_key: old_name.is_some_and(Path::is_relative),
             new: offered(&rotated).ok_or_else(|| problem(path, "the new key can't be read"))?,
             key_warnings: rotated.auth.secret_remarks,
             is_credential,
@@ -112,7 +117,7 @@ impl ConfigFile {
     /// directory. The replica resolves a relative key path against that directory.
     pub(super) fn add_reader(&mut self, path: &Path) {
         if !self.is_credential
-            && !is_beside(&self.key_file, path)
+            && !key_name::leads_to(&self.key_file, path, Path::new(&self.key_name))
             && let Some(absolute) = self.key_file.to_str()
         {
             absolute.clone_into(&mut self.key_name);
@@ -121,7 +126,24 @@ impl ConfigFile {
 
     /// Returns the warnings that the operator should read before step 1.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.key_warnings.iter().map(ToString::to_string).chain(node_option::warning(&self.own, &self.config))
+        self.key_warnings
+            .iter()
+            .map(ToString::to_string)
+            .chain(node_option::warning(&self.own, &self.config))
+            .chain(self.path_warning())
+    }
+
+    /// Returns a warning if step 1 will replace a relative key path with an absolute one.
+    fn path_warning(&self) -> Option<String> {
+        let becomes_absolute = self.had_relative_key && Path::new(&self.key_name).is_absolute();
+        (becomes_absolute && self.stage() == Stage::Old).then(|| {
+            format!(
+                "{} will name the new key by the absolute path {}, which a replica in a container may lack; a key beside \
+                 the old one keeps the relative path",
+                self.path.display(),
+                self.key_name
+            )
+        })
     }
 
     pub(super) fn stage(&self) -> Stage {
@@ -237,27 +259,10 @@ fn offered(config: &Config) -> Option<KeyId> {
     config.auth.keys.as_ref().map(|ring| ring.offered().id())
 }
 
-/// Returns the path to write into `config` for the absolute path `key`, or `None` if it is not UTF-8.
-///
-/// A key beside the configuration is named without a directory, so that both can be copied to another
-/// machine. If `config` is a symlink, the key must be beside both the link and its target, since a replica
-/// may open either.
-fn key_name(key: &Path, config: &Path) -> Option<String> {
-    let is_local = is_beside(key, config) && fs::canonicalize(config).is_ok_and(|real| is_beside(key, &real));
-    let name = key.file_name().filter(|_| is_local).map_or(key, Path::new);
-    name.to_str().map(str::to_owned)
-}
-
-/// Returns whether two paths are entries of the same directory.
-fn is_beside(one: &Path, other: &Path) -> bool {
-    let directory = |path: &Path| fs::canonicalize(std::path::absolute(path).ok()?.parent()?).ok();
-    directory(one).is_some_and(|found| Some(found) == directory(other))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::fs::Permissions;
-    use std::os::unix::fs::PermissionsExt;
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::{PermissionsExt, symlink};
 
     use replink_tests::fixtures::{OTHER_SECRET, SECRET};
     use tempfile::TempDir;
@@ -285,6 +290,73 @@ mod tests {
 
     fn read(directory: &TempDir, new_key: &Path) -> ConfigFile {
         ConfigFile::read(&directory.path().join("cluster.toml"), &OwnFile::default(), new_key).unwrap()
+    }
+
+    /// Creates a directory whose `etc/cluster.toml` names its key as `old`, and returns it with that file's path. `new` is
+    /// the new key. Both are relative to `etc`, or start with `ROOT` for the directory's absolute path.
+    fn layout(old: &str, new: &str) -> (TempDir, PathBuf) {
+        let root = directory("");
+        let expand = |path: &str| path.replace("ROOT", root.path().to_str().unwrap());
+        write(&root, &format!("shared_secret_file = '{}'\n", expand(old)));
+        for (name, place) in [("cluster.toml", "cluster.toml"), ("old.key", old), ("new.key", new)] {
+            let place = root.path().join("etc").join(expand(place));
+            fs::create_dir_all(place.parent().unwrap()).unwrap();
+            fs::rename(root.path().join(name), place).unwrap();
+        }
+        let config = root.path().join("etc/cluster.toml");
+        (root, config)
+    }
+
+    /// Rotates `file` for a replica on this machine, and returns the path that it has for the new key.
+    fn written_name(mut file: ConfigFile) -> String {
+        file.add_reader(&file.path.clone());
+        file.advance_to(Stage::New).unwrap();
+        edit::offered_file(&fs::read_to_string(&file.path).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn new_key_is_named_in_the_form_of_the_old_one() {
+        for (old, new) in [
+            ("old.key", "new.key"),
+            ("keys/old.key", "keys/new.key"),
+            ("./keys/old.key", "./keys/new.key"),
+            ("keys/old.key", "new.key"),
+            ("old.key", "keys/new.key"),
+            ("keys/1/cluster.key", "keys/2/cluster.key"),
+            ("../keys/old.key", "../keys/new.key"),
+            ("../keys/1/cluster.key", "../keys/2/cluster.key"),
+            ("ROOT/etc/old.key", "ROOT/etc/new.key"),
+            ("ROOT/etc/keys/old.key", "ROOT/etc/keys/new.key"),
+            ("ROOT/keys/old.key", "ROOT/other/new.key"),
+            ("ROOT/keys/old.key", "new.key"),
+        ] {
+            let (root, config) = layout(old, new);
+            let new = new.replace("ROOT", root.path().to_str().unwrap());
+            let key = config.with_file_name(&new).canonicalize().unwrap();
+            let file = ConfigFile::read(&config, &OwnFile::default(), &key).unwrap();
+            assert!(!file.warnings().any(|warning| warning.contains("absolute path")), "{old}");
+            assert_eq!(written_name(file), new, "{old}");
+        }
+    }
+
+    #[test]
+    fn symlinks_of_the_host_do_not_make_the_path_absolute() {
+        let (root, config) = layout("keys/old.key", "keys/new.key");
+        fs::create_dir(config.with_file_name("versions")).unwrap();
+        fs::rename(&config, config.with_file_name("versions/1.toml")).unwrap();
+        symlink("versions/1.toml", &config).unwrap();
+        symlink("etc/keys", root.path().join("shortcut")).unwrap();
+        let file = ConfigFile::read(&config, &OwnFile::default(), &root.path().join("shortcut/new.key"));
+        assert_eq!(written_name(file.unwrap()), "keys/new.key");
+    }
+
+    #[test]
+    fn key_outside_the_known_directories_gets_its_absolute_path_and_a_warning() {
+        let (root, config) = layout("keys/old.key", "ROOT/other/new.key");
+        let key = root.path().join("other/new.key");
+        let file = ConfigFile::read(&config, &OwnFile::default(), &key).unwrap();
+        assert!(file.warnings().any(|warning| warning.contains("absolute path")));
+        assert_eq!(Path::new(&written_name(file)), key);
     }
 
     /// While one command waits for other machines, another can rotate the file back to the old key.

@@ -14,6 +14,7 @@ mod disk;
 mod edit;
 mod failed_links;
 mod insecure_key;
+mod key_name;
 mod process;
 mod replica;
 mod roster;

@@ -33,7 +33,7 @@ mod shard_threads;
 mod signals;
 mod status;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -60,6 +60,10 @@ fn main() -> ExitCode {
         Err(error) => {
             let printed = match misplaced_secret::hide_arguments(&error.to_string()) {
                 Some(message) => write!(io::stderr(), "{message}"),
+                // clap would write the help in pieces, and fail once `head` has left.
+                None if !error.use_stderr() && !io::stdout().is_terminal() => {
+                    output::print_unbuffered(error.to_string().as_bytes())
+                }
                 None => error.print(),
             };
             // clap's exit code for usage errors is 2, which `probe` uses for "rejected".

@@ -90,9 +90,11 @@ pub(crate) fn in_one_line(text: &str) -> String {
 }
 
 /// Writes `text` and a newline to stdout, blocking until they are written.
+///
+/// It makes a single write. A reader such as `grep -q` may leave after the first, and a second would then fail.
 pub(crate) fn print(text: &Text) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
-    writeln!(stdout, "{text}").and_then(|()| stdout.flush())
+    stdout.write_all(format!("{text}\n").as_bytes()).and_then(|()| stdout.flush())
 }
 
 /// Writes `bytes` to stdout unchanged and unbuffered, so that no copy of a secret stays in memory.

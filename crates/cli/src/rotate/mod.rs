@@ -242,7 +242,7 @@ impl Rotation {
     }
 
     fn print_summary(&mut self, was_done: bool) {
-        self.print(if was_done {
+        let mut summary = Text::line(if was_done {
             // This is expected on a second run, but an operator who passed the old key by mistake must
             // notice.
             "done: this key was already the only one on every replica, so nothing was rotated"
@@ -252,8 +252,11 @@ impl Rotation {
         let retired: BTreeSet<_> = self.files.iter().flat_map(|file| file.retired.clone()).collect();
         if !retired.is_empty() {
             let files = retired.into_iter().collect::<Vec<_>>().join(", ");
-            self.print(format!("the key in {files} is retired: delete the file on every machine"));
+            let advice = format!("the key in {files} is retired: delete the file on every machine");
+            summary = summary.then(&Text::line(advice));
         }
+        // A reader that waits for `done` may leave at once, so no write must follow this one.
+        self.output_failed |= output::print(&summary).is_err();
     }
 
     /// Brings the replicas to `stage` one at a time, editing the files that this run has.

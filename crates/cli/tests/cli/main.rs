@@ -23,6 +23,8 @@ mod mounted_files;
 mod outputs;
 mod own_roster;
 mod pairwise;
+#[cfg(target_os = "linux")]
+mod pipes;
 mod policy;
 #[cfg(target_os = "linux")]
 mod probe;

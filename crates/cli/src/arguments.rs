@@ -91,6 +91,20 @@ impl Command {
         files
     }
 
+    /// Returns whether the command's output is for another program, so that a log line in it would corrupt it.
+    pub(crate) fn prints_data(&self) -> bool {
+        match self {
+            Self::Keygen(options) => !options.pairwise,
+            Self::Completions(_) | Self::Man(_) => true,
+            Self::Bench(BenchOptions { json, .. })
+            | Self::Check(CheckOptions { json, .. })
+            | Self::Probe(ProbeOptions { json, .. })
+            | Self::Status(StatusOptions { json, .. }) => *json,
+            // A service's events and its log often share a journal, which must get both.
+            Self::Serve(_) | Self::Demo(_) | Self::DemoReplica(_) | Self::Rotate(_) => false,
+        }
+    }
+
     /// Returns the values of `--node`.
     pub(crate) fn nodes(&self) -> &[NodeConfig] {
         match self {

@@ -77,7 +77,9 @@ fn main() -> ExitCode {
     };
     // A benchmark opens and closes hundreds of links, which would flood the log.
     let is_bench = matches!(arguments.command, Command::Bench(_));
-    let level = if is_bench { LevelFilter::ERROR } else { LevelFilter::INFO };
+    // Even a terminal may be saved to a file, as in `docker run -t IMAGE keygen > cluster.key`.
+    let logs_into_data = arguments.command.prints_data() && output::is_one_stream();
+    let level = if is_bench || logs_into_data { LevelFilter::ERROR } else { LevelFilter::INFO };
     let (format, flush_timeout) = match &arguments.command {
         Command::Serve(options) => (options.log, output::FLUSH_MAX),
         // A one-shot command waits longer, so that its error message is not lost.

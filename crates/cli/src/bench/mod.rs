@@ -13,14 +13,16 @@ use replink_transport::config;
 
 use crate::arguments::{BenchOptions, MeasuredDriver};
 use crate::exit::{self, fail};
-use crate::output::Text;
+use crate::output::{self, Text};
 
 pub(crate) fn run(options: &BenchOptions) -> ExitCode {
     let link = measured_link(options);
     let (placement, reason) =
         if options.unpinned { (Placement::Floating, None) } else { Placement::available() };
     let plan = Plan::within(options.seconds, placement);
-    match measure(link, plan) {
+    let would_corrupt_json = options.json && output::is_one_stream();
+    let shows_progress = stderr().is_terminal() && !would_corrupt_json;
+    match measure(link, plan, shows_progress) {
         Ok(results) => {
             let results = if link.sealed { only_sealed(results) } else { results };
             let text = if options.json {
@@ -56,7 +58,12 @@ fn only_sealed(results: Vec<Comparison>) -> Vec<Comparison> {
 }
 
 /// Runs the measurement on another thread, so that the command still ends if it hangs.
-fn measure(link: ReplicaLink, plan: Plan) -> Result<Vec<Comparison>, Failure> {
+fn measure(link: ReplicaLink, plan: Plan, shows_progress: bool) -> Result<Vec<Comparison>, Failure> {
+    let progress = move |name: &str| {
+        if shows_progress {
+            let _ = writeln!(stderr(), "measuring {name} ...");
+        }
+    };
     let (sender, results) = channel();
     thread::Builder::new().spawn(move || {
         let _ = sender.send(compare(&link, plan, progress));
@@ -65,12 +72,5 @@ fn measure(link: ReplicaLink, plan: Plan) -> Result<Vec<Comparison>, Failure> {
         Ok(results) => results,
         Err(RecvTimeoutError::Timeout) => Err(format!("no results within {:?}", plan.deadline()).into()),
         Err(RecvTimeoutError::Disconnected) => Err("the measuring thread panicked".into()),
-    }
-}
-
-/// Prints the name of the next measurement if stderr is a terminal.
-fn progress(name: &str) {
-    if stderr().is_terminal() {
-        let _ = writeln!(stderr(), "measuring {name} ...");
     }
 }

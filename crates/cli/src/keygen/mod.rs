@@ -2,7 +2,7 @@
 
 mod pairwise;
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::os::fd::AsFd;
 use std::process::ExitCode;
 
@@ -38,9 +38,7 @@ pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
     if let Err(error) = output::print_unbuffered(&line) {
         return fail(format_args!("can't write the secret: {error}"));
     }
-    if io::stdout().is_terminal() {
-        tracing::info!("to write a key file, run: {WRITE_KEY_FILE}");
-    } else if is_world_readable_file(&io::stdout()) {
+    if is_world_readable_file(&io::stdout()) {
         tracing::warn!("all users can read the new key file; run chmod 600 on it, or use: {WRITE_KEY_FILE}");
     }
     ExitCode::SUCCESS

@@ -78,10 +78,16 @@ pub(crate) fn is_colored(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
+/// Returns whether stdout and stderr are the same terminal, pipe or file.
+pub(crate) fn is_one_stream() -> bool {
+    let identity =
+        |stream: &dyn AsFd| rustix::fs::fstat(stream).ok().map(|status| (status.st_dev, status.st_ino));
+    identity(&io::stdout()) == identity(&io::stderr())
+}
+
 /// Returns whether stdout and stderr are the same terminal.
 pub(crate) fn is_one_terminal() -> bool {
-    let device = |stream: &dyn AsFd| rustix::fs::fstat(stream).ok().map(|status| status.st_rdev);
-    io::stdout().is_terminal() && io::stderr().is_terminal() && device(&io::stdout()) == device(&io::stderr())
+    io::stdout().is_terminal() && is_one_stream()
 }
 
 /// Joins the lines of a multi-line message into one.

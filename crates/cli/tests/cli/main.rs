@@ -35,6 +35,8 @@ mod process_limits;
 mod proxy;
 mod readme;
 #[cfg(target_os = "linux")]
+mod redirection;
+#[cfg(target_os = "linux")]
 mod rotate;
 #[cfg(target_os = "linux")]
 mod rotate_joined;

@@ -29,6 +29,9 @@ const PAGE_BYTES_MAX: u64 = 64 << 20;
 /// The media type of the Prometheus text format.
 const TEXT_FORMAT: &str = "text/plain;version=0.0.4";
 
+/// The replica port takes a request for the start of a Hello, so it stays silent and then closes the connection.
+const PORT_HINT: &str = "is this the metrics port, rather than the replica port?";
+
 /// The reason why a scrape failed.
 #[derive(Error, Debug)]
 pub(crate) enum ScrapeError {
@@ -36,9 +39,12 @@ pub(crate) enum ScrapeError {
     Name(io::Error),
     #[error("can't connect ({0}); is the replica running with serve --metrics on this address?")]
     Connect(io::Error),
-    #[error("no answer within {}s; the process is stalled, or a firewall drops the traffic", TIMEOUT.as_secs())]
+    #[error(
+        "no answer within {}s; {PORT_HINT} If so, the process is stalled, or a firewall drops the traffic",
+        TIMEOUT.as_secs()
+    )]
     TimedOut,
-    #[error("not a replica's metrics: {0}")]
+    #[error("not a replica's metrics: {0}; {PORT_HINT}")]
     NotHttp(hyper::Error),
     #[error("not a replica's metrics: {path} is {status}")]
     Status { path: String, status: StatusCode },

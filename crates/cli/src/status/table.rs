@@ -234,6 +234,17 @@ fn closing_notes(closing: &[ClosingLinks]) -> impl Iterator<Item = String> {
     })
 }
 
+/// Names the lane of `link` if its peer has several `lanes`, and counts the others that have its problem.
+fn which_lane(link: &Link, lanes: &[Link], has_problem: impl Fn(&Link) -> bool) -> String {
+    let lane = link.lane;
+    match lanes.iter().filter(|other| other.lane != lane && has_problem(other)).count() {
+        0 if lanes.len() == 1 => String::new(),
+        0 => format!(" on lane {lane}"),
+        1 => format!(" on lane {lane} (and on 1 other lane)"),
+        others => format!(" on lane {lane} (and on {others} other lanes)"),
+    }
+}
+
 fn keeps_failing(link: &Link) -> bool {
     link.recent_losses.as_ref().is_some_and(|(count, _)| *count >= LOSSES_MIN)
 }
@@ -243,7 +254,7 @@ fn failing_links(links: &[Link]) -> impl Iterator<Item = String> {
     links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
         let link = lanes.iter().find(|link| keeps_failing(link))?;
         let (count, reason) = link.recent_losses.as_ref()?;
-        let lane = if lanes.len() > 1 { format!(" on lane {}", link.lane) } else { String::new() };
+        let lane = which_lane(link, lanes, keeps_failing);
         Some(format!(
             "the link to replica {}{lane} keeps failing: it was lost {count} times in the last 5 minutes, most recently \
              as {}",
@@ -258,7 +269,7 @@ fn silent_links(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
     metrics.links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
         let link = lanes.iter().max_by_key(|link| metrics.silence(link))?;
         let heard = ago(metrics.silence(link)?);
-        let lane = if lanes.len() > 1 { format!(" on lane {}", link.lane) } else { String::new() };
+        let lane = which_lane(link, lanes, |link| metrics.silence(link).is_some());
         Some(format!(
             "the link to replica {}{lane} is up, but silent: the peer was last heard {heard} ({SILENCE_CAUSES})",
             link.peer
@@ -266,12 +277,16 @@ fn silent_links(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
     })
 }
 
+fn long_frame_wait(link: &Link) -> Option<Duration> {
+    link.frame_wait.filter(|&wait| wait >= FRAME_WAIT_MIN)
+}
+
 /// Returns one line per peer whose frames this replica's server does not take, for the lane that has waited longest.
 fn waiting_frames(links: &[Link]) -> impl Iterator<Item = String> {
     links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
         let link = lanes.iter().max_by_key(|link| link.frame_wait)?;
-        let ready = ago(link.frame_wait.filter(|&wait| wait >= FRAME_WAIT_MIN)?);
-        let lane = if lanes.len() > 1 { format!(" on lane {}", link.lane) } else { String::new() };
+        let ready = ago(long_frame_wait(link)?);
+        let lane = which_lane(link, lanes, |link| long_frame_wait(link).is_some());
         Some(format!(
             "this replica's server TAKES NO FRAMES from replica {}{lane}: one was ready {ready} (it has paused the lane, or \
              takes no events; check its disk)",
@@ -285,7 +300,8 @@ fn problems(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
     metrics.links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
         let down = lanes.iter().find(|link| !link.is_up)?;
         let is_one_of_several = lanes.iter().any(|link| link.is_up);
-        let lane = if is_one_of_several { format!(" on lane {}", down.lane) } else { String::new() };
+        let lane =
+            if is_one_of_several { which_lane(down, lanes, |link| !link.is_up) } else { String::new() };
         Some(format!("no link to replica {}{lane}: {}", down.peer, problem(metrics, down)))
     })
 }

@@ -590,3 +590,41 @@ fn only_a_link_that_has_missed_heartbeats_is_silent() {
         assert_eq!(shown.contains(&line), is_silent, "{samples}\n{shown}");
     }
 }
+
+/// The request is shorter than a Hello, so the replica waits for more. Either end may give up first.
+#[test]
+fn the_replica_port_is_suspected_of_being_the_wrong_one() {
+    for timeout in ["1h", "1s"] {
+        let cluster = Cluster::new(&format!("handshake_timeout = '{timeout}'"), "");
+        let _serve = Running::serve(&cluster.config(), 1, &[]);
+        let found = finish(&mut status(cluster.addresses[1]));
+        assert_eq!(found.status.code(), Some(3));
+        assert!(found.stderr.contains("is this the metrics port"), "{}", found.stderr);
+    }
+}
+
+#[test]
+fn a_line_about_one_lane_counts_the_others_with_that_problem() {
+    for (problem, start, end) in [
+        ("replink_peer_up{LINK} 0", "no link to", ": "),
+        (r#"replink_peer_recent_losses{LINK,reason="reset"} 3"#, "the link to", " keeps failing"),
+        ("replink_peer_last_life_seconds{LINK} AGE", "the link to", " is up, but silent"),
+        ("replink_peer_frame_wait_seconds{LINK} AGE", "TAKES NO FRAMES from", ": "),
+    ] {
+        for (affected, others) in
+            [(1..=1, ""), (1..=2, " (and on 1 other lane)"), (1..=3, " (and on 2 other lanes)")]
+        {
+            let mut samples = vec!["replink_heartbeat_interval_seconds 1".to_owned()];
+            for lane in 0..4 {
+                let link = format!(r#"peer="1",lane="{lane}""#);
+                samples.push(format!("replink_peer_up{{{link}}} 1"));
+                samples.push(format!(r#"replink_link_info{{{link},version="2"}} 1"#));
+                if affected.contains(&lane) {
+                    samples.push(problem.replace("LINK", &link).replace("AGE", &(60 - lane).to_string()));
+                }
+            }
+            let shown = status_of(samples.join("\n"), &[]);
+            assert!(shown.contains(&format!("{start} replica 1 on lane 1{others}{end}")), "{shown}");
+        }
+    }
+}

@@ -108,7 +108,11 @@ fn folder_with(configuration: &str, secret: &[u8]) -> TempDir {
 }
 
 fn start_first_program(folder: &TempDir, id: &str) -> Guarded {
-    let mut program = Program::new(env!("CARGO_BIN_EXE_page-compio"));
+    start_program(env!("CARGO_BIN_EXE_page-compio"), folder, id)
+}
+
+fn start_program(path: &str, folder: &TempDir, id: &str) -> Guarded {
+    let mut program = Program::new(path);
     program.arg(id).current_dir(folder).env_remove(SECRET_VARIABLE);
     program.stdout(Stdio::piped()).spawn_guarded().unwrap()
 }
@@ -125,6 +129,32 @@ fn two_processes_of_the_first_program_with_different_keys_say_so() {
             assert!(lines.any(|line| line.starts_with("no link: ") && line.contains("key")));
         }
     });
+}
+
+/// Runs `program` as replica `id` without its peer, until it prints a line that starts with `expected`.
+fn expect_alone(program: &'static str, id: &'static str, expected: &'static str) {
+    let folder = folder_with(&first_configuration(), SECRET);
+    with_watchdog(move || {
+        let mut replica = start_program(program, &folder, id);
+        let mut lines = BufReader::new(replica.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
+        assert!(lines.any(|line| line.starts_with(expected)), "{program} has ended without {expected:?}");
+    });
+}
+
+#[test]
+fn the_first_program_names_a_peer_that_never_dials() {
+    expect_alone(env!("CARGO_BIN_EXE_page-compio"), "1", "warning: replica 0");
+}
+
+#[test]
+fn programs_with_a_node_report_an_unreachable_peer() {
+    for program in [
+        env!("CARGO_BIN_EXE_page-compio"),
+        env!("CARGO_BIN_EXE_page-node"),
+        env!("CARGO_BIN_EXE_page-transport"),
+    ] {
+        expect_alone(program, "0", "no link: ");
+    }
 }
 
 #[test]

@@ -37,6 +37,7 @@ async fn serve(shard: Shard) -> std::io::Result<()> {
                 Event::Down(down) => println!("replica {}: {}", down.peer.replica, down.reason),
                 Event::Rejected(refusal) => println!("no link: {}", refusal.explanation),
                 Event::Unreachable(failure) => println!("no link: {}", failure.explanation),
+                Event::Warning(warning) => println!("warning: {warning}"),
                 _ => {}
             }
         }

@@ -25,6 +25,9 @@ fn serve(mut shard: Shard) -> std::io::Result<()> {
                 Event::Up(up) => println!("replica {} is up", up.peer.replica),
                 Event::Frame { peer, frame, .. } => println!("replica {peer}: {} bytes", frame.body().len()),
                 Event::Down(down) => println!("replica {} is down: {}", down.peer.replica, down.reason),
+                Event::Rejected(refusal) => println!("no link: {}", refusal.explanation),
+                Event::Unreachable(failure) => println!("no link: {}", failure.explanation),
+                Event::Warning(warning) => println!("warning: {warning}"),
                 _ => {}
             }
         }

@@ -25,6 +25,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 Event::Frame { peer, frame, .. } => {
                     println!("replica {peer} sent {} bytes", frame.body().len());
                 }
+                Event::Rejected(refusal) => println!("no link: {}", refusal.explanation),
+                Event::Unreachable(failure) => println!("no link: {}", failure.explanation),
+                Event::Warning(warning) => println!("warning: {warning}"),
                 _ => {}
             }
         }

@@ -1,4 +1,4 @@
-//! The manual's configuration for a server such as Apache Iggy.
+//! The manual's configuration for a server such as Apache Iggy at commit cc269ef7.
 
 use std::error::Error;
 use std::net::SocketAddr;

@@ -70,8 +70,14 @@ pub(crate) async fn an_invalid_frame_is_refused_and_the_link_stays_up(stage: &St
     let too_short = OwnedFrame::new(frame(1, 10).header, Bytes::new());
     let mut reserved = frame(2, 0);
     reserved.header.command = Command(250);
-    for invalid in [too_large, too_short, reserved] {
-        assert_eq!(link.sender.send(invalid).await, Err(Refusal::Invalid));
+    for (invalid, hint) in
+        [(too_large, "cluster.link.max_frame_size"), (too_short, "announces"), (reserved, "header")]
+    {
+        let result = link.sender.send(invalid).await;
+        assert!(
+            matches!(result, Err(Refusal::Invalid(cause)) if cause.to_string().contains(hint)),
+            "{result:?}"
+        );
     }
     let largest = [frame(3, 4096 - 256)];
     link.sender.send(largest[0].clone()).await.unwrap();

@@ -124,7 +124,7 @@ pub(crate) trait Receiver {
 pub(crate) enum Refusal {
     Full,
     Gone,
-    Invalid,
+    Invalid(SendCause),
 }
 
 impl From<SendCause> for Refusal {
@@ -134,7 +134,7 @@ impl From<SendCause> for Refusal {
         } else if cause.is_gone() {
             Self::Gone
         } else {
-            Self::Invalid
+            Self::Invalid(cause)
         }
     }
 }

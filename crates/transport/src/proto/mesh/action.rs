@@ -232,8 +232,8 @@ impl fmt::Display for MeshWarning {
             ),
             Self::LanesMissing { peer, up, lanes } => write!(
                 f,
-                "replica {peer} has {up} links with this replica, which expects {lanes}; compare cluster.link.lanes \
-                 on both ends"
+                "replica {peer} has {up} links with this replica, which expects {lanes}; either the other lanes have \
+                 not reconnected yet, as after a partition, or cluster.link.lanes differs between the ends"
             ),
             Self::Weaker { peer, address, missing } => {
                 write!(f, "the link with replica {peer} at {address} is {}", MissingProtection::new(missing))

@@ -31,8 +31,8 @@ pub enum SendCause {
         /// The number of queued bytes.
         bytes: u64,
     },
-    /// The header is invalid. This is a bug in the caller.
-    #[error("the frame's header is not valid: {0}")]
+    /// The frame exceeds the link's `cluster.link.max_frame_size`, or the caller has built an invalid header.
+    #[error(fmt = explain_frame_error)]
     Frame(#[from] FrameError),
     /// The header's size does not match the body. This is a bug in the caller.
     #[error("the header announces a body of {announced} bytes, but {given} were given")]
@@ -70,6 +70,18 @@ pub enum SendCause {
     /// peer. No retry can succeed, so drop the reply.
     #[error("the link of this reply has been replaced by one that does not continue it; drop the reply")]
     StaleReply,
+}
+
+/// The link stays up after a frame that is too large, so this message is the only trace of that setting.
+fn explain_frame_error(error: &FrameError, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match error {
+        FrameError::Size { found, limit } if found > limit => write!(
+            f,
+            "the frame has {found} bytes, but the limit is {limit}; split the frame, or raise \
+             cluster.link.max_frame_size on all replicas, which applies only to new links"
+        ),
+        _ => write!(f, "the frame's header is not valid: {error}"),
+    }
 }
 
 impl SendCause {

@@ -35,12 +35,7 @@ const PROGRAMS: [(Option<&str>, &str, &str, &str); 6] = [
         env!("CARGO_BIN_EXE_page-transport"),
         "replica 1 sent 2 bytes",
     ),
-    (
-        Some("crates/tokio/README.md"),
-        "page-tokio-shard",
-        env!("CARGO_BIN_EXE_page-tokio-shard"),
-        "PrepareOk (7) from replica 1",
-    ),
+    (None, "page-tokio-shard", env!("CARGO_BIN_EXE_page-tokio-shard"), "PrepareOk (7) from replica 1"),
     (
         Some("crates/tokio/README.md"),
         "page-tokio-stream",
@@ -152,6 +147,7 @@ fn programs_with_a_node_report_an_unreachable_peer() {
         env!("CARGO_BIN_EXE_page-compio"),
         env!("CARGO_BIN_EXE_page-node"),
         env!("CARGO_BIN_EXE_page-transport"),
+        env!("CARGO_BIN_EXE_page-tokio-shard"),
     ] {
         expect_alone(program, "0", "no link: ");
     }

@@ -1,4 +1,4 @@
-//! The program with an `AsyncShard` in replink-tokio's README.
+//! The smallest node on tokio, which only receives. `tokio-server` is a whole server.
 #![allow(clippy::print_stdout, reason = "the program prints what it receives")]
 
 use replink_tokio::into_shards;
@@ -18,6 +18,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 Event::Frame { peer, frame, .. } => {
                     println!("{} from replica {peer}", frame.header().command);
                 }
+                Event::Rejected(refusal) => println!("no link: {}", refusal.explanation),
+                Event::Unreachable(failure) => println!("no link: {}", failure.explanation),
+                Event::Warning(warning) => println!("warning: {warning}"),
                 _ => {}
             })
             .await

@@ -1,0 +1,169 @@
+//! Runs the `tokio-server` example, with the default queues and more requests than they hold.
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use replink_tests::children::{Guard, Guarded};
+use replink_tests::fixtures::{OTHER_SECRET, SECRET};
+use replink_tests::free_addresses::free_addresses;
+use replink_tests::packages::build_cli;
+use replink_tests::shard_threads::wait_until;
+use replink_transport::config::SECRET_VARIABLE;
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+const FRAME_MAX: usize = 4096;
+
+struct Site {
+    directory: TempDir,
+    metrics: [SocketAddr; 2],
+}
+
+impl Site {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses = free_addresses(4);
+        let config = format!(
+            "[cluster]\nname = 'orders'\nnodes = [{{ id = 0, address = '{}' }}, {{ id = 1, address = '{}' }}]\n\
+             [cluster.auth]\nshared_secret_file = 'old.key'\n\
+             [cluster.link]\nheartbeat_timeout = '1m'\nmax_frame_size = {FRAME_MAX}\n",
+            addresses[0], addresses[1]
+        );
+        for (name, content) in
+            [("cluster.toml", config.as_bytes()), ("old.key", SECRET), ("new.key", OTHER_SECRET)]
+        {
+            let path = directory.path().join(name);
+            fs::write(&path, content).unwrap();
+            fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+        }
+        Self { directory, metrics: [addresses[2], addresses[3]] }
+    }
+
+    fn start(&self, id: usize) -> Server {
+        let output = self.directory.path().join(format!("{id}.out"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tokio-server"));
+        command.args(["cluster.toml", &id.to_string(), &self.metrics[id].to_string()]);
+        command.current_dir(&self.directory).env_remove(SECRET_VARIABLE);
+        command.stdin(Stdio::piped()).stdout(File::create(&output).unwrap());
+        Server { process: command.spawn_guarded().unwrap(), output }
+    }
+}
+
+struct Server {
+    process: Guarded,
+    output: PathBuf,
+}
+
+impl Server {
+    fn request(&mut self, numbers: Range<u32>) {
+        for number in numbers {
+            writeln!(self.process.stdin.as_ref().unwrap(), "{number}").unwrap();
+        }
+    }
+
+    /// Makes a request that is too large. Its failure shows that the node has taken all earlier ones.
+    fn flush(&mut self) {
+        writeln!(self.process.stdin.as_ref().unwrap(), "{}", "x".repeat(FRAME_MAX)).unwrap();
+        wait_until("the request has failed", || self.printed().contains("cluster.link.max_frame_size"));
+    }
+
+    fn printed(&self) -> String {
+        thread::sleep(Duration::from_millis(20));
+        fs::read_to_string(&self.output).unwrap()
+    }
+
+    /// Returns the requests that the server has printed after `verb`.
+    fn requests(&self, verb: &str) -> Vec<u32> {
+        let parse =
+            |line: &str| line.strip_prefix(verb)?.strip_prefix(" b\"")?.strip_suffix('"')?.parse().ok();
+        self.printed().lines().filter_map(parse).collect()
+    }
+
+    fn expect(&self, verb: &str, numbers: Range<u32>) {
+        let expected: Vec<_> = numbers.collect();
+        wait_until(verb, || {
+            let requests = self.requests(verb);
+            assert!(expected.starts_with(&requests), "{verb}: {requests:?}");
+            requests == expected
+        });
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).unwrap();
+    }
+
+    fn freeze(&self) {
+        self.signal(Signal::STOP);
+        let status = format!("/proc/{}/status", self.process.id());
+        wait_until("the server is frozen", || fs::read_to_string(&status).unwrap().contains("(stopped)"));
+    }
+
+    fn end(&mut self, signal: Signal) {
+        self.signal(signal);
+        assert_eq!(self.process.wait().unwrap().success(), signal != Signal::KILL);
+    }
+}
+
+#[test]
+fn every_request_is_executed_once_despite_a_late_leader_full_queues_and_a_rotation() {
+    let mut rotate = Command::new(build_cli());
+    let site = Site::new();
+    let mut follower = site.start(1);
+    follower.request(0..5_000);
+    let mut leader = site.start(0);
+    follower.expect("answered", 0..5_000);
+
+    rotate.args("rotate --config cluster.toml --new-key new.key --wait 120 --metrics".split(' '));
+    rotate.args(site.metrics.map(|address| address.to_string())).current_dir(&site.directory);
+    let mut rotation = rotate.spawn_guarded().unwrap();
+    let mut requests = 5_000;
+    while rotation.try_wait().unwrap().is_none() {
+        follower.request(requests..requests + 5);
+        requests += 5;
+        thread::sleep(Duration::from_millis(1));
+    }
+    assert!(rotation.wait().unwrap().success());
+    leader.expect("executed", 0..requests);
+    follower.expect("answered", 0..requests);
+    leader.end(Signal::TERM);
+    follower.end(Signal::INT);
+}
+
+/// Returns a follower whose leader has died with the requests 1 to 99 in its socket.
+fn follower_with_lost_requests(site: &Site) -> Server {
+    let mut leader = site.start(0);
+    let mut follower = site.start(1);
+    follower.request(0..1);
+    follower.expect("answered", 0..1);
+    leader.freeze();
+    follower.request(1..100);
+    follower.flush();
+    leader.end(Signal::KILL);
+    follower
+}
+
+#[test]
+fn a_restarted_leader_gets_the_requests_that_were_lost() {
+    let site = Site::new();
+    let follower = follower_with_lost_requests(&site);
+    let leader = site.start(0);
+    leader.expect("executed", 1..100);
+    follower.expect("answered", 0..100);
+}
+
+#[test]
+fn a_shutdown_names_the_requests_that_have_no_answer() {
+    let site = Site::new();
+    let mut follower = follower_with_lost_requests(&site);
+    follower.end(Signal::TERM);
+    assert_eq!(follower.requests("unanswered"), Vec::from_iter(1..100));
+}

@@ -19,6 +19,9 @@ use crate::bus::Bus;
 use crate::replication::Replication;
 use crate::{Failure, settings};
 
+/// The wake-ups from other threads that a runtime can hold. It must exceed the number of tasks that other threads may wake.
+const SYNC_QUEUE_SIZE: usize = 1024;
+
 /// The pause after each dial, and after a failed `accept`.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -53,7 +56,7 @@ fn runtime(uses_polling: bool) -> Result<Runtime, Failure> {
     if uses_polling {
         proactor.driver_type(DriverType::Poll);
     }
-    Ok(Runtime::builder().with_proactor(proactor).build()?)
+    Ok(Runtime::builder().with_proactor(proactor).sync_queue_size(SYNC_QUEUE_SIZE).build()?)
 }
 
 #[derive(Clone)]

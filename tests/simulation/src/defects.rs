@@ -145,13 +145,15 @@ pub enum Defect {
     PauseEndsWithItsLink,
     /// After a `Down`, the server resends only at the next `Up`, even if the lane has a link.
     ResendAwaitsNextUp,
+    /// The successor of a hand-off does not repeat its latest acknowledgement.
+    SuccessorOmitsAcknowledgement,
     /// A lane does not count as connected between the two links of a renewal.
     RenewalDisconnects,
 }
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 71] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -221,6 +223,7 @@ impl Defect {
         Self::PollsStayShort,
         Self::PauseEndsWithItsLink,
         Self::ResendAwaitsNextUp,
+        Self::SuccessorOmitsAcknowledgement,
         Self::RenewalDisconnects,
     ];
 
@@ -233,9 +236,10 @@ impl Defect {
             Self::DialsRepeated => Scenario::Reconnects,
             Self::FullInboxStopsPolls => Scenario::Pace,
             Self::PollsStayShort => Scenario::IrregularPace,
-            Self::PauseEndsWithItsLink | Self::ResendAwaitsNextUp | Self::RenewalDisconnects => {
-                Scenario::FlowControl
-            }
+            Self::PauseEndsWithItsLink
+            | Self::ResendAwaitsNextUp
+            | Self::SuccessorOmitsAcknowledgement
+            | Self::RenewalDisconnects => Scenario::FlowControl,
             Self::VotesWaitForBulk => Scenario::MessengerLoad,
             Self::FrozenPeerStopsReading | Self::DrainAwaitsIdle => Scenario::ClusterLoad,
             _ if self.breaks() < Rule::Order => Scenario::Links,
@@ -299,7 +303,7 @@ impl Defect {
             Self::FullInboxStopsPolls => Rule::Pace,
             Self::PollsStayShort => Rule::CatchUp,
             Self::PauseEndsWithItsLink => Rule::Pauses,
-            Self::ResendAwaitsNextUp => Rule::Resends,
+            Self::ResendAwaitsNextUp | Self::SuccessorOmitsAcknowledgement => Rule::Resends,
             Self::RenewalDisconnects => Rule::IsConnected,
         }
     }

@@ -105,7 +105,7 @@ pub enum Rule {
     Pace = 48,
     /// A paused lane delivers no frame, on any of its links. By itself, a pause ends no link.
     Pauses = 49,
-    /// If a server sends with `queue_when_ready`, and resends as the manual says, every frame arrives in the end.
+    /// If a server waits for room, answers and resends as the manual says, every frame arrives and is acknowledged in the end.
     Resends = 50,
     /// A lane that has a link is connected. It stops being so once its link is lost, and only if a `Down` follows.
     IsConnected = 51,

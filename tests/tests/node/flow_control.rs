@@ -370,3 +370,26 @@ fn a_server_that_holds_back_with_a_steady_rhythm_serves_each_link() {
         }
     });
 }
+
+#[test]
+fn a_new_link_wakes_only_the_tasks_that_wait_for_its_peer() {
+    const ABSENT: ReplicaId = ReplicaId(2);
+    with_watchdog(|| {
+        // The one link of version 1 also serves a shard whose default lane is 1.
+        for (auth, shard) in [(AUTH.to_owned(), 0), (format!("{AUTH}\nversion = 1"), 1)] {
+            let fixture = ClusterFixture::new(3, "");
+            let acceptor =
+                fixture.config(&format!("{AUTH}\nmin_version = 1"), "lanes = 2\nsealed = \"optional\"");
+            let mut nodes = vec![Replica::start(&fixture, acceptor, NodeOptions::new(ONE), 2)];
+            let handle = nodes[0].shards[shard].handle();
+            let mut served = waiting_send(&handle, ZERO, 0);
+            let other_send = waiting_send(&handle, ABSENT, 0);
+            let mut other_wait = Task::new(handle.when_up(ABSENT, 0));
+            assert!(other_wait.poll().is_pending());
+
+            nodes.push(Replica::start(&fixture, fixture.config(&auth, ""), NodeOptions::new(ZERO), 1));
+            poll_until(&mut nodes, "the frame is queued", |_| served.poll() == Poll::Ready(Ok(())));
+            assert!(!other_send.is_woken() && !other_wait.is_woken());
+        }
+    });
+}

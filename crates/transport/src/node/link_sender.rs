@@ -156,7 +156,7 @@ impl<S: Socket> LinkSender<S> {
     }
 
     /// Returns a future that resolves once the link's queue has emptied. To wait for room across renewals, use
-    /// [`Handle::queue_when_ready`](super::Handle::queue_when_ready) instead.
+    /// [`Handle::queue_async`](super::Handle::queue_async) instead.
     ///
     /// Await it after [backpressure](SendCause::is_backpressure), in a loop, because other senders may have begun to fill
     /// the queue again. The task that has waited longest gets its turn first. The future may not resolve while senders that never wait
@@ -165,7 +165,7 @@ impl<S: Socket> LinkSender<S> {
     /// An empty queue wakes all of its waiting tasks at once. compio holds only 64 wake-ups from other threads. Beyond that, it can leave a task
     /// asleep, and two threads can wait for each other forever. So if 64 or more tasks of one thread may be woken by another, raise
     /// `RuntimeBuilder::sync_queue_size` above their number. After a shard's panic, every wake-up comes from another thread, even for the
-    /// tasks beside that shard. `queue_when_ready` wakes only one task for each lane.
+    /// tasks beside that shard. Of the tasks in `queue_async`, one counts for each peer and lane.
     ///
     /// # Errors
     ///
@@ -313,7 +313,7 @@ pub(super) fn write_now<S: Socket>(
 }
 
 /// If `cause` is backpressure, counts it and arranges for `Event::Drained`.
-pub(super) fn note_backpressure<S: Socket>(shared: &Shared<S>, link: &SharedLink<S>, cause: SendCause) {
+fn note_backpressure<S: Socket>(shared: &Shared<S>, link: &SharedLink<S>, cause: SendCause) {
     if cause.is_backpressure() {
         shared.counters.backpressure.fetch_add(1, Ordering::Relaxed);
         shared.flusher.request_drained(link);

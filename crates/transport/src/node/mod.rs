@@ -57,6 +57,7 @@ mod loom_tests;
 mod mailbox;
 mod options;
 mod ping_log;
+mod room;
 mod settings;
 mod shard;
 mod shared;

@@ -73,11 +73,14 @@ impl Waiters {
 
     #[cold]
     fn wake_all(&self) {
+        wake_tasks(self.take_wakers());
+    }
+
+    /// Returns the wakers of all waiters. The caller must wake them, and hold no lock meanwhile, because a waker may run arbitrary code.
+    pub(super) fn take_wakers(&self) -> Vec<Waker> {
         let mut waiters = self.lock();
         self.any.store(false, Ordering::SeqCst);
-        let wakers: Vec<_> = waiters.iter_mut().filter_map(|waiter| waiter.waker.take()).collect();
-        drop(waiters); // A waker may run arbitrary code.
-        wake_tasks(wakers);
+        waiters.iter_mut().filter_map(|waiter| waiter.waker.take()).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Waiter>> {

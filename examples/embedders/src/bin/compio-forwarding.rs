@@ -22,6 +22,9 @@ use replink_compio::transport::{
 
 const SHARDS: usize = 2;
 
+/// The wake-ups from other threads that a runtime can hold. It must exceed the number of tasks that other threads may wake.
+const SYNC_QUEUE_SIZE: usize = 1024;
+
 /// The frames that may wait for one thread. Each lane can add one more.
 const INBOX_FRAMES: usize = 16;
 
@@ -48,7 +51,7 @@ fn main() -> Result<(), Failure> {
         let inboxes = inboxes.clone();
         let peers = peers.clone();
         threads.push(thread::spawn(move || {
-            Runtime::new()?.block_on(async {
+            Runtime::builder().sync_queue_size(SYNC_QUEUE_SIZE).build()?.block_on(async {
                 let index = shard.index();
                 for peer in peers {
                     spawn(stream_to(peer, shard.handle(), index, prepares.unwrap_or(0))).detach();
@@ -106,7 +109,7 @@ async fn stream_to(peer: ReplicaId, node: Handle, thread: usize, prepares: u32) 
     for view in 0..prepares {
         header.view.set(view);
         if owner_of(&header) == thread
-            && let Err(error) = node.queue_when_ready((peer, 0), &header, body.clone()).await
+            && let Err(error) = node.queue_async((peer, 0), &header, body.clone()).await
         {
             return log_problem(peer, &error);
         }

@@ -20,6 +20,9 @@ use replink_transport::node::{Node, NodeOptions, Placement, Shard};
 /// The time limit of each request, and of the shutdown.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The wake-ups from other threads that a runtime can hold. It must exceed the number of tasks that other threads may wake.
+const SYNC_QUEUE_SIZE: usize = 1024;
+
 fn main() -> Result<(), Failure> {
     let Arguments { config, replica: own_id, peers, prepares } = Arguments::parse()?;
     let all_on_shard_1 = Placement::Function(Arc::new(|_peer| 1));
@@ -40,7 +43,7 @@ fn run_on_new_runtime(
     shard: Shard,
     handle: impl FnMut(&mut Messenger, Received) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let runtime = Runtime::new()?;
+    let runtime = Runtime::builder().sync_queue_size(SYNC_QUEUE_SIZE).build()?;
     runtime.block_on(drive(shard, handle))
 }
 

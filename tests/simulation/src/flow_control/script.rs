@@ -7,6 +7,7 @@ use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
 use replink_transport::ReplicaId;
 
 use super::server::{Lane, Server};
+use super::task::Call;
 use crate::defects::Defect;
 use crate::faults::{cut, record};
 use crate::pace::embedder::{Embedder, Pace};
@@ -74,6 +75,8 @@ impl Script {
         for id in ENDS {
             self.pair.server(id).downs.clear();
             self.choose_pace(id);
+            self.pair.server(id).stream_call = self.random.pick(&Call::ALL);
+            self.pair.server(id).answer_call = self.random.pick(&Call::ALL);
         }
         for _ in 0..self.random.between(3, 8) {
             for id in ENDS {
@@ -209,6 +212,13 @@ impl Script {
                     return Err(broken!(
                         Resends,
                         "replica {id} has {received} of {produced} frames on lane {number}"
+                    ));
+                }
+                if own.acknowledged != own.produced {
+                    let missing = own.produced - own.acknowledged;
+                    return Err(broken!(
+                        Resends,
+                        "replica {id} lacks {missing} acknowledgements on lane {number}"
                     ));
                 }
             }

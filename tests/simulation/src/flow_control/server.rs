@@ -2,6 +2,8 @@
 //!
 //! The receiver takes only the frame that it expects next, and acknowledges it with `To::back`. The sender has no timer. It goes back to
 //! its first unacknowledged frame only when the manual says so.
+//!
+//! Each lane has one task that streams, and one that sends the latest acknowledgement.
 
 use std::task::Poll;
 
@@ -10,7 +12,7 @@ use replink_sim::internals::network::Network;
 use replink_transport::{Command, DownReason, Event, Pause, ReplicaId, SendCause, To};
 
 use super::connection::ConnectionWatch;
-use super::task::SendTask;
+use super::task::{Call, SendTask};
 use crate::defects::Defect;
 use crate::pace::embedder::{Embedder, Pace};
 use crate::rules::{Broken, broken};
@@ -21,7 +23,7 @@ pub(super) struct Lane {
     pub(super) produced: u32,
     /// The next frame to send.
     next: u32,
-    acknowledged: u32,
+    pub(super) acknowledged: u32,
     is_resend_due: bool,
     sending: Option<SendTask>,
 
@@ -29,6 +31,8 @@ pub(super) struct Lane {
     /// Where the next acknowledgement goes, if one is owed.
     owed: Option<To>,
     acknowledging: Option<SendTask>,
+    /// Set from a hand-off until the lane's first `Up`. The old process may have owed an acknowledgement, and the peer sees no `Down`.
+    must_repeat_acknowledgement: bool,
     is_paused: bool,
     guard: Option<Pause>,
 
@@ -39,6 +43,11 @@ impl Lane {
     fn resend(&mut self) {
         self.is_resend_due = false;
         self.next = self.acknowledged;
+    }
+
+    fn has_runnable_task(&self) -> bool {
+        let can_acknowledge = self.acknowledging.as_ref().map_or(self.owed.is_some(), SendTask::is_woken);
+        can_acknowledge || self.sending.as_ref().is_some_and(SendTask::is_woken)
     }
 
     /// Drops the send that waits, and keeps its frame for the next one.
@@ -52,6 +61,8 @@ impl Lane {
 pub(super) struct Server {
     handle: Handle,
     pub(super) pace: Pace,
+    pub(super) stream_call: Call,
+    pub(super) answer_call: Call,
     pub(super) lanes: Vec<Lane>,
     /// The reasons of all `Down` events, apart from those of links that were handed over.
     pub(super) downs: Vec<DownReason>,
@@ -67,6 +78,8 @@ impl Server {
             lanes: (0..handle.config().link.lanes).map(|_| Lane::default()).collect(),
             handle,
             pace: Pace::PROMPT,
+            stream_call: Call::QueueAsync,
+            answer_call: Call::QueueAsync,
             downs: Vec::new(),
             broken: None,
             defect,
@@ -102,7 +115,8 @@ impl Server {
         let lane = &mut self.lanes[usize::from(number)];
         loop {
             if lane.sending.is_none() && lane.next < lane.produced && !self.handle.is_stopped() {
-                lane.sending = Some(SendTask::new(&self.handle, to, Command::PREPARE, lane.next));
+                lane.sending =
+                    Some(SendTask::new(&self.handle, self.stream_call, to, Command::PREPARE, lane.next));
                 lane.next += 1;
             }
             match lane.sending.as_mut().map(SendTask::poll) {
@@ -117,7 +131,8 @@ impl Server {
     fn send_acknowledgement(&mut self, number: u16) -> Result<(), Broken> {
         let lane = &mut self.lanes[usize::from(number)];
         if lane.acknowledging.is_none() {
-            let start = |to| SendTask::new(&self.handle, to, Command::PREPARE_OK, lane.received);
+            let start =
+                |to| SendTask::new(&self.handle, self.answer_call, to, Command::PREPARE_OK, lane.received);
             lane.acknowledging = lane.owed.take().map(start);
         }
         let Some(Poll::Ready(result)) = lane.acknowledging.as_mut().map(SendTask::poll) else {
@@ -157,6 +172,9 @@ impl Embedder for Server {
                 let lane = &mut self.lanes[usize::from(up.peer.lane)];
                 if lane.is_resend_due {
                     lane.resend();
+                }
+                if std::mem::take(&mut lane.must_repeat_acknowledgement) {
+                    lane.owed = Some(To::back(up.link, up.peer.replica, up.peer.lane));
                 }
                 if self.defect == Some(Defect::PauseEndsWithItsLink) {
                     lane.guard = None;
@@ -210,11 +228,12 @@ impl Embedder for Server {
                 self.count("a lane is between two links");
             }
             self.lanes[index].connection.observe(link, is_connected)?;
-            // Either task may wake the other as it leaves the line.
-            self.send_acknowledgement(number)?;
             self.send_frames(number)?;
-            self.send_acknowledgement(number)?;
-            self.send_frames(number)?;
+            // Either task may yield, or wake the other as it leaves the line.
+            while self.lanes[index].has_runnable_task() {
+                self.send_acknowledgement(number)?;
+                self.send_frames(number)?;
+            }
         }
         self.broken.take().map_or(Ok(()), Err)
     }
@@ -232,6 +251,7 @@ impl Embedder for Server {
                 return Err(broken!(Resends, "a send on lane {number} of a stopped node still waits"));
             }
             lane.owed = None;
+            lane.must_repeat_acknowledgement = self.defect != Some(Defect::SuccessorOmitsAcknowledgement);
             lane.connection = ConnectionWatch::default();
         }
         self.handle = handle;

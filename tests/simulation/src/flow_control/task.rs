@@ -1,4 +1,4 @@
-//! [`SendTask`]: a task that waits in `Handle::queue_when_ready`.
+//! [`SendTask`]: a task that waits for room for one frame.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,6 +9,17 @@ use replink_sim::Handle;
 use replink_transport::{Bytes, Command, GenericHeader, SendError, To};
 
 static BODY: [u8; 1024] = [7; 1024];
+
+/// The method of `Handle` that a task awaits.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Call {
+    QueueAsync,
+    QueueWhenReady,
+}
+
+impl Call {
+    pub(super) const ALL: [Self; 2] = [Self::QueueAsync, Self::QueueWhenReady];
+}
 
 /// It is polled only after a wake-up, so one that is lost stops its lane.
 pub(super) struct SendTask {
@@ -27,14 +38,32 @@ impl Wake for Flag {
 }
 
 impl SendTask {
-    pub(super) fn new(handle: &Handle, to: To, command: Command, number: u32) -> Self {
+    pub(super) fn new(handle: &Handle, call: Call, to: To, command: Command, number: u32) -> Self {
+        Self::with_body(handle, call, to, command, number, Bytes::from_static(&BODY))
+    }
+
+    pub(super) fn with_body(
+        handle: &Handle,
+        call: Call,
+        to: To,
+        command: Command,
+        number: u32,
+        body: Bytes,
+    ) -> Self {
         let handle = handle.clone();
         let future = async move {
-            let mut header = GenericHeader::new(handle.cluster(), command, BODY.len());
+            let mut header = GenericHeader::new(handle.cluster(), command, body.len());
             header.view = number.into();
-            handle.queue_when_ready(to, &header, Bytes::from_static(&BODY)).await
+            match call {
+                Call::QueueAsync => handle.queue_async(to, &header, body).await,
+                Call::QueueWhenReady => handle.queue_when_ready(to, &header, body).await,
+            }
         };
         Self { number, future: Box::pin(future), is_woken: Arc::new(Flag(AtomicBool::new(true))) }
+    }
+
+    pub(super) fn is_woken(&self) -> bool {
+        self.is_woken.0.load(Ordering::Relaxed)
     }
 
     pub(super) fn poll(&mut self) -> Poll<Result<(), SendError>> {

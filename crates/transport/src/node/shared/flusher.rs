@@ -61,6 +61,7 @@ impl<S: Socket> Flusher<S> {
         if link.capacity_waiters.has_waiters() && link.outbound.is_empty() {
             link.capacity_waiters.wake();
         }
+        link.offer_room();
         if link.drain_requested.load(Ordering::Acquire) && link.owner.request_flush() {
             self.send_flush(link);
         }

@@ -22,6 +22,9 @@ use crate::report::{self, Reporter};
 
 const SHARDS: usize = 2;
 
+/// The wake-ups from other threads that a runtime can hold. It must exceed the number of tasks that other threads may wake.
+const SYNC_QUEUE_SIZE: usize = 1024;
+
 /// The time between two ticks of the protocol.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -80,7 +83,8 @@ pub(crate) fn load_config(file: &Path) -> Result<Config, Failure> {
 fn run_shard(shard: Shard, groups: Groups, monitor: &Monitor) -> Result<(), Failure> {
     let node = shard.handle();
     let groups = RefCell::new(groups);
-    Runtime::new()?.block_on(or(drive(shard, &groups, monitor), tick(&node, &groups)))
+    let runtime = Runtime::builder().sync_queue_size(SYNC_QUEUE_SIZE).build()?;
+    runtime.block_on(or(drive(shard, &groups, monitor), tick(&node, &groups)))
 }
 
 /// Polls the shard whenever it has work, until the node stops.

@@ -1,17 +1,18 @@
 //! [`Engine`]: runs a link's reads, writes and timers as its [`LiveLink`] directs.
 //!
-//! Two parties poll an engine: the *caller* of `receive`, and the link's own *task*. An operation wakes only the party that
-//! polled it last, so exactly one party is responsible for each operation.
+//! Two parties poll an engine: the *caller* of `receive`, and the link's own *task*.
 //!
 //! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime. A frame that is likely to
 //!   stay alone skips the task, and goes to the socket at once (see [`Pace`]).
-//! - **Reads** wake the caller, so that a frame reaches it directly. But the caller may stop receiving, or drop its
-//!   future. So the task takes the reads back at its next *tick*, within [`TAKEOVER_DELAY`]. It keeps them until a frame
-//!   arrives, or until the caller polls again. [`Mode`] has the diagram.
+//! - **Reads** of a socket wake the caller and then the task (see [`ReadWaker`]), because the caller may have stopped receiving, and the
+//!   peer's pings need an answer. Those of any other stream wake only the task. A caller who takes a frame leaves no read in flight, so it
+//!   wakes the task too. By the time that runs, the caller has usually started the next read. [`Mode`] has the diagram.
 //!
-//! On a stream that is no socket, reads always wake the task. A caller's waker can carry one of compio's cancel tokens,
-//! which would cancel the operations that such a stream starts for itself.
+//! So reads need no timer. The task's *tick* is only for heartbeats, time limits and reloads.
+//!
+//! No operation sees a caller's waker. It can carry one of compio's cancel tokens, which would cancel that operation.
 
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 use std::{io, mem};
@@ -26,6 +27,7 @@ use replink_transport::{Bytes, GenericHeader, SendCause};
 
 use super::mode::Mode;
 use super::pace::Pace;
+use super::read_waker::ReadWaker;
 use super::reader::Reader;
 use super::waiters::Waiters;
 use super::writer::Writer;
@@ -34,9 +36,6 @@ use crate::settings::Current;
 
 /// The longest time between two ticks.
 const TICK_MAX: Duration = ARRIVING_INTERVAL;
-
-/// The longest that the reads stay with a caller who may have gone. The peer's pings get no answer meanwhile.
-const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 
 /// The number of reads of a backlog after which the answers leave, and the next read waits for the runtime.
 const BACKLOG_READS_MAX: u8 = 12;
@@ -82,7 +81,9 @@ pub(super) struct Engine {
     task: Waker,
     /// Whether the task has been woken for a queued frame, and has not run yet.
     is_task_woken: bool,
-    caller: Option<Waker>,
+    read_waker: Arc<ReadWaker>,
+    /// `read_waker` as a `Waker`, if the stream is a socket.
+    socket_waker: Option<Waker>,
     waiters: Waiters,
     /// The reads since the link last waited or yielded.
     reads: u8,
@@ -92,6 +93,8 @@ pub(super) struct Engine {
 impl Engine {
     pub(super) fn new(stream: Duplex, Parts { rules, outbound, settings, record }: Parts) -> Self {
         let writer = Writer::new(outbound);
+        let read_waker = Arc::<ReadWaker>::default();
+        let socket_waker = stream.socket().map(|_| Waker::from(Arc::clone(&read_waker)));
         Self {
             stream,
             rules,
@@ -106,7 +109,8 @@ impl Engine {
             // A new task runs without being woken, and then polls every operation again.
             task: Waker::noop().clone(),
             is_task_woken: true,
-            caller: None,
+            read_waker,
+            socket_waker,
             waiters: Waiters::default(),
             reads: 0,
             pace: Pace::default(),
@@ -120,27 +124,31 @@ impl Engine {
         context: &mut Context<'_>,
     ) -> Result<Instant, Box<LinkEnd>> {
         self.task.clone_from(context.waker());
+        self.read_waker.set_task(&self.task);
         self.is_task_woken = false;
         self.pace.handle_wait();
         let now = Instant::now();
         if self.mode == Mode::Detaching {
             return Ok(now + TICK_MAX);
         }
+        if self.read_waker.take_signal() || self.reader.is_idle() {
+            self.mode.give_to_task();
+        }
         if self.tick_at <= now || self.is_record_behind() {
             self.tick(now);
         }
         self.write();
-        while self.mode.is_read_by_task() && self.poll_input(inbound, context)?.is_ready() {
+        while self.mode.is_read_by_task() && self.poll_input(inbound)?.is_ready() {
             if self.mode == Mode::Abandoned {
                 inbound.take();
                 self.handle_discard();
             } else {
                 self.mode = Mode::FrameWaits;
-                self.wake_caller();
+                self.read_waker.wake_caller();
             }
         }
         if self.rules.succession().is_some() {
-            self.wake_caller();
+            self.read_waker.wake_caller();
         }
         Ok(self.tick_at)
     }
@@ -227,23 +235,18 @@ impl Engine {
 
     /// Waits until `inbound` holds an application frame for the caller.
     pub(super) fn poll_frame(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Polled {
-        if self.mode.give_to_caller() {
-            self.tick_by(Instant::now() + TAKEOVER_DELAY);
+        self.mode = Mode::CallerReads;
+        self.read_waker.take_signal();
+        let result = self.poll_input(inbound);
+        if result.is_pending() && self.socket_waker.is_none() {
+            self.mode.give_to_task();
+        } else if self.reader.is_idle() {
+            self.task.wake_by_ref();
         }
-        let result = if self.stream.socket().is_some() {
-            self.poll_input(inbound, context)
-        } else {
-            let task = self.task.clone();
-            let result = self.poll_input(inbound, &mut Context::from_waker(&task));
-            if result.is_pending() {
-                self.mode.give_to_task();
-            }
-            result
-        };
         if result.is_ready() {
             self.traffic.frames += u64::from(matches!(result, Poll::Ready(Ok(()))));
-        } else if !self.caller.as_ref().is_some_and(|caller| caller.will_wake(context.waker())) {
-            self.caller = Some(context.waker().clone());
+        } else {
+            self.read_waker.set_caller(context.waker());
         }
         result
     }
@@ -259,8 +262,9 @@ impl Engine {
     }
 
     /// Reads until `inbound` holds an application frame, or the link ends.
-    fn poll_input(&mut self, inbound: &mut Inbound, context: &mut Context<'_>) -> Polled {
+    fn poll_input(&mut self, inbound: &mut Inbound) -> Polled {
         loop {
+            let context = &mut Context::from_waker(self.socket_waker.as_ref().unwrap_or(&self.task));
             if self.reader.poll(&self.stream, inbound, &mut self.rules, context).is_pending() {
                 // The timers were checked when this wait began, and the task checks them again when one is due. So a
                 // caller who polls the same read again need not read the clock.
@@ -285,7 +289,7 @@ impl Engine {
             self.write();
             match input {
                 _ if self.reads > READS_BEFORE_YIELD => {
-                    context.waker().wake_by_ref();
+                    self.socket_waker.as_ref().unwrap_or(&self.task).wake_by_ref();
                     ready!(self.poll_idle(inbound));
                 }
                 Input::Read | Input::Discard if !self.writer.is_idle() && self.reader.give_way() => {}
@@ -485,7 +489,7 @@ impl Engine {
 
     /// Closes the stream, unless its descriptor has a duplicate. Every party wakes up, and finds the engine gone.
     pub(super) fn into_parts(mut self) -> Parts {
-        self.wake_caller();
+        self.read_waker.wake_caller();
         self.waiters.wake_all();
         let traffic = self.take_traffic();
         self.report(traffic);
@@ -495,12 +499,6 @@ impl Engine {
             outbound: self.writer.outbound,
             settings: self.settings,
             record: self.record,
-        }
-    }
-
-    fn wake_caller(&mut self) {
-        if let Some(caller) = self.caller.take() {
-            caller.wake();
         }
     }
 

@@ -4,6 +4,7 @@ mod engine;
 mod in_flight;
 mod mode;
 mod pace;
+mod read_waker;
 mod readable;
 mod reader;
 mod receiving;

@@ -5,7 +5,7 @@
 //!   new ──► TaskReads ───────────────────────► CallerReads
 //!            │     ▲                             │    ▲
 //!            │     └─────────────────────────────┘    │
-//!            │                 a tick                 │ the caller polls
+//!            │ a tick, or input that the caller left  │ the caller polls
 //!            │ the task finds a frame                 │
 //!            └────────────────────────► FrameWaits ───┘
 //!
@@ -18,9 +18,9 @@
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// The read in flight wakes the link's task.
+    /// The link's task reads whenever it runs.
     TaskReads,
-    /// The read in flight wakes the caller of `receive`, who may have gone since.
+    /// The caller of `receive` has read last, and may have gone since.
     CallerReads,
     /// The task has found a frame, and nothing is read until the caller takes it.
     FrameWaits,
@@ -33,12 +33,6 @@ pub(super) enum Mode {
 impl Mode {
     pub(super) fn is_read_by_task(self) -> bool {
         matches!(self, Self::TaskReads | Self::Abandoned)
-    }
-
-    /// Gives the reads to the caller. Returns whether it did not have them.
-    #[inline]
-    pub(super) fn give_to_caller(&mut self) -> bool {
-        std::mem::replace(self, Self::CallerReads) != Self::CallerReads
     }
 
     /// Takes the reads back from the caller, if it has them.

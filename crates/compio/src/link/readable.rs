@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use compio::driver::op::{Interest, PollOnce};
 use compio::net::TcpStream;
@@ -26,18 +26,6 @@ impl Readable {
 
     /// This must not be called again once it has returned `Ready`.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.is_in_flight {
-            // The first poll submits the operation, and binds it to any cancel token in the waker. A caller's token must
-            // not cancel the link's wait.
-            let submitted = self.poll_operation(&mut Context::from_waker(Waker::noop()));
-            if submitted.is_ready() {
-                return submitted;
-            }
-        }
-        self.poll_operation(context)
-    }
-
-    fn poll_operation(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.operation).poll(context);
         self.is_in_flight = polled.is_pending();
         polled.map(|completed| completed.0.map(drop))

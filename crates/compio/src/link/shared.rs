@@ -127,7 +127,7 @@ struct Task(Rc<Shared>);
 impl Task {
     async fn run(self) {
         let mut timer = pin!(sleep_until(Instant::now()));
-        // Most wake-ups are for writes, and leave the timer as it is.
+        // Most wake-ups are for reads and writes, and leave the timer as it is.
         let mut timer_at = None;
         poll_fn(|context| {
             // This comes first, so that the tick sees any input that has arrived.
@@ -145,10 +145,10 @@ impl Task {
             };
             if timer_at.replace(tick_at) != Some(tick_at) {
                 timer.set(sleep_until(tick_at));
-            }
-            if timer.as_mut().poll(context).is_ready() {
-                timer_at = None;
-                context.waker().wake_by_ref();
+                if timer.as_mut().poll(context).is_ready() {
+                    timer_at = None;
+                    context.waker().wake_by_ref();
+                }
             }
             Poll::Pending
         })

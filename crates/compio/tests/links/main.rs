@@ -1,6 +1,7 @@
 //! Tests of links and shards on compio. Each runs on `io_uring` and on compio's polling driver.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod absent_caller;
 mod fallback;
 mod faults;
 mod iggy;

@@ -1,0 +1,61 @@
+//! [`ReadWaker`]: tells both the caller and the task that a link has input.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Wake, Waker};
+
+/// Wakes the caller of `receive` first, so that a frame reaches it directly. The link's task follows, and reads if the caller has not.
+///
+/// Only the link's thread polls, but a `Waker` must be `Sync`.
+#[derive(Default)]
+pub(super) struct ReadWaker {
+    /// It can hold a cancel token, and through that the runtime. So the link must wake it, and thereby drop it, when it ends.
+    caller: Mutex<Option<Waker>>,
+    /// Empty until the task's first run, which needs no wake-up.
+    task: OnceLock<Waker>,
+    was_woken: AtomicBool,
+}
+
+impl ReadWaker {
+    pub(super) fn set_caller(&self, caller: &Waker) {
+        match &mut *self.caller() {
+            Some(known) => known.clone_from(caller),
+            unknown => *unknown = Some(caller.clone()),
+        }
+    }
+
+    pub(super) fn set_task(&self, task: &Waker) {
+        self.task.get_or_init(|| task.clone());
+    }
+
+    pub(super) fn wake_caller(&self) {
+        let caller = self.caller().take(); // The binding releases the lock before the waker runs.
+        if let Some(caller) = caller {
+            caller.wake();
+        }
+    }
+
+    /// Returns whether the read has signalled since the last call. If so, the party that asks must poll that read.
+    #[inline]
+    pub(super) fn take_signal(&self) -> bool {
+        self.was_woken.load(Ordering::Relaxed) && self.was_woken.swap(false, Ordering::Relaxed)
+    }
+
+    fn caller(&self) -> MutexGuard<'_, Option<Waker>> {
+        self.caller.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Wake for ReadWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.was_woken.store(true, Ordering::Relaxed);
+        self.wake_caller();
+        if let Some(task) = self.task.get() {
+            task.wake_by_ref();
+        }
+    }
+}

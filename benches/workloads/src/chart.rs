@@ -6,14 +6,14 @@ use crate::summary::{COLUMNS, Row, Summary};
 
 /// The colors of [`COLUMNS`], from Okabe and Ito's palette for color-blind readers.
 const COLORS: [&str; COLUMNS.len()] =
-    ["#d55e00", "#cc79a7", "#000000", "#0072b2", "#56b4e9", "#009e73", "#e69f00"];
+    ["#999999", "#d55e00", "#f0e442", "#cc79a7", "#000000", "#0072b2", "#56b4e9", "#009e73", "#e69f00"];
 
 // Distances in pixels.
 const WIDTH: f64 = 910.0;
 const MARGIN: f64 = 16.0;
 const PLOT_LEFT: f64 = 380.0;
 const PLOT_WIDTH: f64 = 480.0;
-const PLOT_TOP: f64 = 140.0;
+const PLOT_TOP: f64 = 158.0;
 const BAR_HEIGHT: f64 = 12.0;
 const ROW_GAP: f64 = 12.0;
 const LINE_HEIGHT: f64 = 18.0;
@@ -124,8 +124,10 @@ mod tests {
 
     #[test]
     fn bars_are_proportional_to_their_ratios() {
-        let row =
-            Row { label: "Stream".to_owned(), ratios: [None, None, None, Some(0.5), None, None, Some(2.0)] };
+        let row = Row {
+            label: "Stream".to_owned(),
+            ratios: [None, None, None, None, None, Some(0.5), None, None, Some(2.0)],
+        };
         let chart = render(&Summary { base: "TLS".to_owned(), rows: vec![row] });
         assert!(chart.contains(r##"width="120.0" height="11.0" fill="#0072b2""##), "{chart}");
         assert!(chart.contains(r##"width="480.0" height="11.0" fill="#e69f00""##), "{chart}");

@@ -5,7 +5,9 @@ use crate::results::Series;
 use crate::{headlines, ratios};
 
 /// The contenders that are compared besides those of the README's table, each with its title.
-const FURTHER_COLUMNS: [(Contender, &str); 3] = [
+const FURTHER_COLUMNS: [headlines::Column; 5] = [
+    headlines::LINKS,
+    (Contender::FramedLink, "`FramedLink` on tokio"),
     (Contender::CompioTcp, "The limit: plain TCP on compio"),
     (Contender::Async, "tokio, current-thread"),
     (Contender::AsyncThreads, "tokio, multi-thread"),
@@ -21,7 +23,7 @@ pub(crate) fn compare(first: &[Series], second: &[Series]) -> String {
     for series in first.chunk_by(|a, b| a.job.workload == b.job.workload) {
         let workload = series[0].job.workload;
         let Some(title) = workload.title() else { continue };
-        for (contender, column) in headlines::COLUMNS.into_iter().chain(FURTHER_COLUMNS) {
+        for (contender, column) in headlines::README.columns.iter().copied().chain(FURTHER_COLUMNS) {
             let cells = [first, second].map(|run| ratios::of_rate(contender, workload, run));
             let [Some(first), Some(second)] = cells else { continue };
             shared += 1;

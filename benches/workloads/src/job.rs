@@ -18,6 +18,9 @@ pub(crate) struct Job {
     /// The length of each [turn](crate::turns), or `None` if the window runs without a pause.
     pub(crate) turn: Option<Duration>,
     pub(crate) tuning: Tuning,
+    /// The tasks that await `queue_async` in a [`Workload::SharedLane`]. With none, the shard's own task calls `queue`.
+    #[serde(default)]
+    pub(crate) tasks: u8,
 }
 
 impl Job {
@@ -27,7 +30,7 @@ impl Job {
             matches!(self.workload, Workload::RoundTrip { .. }) || self.workload.shape() != Shape::BASIC;
         if self.contender.has_frames_on_tokio() {
             Base::FramesOnTokio
-        } else if self.contender.is_on_compio() || needs_frames {
+        } else if self.contender.is_on_compio() || self.contender == Contender::ShardThread || needs_frames {
             Base::FramesOnCompio
         } else if self.contender.is_multi_thread() {
             Base::MessagesOnThreads
@@ -79,6 +82,8 @@ impl Provider {
 pub(crate) enum Workload {
     /// One end sends messages to the other as fast as possible.
     Stream { size: usize },
+    /// The same from [several tasks](Job::tasks) on one lane of a node. They begin before the link is up, so they all have to wait at first.
+    SharedLane { size: usize },
     /// A leader replicates entries to its followers, with at most `in_flight` of them uncommitted.
     Quorum {
         size: usize,
@@ -103,10 +108,18 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    /// Returns whether only the CPU limits the rate.
+    /// Returns whether only the CPU limits the [figure of merit](Self::merit).
     pub(crate) fn is_cpu_bound(self) -> bool {
-        use Workload::{Handshake, Quorum, Request, RoundTrip, Stream};
-        matches!(self, Stream { .. } | Quorum { .. } | Request { .. } | RoundTrip { .. } | Handshake)
+        use Workload::{Handshake, Quorum, Request, RoundTrip, SharedLane, Stream};
+        matches!(
+            self,
+            Stream { .. } | SharedLane { .. } | Quorum { .. } | Request { .. } | RoundTrip { .. } | Handshake
+        )
+    }
+
+    /// Returns the figure by which contenders are compared. Light traffic has a fixed rate, so it counts the commits per second of CPU time.
+    pub(crate) fn merit(self) -> fn(&Outcome) -> f64 {
+        if self.shape().is_light { |outcome| outcome.rate / outcome.cores } else { |outcome| outcome.rate }
     }
 
     pub(crate) fn shape(self) -> Shape {
@@ -117,9 +130,10 @@ impl Workload {
         matches!(self, Self::DistantReply { .. } | Self::DistantBulk)
     }
 
-    /// Names a [CPU-bound](Self::is_cpu_bound) workload with its parameters.
+    /// Names a workload with its parameters, if its rate on loopback is compared with that of TLS.
     pub(crate) fn title(self) -> Option<String> {
         Some(match self {
+            _ if self.shape().is_light => return None,
             Self::Stream { .. } => format!("Stream of {}", self.label()),
             Self::Quorum { .. } => format!("Commits of {}", self.label()),
             Self::Request { .. } => format!("Requests of {}", self.label()),
@@ -137,8 +151,8 @@ impl Workload {
             _ => format!("{size} B"),
         };
         match self {
-            Self::Stream { size: 0 } => "headers".to_owned(),
-            Self::Stream { size } => bytes(size),
+            Self::Stream { size: 0 } | Self::SharedLane { size: 0 } => "headers".to_owned(),
+            Self::Stream { size } | Self::SharedLane { size } => bytes(size),
             Self::Quorum { size, in_flight, shape } => {
                 format!("{}, {in_flight} in flight{}", bytes(size), shape.suffix())
             }
@@ -157,6 +171,7 @@ impl Workload {
 /// The replicas, links and tasks that take part in a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
 pub(crate) struct Shape {
     pub(crate) followers: u8,
     /// The links to each follower. Each lane commits entries of its own, as one of many consensus groups would.
@@ -167,14 +182,24 @@ pub(crate) struct Shape {
     pub(crate) syncs: bool,
     /// Whether the leader shares the core of its followers. The time that another core needs to wake up then hides no cost.
     pub(crate) is_on_one_core: bool,
+    /// Whether the leader waits for all acknowledgements, and then for [`LIGHT_PAUSE`], before it proposes again.
+    pub(crate) is_light: bool,
 }
 
 impl Shape {
     /// The shape that every contender supports.
-    pub(crate) const BASIC: Self =
-        Self { followers: 2, lanes: 1, has_second_task: false, syncs: false, is_on_one_core: false };
+    pub(crate) const BASIC: Self = Self {
+        followers: 2,
+        lanes: 1,
+        has_second_task: false,
+        syncs: false,
+        is_on_one_core: false,
+        is_light: false,
+    };
 
     pub(crate) const ONE_CORE: Self = Self { is_on_one_core: true, ..Self::BASIC };
+
+    pub(crate) const LIGHT: Self = Self { followers: 4, is_light: true, ..Self::ONE_CORE };
 
     /// Describes how the shape differs from the basic one.
     fn suffix(self) -> String {
@@ -183,6 +208,7 @@ impl Shape {
             (self.followers != Self::BASIC.followers, format!(", {} followers", self.followers)),
             (self.has_second_task, ", second task".to_owned()),
             (self.syncs, ", synced".to_owned()),
+            (self.is_light, format!(", every {} ms", LIGHT_PAUSE.as_millis())),
             (self.is_on_one_core, ", one core".to_owned()),
         ];
         differences.into_iter().filter_map(|(differs, text)| differs.then_some(text)).collect()
@@ -200,6 +226,7 @@ pub(crate) const REQUEST_INTERVAL: Duration = Duration::from_millis(1);
 pub(crate) const BULK_SIZE: usize = 8 << 20;
 pub(crate) const IDLE_LINKS: u16 = 100;
 pub(crate) const BUSY_LANES: u16 = 10;
+pub(crate) const LIGHT_PAUSE: Duration = Duration::from_millis(30);
 
 /// A transport under measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]
@@ -220,7 +247,7 @@ pub(crate) enum Contender {
     Compio,
     /// A shard that a compio task waits for
     CompioShard,
-    /// The same shard with its thread to itself, for commits on one core
+    /// The same shard with its thread to itself. Its base is rustls on compio
     ShardThread,
     /// rustls on compio with AES-128-GCM and large buffers, behind futures-rustls
     CompioTls,
@@ -228,12 +255,16 @@ pub(crate) enum Contender {
     CompioTlsDirect,
     /// Unencrypted TCP on compio, with direct writes
     CompioTcp,
+    /// A shard that a tokio task polls
+    TokioShard,
     /// `replink-tokio`'s `FramedLink`
     FramedLink,
     /// The tuned tokio-rustls, with the same frames as `framed-link`
     TokioTls,
-    /// The same rustls with direct writes. The faster of the two is the base of `framed-link`
+    /// The same rustls with direct writes. The faster of the two is the base of `tokio-shard` and `framed-link`
     TokioTlsDirect,
+    /// Unencrypted TCP on tokio, with the same frames and direct writes
+    TokioTcp,
     /// tokio-rustls with its default cipher and buffers
     Rustls,
     /// tokio-rustls with AES-128-GCM and large buffers, the base of the ratios
@@ -265,6 +296,8 @@ impl Contender {
             Self::CompioTls => "rustls on compio, tuned",
             Self::CompioTlsDirect => "rustls on compio, direct",
             Self::CompioTcp => "raw TCP on compio",
+            Self::TokioShard => "replink, a shard on tokio",
+            Self::TokioTcp => "raw TCP on tokio",
             Self::FramedLink => "replink, `FramedLink`",
             Self::TokioTls => "rustls on tokio, tuned",
             Self::TokioTlsDirect => "rustls on tokio, direct",
@@ -292,6 +325,11 @@ impl Contender {
         )
     }
 
+    /// Returns whether the contender is raw TCP with replink's frames.
+    pub(crate) fn has_raw_frames(self) -> bool {
+        matches!(self, Self::CompioTcp | Self::TokioTcp)
+    }
+
     pub(crate) fn is_multi_thread(self) -> bool {
         matches!(self, Self::AsyncThreads | Self::RustlsThreads)
     }
@@ -304,14 +342,21 @@ impl Contender {
     }
 
     fn has_frames_on_tokio(self) -> bool {
-        matches!(self, Self::FramedLink | Self::TokioTls | Self::TokioTlsDirect)
+        matches!(
+            self,
+            Self::TokioShard | Self::FramedLink | Self::TokioTls | Self::TokioTlsDirect | Self::TokioTcp
+        )
     }
 
     pub(crate) fn supports(self, workload: Workload) -> bool {
-        use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, Stream};
+        use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, SharedLane, Stream};
         let shape = workload.shape();
         match self {
-            Self::ShardThread => shape.is_on_one_core,
+            _ if matches!(workload, SharedLane { .. }) => {
+                matches!(self, Self::CompioShard | Self::TokioShard)
+            }
+            // `Shard` makes the round trips on a thread of its own.
+            Self::ShardThread => matches!(workload, Stream { .. } | Quorum { .. }) && !shape.has_second_task,
             _ if shape != Shape::BASIC => {
                 self.is_on_compio() || (self.has_frames_on_tokio() && !shape.has_second_task)
             }
@@ -320,6 +365,8 @@ impl Contender {
             | Self::CompioTls
             | Self::CompioTlsDirect
             | Self::CompioTcp
+            | Self::TokioShard
+            | Self::TokioTcp
             | Self::FramedLink
             | Self::TokioTls
             | Self::TokioTlsDirect => {
@@ -350,6 +397,9 @@ pub(crate) struct Tuning {
     /// Also applies to the handshakes of TLS.
     #[serde(default)]
     pub(crate) x25519_only: bool,
+    /// Turns `sealed` off, and makes raw TCP the base of the ratios.
+    #[serde(default)]
+    pub(crate) is_plaintext: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]

@@ -38,6 +38,7 @@ use clap::Parser;
 
 use crate::network::ShapedLink;
 use crate::options::Options;
+use crate::report::Rows;
 use crate::results::Results;
 use crate::summary::Summary;
 
@@ -63,7 +64,7 @@ fn main() -> Result<()> {
 
 fn publish(options: &Options, results: &Results) -> Result<()> {
     // Print first, so that an error in a file does not lose the results.
-    let sections = report::render(results);
+    let sections = report::render(results, Rows::All);
     let texts: Vec<_> = sections.iter().map(|section| section.text.as_str()).collect();
     print!("{}", texts.join("\n"));
 
@@ -71,7 +72,7 @@ fn publish(options: &Options, results: &Results) -> Result<()> {
         results.save(path)?;
     }
     for page in &options.update {
-        pages::update(page, &sections)?;
+        pages::update(page, &report::render(results, Rows::FastestTls))?;
     }
     if let Some(path) = &options.chart {
         let summary = Summary::of(&results.series)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgAction, Parser, ValueEnum, value_parser};
 
+use crate::headlines::PLAINTEXT;
 use crate::job::{BUSY_LANES, Contender, Driver, Provider, Shape, Tuning, Workload};
 
 /// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their size.
@@ -35,7 +36,7 @@ pub(crate) struct Options {
     /// The workloads to run
     #[arg(
         value_delimiter = ',',
-        default_value = "stream,quorum,shapes,one-core,request,round-trip,handshake,bulk,distance,idle"
+        default_value = "stream,quorum,shapes,one-core,plaintext,request,round-trip,handshake,bulk,distance,idle"
     )]
     kinds: Vec<Kind>,
     /// The transports to measure
@@ -43,8 +44,8 @@ pub(crate) struct Options {
         short,
         long,
         value_delimiter = ',',
-        default_value = "compio,compio-shard,shard-thread,compio-tls,compio-tls-direct,compio-tcp,framed-link,\
-                         tokio-tls,tokio-tls-direct,async,messenger,shard,shard-poll,rustls-tuned,\
+        default_value = "compio,compio-shard,shard-thread,compio-tls,compio-tls-direct,compio-tcp,tokio-shard,\
+                         framed-link,tokio-tls,tokio-tls-direct,tokio-tcp,async,messenger,shard,shard-poll,rustls-tuned,\
                          async-threads,rustls-threads,tonic,tonic-stream,quinn,tcp"
     )]
     pub(crate) contenders: Vec<Contender>,
@@ -55,7 +56,7 @@ pub(crate) struct Options {
     #[arg(short, long, value_delimiter = ',', value_parser = parse_size)]
     sizes: Vec<usize>,
     /// Uncommitted entries in the quorum and shapes workloads, and unanswered requests or round trips.
-    /// Busy lanes and the one-core workload need 1 among them
+    /// Busy lanes, light traffic and the one-core workload need 1 among them
     #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = value_parser!(u8).range(1..=128))]
     in_flight: Vec<u8>,
     /// Followers in the shapes and one-core workloads. Busy lanes have the highest number
@@ -70,7 +71,7 @@ pub(crate) struct Options {
     /// The most rounds that include the distance workload
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u16).range(1..))]
     distance_rounds: u16,
-    /// The measured time of a contender in one round on loopback, which is divided into turns. Busy lanes get ten times as long for both
+    /// The measured time of a contender in one round on loopback, which is divided into turns. Busy lanes and light traffic get ten times as long
     #[arg(short, long, default_value = "125ms", value_parser = parse_duration)]
     pub(crate) window: Duration,
     /// How long a contender runs on loopback before the next one does
@@ -129,10 +130,13 @@ enum Kind {
     Stream,
     /// Quorum commits over loopback
     Quorum,
-    /// Commits of frames with more followers, with a second task that sends, and on ten busy lanes of one core
+    /// Commits of frames with more followers, with a second task that sends, on ten busy lanes of one core, and under light traffic.
+    /// Also streams from several tasks on one lane
     Shapes,
     /// Single commits of frames with all replicas on one core, also with followers that sync a file in `TMPDIR`
     OneCore,
+    /// Two streams and two kinds of commit, of fixed sizes, on links without encryption and against raw TCP
+    Plaintext,
     /// Requests and replies of 128 B over loopback
     Request,
     /// Frames of 128 B and their echoes over loopback
@@ -165,6 +169,9 @@ impl Options {
                 workloads.extend(in_flight.clone().map(quorum));
             }
         }
+        if self.kinds.contains(&Kind::Shapes) {
+            workloads.extend(sizes(&[128]).into_iter().map(|size| Workload::SharedLane { size }));
+        }
         if self.kinds.contains(&Kind::Request) {
             workloads
                 .extend(self.in_flight.iter().map(|&count| Workload::Request { in_flight: count.into() }));
@@ -190,6 +197,11 @@ impl Options {
         workloads
     }
 
+    /// Returns the workloads to run without encryption.
+    pub(crate) fn plaintext_workloads(&self) -> &'static [Workload] {
+        if self.kinds.contains(&Kind::Plaintext) { PLAINTEXT.workloads } else { &[] }
+    }
+
     /// Returns the shapes of all selected commits.
     fn shapes(&self) -> Vec<Shape> {
         let with_followers =
@@ -203,6 +215,7 @@ impl Options {
             shapes.extend(with_followers(Shape { has_second_task: true, ..Shape::BASIC }));
             let busy_lanes = with_followers(Shape { lanes: BUSY_LANES, ..Shape::ONE_CORE });
             shapes.extend(busy_lanes.max_by_key(|shape| shape.followers));
+            shapes.push(Shape::LIGHT);
         }
         if self.kinds.contains(&Kind::OneCore) {
             shapes.extend(with_followers(Shape::ONE_CORE));
@@ -220,7 +233,12 @@ impl Options {
     }
 
     pub(crate) fn tuning(&self) -> Tuning {
-        Tuning { driver: self.driver, busy_poll: self.busy_poll, x25519_only: self.x25519_only }
+        Tuning {
+            driver: self.driver,
+            busy_poll: self.busy_poll,
+            x25519_only: self.x25519_only,
+            is_plaintext: false,
+        }
     }
 }
 

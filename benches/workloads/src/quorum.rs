@@ -54,6 +54,11 @@ impl Quorum {
         Some(sequence)
     }
 
+    /// Returns whether every follower has acknowledged every entry.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.votes.is_empty()
+    }
+
     /// Returns the number of entries that `follower` has acknowledged, which is the next one's sequence number.
     #[inline]
     pub(crate) fn acknowledged(&self, follower: usize) -> u64 {

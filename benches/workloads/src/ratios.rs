@@ -1,4 +1,4 @@
-//! Compares each contender with the faster rustls of its workload and kind of runtime.
+//! Compares each contender with its *base*, which is usually the fastest rustls of its workload and kind of runtime.
 
 use std::{iter, ptr};
 
@@ -10,13 +10,16 @@ use crate::results::Series;
 /// Returns whether `series` can be the base of ratios. The untuned tokio-rustls can only if the tuned one was not measured.
 fn is_base(series: &Series, all: &[Series]) -> bool {
     match series.job.contender {
+        contender if series.job.tuning.is_plaintext => contender.has_raw_frames(),
+        _ if matches!(series.job.workload, Workload::SharedLane { .. }) => series.job.tasks == 0,
         Contender::Rustls => all.iter().all(|other| other.job.contender != Contender::RustlsTuned),
         contender => contender.is_rustls(),
     }
 }
 
 pub(crate) fn describe_base(all: &[Series]) -> String {
-    let bases: Vec<_> = all.iter().filter(|series| is_base(series, all)).map(|series| series.job).collect();
+    let is_tls_base = |series: &&Series| series.job.contender.is_rustls() && is_base(series, all);
+    let bases: Vec<_> = all.iter().filter(is_tls_base).map(|series| series.job).collect();
     let tuned = if bases.iter().any(|job| job.contender == Contender::Rustls) { "" } else { "tuned " };
     let uses = |provider| bases.iter().any(|job| job.provider == provider);
     let provider = match (uses(Provider::AwsLc), uses(Provider::Ring)) {
@@ -35,14 +38,14 @@ pub(crate) fn of_rate(contender: Contender, workload: Workload, all: &[Series]) 
     of(series, all, |outcome| outcome.rate)
 }
 
-/// Compares `series` with the base that has the highest median rate. Returns `None` for that base itself, and if no base
+/// Compares `series` with the base that has the highest median merit. Returns `None` for that base itself, and if no base
 /// was measured.
 ///
 /// Each ratio pairs two windows of one round. The ratio of two medians could pair a fast spell of the machine with a slow one.
 pub(crate) fn of(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<Spread> {
-    let rate = |series: &Series| series.median(|outcome| outcome.rate);
+    let merit = |series: &Series| series.median(series.job.workload.merit());
     let bases = all.iter().filter(|other| other.job.is_compared_with(&series.job) && is_base(other, all));
-    let base = bases.max_by(|a, b| rate(a).total_cmp(&rate(b)))?;
+    let base = bases.max_by(|a, b| merit(a).total_cmp(&merit(b)))?;
     if ptr::eq(base, series) {
         return None;
     }

@@ -5,10 +5,11 @@ use std::iter;
 use replink_benches::Spread;
 
 use crate::delay_line::ROUND_TRIP;
+use crate::headlines::{Headlines, PLAINTEXT, README};
 use crate::job::{Base, Contender, Driver, IDLE_LINKS, Job, Outcome, Shape, Workload};
 use crate::results::{Results, Series};
 use crate::summary::{COLUMNS, Summary};
-use crate::{headlines, ratios, rounds};
+use crate::{ratios, rounds};
 
 /// A part of the report.
 pub(crate) struct Section {
@@ -17,9 +18,32 @@ pub(crate) struct Section {
     pub(crate) text: String,
 }
 
+/// Which setups of rustls get a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rows {
+    All,
+    /// One row has the fastest setup of each column.
+    FastestTls,
+}
+
+impl Rows {
+    fn select(self, all: &[Series]) -> Vec<Series> {
+        let select = |series: &Series| {
+            let Job { contender, workload, .. } = series.job;
+            if self == Self::All || !contender.is_rustls() || !workload.is_cpu_bound() {
+                return Some(series.clone());
+            }
+            let is_base = ratios::of(series, all, workload.merit()).is_none();
+            let name = if contender.is_multi_thread() { "TLS, multi-thread" } else { "TLS" };
+            is_base.then(|| Series { name: name.to_owned(), ..series.clone() })
+        };
+        all.iter().filter_map(select).collect()
+    }
+}
+
 /// Returns a description of the run, a summary, and the tables of every workload in `results`.
-pub(crate) fn render(results: &Results) -> Vec<Section> {
-    let all = &results.series[..];
+pub(crate) fn render(results: &Results, rows: Rows) -> Vec<Section> {
+    let all = &rows.select(&results.series)[..];
     let select_on = |bases: &[Base], wanted: fn(Workload) -> bool| -> Vec<_> {
         let is_wanted = |job: &Job| bases.contains(&job.base()) && wanted(job.workload);
         all.iter().filter(|series| is_wanted(&series.job)).collect()
@@ -62,9 +86,11 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
         }),
         on_both_runtimes("A second task sends", |workload| workload.shape().has_second_task),
         on_both_runtimes("Busy lanes", |workload| workload.shape().lanes > 1),
+        on_both_runtimes("Light traffic", |workload| workload.shape().is_light),
+        on_both_runtimes("Streams on one lane", |workload| matches!(workload, Workload::SharedLane { .. })),
     ];
     let one_core = on_both_runtimes("Single commits", |workload| {
-        workload.shape().is_on_one_core && workload.shape().lanes == 1
+        matches!(workload.shape(), Shape { is_on_one_core: true, lanes: 1, is_light: false, .. })
     });
     let shaped = select(|workload| matches!(workload, Workload::Bulk { .. }));
     let distant_replies =
@@ -72,8 +98,9 @@ pub(crate) fn render(results: &Results) -> Vec<Section> {
     let distant = select(|workload| workload == Workload::DistantBulk);
     let sections = [
         section("method", [Some(method(results))]),
-        section("headlines", [headlines(results)]),
-        section("summary", [summary(all)]),
+        section("headlines", [readme(results)]),
+        section("summary", [summary(&results.series)]),
+        section("plaintext", [headlines(&PLAINTEXT, &results.plaintext)]),
         section("compio", frames(Base::FramesOnCompio, "")),
         section("tokio", frames(Base::FramesOnTokio, " on tokio")),
         section("one-core", one_core),
@@ -104,16 +131,20 @@ fn section(name: &'static str, parts: impl IntoIterator<Item = Option<String>>) 
     (!parts.is_empty()).then(|| Section { name, text: parts.join("\n") })
 }
 
-fn headlines(results: &Results) -> Option<String> {
+fn headlines(headlines: &Headlines, all: &[Series]) -> Option<String> {
     // A second decimal would be noise.
     let cell = |ratio: Option<Spread>| ratio.map(|ratio| format!("{:.1}×", ratio.median)).unwrap_or_default();
-    let rows = headlines::rows(&results.series).into_iter();
-    let rows = rows.map(|row| iter::once(row.title).chain(row.cells.map(cell)).collect());
+    let rows = headlines.rows(all).into_iter();
+    let rows = rows.map(|row| iter::once(row.title).chain(row.cells.into_iter().map(cell)).collect());
     let header: Vec<_> =
-        iter::once("Rate relative to TLS").chain(headlines::COLUMNS.map(|(_, title)| title)).collect();
+        iter::once(headlines.title).chain(headlines.columns.iter().map(|&(_, title)| title)).collect();
+    table(&header, rows)
+}
+
+fn readme(results: &Results) -> Option<String> {
     Some(format!(
         "{}\nMeasured on {}.\nTLS is {}.\n",
-        table(&header, rows)?,
+        headlines(&README, &results.series)?,
         results.machine.description,
         ratios::describe_base(&results.series),
     ))
@@ -130,7 +161,7 @@ fn summary(all: &[Series]) -> Option<String> {
 
 /// Describes the machine and the settings, with a sentence on each line.
 fn method(results: &Results) -> String {
-    let all = &results.series;
+    let all: Vec<_> = results.series.iter().chain(&results.plaintext).collect();
     let mut lines = vec![results.machine.description.clone()];
     let mut describe_rounds = |place: &str, wanted: fn(Workload) -> bool| {
         if let Some(series) = all.iter().find(|series| wanted(series.job.workload)) {
@@ -185,14 +216,18 @@ fn method(results: &Results) -> String {
 /// Formats the rate of `series`, and its ratio if it has one.
 fn rate(series: &Series, all: &[Series]) -> String {
     let (scale, unit) = match series.job.workload {
-        Workload::Stream { size } if size >= 1024 => (size as f64 / 1e9, "GB/s"),
-        Workload::Stream { .. } => (1e-6, "M/s"),
+        Workload::Stream { size } | Workload::SharedLane { size } if size >= 1024 => {
+            (size as f64 / 1e9, "GB/s")
+        }
+        Workload::Stream { .. } | Workload::SharedLane { .. } => (1e-6, "M/s"),
+        Workload::Quorum { shape, .. } if shape.is_light => (1e-3, "k per CPU second"),
         Workload::DistantReply { size } => (size as f64 / 1e6, "MB/s"),
         Workload::DistantBulk => (1e-6, "MB/s"),
         _ => (1e-3, "k/s"),
     };
-    let rate = format!("{} {unit}", number(series.median(|outcome| outcome.rate) * scale));
-    match ratio(series, all, |outcome| outcome.rate) {
+    let merit = series.job.workload.merit();
+    let rate = format!("{} {unit}", number(series.median(merit) * scale));
+    match ratio(series, all, merit) {
         Some(ratio) => format!("{rate}, {ratio}"),
         None => rate,
     }
@@ -310,6 +345,7 @@ mod tests {
                 length: Duration::ZERO,
                 turn: None,
                 tuning: Tuning::default(),
+                tasks: 0,
             },
             program: None,
             outcomes: millions.map(|rate| Outcome { rate: rate * 1e6, ..Outcome::default() }).to_vec(),
@@ -323,7 +359,10 @@ mod tests {
 
     fn assert_contains(name: &str, all: impl Into<Vec<Series>>, expected: &[&str]) {
         let machine = Machine { description: "Some CPU".to_owned(), glibc_tunables: None };
-        let sections = render(&Results { machine, tuning: Tuning::default(), series: all.into() });
+        let sections = render(
+            &Results { machine, tuning: Tuning::default(), series: all.into(), plaintext: Vec::new() },
+            Rows::All,
+        );
         let text = sections.into_iter().find(|section| section.name == name).unwrap().text;
         assert!(expected.iter().all(|part| text.contains(part)), "{text}");
     }
@@ -347,17 +386,21 @@ mod tests {
     #[test]
     fn each_cell_is_compared_with_its_fastest_tls() {
         let all = [
-            stream(Contender::Compio, 0, [6.0; 3]),
+            stream(Contender::CompioShard, 0, [6.0; 3]),
             stream(Contender::CompioTls, 0, [4.0; 3]),
             with_ring(stream(Contender::CompioTls, 0, [10.0; 3])),
-            stream(Contender::Compio, 4096, [6.0; 3]),
+            stream(Contender::CompioShard, 4096, [6.0; 3]),
             stream(Contender::CompioTls, 4096, [1.0; 3]),
             stream(Contender::CompioTlsDirect, 4096, [3.0; 3]),
             with_ring(stream(Contender::CompioTls, 4096, [2.0; 3])),
         ];
         let expected =
             ["headers |  | 0.6× |", "4 KiB |  | 2.0× |", "Some CPU", "the faster of aws-lc and ring"];
-        assert_contains("headlines", all, &expected);
+        assert_contains("headlines", all.clone(), &expected);
+
+        let published = Rows::FastestTls.select(&all);
+        assert_eq!(published.len(), 4);
+        assert_contains("compio", published, &["**0.60×**", "**2.00×**", "| TLS | 10.0 M/s | 12.3 GB/s |"]);
     }
 
     #[test]
@@ -371,7 +414,7 @@ mod tests {
             stream(Contender::AsyncThreads, 64, [1.0; 3]),
             stream(Contender::RustlsThreads, 64, [2.0; 3]),
         ];
-        assert_contains("summary", all, &["| Stream of 64 B |  |  | 2.00× | 1.50× | 0.50× |  |  |\n"]);
+        assert_contains("summary", all, &["| Stream of 64 B |  |  |  |  | 2.00× | 1.50× | 0.50× |  |  |\n"]);
     }
 
     #[test]

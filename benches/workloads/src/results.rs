@@ -23,6 +23,9 @@ pub(crate) struct Results {
     pub(crate) tuning: Tuning,
     /// The series of one workload are adjacent.
     pub(crate) series: Vec<Series>,
+    /// Those without encryption.
+    #[serde(default)]
+    pub(crate) plaintext: Vec<Series>,
 }
 
 impl Results {
@@ -37,7 +40,7 @@ impl Results {
 }
 
 /// The windows of one contender on one workload.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Series {
     pub(crate) name: String,
     pub(crate) job: Job,

@@ -6,6 +6,7 @@ use std::{env, iter, mem};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::headlines::PLAINTEXT;
 use crate::job::{Contender, Driver, Job, Outcome, Provider, Tuning, Workload};
 use crate::options::Options;
 use crate::results::{Machine, Results, Series};
@@ -17,11 +18,21 @@ const INTERFERENCE_MAX: f64 = 0.15;
 /// The longest warm-up on loopback, where buffers reach their size quickly.
 const WARM_UP_MAX: Duration = Duration::from_millis(200);
 
+/// Light traffic gets this many times the usual window, so that it counts enough commits.
+const LIGHT_WINDOWS: u32 = 10;
+
+/// The values of [`Job::tasks`] on a shared lane.
+const SENDING_TASKS: [u8; 4] = [0, 1, 2, 64];
+
 /// Runs everything that `options` selects.
 pub(crate) fn run(options: &Options) -> Result<Results> {
     let workloads = options.workloads().into_iter();
     let mut series: Vec<_> = workloads.flat_map(|workload| plan(options, workload)).collect();
-    ensure!(!series.is_empty(), "no selected contender supports a selected workload");
+    let mut plaintext = plan_plaintext(options);
+    ensure!(
+        !series.is_empty() || !plaintext.is_empty(),
+        "no selected contender supports a selected workload"
+    );
     if series.iter().any(|series| series.job.workload.is_distant())
         && let Err(error) = probe_delay_line()
     {
@@ -31,11 +42,12 @@ pub(crate) fn run(options: &Options) -> Result<Results> {
 
     let machine = Machine::current();
     let mut groups = Group::split(&mut series);
+    groups.extend(Group::split(&mut plaintext));
     for group in &mut groups {
         group.rounds = options.rounds_of(group.workload());
     }
     measure(groups, &machine, options.retries)?;
-    Ok(Results { machine, tuning: options.tuning(), series })
+    Ok(Results { machine, tuning: options.tuning(), series, plaintext })
 }
 
 /// Measures the part of `results` that `options` selects again, with the settings that it had.
@@ -44,9 +56,12 @@ pub(crate) fn rerun(options: &Options, mut results: Results) -> Result<Results> 
     ensure!(machine == results.machine, "the run is from {:?}, but this is {machine:?}", results.machine);
 
     let workloads = options.workloads();
-    let is_selected =
-        |job: Job| workloads.contains(&job.workload) && options.contenders.contains(&job.contender);
+    let is_selected = |job: Job| {
+        let workloads = if job.tuning.is_plaintext { options.plaintext_workloads() } else { &workloads };
+        workloads.contains(&job.workload) && options.contenders.contains(&job.contender)
+    };
     let mut groups = Group::split(&mut results.series);
+    groups.extend(Group::split(&mut results.plaintext));
     // A ratio needs both of its sides from the same turns, so one selected contender selects its whole group.
     groups.retain(|group| group.series.iter().any(|series| is_selected(series.job)));
     ensure!(!groups.is_empty(), "the saved run has no selected contender on a selected workload");
@@ -135,12 +150,24 @@ fn probe_delay_line() -> Result<()> {
     Ok(())
 }
 
+fn plan_plaintext(options: &Options) -> Vec<Series> {
+    let workloads = options.plaintext_workloads().iter();
+    let mut all: Vec<_> = workloads.flat_map(|&workload| plan(options, workload)).collect();
+    all.retain(|series| PLAINTEXT.has_column(series.job.contender) || series.job.contender.has_raw_frames());
+    for series in &mut all {
+        series.job.tuning.is_plaintext = true;
+    }
+    all
+}
+
 /// Returns an empty series for each contender on `workload`.
 fn plan(options: &Options, workload: Workload) -> Vec<Series> {
     // Busy lanes commit in bursts of one entry each, so a turn needs that many times as long to count enough bursts.
     let lanes = u32::from(workload.shape().lanes);
     let (warm_up, length) = match workload {
+        _ if workload.shape().is_light => (options.window, options.window * LIGHT_WINDOWS),
         Workload::Stream { .. }
+        | Workload::SharedLane { .. }
         | Workload::Quorum { .. }
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
@@ -153,20 +180,38 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         }
         Workload::Idle => (Duration::ZERO, options.idle),
     };
+    // Light traffic has one turn, so that its CPU time and its rate count the same commits.
+    let turn = if workload.shape().is_light { length } else { length.min(options.turn * lanes) };
     // A shaped link would drain while its process is stopped.
-    let turn = workload.is_cpu_bound().then(|| length.min(options.turn * lanes));
+    let turn = workload.is_cpu_bound().then_some(turn);
     let tuning = options.tuning();
 
     let current = options.contenders.iter().map(|&contender| (contender, None));
     let baseline = options.baseline.iter().map(|program| (Contender::Shard, Some(program)));
     let mut series = Vec::new();
     for (contender, program) in current.chain(baseline).filter(|entry| entry.0.supports(workload)) {
-        let job = Job { workload, contender, provider: options.providers[0], warm_up, length, turn, tuning };
+        let job = Job {
+            workload,
+            contender,
+            provider: options.providers[0],
+            warm_up,
+            length,
+            turn,
+            tuning,
+            tasks: 0,
+        };
         let jobs = variants(job, &options.providers);
         for job in &jobs {
             let mut name = contender.name().to_owned();
             if jobs.iter().any(|other| other.provider != job.provider) {
                 name = format!("{name}, {}", job.provider.name());
+            }
+            if let Workload::SharedLane { .. } = workload {
+                name = match job.tasks {
+                    0 => format!("{name}, `queue`"),
+                    1 => format!("{name}, `queue_async` from 1 task"),
+                    tasks => format!("{name}, `queue_async` from {tasks} tasks"),
+                };
             }
             if program.is_some() {
                 name += ", baseline";
@@ -183,13 +228,15 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
     series
 }
 
-/// Returns `job` with each provider or driver that gets a row of its own.
+/// Returns `job` with each provider, driver or number of tasks that gets a row of its own.
 fn variants(job: Job, providers: &[Provider]) -> Vec<Job> {
     if job.workload.is_cpu_bound() && job.contender.is_rustls() {
         providers.iter().map(|&provider| Job { provider, ..job }).collect()
     } else if job.workload == Workload::Idle && job.tuning.driver.is_none() && !job.contender.is_on_compio() {
         let with_driver = |driver| Job { tuning: Tuning { driver: Some(driver), ..job.tuning }, ..job };
         [Driver::IoUring, Driver::Poll].map(with_driver).to_vec()
+    } else if let Workload::SharedLane { .. } = job.workload {
+        SENDING_TASKS.map(|tasks| Job { tasks, ..job }).to_vec()
     } else {
         vec![job]
     }

@@ -11,8 +11,10 @@ pub(crate) struct Column {
     pub(crate) title: &'static str,
 }
 
-pub(crate) const COLUMNS: [Column; 7] = [
+pub(crate) const COLUMNS: [Column; 9] = [
+    Column { contender: Contender::ShardThread, title: "A `Shard` on its own thread" },
     Column { contender: Contender::CompioShard, title: "A `Shard` on compio" },
+    Column { contender: Contender::TokioShard, title: "A `Shard` on tokio" },
     Column { contender: Contender::Compio, title: "Links on compio" },
     Column { contender: Contender::FramedLink, title: "`FramedLink` on tokio" },
     Column { contender: Contender::Async, title: "`Cluster`, current-thread runtime" },

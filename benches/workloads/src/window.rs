@@ -35,6 +35,7 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
         Workload::Bulk { .. } => Some(ShapedLink::without_delay()?),
         Workload::DistantReply { .. } | Workload::DistantBulk => Some(ShapedLink::with_delay()?),
         Workload::Stream { .. }
+        | Workload::SharedLane { .. }
         | Workload::Quorum { .. }
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }

@@ -97,11 +97,11 @@ fn every_contender_on_compio_carries_frames() {
 /// Frames with 100 B do not divide a TLS record, so some of their headers span two.
 #[test]
 fn every_contender_on_tokio_carries_frames() {
-    let contenders = "--contenders=framed-link,tokio-tls,tokio-tls-direct";
+    let contenders = "--contenders=tokio-shard,framed-link,tokio-tls,tokio-tls-direct,tokio-tcp";
     let report = report(&["stream,quorum,round-trip", contenders, "--sizes=100,1MiB", "--in-flight=1"]);
     for title in ["Stream of frames", "Commits of frames", "Round trips"] {
         let rows = rows(&report, &format!("{title} on tokio |"));
-        assert_eq!(rows.len(), 3, "{report}");
+        assert_eq!(rows.len(), 5, "{report}");
         assert_one_rustls_is_the_base(&rows);
     }
 }
@@ -110,8 +110,8 @@ fn every_contender_on_tokio_carries_frames() {
 fn frames_are_committed_with_more_followers_and_from_a_second_task() {
     let report = report(&["shapes", "--followers=2,4", "--in-flight=64"]);
     for (title, contenders) in [
-        ("More followers | 128 B, 64 in flight, 4 followers |", 5),
-        ("More followers on tokio | 128 B, 64 in flight, 4 followers |", 3),
+        ("More followers | 128 B, 64 in flight, 4 followers |", 6),
+        ("More followers on tokio | 128 B, 64 in flight, 4 followers |", 5),
         ("A second task sends | 128 B, 64 in flight, second task | 128 B, 64 in flight, 4 followers,", 5),
     ] {
         let rows = rows(&report, title);
@@ -123,7 +123,7 @@ fn frames_are_committed_with_more_followers_and_from_a_second_task() {
 #[test]
 fn frames_are_committed_on_busy_lanes() {
     let report = report(&["shapes", "--followers=2,3", "--in-flight=1"]);
-    for (title, contenders) in [("Busy lanes", 6), ("Busy lanes on tokio", 3)] {
+    for (title, contenders) in [("Busy lanes", 6), ("Busy lanes on tokio", 5)] {
         let rows = rows(
             &report,
             &format!("{title} | 128 B, 1 in flight on each of 10 lanes, 3 followers, one core |"),
@@ -134,10 +134,34 @@ fn frames_are_committed_on_busy_lanes() {
 }
 
 #[test]
+fn light_traffic_is_compared_by_cpu_time_and_sending_tasks_with_queue() {
+    let contenders = "--contenders=compio,compio-shard,compio-tls,tokio-shard,tokio-tls";
+    let report = report(&["shapes", contenders, "--followers=2", "--in-flight=1"]);
+    for runtime in ["", " on tokio"] {
+        let light =
+            rows(&report, &format!("Light traffic{runtime} | 128 B, 1 in flight, 4 followers, every 30 ms"));
+        assert!(light.iter().all(|row| row[1].contains("per CPU second")), "{report}");
+        assert_one_rustls_is_the_base(&light);
+
+        let streams = rows(&report, &format!("Streams on one lane{runtime} | 128 B |"));
+        assert_eq!(streams.len(), 4, "{report}");
+        assert!(streams.iter().all(|row| row[1].contains('×') == row[0].contains("queue_async")), "{report}");
+    }
+}
+
+#[test]
+fn plaintext_is_compared_with_raw_tcp() {
+    let report = report(&["plaintext"]);
+    let rows = rows(&report, "Plaintext, relative to raw TCP |");
+    assert_eq!(rows.len(), 4, "{report}");
+    assert!(rows.iter().all(|row| row[1..].iter().all(|cell| cell.ends_with('×'))), "{report}");
+}
+
+#[test]
 fn single_commits_run_on_one_core_with_and_without_a_sync() {
     let report = report(&["one-core", "--followers=2"]);
     let columns = "128 B, 1 in flight, one core | 128 B, 1 in flight, synced, one core";
-    for (title, contenders) in [("Single commits", 6), ("Single commits on tokio", 3)] {
+    for (title, contenders) in [("Single commits", 6), ("Single commits on tokio", 5)] {
         let rows = rows(&report, &format!("{title} | {columns} |"));
         assert_eq!(rows.len(), contenders, "{report}");
         assert_one_rustls_is_the_base(&rows);

@@ -165,5 +165,5 @@ fn a_shutdown_names_the_requests_that_have_no_answer() {
     let site = Site::new();
     let mut follower = follower_with_lost_requests(&site);
     follower.end(Signal::TERM);
-    assert_eq!(follower.requests("unanswered"), Vec::from_iter(1..100));
+    assert_eq!(follower.requests("unanswered"), (1..100).collect::<Vec<_>>());
 }

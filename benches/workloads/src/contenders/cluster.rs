@@ -25,7 +25,10 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
                 Workload::Request { .. } => echo(incoming).await,
                 Workload::Bulk { .. } | Workload::DistantBulk => answer_requests(incoming).await,
                 Workload::DistantReply { size } => send_parts(incoming, size).await,
-                Workload::RoundTrip { .. } | Workload::Handshake | Workload::Idle => unsupported(workload),
+                Workload::SharedLane { .. }
+                | Workload::RoundTrip { .. }
+                | Workload::Handshake
+                | Workload::Idle => unsupported(workload),
             }
         });
     }
@@ -40,7 +43,10 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
             Workload::Request { in_flight } => request(cluster, in_flight).await,
             Workload::Bulk { .. } | Workload::DistantBulk => request_under_bulk(cluster).await,
             Workload::DistantReply { size } => receive_parts(&cluster, size).await,
-            Workload::RoundTrip { .. } | Workload::Handshake | Workload::Idle => unsupported(workload),
+            Workload::SharedLane { .. }
+            | Workload::RoundTrip { .. }
+            | Workload::Handshake
+            | Workload::Idle => unsupported(workload),
         }
     });
     Ok(())

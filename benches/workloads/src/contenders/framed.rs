@@ -123,7 +123,9 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
             });
         }
         Workload::DistantBulk => return start(testbed, Workload::Bulk { lanes: 2 }, protocol),
-        Workload::RoundTrip { .. } | Workload::Handshake | Workload::Idle => return unsupported(workload),
+        Workload::SharedLane { .. } | Workload::RoundTrip { .. } | Workload::Handshake | Workload::Idle => {
+            return unsupported(workload);
+        }
     }
     Ok(())
 }

@@ -44,6 +44,8 @@ pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
         | Contender::CompioTls
         | Contender::CompioTlsDirect
         | Contender::CompioTcp
+        | Contender::TokioShard
+        | Contender::TokioTcp
         | Contender::FramedLink
         | Contender::TokioTls
         | Contender::TokioTlsDirect => frames::start(testbed, job),

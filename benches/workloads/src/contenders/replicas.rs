@@ -71,6 +71,7 @@ pub(super) fn configure(
 ) -> Result<(Replica, Vec<Replica>)> {
     let (receivers, lanes) = match workload {
         Workload::Stream { .. }
+        | Workload::SharedLane { .. }
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
         | Workload::Handshake
@@ -105,6 +106,9 @@ pub(super) fn configure(
     }
     if tuning.x25519_only {
         builder = builder.post_quantum(Policy::Off);
+    }
+    if tuning.is_plaintext {
+        builder = builder.sealed(Policy::Off);
     }
     let config = builder.build()?;
 

@@ -9,6 +9,7 @@ mod framing;
 mod inbox;
 mod links;
 mod log;
+mod poller;
 mod shard;
 mod sockets;
 mod tcp;
@@ -39,10 +40,13 @@ const LARGE_BODY_MIN: usize = 16 << 10;
 
 pub(super) fn start(testbed: &Testbed, job: Job) -> Result<()> {
     match job.contender {
-        Contender::CompioShard | Contender::ShardThread => shard::start(testbed, job),
+        Contender::ShardThread => shard::start::<replink_transport::Shard>(testbed, job),
+        Contender::CompioShard => shard::start::<replink_compio::AsyncShard>(testbed, job),
+        Contender::TokioShard => shard::start::<replink_tokio::AsyncShard>(testbed, job),
         Contender::CompioTls => traffic::start::<CompioTls>(testbed, job),
         Contender::CompioTlsDirect => traffic::start::<DirectTls<CompioSocket>>(testbed, job),
-        Contender::CompioTcp => traffic::start::<Tcp>(testbed, job),
+        Contender::CompioTcp => traffic::start::<Tcp<CompioSocket>>(testbed, job),
+        Contender::TokioTcp => traffic::start::<Tcp<TokioSocket>>(testbed, job),
         Contender::FramedLink => traffic::start::<FramedLinks>(testbed, job),
         Contender::TokioTls => traffic::start::<TokioTls>(testbed, job),
         Contender::TokioTlsDirect => traffic::start::<DirectTls<TokioSocket>>(testbed, job),

@@ -1,27 +1,25 @@
-//! A node's shard, which a compio task waits for, or which has its thread to itself.
+//! The workloads on a node with one shard. Every [`Poller`] runs the same code.
 
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use compio::time::sleep;
-use replink_compio::AsyncShard;
 use replink_transport::frame::ReplicaId;
 use replink_transport::memory::OwnMemory;
-use replink_transport::node::{Event, Events, Handle, Shard, To};
+use replink_transport::node::{Event, Handle, To};
 
 use super::inbox::Inbox;
 use super::log::Log;
-use super::sockets::{CompioSocket, Socket};
+use super::poller::Poller;
+use super::sockets::Socket;
 use super::{Frame, header};
 use crate::contenders::replicas::{self, RECEIVER, Replica, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
-use crate::job::{Contender, Job, REQUEST_SIZE, Shape, Workload};
+use crate::job::{Job, LIGHT_PAUSE, REQUEST_SIZE, Shape, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed};
@@ -29,13 +27,19 @@ use crate::testbed::{End, Testbed};
 /// The number of replicas that have all their links. The traffic waits for them, so that no handshake falls into the window.
 static MESHED: AtomicUsize = AtomicUsize::new(0);
 
-pub(super) fn start(testbed: &Testbed, Job { workload, contender, tuning, .. }: Job) -> Result<()> {
+/// The difference between two sequence numbers of one task on a shared lane. So their lowest byte names the task.
+const TASK_STEP: u16 = 256;
+
+pub(super) fn start<P: Poller>(testbed: &Testbed, Job { workload, tasks, tuning, .. }: Job) -> Result<()> {
     let (sender, receivers) = replicas::configure(testbed, workload, tuning)?;
     let peers = receivers.len();
     let links = peers * usize::from(workload.shape().lanes);
     for receiver in receivers {
-        CompioSocket::spawn_thread(testbed, End::Receiver, async move || {
-            let mut task = Task::new(receiver, contender)?;
+        P::Socket::spawn_thread(testbed, End::Receiver, async move || {
+            let mut task = Task::<P>::new(receiver)?;
+            if let Workload::SharedLane { size } = workload {
+                return task.receive_from_tasks(size, tasks.max(1)).await;
+            }
             let log = Log::open(workload)?;
             task.wait_for_mesh(links).await?;
             match workload {
@@ -46,38 +50,24 @@ pub(super) fn start(testbed: &Testbed, Job { workload, contender, tuning, .. }: 
             }
         });
     }
-    CompioSocket::spawn_thread(testbed, End::Sender, async move || {
-        let mut task = Task::new(sender, contender)?;
+    P::Socket::spawn_thread(testbed, End::Sender, async move || {
+        let mut task = Task::<P>::new(sender)?;
+        if let Workload::SharedLane { size } = workload {
+            return task.send_from_tasks(size, tasks).await;
+        }
         task.wait_for_mesh(links).await?;
         while MESHED.load(Ordering::Relaxed) <= peers {
             task.shard.poll(Some(Duration::ZERO)).await?;
-            sleep(Duration::from_millis(1)).await;
+            P::Socket::sleep(Duration::from_millis(1)).await;
         }
         match workload {
-            Workload::Stream { size } => task.send_stream(size).await,
+            Workload::Stream { size } => task.send_stream(size, 1).await,
             Workload::Quorum { size, in_flight, shape } => task.lead(size, in_flight, shape).await,
             Workload::RoundTrip { in_flight } => task.make_round_trips(in_flight).await,
             _ => unsupported(workload),
         }
     });
     Ok(())
-}
-
-/// A shard, and how its task waits for it.
-enum Poller {
-    Compio(AsyncShard),
-    /// The shard blocks the thread, so the runtime takes no part in the traffic.
-    Blocking(Shard),
-}
-
-impl Poller {
-    #[inline]
-    async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Events<'_>> {
-        match self {
-            Self::Compio(shard) => shard.poll(wait_max).await,
-            Self::Blocking(shard) => shard.poll(wait_max),
-        }
-    }
 }
 
 /// The link on which a frame has arrived.
@@ -87,8 +77,8 @@ struct Origin {
     lane: u16,
 }
 
-struct Task {
-    shard: Poller,
+struct Task<P> {
+    shard: P,
     outbox: Outbox,
     memory: Arc<OwnMemory<Vec<u8>>>,
     /// The number of links that have come up.
@@ -115,23 +105,27 @@ impl Outbox {
     }
 }
 
-impl Task {
-    fn new(replica: Replica, contender: Contender) -> Result<Self> {
+impl<P: Poller> Task<P> {
+    fn new(replica: Replica) -> Result<Self> {
         let memory = Arc::new(OwnMemory::new(|len| vec![0; len]));
-        let shard =
-            replica.into_node_with(|options| options.memory(memory.clone()))?.into_shards(1)?.remove(0);
+        let shard = P::start(replica.into_node_with(|options| options.memory(memory.clone()))?)?;
         let outbox = Outbox(shard.handle());
-        let shard = match contender {
-            Contender::ShardThread => Poller::Blocking(shard),
-            _ => Poller::Compio(AsyncShard::new(shard)?),
-        };
         Ok(Self { shard, outbox, memory, links: 0 })
     }
 
     /// Polls once, and passes each frame to `take`. Fails if a link goes down.
     #[inline]
-    async fn poll(&mut self, mut take: impl FnMut(&Outbox, Origin, Frame) -> Result<()>) -> Result<()> {
-        let mut events = self.shard.poll(None).await?;
+    async fn poll(&mut self, take: impl FnMut(&Outbox, Origin, Frame) -> Result<()>) -> Result<()> {
+        self.poll_within(None, take).await
+    }
+
+    #[inline]
+    async fn poll_within(
+        &mut self,
+        wait_max: Option<Duration>,
+        mut take: impl FnMut(&Outbox, Origin, Frame) -> Result<()>,
+    ) -> Result<()> {
+        let Some(mut events) = self.shard.poll(wait_max).await? else { return Ok(()) };
         while let Some(event) = events.next() {
             match event {
                 Event::Frame { peer, lane, frame, .. } => {
@@ -153,11 +147,20 @@ impl Task {
         Ok(())
     }
 
+    /// Keeps polling for `time`, in which no frame may arrive.
+    async fn rest(&mut self, time: Duration) -> Result<()> {
+        let end = Instant::now() + time;
+        while let Some(left) = end.checked_duration_since(Instant::now()) {
+            self.poll_within(Some(left), |_, _, _| bail!("a frame has arrived unasked")).await?;
+        }
+        Ok(())
+    }
+
     /// Leaves the polling to a new task, which only passes the frames to the returned inbox.
     fn spawn_reader(mut self) -> Rc<Inbox> {
         let inbox = Rc::<Inbox>::default();
         let filled = Rc::clone(&inbox);
-        CompioSocket::spawn_task(async move {
+        P::Socket::spawn_task(async move {
             loop {
                 self.poll(|_, origin, frame| {
                     filled.push(origin.peer, frame);
@@ -180,12 +183,12 @@ impl Task {
         }
     }
 
-    async fn send_stream(mut self, size: usize) -> Result<()> {
+    async fn send_stream(mut self, size: usize, step: u64) -> Result<()> {
         let body = payload(size);
         let mut sequence = 0;
         loop {
             while self.outbox.try_queue(RECEIVER, sequence, &body)? {
-                sequence += 1;
+                sequence += step;
             }
             self.poll(|_, _, _| Ok(())).await?;
         }
@@ -194,6 +197,44 @@ impl Task {
     async fn receive_stream(mut self, size: usize) -> Result<()> {
         loop {
             self.poll(|_, _, frame| METER.receive(frame.sequence(), frame.body_len(), size)).await?;
+        }
+    }
+
+    async fn send_from_tasks(mut self, size: usize, tasks: u8) -> Result<()> {
+        for task in 0..tasks {
+            let node = self.outbox.0.clone();
+            P::Socket::spawn_task(async move {
+                let body = payload(size);
+                for sequence in (u64::from(task)..).step_by(TASK_STEP.into()) {
+                    node.queue_async(RECEIVER, &header(node.cluster(), sequence, size), body.clone()).await?;
+                }
+                Ok(())
+            });
+        }
+        self.wait_for_mesh(1).await?;
+        if tasks == 0 {
+            return self.send_stream(size, TASK_STEP.into()).await;
+        }
+        loop {
+            self.poll(|_, _, _| Ok(())).await?;
+        }
+    }
+
+    async fn receive_from_tasks(mut self, size: usize, tasks: u8) -> Result<()> {
+        let mut next: Vec<u64> = (0..tasks.into()).collect();
+        loop {
+            self.poll(|_, _, frame| {
+                let sequence = frame.sequence();
+                let expected = &mut next[usize::from(sequence.to_le_bytes()[0])];
+                ensure!(
+                    sequence == *expected && frame.body_len() == size,
+                    "frame {expected} is missing or damaged"
+                );
+                *expected += u64::from(TASK_STEP);
+                METER.advance();
+                Ok(())
+            })
+            .await?;
         }
     }
 
@@ -245,7 +286,12 @@ impl Task {
             }
         }
         loop {
-            propose(&mut lanes)?;
+            if !shape.is_light {
+                propose(&mut lanes)?;
+            } else if lanes[0].is_complete() {
+                self.rest(LIGHT_PAUSE).await?;
+                propose(&mut lanes)?;
+            }
             self.poll(|_, Origin { peer, lane }, frame| {
                 lanes[usize::from(lane)].acknowledge(follower_index(peer), frame.sequence())
             })

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::net::{self, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use compio::BufResult;
@@ -34,6 +35,8 @@ pub(super) trait Socket: Sized + 'static {
 
     /// Runs `task` on the current thread. An error ends the process.
     fn spawn_task(task: impl Future<Output = Result<()>> + 'static);
+
+    async fn sleep(time: Duration);
 
     fn listen(listener: net::TcpListener) -> io::Result<Self::Listener>;
 
@@ -89,6 +92,10 @@ impl Socket for CompioSocket {
 
     fn spawn_task(task: impl Future<Output = Result<()>> + 'static) {
         compio::runtime::spawn(async { exit_on_error(task.await) }).detach();
+    }
+
+    async fn sleep(time: Duration) {
+        compio::time::sleep(time).await;
     }
 
     fn listen(listener: net::TcpListener) -> io::Result<Self::Listener> {
@@ -154,6 +161,10 @@ impl Socket for TokioSocket {
 
     fn spawn_task(task: impl Future<Output = Result<()>> + 'static) {
         tokio::task::spawn_local(async { exit_on_error(task.await) });
+    }
+
+    async fn sleep(time: Duration) {
+        tokio::time::sleep(time).await;
     }
 
     fn listen(listener: net::TcpListener) -> io::Result<Self::Listener> {

@@ -21,7 +21,7 @@ use super::sockets::Socket;
 use crate::contenders::replicas::{self, Replica, SENDER, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
-use crate::job::{IDLE_LINKS, Job, REQUEST_SIZE, Shape, Workload};
+use crate::job::{IDLE_LINKS, Job, LIGHT_PAUSE, REQUEST_SIZE, Shape, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed};
@@ -224,7 +224,7 @@ async fn lead<T: Transport>(
     if shape.has_second_task {
         leader.run_on_inbox(&spawn_readers::<T>(receivers)).await
     } else {
-        leader.run(receivers).await
+        leader.run::<T>(receivers, shape).await
     }
 }
 
@@ -237,13 +237,22 @@ struct Leader<S> {
 
 impl<S: Sender> Leader<S> {
     /// Takes all acknowledgements of one follower before it turns to the next.
-    async fn run(mut self, receivers: Vec<(ReplicaId, impl Receiver)>) -> Result<()> {
+    async fn run<T: Transport>(
+        mut self,
+        receivers: Vec<(ReplicaId, T::Receiver)>,
+        shape: Shape,
+    ) -> Result<()> {
         let mut streams: Vec<_> = receivers
             .into_iter()
             .map(|(id, receiver)| Box::pin(frames(follower_index(id), receiver)))
             .collect();
         loop {
-            self.propose().await?;
+            if !shape.is_light {
+                self.propose().await?;
+            } else if self.quorum.is_complete() {
+                T::Socket::sleep(LIGHT_PAUSE).await; // Each stream keeps its pending receive.
+                self.propose().await?;
+            }
             poll_fn(|context| {
                 let mut polled = Poll::Pending;
                 for stream in &mut streams {

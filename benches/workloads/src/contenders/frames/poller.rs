@@ -1,0 +1,81 @@
+//! [`Poller`]: a node's only shard, and how its task waits for it.
+
+use std::io;
+use std::time::Duration;
+
+use replink_tokio::RuntimeDriver;
+use replink_transport::driver::{Driver, SystemDriver};
+use replink_transport::node::{Events, Handle, Node, Shard};
+
+use super::sockets::{CompioSocket, Socket, TokioSocket};
+
+pub(super) trait Poller: Sized + 'static {
+    /// Selects the runtime of the task.
+    type Socket: Socket;
+    type Driver: Driver;
+
+    fn start(node: Node) -> io::Result<Self>;
+
+    fn handle(&self) -> Handle;
+
+    /// May return `None` if `wait_max` has passed.
+    async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Option<Events<'_, Self::Driver>>>;
+}
+
+/// The shard blocks the thread, so the runtime takes no part in the traffic.
+impl Poller for Shard {
+    type Socket = CompioSocket;
+    type Driver = SystemDriver;
+
+    fn start(node: Node) -> io::Result<Self> {
+        Ok(node.into_shards(1)?.remove(0))
+    }
+
+    fn handle(&self) -> Handle {
+        self.handle()
+    }
+
+    #[inline]
+    async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Option<Events<'_>>> {
+        self.poll(wait_max).map(Some)
+    }
+}
+
+impl Poller for replink_compio::AsyncShard {
+    type Socket = CompioSocket;
+    type Driver = SystemDriver;
+
+    fn start(node: Node) -> io::Result<Self> {
+        Self::new(Shard::start(node)?)
+    }
+
+    fn handle(&self) -> Handle {
+        self.shard().handle()
+    }
+
+    #[inline]
+    async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Option<Events<'_>>> {
+        self.poll(wait_max).await.map(Some)
+    }
+}
+
+impl Poller for replink_tokio::AsyncShard {
+    type Socket = TokioSocket;
+    type Driver = RuntimeDriver;
+
+    fn start(node: Node) -> io::Result<Self> {
+        Ok(replink_tokio::into_shards(node, 1)?.remove(0))
+    }
+
+    fn handle(&self) -> Handle {
+        self.handle()
+    }
+
+    #[inline]
+    async fn poll(&mut self, wait_max: Option<Duration>) -> io::Result<Option<Events<'_, RuntimeDriver>>> {
+        match wait_max {
+            None => self.poll().await.map(Some),
+            Some(wait_max) => tokio::time::timeout(wait_max, self.poll()).await.ok().transpose(),
+        }
+    }
+}

@@ -124,7 +124,7 @@ impl Engine {
         context: &mut Context<'_>,
     ) -> Result<Instant, Box<LinkEnd>> {
         self.task.clone_from(context.waker());
-        self.read_waker.set_task(&self.task);
+        self.read_waker.handle_task(&self.task);
         self.is_task_woken = false;
         self.pace.handle_wait();
         let now = Instant::now();
@@ -241,7 +241,7 @@ impl Engine {
         if result.is_pending() && self.socket_waker.is_none() {
             self.mode.give_to_task();
         } else if self.reader.is_idle() {
-            self.task.wake_by_ref();
+            self.read_waker.wake_task();
         }
         if result.is_ready() {
             self.traffic.frames += u64::from(matches!(result, Poll::Ready(Ok(()))));
@@ -390,7 +390,7 @@ impl Engine {
         }
         // The task runs once the caller waits for something, and then writes all that it has queued together.
         self.is_task_woken = true;
-        self.task.wake_by_ref();
+        self.read_waker.wake_task();
     }
 
     /// Returns whether the socket has accepted the whole queue without the task's help.

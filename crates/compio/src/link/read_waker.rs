@@ -14,6 +14,8 @@ pub(super) struct ReadWaker {
     /// Empty until the task's first run, which needs no wake-up.
     task: OnceLock<Waker>,
     was_woken: AtomicBool,
+    /// Whether this has woken the task, which has not run since.
+    is_task_due: AtomicBool,
 }
 
 impl ReadWaker {
@@ -24,8 +26,19 @@ impl ReadWaker {
         }
     }
 
-    pub(super) fn set_task(&self, task: &Waker) {
+    /// Records that `task` runs.
+    pub(super) fn handle_task(&self, task: &Waker) {
         self.task.get_or_init(|| task.clone());
+        self.is_task_due.store(false, Ordering::Relaxed);
+    }
+
+    /// Wakes the task, unless it is due anyway. Even a needless wake-up from another task costs compio a system call.
+    pub(super) fn wake_task(&self) {
+        if !self.is_task_due.swap(true, Ordering::Relaxed)
+            && let Some(task) = self.task.get()
+        {
+            task.wake_by_ref();
+        }
     }
 
     pub(super) fn wake_caller(&self) {
@@ -54,8 +67,6 @@ impl Wake for ReadWaker {
     fn wake_by_ref(self: &Arc<Self>) {
         self.was_woken.store(true, Ordering::Relaxed);
         self.wake_caller();
-        if let Some(task) = self.task.get() {
-            task.wake_by_ref();
-        }
+        self.wake_task();
     }
 }

@@ -44,7 +44,7 @@ mutants *options:
 
 # Run tests with a 32-bit `usize`. Needs the target i686-unknown-linux-gnu and gcc-multilib.
 narrow:
-    cargo test --target i686-unknown-linux-gnu -p replink-frame -p replink-handshake -p replink-transport --lib --test config --test mesh
+    cargo test --target i686-unknown-linux-gnu -p replink-frame -p replink-handshake -p replink-transport --lib --test config
     cargo test --target i686-unknown-linux-gnu -p replink-tests --test codecs --test handshake
 
 # Simulate clusters on a virtual network: just simulate 20000, or just simulate 500..700

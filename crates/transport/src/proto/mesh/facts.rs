@@ -2,6 +2,10 @@
 //!
 //! The mesh keeps no copy of these facts. Each report that can end a link comes with a function that returns them, and the mesh
 //! calls it for the link that it is ending.
+//!
+//! A link's *owner*, the shard that reads it, may be too busy to have seen all of its input. The mesh still ends that link on time, with an
+//! *open reason*: one that the unseen input can still change. Its `Down` action carries the *best case*, which holds if that input is only the peer's
+//! goodbye. The owner later *settles* the reason: it reads the input, and passes what it has found to `CloseReason::settle`. The embedder sees only that result.
 
 use std::time::Instant;
 
@@ -50,10 +54,5 @@ pub(crate) struct Step<'a> {
 impl<'a> Step<'a> {
     pub(crate) fn new(now: Instant, random: u64, facts: Facts<'a>) -> Self {
         Self { now, jitter: Jitter::new(random), facts, open_reasons: Vec::new() }
-    }
-
-    /// For the public methods of the mesh, whose callers report no facts.
-    pub(super) fn without_facts(now: Instant, random: u64) -> Self {
-        Self::new(now, random, &|_| LinkFacts::default())
     }
 }

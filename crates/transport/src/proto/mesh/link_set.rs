@@ -372,9 +372,9 @@ impl LinkSet {
             if let Some(reason) = retired {
                 // After `KEY_RETIRED` the dialer would keep the link until a replacement is up, but this
                 // process admits no more links.
-                let is_accepted = self.links.get(&id).is_some_and(|link| link.peer().side == Side::Acceptor);
+                let is_acceptor = self.links.get(&id).is_some_and(|link| link.peer().side == Side::Acceptor);
                 let reason = match reason {
-                    GoodbyeReason::KEY_RETIRED if is_accepted => GoodbyeReason::SHUTDOWN,
+                    GoodbyeReason::KEY_RETIRED if is_acceptor => GoodbyeReason::SHUTDOWN,
                     reason => reason,
                 };
                 self.close_gracefully(id, reason, cx);

@@ -32,8 +32,11 @@ mod link_set;
 mod liveness;
 mod pings;
 mod redial;
+mod released;
 mod renewal;
 mod settings;
+#[cfg(all(test, feature = "node"))]
+mod tests;
 mod warnings;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -41,7 +44,7 @@ use std::mem;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use replink_frame::{Command, GoodbyeReason, KeyId, ReplicaId, Status, Version};
+use replink_frame::{GoodbyeReason, KeyId, ReplicaId, Status, Version};
 #[cfg(feature = "node")]
 use replink_handshake::LinkName;
 use replink_handshake::{Authentication, DialError, Peer, Side};
@@ -104,6 +107,9 @@ pub type Warning = MeshWarning;
 ///
 /// Each `random` argument is a uniformly distributed `u64`. It adds jitter to waits and need not be secret.
 ///
+/// Each report that can end a link exists twice. A node calls the method in this file, which takes a `Step` with the link's facts. Its public
+/// twin in `released.rs` passes none.
+///
 /// A report about an unknown link is ignored, because the caller may have queued it before it saw the action
 /// that removed the link.
 ///
@@ -139,9 +145,25 @@ pub struct Mesh {
     offers_more_since: Option<Instant>,
     /// When [`Mesh::renew_links`] was last called. A handshake that began earlier yields a link that is outdated too.
     outdated_before: Option<Instant>,
-    /// When the handshake began that `handle_candidate` has just admitted. `handle_established` needs that time, and has
+    /// When the handshake began that `handle_candidate` has just admitted. `add_link` needs that time, and has
     /// no argument for it.
     admitted_began: Option<Instant>,
+}
+
+/// A link whose handshake has just completed.
+#[derive(Clone, Copy)]
+struct NewLink<'a> {
+    id: LinkId,
+    peer: &'a Peer,
+    address: SocketAddr,
+    /// When its handshake began.
+    began: Instant,
+}
+
+impl NewLink<'_> {
+    fn lane_key(self) -> (ReplicaId, u16) {
+        (self.peer.replica, self.peer.lane)
+    }
 }
 
 impl Mesh {
@@ -182,11 +204,6 @@ impl Mesh {
     }
 
     /// Handles all timers that have expired. Calling it early is harmless.
-    pub fn handle_timeout(&mut self, now: Instant, random: u64) {
-        self.handle_timeout_with(&mut Step::without_facts(now, random));
-    }
-
-    /// Like [`Mesh::handle_timeout`], for a caller that knows its links' facts.
     pub(crate) fn handle_timeout_with(&mut self, step: &mut Step<'_>) {
         let now = step.now;
         self.change_links(step, LinkSet::handle_timeout);
@@ -257,22 +274,6 @@ impl Mesh {
             .up()
             .filter(|(_, link)| link.peer().authentication == Authentication::PreSharedKey(key))
             .count()
-    }
-
-    /// Returns whether `link` is up and its peer's role permits `command`.
-    #[doc(hidden)]
-    #[deprecated(note = "use `MeshSettings::permits`")]
-    pub fn may_send(&self, link: LinkId, command: Command) -> bool {
-        let link = self.links.get(link).filter(|link| link.is_up());
-        link.is_some_and(|link| self.settings.permits(link.peer().replica, command))
-    }
-
-    /// Returns whether this replica's role permits `command`.
-    #[doc(hidden)]
-    #[deprecated(note = "use `MeshSettings::permits`")]
-    pub fn we_may_send(&self, command: Command) -> bool {
-        let role = self.settings.members.get(&self.local).copied().unwrap_or_default();
-        self.settings.commands.permits(role, command)
     }
 
     /// Returns whether the mesh has been shut down and its last link is gone.
@@ -405,7 +406,7 @@ impl Mesh {
 
     /// Returns whether something during its handshake has ruled out a link that this end has dialed (C-4, R-2).
     ///
-    /// If the chain excuses a link that the settings refuse, [`Mesh::handle_established`] renews it again.
+    /// If the chain excuses a link that the settings refuse, [`Mesh::add_link`] renews it again.
     #[cfg(feature = "node")]
     pub(crate) fn rules_out_dialed(&self, peer: &Peer, predecessor: Option<LinkName>) -> bool {
         let standing = self.settings.link_standing(peer);
@@ -439,7 +440,7 @@ impl Mesh {
     }
 
     /// Reports a completed handshake: either a dialed link, or an accepted one that [`Mesh::handle_candidate`] has just
-    /// admitted, with no other report in between. `link` must be a new id.
+    /// admitted, with no other report in between. `link` must be a new id, and `names` says which link it continues.
     ///
     /// Emits [`Action::Up`] and closes the links that the new one replaces. Links of another process go down
     /// before the `Up`; links that are being renewed are closed after it. Frames of a closing link on the
@@ -448,19 +449,6 @@ impl Mesh {
     /// The new link is closed instead if a reload or a shutdown has ruled it out, if it was dialed and
     /// reached a different process than the one that is provably alive on the other lanes, or if it is
     /// unauthenticated and its replica has an authenticated link ([H-12](crate::protocol#h-12)).
-    pub fn handle_established(
-        &mut self,
-        link: LinkId,
-        peer: &Peer,
-        address: SocketAddr,
-        now: Instant,
-        random: u64,
-    ) {
-        self.add_link(link, peer, Names::default(), address, &mut Step::without_facts(now, random));
-    }
-
-    /// Like [`Mesh::handle_established`], for a caller that knows its links' facts, and whose handshakes name their
-    /// predecessors.
     pub(crate) fn add_link(
         &mut self,
         link: LinkId,
@@ -469,68 +457,93 @@ impl Mesh {
         address: SocketAddr,
         step: &mut Step<'_>,
     ) {
-        let now = step.now;
         debug_assert!(self.links.get(link).is_none(), "{link} was already established");
-        let (replica, lane) = (peer.replica, peer.lane);
         let began = match peer.side {
-            Side::Dialer => self.redials.get(&(replica, lane)).and_then(Redial::dialing_since),
+            Side::Dialer => self.redials.get(&(peer.replica, peer.lane)).and_then(Redial::dialing_since),
             Side::Acceptor => self.admitted_began.take(),
         };
-        let began = began.unwrap_or(now);
-        // `handle_candidate` has checked accepted links, but not dialed or imported ones.
-        let has_rival = peer.side == Side::Dialer && self.has_live_rival(peer, address, began, now);
-        if has_rival || self.is_outranked(peer) {
-            self.actions.push_back(Action::Close { link });
-            if let Some(redial) = self.redials.get_mut(&(replica, lane)).filter(|redial| redial.is_dialing())
-            {
-                redial.back_off(now, &mut step.jitter);
-                // An attacker can cause a dial without a key, which must not delay the next dial with one.
-                if has_rival {
-                    redial.slow_down(&self.settings, Duration::ZERO, now, &mut step.jitter);
-                }
-            }
+        let new = NewLink { id: link, peer, address, began: began.unwrap_or(step.now) };
+        if self.refuse_duplicate(new, step) {
             return;
         }
+        let is_renewal = self.replace_links(new, names, step);
+        self.apply_reloads(new, is_renewal, step);
+        self.check_invariants();
+    }
+
+    /// Closes a new link if another link of its replica takes precedence, and returns whether it has done so.
+    ///
+    /// `handle_candidate` has checked accepted links, but not dialed or imported ones.
+    fn refuse_duplicate(&mut self, new: NewLink<'_>, step: &mut Step<'_>) -> bool {
+        let NewLink { id, peer, address, began } = new;
+        let now = step.now;
+        let has_rival = peer.side == Side::Dialer && self.has_live_rival(peer, address, began, now);
+        if !has_rival && !self.is_outranked(peer) {
+            return false;
+        }
+        self.actions.push_back(Action::Close { link: id });
+        if let Some(redial) = self.redials.get_mut(&new.lane_key()).filter(|redial| redial.is_dialing()) {
+            redial.back_off(now, &mut step.jitter);
+            // An attacker can cause a dial without a key, which must not delay the next dial with one.
+            if has_rival {
+                redial.slow_down(&self.settings, Duration::ZERO, now, &mut step.jitter);
+            }
+        }
+        true
+    }
+
+    /// Brings a new link up, and ends those that it replaces. Returns whether it renews one of them.
+    fn replace_links(&mut self, new: NewLink<'_>, names: Names, step: &mut Step<'_>) -> bool {
+        let NewLink { id, peer, address, .. } = new;
         self.change_links(step, |links, cx| links.end_displaced_links(peer, cx));
         let has_goodbye = |id: &LinkId| self.links.get(*id).is_some_and(MeshLink::has_goodbye);
         let (superseded, ended): (Vec<_>, Vec<_>) =
             self.superseded_by(peer).into_iter().partition(has_goodbye);
         for old in ended {
-            self.watch_for_clones(old, peer, address, now);
+            self.watch_for_clones(old, peer, address, step.now);
             // Such a peer renews no link, so it has lost this one (H-13).
             self.change_links(step, |links, cx| links.abort(old, DownReason::Superseded, cx));
         }
+        self.bring_up(new, names, step);
+        self.change_links(step, |links, cx| links.assign_replacement(id, peer, cx));
+        // Close the old links only after the `Up`, so that the embedder always has a link to send on.
+        for &old in &superseded {
+            self.watch_for_clones(old, peer, address, step.now);
+            self.change_links(step, |links, cx| links.supersede(old, id, cx));
+        }
+        self.change_links(step, |links, cx| links.update_drains(new.lane_key(), cx));
+        !superseded.is_empty()
+    }
+
+    /// Records a new link, and emits its [`Action::Up`].
+    fn bring_up(&mut self, new: NewLink<'_>, names: Names, step: &mut Step<'_>) {
+        let NewLink { id, peer, address, began } = new;
+        let now = step.now;
+        let link = MeshLink::new(*peer, address, began, &self.settings, now, &mut step.jitter);
+        self.links.insert(id, link, names);
+        self.actions.push_back(Action::Up { link: id, peer: *peer, address });
+        let warning = self.warnings.check_protection(peer.replica, address, self.settings.lacks(peer));
+        self.actions.extend(warning.map(Action::Warn));
+        for (other, renewal) in self.links.renewals().filter(|(other, _)| other.replica == peer.replica) {
+            renewal.extend_retire_deadline(&other, &self.settings, now);
+        }
+        self.set_lanes_up(peer.replica, self.links.lanes_up(peer.replica, &self.settings), now);
+        if let Some(redial) = self.redials.get_mut(&new.lane_key()) {
+            redial.up(id);
+        }
+    }
+
+    /// Renews or closes a new link, if a reload or a shutdown during its handshake asks for that.
+    fn apply_reloads(&mut self, new: NewLink<'_>, is_renewal: bool, step: &mut Step<'_>) {
+        let NewLink { id, peer, began, .. } = new;
+        let now = step.now;
         let reason = if self.links.is_stopping() {
             Some(GoodbyeReason::SHUTDOWN)
         } else {
             self.settings.close_reason(peer)
         };
-        self.links.insert(
-            link,
-            MeshLink::new(*peer, address, began, &self.settings, now, &mut step.jitter),
-            names,
-        );
-        self.actions.push_back(Action::Up { link, peer: *peer, address });
-        let warning = self.warnings.check_protection(peer.replica, address, self.settings.lacks(peer));
-        self.actions.extend(warning.map(Action::Warn));
-        for (other, renewal) in self.links.renewals().filter(|(other, _)| other.replica == replica) {
-            renewal.extend_retire_deadline(&other, &self.settings, now);
-        }
-        self.set_lanes_up(replica, self.links.lanes_up(replica, &self.settings), now);
-        if let Some(redial) = self.redials.get_mut(&(replica, lane)) {
-            redial.up(link);
-        }
-        self.change_links(step, |links, cx| links.assign_replacement(link, peer, cx));
-        let renews = !superseded.is_empty();
-        // Close the old links only after the `Up`, so that the embedder always has a link to send on.
-        for old in superseded {
-            self.watch_for_clones(old, peer, address, now);
-            self.change_links(step, |links, cx| links.supersede(old, link, cx));
-        }
-        self.change_links(step, |links, cx| links.update_drains((replica, lane), cx));
-        // A reload during the handshake applies to this link too.
         let began_before = |reload: Option<Instant>| reload.is_some_and(|reload| began <= reload);
-        let mut renewal = self.links.get_mut(link).and_then(MeshLink::renewal_mut);
+        let mut renewal = self.links.get_mut(id).and_then(MeshLink::renewal_mut);
         if let Some(renewal) = &mut renewal {
             if began_before(self.offers_more_since) && self.settings.could_upgrade(peer) {
                 renewal.schedule_upgrade(peer, now, &mut step.jitter);
@@ -542,15 +555,14 @@ impl Mesh {
         match (reason, renewal) {
             // A reload retired the key during this renewal. Renew again, and keep this link up until its own
             // replacement arrives.
-            (Some(GoodbyeReason::KEY_RETIRED), Some(renewal)) if renews && renewal.can_start(peer) => {
+            (Some(GoodbyeReason::KEY_RETIRED), Some(renewal)) if is_renewal && renewal.can_start(peer) => {
                 renewal.retire(now);
             }
             (Some(reason), _) => {
-                self.change_links(step, |links, cx| links.close_gracefully(link, reason, cx));
+                self.change_links(step, |links, cx| links.close_gracefully(id, reason, cx));
             }
-            (None, _) => self.handle_peer_reachable(replica, now),
+            (None, _) => self.handle_peer_reachable(peer.replica, now),
         }
-        self.check_invariants();
     }
 
     /// Reports that `places` are now the only known addresses of `peer`.
@@ -653,11 +665,6 @@ impl Mesh {
     ///
     /// The mesh answers with a goodbye unless this end has already sent one ([C-3](crate::protocol#c-3)).
     /// Report [`Mesh::handle_closed`] once that goodbye is written.
-    pub fn handle_goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
-        self.handle_goodbye_with(link, reason, &mut Step::without_facts(now, random));
-    }
-
-    /// Like [`Mesh::handle_goodbye`], for a caller that knows its links' facts.
     pub(crate) fn handle_goodbye_with(&mut self, link: LinkId, reason: GoodbyeReason, step: &mut Step<'_>) {
         let now = step.now;
         self.change_links(step, |links, cx| links.handle_goodbye(link, reason, cx));
@@ -686,11 +693,6 @@ impl Mesh {
     /// Reports that the peer is at fault. The link goes down with `reason` and delivers nothing more. The
     /// peer gets a goodbye if one is [owed](DownReason::owed) ([C-3](crate::protocol#c-3)); the caller
     /// discards its further bytes until the stream ends.
-    pub fn handle_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
-        self.handle_fault_with(link, reason, &mut Step::without_facts(now, random));
-    }
-
-    /// Like [`Mesh::handle_fault`], for a caller that knows its links' facts.
     pub(crate) fn handle_fault_with(&mut self, link: LinkId, reason: DownReason, step: &mut Step<'_>) {
         let now = step.now;
         let Some(state) = self.links.get(link) else { return };
@@ -701,11 +703,6 @@ impl Mesh {
 
     /// Reports that a link's connection has ended: without a goodbye from the peer, for `reason`, or at the
     /// end of a graceful close. Not needed after [`Action::Close`].
-    pub fn handle_closed(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
-        self.handle_closed_with(link, reason, &mut Step::without_facts(now, random));
-    }
-
-    /// Like [`Mesh::handle_closed`], for a caller that knows its links' facts.
     pub(crate) fn handle_closed_with(&mut self, link: LinkId, reason: DownReason, step: &mut Step<'_>) {
         let now = step.now;
         let Some(state) = self.links.get(link) else { return };
@@ -797,11 +794,6 @@ impl Mesh {
     /// - If this end now offers more flags, it renews, once, the links that it dialed and that lack them.
     /// - Lanes that are backing off are dialed within `reconnect_min`, since the cause may be fixed.
     /// - All other links keep running, with the new intervals and command policy.
-    pub fn reconfigure(&mut self, settings: MeshSettings, now: Instant, random: u64) {
-        self.reconfigure_with(settings, &mut Step::without_facts(now, random));
-    }
-
-    /// Like [`Mesh::reconfigure`], for a caller that knows its links' facts.
     pub(crate) fn reconfigure_with(&mut self, settings: MeshSettings, step: &mut Step<'_>) {
         let now = step.now;
         if settings.offers_more_than(&self.settings) {
@@ -844,11 +836,6 @@ impl Mesh {
 
     /// Closes all links with `shutdown`, and stops dialing and admitting peers. The shutdown is complete when
     /// [`Mesh::is_finished`] returns true.
-    pub fn shutdown(&mut self, now: Instant) {
-        self.shutdown_with(&mut Step::without_facts(now, 0));
-    }
-
-    /// Like [`Mesh::shutdown`], for a caller that knows its links' facts.
     pub(crate) fn shutdown_with(&mut self, step: &mut Step<'_>) {
         self.redials.clear();
         self.change_links(step, LinkSet::shutdown);
@@ -860,11 +847,6 @@ impl Mesh {
     ///
     /// Links that the current settings no longer accept are closed instead, because the other process has the
     /// same settings and would refuse them. So are the links of learned members, which it does not know.
-    pub fn hand_over(&mut self, now: Instant) -> usize {
-        self.hand_over_with(&mut Step::without_facts(now, 0))
-    }
-
-    /// Like [`Mesh::hand_over`], for a caller that knows its links' facts.
     pub(crate) fn hand_over_with(&mut self, step: &mut Step<'_>) -> usize {
         self.redials.clear();
         self.change_links(step, LinkSet::hand_over)
@@ -992,100 +974,6 @@ impl Mesh {
             renewal.start();
         }
         is_scheduled
-    }
-}
-
-// The names that the inputs had in 0.1.0.
-impl Mesh {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_candidate`")]
-    pub fn judge(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> Verdict {
-        self.handle_candidate(peer, address, began, now)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_dial_failure`")]
-    pub fn dial_failed(
-        &mut self,
-        peer: ReplicaId,
-        lane: u16,
-        error: Option<&DialError>,
-        now: Instant,
-        random: u64,
-    ) {
-        self.handle_dial_failure(peer, lane, error, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_established`")]
-    pub fn established(&mut self, link: LinkId, peer: &Peer, address: SocketAddr, now: Instant, random: u64) {
-        self.handle_established(link, peer, address, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_addresses`")]
-    pub fn is_now_at(&mut self, peer: ReplicaId, places: &[SocketAddr], now: Instant, random: u64) {
-        self.handle_addresses(peer, places, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_peer_reachable`")]
-    pub fn peer_is_back(&mut self, peer: ReplicaId, now: Instant) {
-        self.handle_peer_reachable(peer, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_activity`")]
-    pub fn heard(&mut self, link: LinkId, now: Instant) {
-        self.handle_activity(link, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_send_progress`")]
-    pub fn sending(&mut self, link: LinkId, now: Instant) {
-        self.handle_send_progress(link, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_partial_frame`")]
-    pub fn arriving(&mut self, link: LinkId, arriving: bool, now: Instant) {
-        self.handle_partial_frame(link, arriving, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_ping_sent`")]
-    pub fn pinged(&mut self, link: LinkId, counter: u64, now: Instant) {
-        self.handle_ping_sent(link, counter, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_pong`")]
-    pub fn pong(&mut self, link: LinkId, echo: u64, now: Instant) {
-        self.handle_pong(link, echo, now);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_goodbye`")]
-    pub fn goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
-        self.handle_goodbye(link, reason, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_fault`")]
-    pub fn at_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
-        self.handle_fault(link, reason, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_closed`")]
-    pub fn closed(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
-        self.handle_closed(link, reason, now, random);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_imported`")]
-    pub fn taken_over(&mut self, link: LinkId, now: Instant, random: u64) {
-        self.handle_imported(link, now, random);
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use replink_transport::frame::{GoodbyeReason, ReplicaId, Status, Version};
-use replink_transport::handshake::{Authentication, Peer, Side};
-use replink_transport::mesh::{Action, DownReason, LinkId, Loss, MeshSettings, RETIRE_SPREAD, Verdict};
+use replink_frame::{GoodbyeReason, ReplicaId, Status, Version};
+use replink_handshake::{Authentication, Peer, Side};
 
-use crate::harness::{Harness, OTHER_KEY, address, changed, peer, settings};
+use super::harness::{Harness, OTHER_KEY, address, changed, peer, settings};
+use crate::proto::mesh::{Action, DownReason, LinkId, Loss, MeshSettings, RETIRE_SPREAD, Verdict};
 
 const REFUSED: Verdict = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
 
@@ -31,7 +31,7 @@ fn acceptor_with_closing_link(lane: u16) -> (Harness, LinkId) {
     let mut harness = Harness::new(1, migrating());
     let (link, _) = harness.establish(&changed(peer(0, Side::Acceptor), |peer| peer.lane = lane), 9);
     let rotated = changed(migrating(), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    harness.mesh.reconfigure(rotated, harness.now, 0);
+    harness.reconfigure(rotated, 0);
     harness.wait(RETIRE_SPREAD);
     assert!(harness.mesh.is_leaving(link));
     (harness, link)
@@ -43,9 +43,9 @@ fn an_unauthenticated_peer_is_refused_at_every_stage_of_a_graceful_close() {
     for lane in [0, 1] {
         let (mut harness, old) = acceptor_with_closing_link(lane);
         assert_eq!(judge(&mut harness, &intruder), REFUSED, "after this end's goodbye");
-        harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+        harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
         assert_eq!(judge(&mut harness, &intruder), REFUSED, "after the peer's goodbye");
-        harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+        harness.handle_closed(old, DownReason::Lost(Loss::Ended), 0);
         assert_eq!(judge(&mut harness, &intruder), REFUSED, "while the successor is awaited");
 
         let successor = changed(peer(0, Side::Acceptor), |peer| {
@@ -71,7 +71,7 @@ fn an_unauthenticated_peer_is_admitted_once_the_authenticated_link_is_gone() {
 #[test]
 fn an_unauthenticated_link_that_was_not_judged_is_closed() {
     let (mut harness, old) = acceptor_with_closing_link(0);
-    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
     let (link, actions) = harness.establish(&unauthenticated(0, Side::Acceptor), 66);
     assert_eq!(actions, [Action::Close { link }]);
 }
@@ -82,7 +82,7 @@ fn a_dial_without_a_key_neither_succeeds_a_closing_link_nor_delays_the_next_dial
     let mut harness = Harness::new(0, changed(migrating(), |settings| settings.lanes = 1));
     harness.actions();
     let (old, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.handle_goodbye(old, GoodbyeReason::KEY_RETIRED, harness.now, 0);
+    harness.handle_goodbye(old, GoodbyeReason::KEY_RETIRED, 0);
     assert_eq!(harness.actions().last(), Some(&Action::Dial { peer: ReplicaId(1), lane: 0 }));
     assert!(harness.mesh.is_leaving(old));
     let (link, actions) = harness.establish(&unauthenticated(1, Side::Dialer), 1);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use replink_transport::frame::{ReplicaId, Status};
-use replink_transport::handshake::{Peer, Side};
-use replink_transport::mesh::{Action, DownReason, LinkId, Loss, Verdict};
+use replink_frame::{ReplicaId, Status};
+use replink_handshake::{Peer, Side};
 
-use crate::harness::{Harness, address, changed, peer, settings};
+use super::harness::{Harness, address, changed, peer, settings};
+use crate::proto::mesh::{Action, DownReason, LinkId, Loss, Verdict};
 
 const REFUSED: Verdict = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
 
@@ -193,12 +193,8 @@ fn without_heartbeats_pings_are_sent_while_a_frame_is_arriving() {
     assert_eq!(harness.wait(Duration::from_secs(3600)), [], "silence does not end the link");
     assert_eq!(harness.mesh.next_timeout(), None);
     // Heartbeats can be turned on and off again.
-    harness.mesh.reconfigure(settings(2), harness.now, 0);
+    harness.reconfigure(settings(2), 0);
     assert_eq!(harness.wait_ms(4_000).len(), 4);
-    harness.mesh.reconfigure(
-        changed(settings(2), |settings| settings.heartbeat_interval = Duration::ZERO),
-        harness.now,
-        0,
-    );
+    harness.reconfigure(changed(settings(2), |settings| settings.heartbeat_interval = Duration::ZERO), 0);
     assert_eq!(harness.wait_ms(10_000), []);
 }

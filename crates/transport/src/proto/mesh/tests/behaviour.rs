@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use replink_transport::InboundError;
-use replink_transport::frame::{Command, Flags, FrameError, GoodbyeReason, ReplicaId, Status, Version};
-use replink_transport::handshake::{Authentication, DialError, Peer, Side};
-use replink_transport::mesh::Role as ReplicaRole;
-use replink_transport::mesh::{
+use replink_frame::{Command, Flags, FrameError, GoodbyeReason, ReplicaId, Status, Version};
+use replink_handshake::{Authentication, DialError, Peer, Side};
+
+use super::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, reject, settings};
+use crate::proto::codec::InboundError;
+use crate::proto::mesh::Role as ReplicaRole;
+use crate::proto::mesh::{
     Action, DownReason, LinkId, Loss, MeshSettings, MeshWarning, PROBE_LANE, RETIRE_SPREAD, RETRY_AFTER_MAX,
     Verdict, WARN_AGAIN,
 };
-
-use crate::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, reject, settings};
 
 fn dial(peer: u8, lane: u16) -> Action {
     Action::Dial { peer: ReplicaId(peer), lane }
@@ -54,7 +54,7 @@ fn backs_off_until_a_link_stays_up() {
     // A short-lived link does not reset the backoff.
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     harness.wait_ms(900);
-    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.handle_closed(link, DownReason::Lost(Loss::Ended), harness.random);
     assert_eq!(harness.actions(), [down(link, 1, DownReason::Lost(Loss::Ended))]);
     assert!(close_to(harness.until_next(), 400), "{:?}", harness.until_next());
     harness.wait_ms(400);
@@ -64,7 +64,7 @@ fn backs_off_until_a_link_stays_up() {
         harness.wait_ms(500);
         harness.mesh.handle_activity(link, harness.now);
     }
-    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.handle_closed(link, DownReason::Lost(Loss::Ended), harness.random);
     assert_eq!(harness.actions().len(), 1);
     assert!(close_to(harness.until_next(), 50), "{:?}", harness.until_next());
 }
@@ -82,7 +82,7 @@ fn flapping_links_cause_no_dial_storm() {
             dials += 1;
             let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
             harness.mesh.handle_peer_reachable(ReplicaId(1), harness.now);
-            harness.mesh.handle_goodbye(link, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+            harness.handle_goodbye(link, GoodbyeReason::KEY_RETIRED, harness.random);
         }
         harness.now += Duration::from_millis(1);
     }
@@ -137,7 +137,7 @@ fn an_authenticated_reject_slows_dialing_but_does_not_stop_it() {
     // H-9: the same for a late reject.
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     let late = reject(1, Status::DUPLICATE_REPLICA, true, 0);
-    harness.mesh.handle_closed(link, DownReason::Rejected(late), harness.now, harness.random);
+    harness.handle_closed(link, DownReason::Rejected(late), harness.random);
     assert_eq!(harness.actions(), [down(link, 1, DownReason::Rejected(late))]);
     assert!(max_ms(2000).contains(&harness.until_next()));
 }
@@ -178,7 +178,7 @@ fn the_same_process_supersedes_its_old_link() {
     let actions = harness.wait_ms(10).into_iter().map(|(_, action)| action);
     let actions: Vec<_> = actions.filter(|action| *action != Action::Ping { link: new }).collect();
     assert_eq!(actions, [Action::Close { link: old }, down(old, 0, DownReason::Lost(Loss::Unfinished))]);
-    harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.handle_closed(old, DownReason::Lost(Loss::Ended), 0);
     assert_eq!(harness.actions(), [], "Down is emitted only once");
 }
 
@@ -481,10 +481,10 @@ fn a_peer_that_says_goodbye_is_reported_as_left_and_redialed() {
     harness.actions();
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     let reason = GoodbyeReason::SHUTDOWN;
-    harness.mesh.handle_goodbye(link, reason, harness.now, harness.random);
+    harness.handle_goodbye(link, reason, harness.random);
     let answer = Action::Goodbye { link, reason };
     assert_eq!(harness.actions(), [answer, down(link, 1, DownReason::Left(reason))]);
-    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.handle_closed(link, DownReason::Lost(Loss::Ended), harness.random);
     assert_eq!(harness.wait_ms(50).last().unwrap().1, dial(1, 0));
 }
 
@@ -496,11 +496,11 @@ fn links_to_a_removed_replica_are_closed() {
     harness.establish(&peer(2, Side::Dialer), 2);
     let mut fewer = settings(4);
     fewer.members.remove(&ReplicaId(1));
-    harness.mesh.reconfigure(fewer, harness.now, harness.random);
+    harness.reconfigure(fewer, harness.random);
     let goodbye = Action::Goodbye { link, reason: GoodbyeReason::OPERATOR };
     let reason = DownReason::Ended(GoodbyeReason::OPERATOR);
     assert_eq!(harness.actions(), [goodbye, dial(3, 0)]);
-    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.handle_closed(link, DownReason::Lost(Loss::Ended), harness.random);
     assert_eq!(harness.actions(), [down(link, 1, reason)]);
     let refuse = Verdict::Refuse { status: Status::NOT_ALLOWED, retry_after_ms: 0 };
     assert_eq!(
@@ -524,7 +524,7 @@ fn renewals_for_a_retired_key_are_spread_out() {
     }
     assert_eq!((harness.mesh.key_in_use(KEY), harness.mesh.key_in_use(OTHER_KEY)), (8, 0));
     let rotated = changed(no_heartbeats, |settings| settings.keys = Some(vec![OTHER_KEY]));
-    harness.mesh.reconfigure(rotated, harness.now, harness.random);
+    harness.reconfigure(rotated, harness.random);
     let actions = harness.wait(RETIRE_SPREAD);
     let dials: BTreeSet<u128> = actions
         .iter()
@@ -542,7 +542,7 @@ fn renewals_for_a_retired_key_are_spread_out() {
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
     assert_eq!(actions, [up(new, renewed, 1), goodbye]);
     assert_eq!((harness.mesh.key_in_use(KEY), harness.mesh.key_in_use(OTHER_KEY)), (7, 1));
-    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, harness.random);
+    harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.random);
     let (peer, lane) = (ReplicaId(1), 0);
     assert_eq!(harness.actions(), [Action::Renewed { link: old, peer, lane, by: new }]);
     // Links whose renewal gets no answer are closed anyway, because their key is retired.
@@ -562,7 +562,7 @@ fn a_link_whose_peer_retires_its_key_is_renewed() {
     let (old, _) = harness.establish(&peer(1, Side::Dialer), 1);
     harness.wait_ms(2500);
     harness.mesh.handle_activity(old, harness.now);
-    harness.mesh.handle_goodbye(old, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    harness.handle_goodbye(old, GoodbyeReason::KEY_RETIRED, harness.random);
     assert_eq!(harness.actions(), [dial(1, 0)]);
     assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(old), "the old link is still up");
     let renewed = peer(1, Side::Dialer);
@@ -570,11 +570,11 @@ fn a_link_whose_peer_retires_its_key_is_renewed() {
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
     let renewal = Action::Renewed { link: old, peer: ReplicaId(1), lane: 0, by: new };
     assert_eq!(actions, [up(new, renewed, 1), goodbye, renewal]);
-    harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.handle_closed(old, DownReason::Lost(Loss::Ended), harness.random);
     // If no successor comes up, the link is closed after a while.
     harness.wait_ms(2500);
     harness.mesh.handle_activity(new, harness.now);
-    harness.mesh.handle_goodbye(new, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    harness.handle_goodbye(new, GoodbyeReason::KEY_RETIRED, harness.random);
     let actions = harness.wait(harness.mesh.settings().leave_max() + Duration::from_millis(1));
     let actions: Vec<_> =
         actions.iter().map(|(_, action)| action).filter(|action| **action != dial(1, 0)).collect();
@@ -601,10 +601,10 @@ fn a_link_is_renewed_at_its_maximum_age() {
         let (new, actions) = harness.establish(&peer(1, Side::Dialer), 1);
         let goodbye = Action::Goodbye { link, reason: GoodbyeReason::SUPERSEDED };
         assert_eq!(actions, [up(new, peer(1, Side::Dialer), 1), goodbye]);
-        harness.mesh.handle_goodbye(link, GoodbyeReason::SUPERSEDED, harness.now, harness.random);
+        harness.handle_goodbye(link, GoodbyeReason::SUPERSEDED, harness.random);
         let renewed = Action::Renewed { link, peer: ReplicaId(1), lane: 0, by: new };
         assert_eq!(harness.actions(), [renewed]);
-        harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+        harness.handle_closed(link, DownReason::Lost(Loss::Ended), harness.random);
         link = new;
     }
     // The old link stays up while the renewal fails.
@@ -624,12 +624,9 @@ fn links_stay_if_their_key_is_accepted_again() {
     let mut harness = Harness::new(0, settings(2));
     harness.actions();
     harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.reconfigure(
-        changed(settings(2), |settings| settings.keys = Some(vec![OTHER_KEY])),
-        harness.now,
-        harness.random,
-    );
-    harness.mesh.reconfigure(settings(2), harness.now, harness.random);
+    harness
+        .reconfigure(changed(settings(2), |settings| settings.keys = Some(vec![OTHER_KEY])), harness.random);
+    harness.reconfigure(settings(2), harness.random);
     let actions = harness.wait(RETIRE_SPREAD);
     assert!(actions.iter().all(|(_, action)| matches!(action, Action::Ping { .. })), "{actions:?}");
 }
@@ -639,7 +636,7 @@ fn a_peer_that_retires_the_key_is_dialed_at_once() {
     let mut harness = Harness::new(0, settings(2));
     harness.actions();
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.handle_goodbye(link, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    harness.handle_goodbye(link, GoodbyeReason::KEY_RETIRED, harness.random);
     assert_eq!(harness.actions().last(), Some(&dial(1, 0)));
 }
 
@@ -659,7 +656,7 @@ fn a_denied_frame_ends_the_link() {
     assert!(!permits(77, Command::PING), "a replica outside the roster may send nothing");
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
     let denied = Command::PREPARE_OK;
-    harness.mesh.handle_fault(link, DownReason::Denied(denied), harness.now, 0);
+    harness.handle_fault(link, DownReason::Denied(denied), 0);
     let warning = MeshWarning::Denied { peer: ReplicaId(0), address: address(9), command: denied };
     let goodbye = Action::Goodbye { link, reason: GoodbyeReason::NOT_PERMITTED };
     assert_eq!(
@@ -701,7 +698,7 @@ fn a_peer_at_fault_gets_a_goodbye_with_the_reason() {
     for (reason, owed) in cases {
         let mut harness = Harness::new(1, settings(2));
         let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-        harness.mesh.handle_fault(link, reason, harness.now, 0);
+        harness.handle_fault(link, reason, 0);
         assert_eq!(harness.actions(), [Action::Goodbye { link, reason: owed }, down(link, 0, reason)]);
         assert_eq!(harness.wait_ms(4999), []);
         assert_eq!(harness.wait_ms(1).len(), 1, "the link is closed if the peer does not close it");
@@ -709,7 +706,7 @@ fn a_peer_at_fault_gets_a_goodbye_with_the_reason() {
         let mut harness = Harness::new(1, settings(2));
         let v1 = changed(peer(0, Side::Acceptor), |peer| peer.version = Version::V1);
         let (link, _) = harness.establish(&v1, 9);
-        harness.mesh.handle_fault(link, reason, harness.now, 0);
+        harness.handle_fault(link, reason, 0);
         assert_eq!(harness.actions(), [Action::Close { link }, down(link, 0, reason)]);
     }
     // H-9: a peer that has sent a reject processes nothing more.
@@ -781,21 +778,16 @@ fn a_peer_with_weaker_links_is_reported_once() {
     );
 
     // A reload does not repeat the warning, unless the peer was removed in between.
-    harness.mesh.reconfigure(with_flags(settings(4)), harness.now, harness.random);
+    harness.reconfigure(with_flags(settings(4)), harness.random);
     assert_eq!(warnings(&mut harness, &with(0, accepted, 0, Flags::NONE)), []);
-    harness.mesh.reconfigure(
+    harness.reconfigure(
         changed(with_flags(settings(4)), |settings| _ = settings.members.remove(&ReplicaId(0))),
-        harness.now,
         harness.random,
     );
-    harness.mesh.reconfigure(with_flags(settings(4)), harness.now, harness.random);
+    harness.reconfigure(with_flags(settings(4)), harness.random);
     assert_eq!(warnings(&mut harness, &with(0, accepted, 0, Flags::NONE)), [weaker(0, offered)]);
     // A flag that this end does not offer is not missing.
-    harness.mesh.reconfigure(
-        changed(settings(4), |settings| settings.flags = Flags::SEALED),
-        harness.now,
-        harness.random,
-    );
+    harness.reconfigure(changed(settings(4), |settings| settings.flags = Flags::SEALED), harness.random);
     assert_eq!(warnings(&mut harness, &with(3, accepted, 0, Flags::SEALED)), []);
 }
 
@@ -833,17 +825,17 @@ fn a_shutdown_says_goodbye_and_finishes_when_all_links_have_closed() {
     let mut harness = Harness::new(1, settings(3));
     harness.actions();
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.shutdown(harness.now);
+    harness.shutdown();
     let reason = GoodbyeReason::SHUTDOWN;
     assert_eq!(harness.actions(), [Action::Goodbye { link, reason }]);
     let verdict =
         harness.mesh.handle_candidate(&peer(0, Side::Acceptor), address(9), harness.now, harness.now);
     assert!(matches!(verdict, Verdict::Refuse { status: Status::DRAINING, retry_after_ms: 1.. }));
     // The peer's goodbye takes the link down. The mesh is finished only when the connection has closed too.
-    harness.mesh.handle_goodbye(link, GoodbyeReason::OPERATOR, harness.now, 0);
+    harness.handle_goodbye(link, GoodbyeReason::OPERATOR, 0);
     assert_eq!(harness.actions(), [down(link, 0, DownReason::Ended(reason))]);
     assert!(!harness.mesh.is_finished());
-    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.handle_closed(link, DownReason::Lost(Loss::Ended), 0);
     assert_eq!(harness.actions(), []);
     assert!(harness.mesh.is_finished());
     assert_eq!(harness.mesh.next_timeout(), None);
@@ -892,7 +884,7 @@ fn a_migrating_mesh_prefers_authenticated_links() {
     let mut harness = Harness::new(1, migrating.clone());
     harness.actions();
     let (open, _) = harness.establish(&unauthenticated, 1);
-    harness.mesh.reconfigure(changed(migrating, |settings| settings.migrating = false), harness.now, 0);
+    harness.reconfigure(changed(migrating, |settings| settings.migrating = false), 0);
     let actions: Vec<_> = harness.wait_ms(3000).into_iter().map(|(_, action)| action).collect();
     let reason = GoodbyeReason::KEY_RETIRED;
     assert_eq!(actions, [Action::Goodbye { link: open, reason }, down(open, 0, DownReason::Ended(reason))]);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use replink_transport::frame::{Flags, GoodbyeReason, ReplicaId, Version};
-use replink_transport::handshake::{Authentication, DialError, Side};
-use replink_transport::mesh::{Action, DownReason, Loss, MeshSettings, RETIRE_SPREAD};
+use replink_frame::{Flags, GoodbyeReason, ReplicaId, Version};
+use replink_handshake::{Authentication, DialError, Side};
 
-use crate::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, settings};
+use super::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, settings};
+use crate::proto::mesh::{Action, DownReason, Loss, MeshSettings, RETIRE_SPREAD};
 
 /// Returns settings without heartbeats, so that no pings appear among the actions.
 fn no_heartbeats() -> MeshSettings {
@@ -23,7 +23,7 @@ fn a_reload_does_not_reset_the_silence_timeout() {
     let mut harness = Harness::new(1, settings(2));
     harness.establish(&peer(0, Side::Acceptor), 9);
     harness.wait_ms(4000);
-    harness.mesh.reconfigure(settings(2), harness.now, 0);
+    harness.reconfigure(settings(2), 0);
     let silent = DownReason::Lost(Loss::Silent(Duration::from_secs(5)));
     let emitted = harness.wait_ms(1000);
     assert!(
@@ -40,7 +40,7 @@ fn a_new_max_age_applies_to_existing_links() {
         let mut harness = Harness::new(0, no_heartbeats());
         harness.actions();
         harness.establish(&changed(peer(1, Side::Dialer), |peer| peer.version = version), 1);
-        harness.mesh.reconfigure(aging.clone(), harness.now, 0);
+        harness.reconfigure(aging.clone(), 0);
         assert_eq!(harness.wait_ms(53_999), []);
         assert_eq!(dials(&harness.wait_ms(6001)), expected, "{version}");
     }
@@ -52,11 +52,7 @@ fn a_link_dialed_during_a_reload_is_renewed_for_the_new_flags() {
     let mut harness = Harness::new(0, no_heartbeats());
     assert_eq!(dials(&harness.wait_ms(0)), 1);
     harness.wait_ms(100);
-    harness.mesh.reconfigure(
-        changed(no_heartbeats(), |settings| settings.flags = Flags::SEALED),
-        harness.now,
-        0,
-    );
+    harness.reconfigure(changed(no_heartbeats(), |settings| settings.flags = Flags::SEALED), 0);
     for expected in [1, 0] {
         harness.establish(&peer(1, Side::Dialer), 1);
         assert_eq!(dials(&harness.wait(RETIRE_SPREAD)), expected, "once");
@@ -79,7 +75,7 @@ fn an_imported_link_counts_as_old() {
         harness.actions();
         let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
         harness.mesh.handle_imported(link, harness.now, harness.random);
-        harness.mesh.reconfigure(settings, harness.now, harness.random);
+        harness.reconfigure(settings, harness.random);
         assert_eq!(dials(&harness.wait_ms(1990)), 0, "not before reconnect_max");
         assert_eq!(dials(&harness.wait(age / 10 + Duration::from_secs(1))), expected);
     }
@@ -119,7 +115,7 @@ fn a_link_that_comes_up_with_a_retired_key_is_renewed() {
     harness.establish(&peer(1, Side::Dialer), 1);
     assert_eq!(dials(&harness.wait(age)), 1, "renewed for its age");
     let retired = changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    harness.mesh.reconfigure(retired, harness.now, harness.random);
+    harness.reconfigure(retired, harness.random);
     let (link, emitted) = harness.establish(&peer(1, Side::Dialer), 1);
     assert!(emitted.contains(&Action::Dial { peer: ReplicaId(1), lane: 0 }), "{emitted:?}");
     assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(link), "the link stays until its successor is up");
@@ -140,7 +136,7 @@ fn renewals_for_age_stay_spread_out_after_a_reload() {
         }
         harness.wait_ms(30_000);
         harness.random = harness.random.wrapping_add(1);
-        harness.mesh.reconfigure(aging(after), harness.now, harness.random);
+        harness.reconfigure(aging(after), harness.random);
         let mut times: Vec<_> = harness.wait_ms(71_000).into_iter().map(|(at, _)| at).collect();
         times.dedup();
         assert!(times.len() > 4, "{before} to {after}: {times:?}");
@@ -157,7 +153,7 @@ fn a_shorter_timeout_counts_from_the_reload() {
     let mut harness = Harness::new(1, slow);
     harness.establish(&peer(0, Side::Acceptor), 9);
     harness.wait_ms(12_000);
-    harness.mesh.reconfigure(settings(2), harness.now, 0);
+    harness.reconfigure(settings(2), 0);
     let is_down =
         |emitted: Vec<(_, Action)>| emitted.iter().any(|(_, action)| matches!(action, Action::Down { .. }));
     assert!(!is_down(harness.wait_ms(4900)));
@@ -169,9 +165,8 @@ fn a_shorter_timeout_counts_from_the_reload() {
 fn an_acceptor_delays_closing_a_link_with_a_retired_key() {
     let mut harness = Harness::new(1, no_heartbeats());
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.reconfigure(
+    harness.reconfigure(
         changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY])),
-        harness.now,
         harness.random,
     );
     assert_eq!(harness.wait(RETIRE_SPREAD * 9 / 10), []);
@@ -196,7 +191,7 @@ fn a_link_that_misses_a_new_requirement_is_renewed_or_closed() {
         harness.actions();
         let other = changed(peer(1 - local, side), |peer| peer.version = version);
         let (link, _) = harness.establish(&other, 9);
-        harness.mesh.reconfigure(settings.clone(), harness.now, harness.random);
+        harness.reconfigure(settings.clone(), harness.random);
         assert_eq!(dials(&harness.wait(RETIRE_SPREAD)), usize::from(dials_first));
         assert_eq!(harness.mesh.link(other.replica, 0), Some(link), "the link is still up");
         harness.wait(RETIRE_SPREAD + harness.mesh.settings().leave_max());
@@ -213,9 +208,9 @@ fn a_renewal_in_flight_is_not_cut_short_by_a_reload() {
         let mut harness = Harness::new(0, no_heartbeats());
         harness.actions();
         let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-        harness.mesh.reconfigure(optional.clone(), harness.now, random);
+        harness.reconfigure(optional.clone(), random);
         let begun = harness.wait_ms(1000).len();
-        harness.mesh.reconfigure(required.clone(), harness.now, random);
+        harness.reconfigure(required.clone(), random);
         assert_eq!(begun + dials(&harness.wait(RETIRE_SPREAD)), 1);
         harness.wait(RETIRE_SPREAD);
         assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(link), "random {random}");
@@ -231,7 +226,7 @@ fn a_dialer_renews_once_for_a_new_optional_flag() {
         harness.actions();
         let linked_peer = changed(peer(1, Side::Dialer), |peer| peer.flags = flags);
         let (link, _) = harness.establish(&linked_peer, 1);
-        harness.mesh.reconfigure(optional.clone(), harness.now, harness.random);
+        harness.reconfigure(optional.clone(), harness.random);
         assert!(expected == 0 || harness.until_next() > Duration::ZERO, "not all links at once");
         let emitted = harness.wait(RETIRE_SPREAD);
         assert_eq!(
@@ -243,7 +238,7 @@ fn a_dialer_renews_once_for_a_new_optional_flag() {
         if expected > 0 {
             // The peer does not support the flag, so there is no second renewal.
             harness.establish(&linked_peer, 1);
-            harness.mesh.reconfigure(optional.clone(), harness.now, harness.random);
+            harness.reconfigure(optional.clone(), harness.random);
             assert_eq!(dials(&harness.wait(RETIRE_SPREAD * 2)), 0);
         }
     }
@@ -254,7 +249,7 @@ fn the_next_backoff_uses_the_new_settings() {
     let mut harness = Harness::new(0, settings(2));
     harness.actions();
     let slow_backoff = changed(settings(2), |settings| settings.reconnect_min = Duration::from_secs(1));
-    harness.mesh.reconfigure(slow_backoff, harness.now, 0);
+    harness.reconfigure(slow_backoff, 0);
     harness.fail(1, None);
     assert!(harness.until_next() > Duration::from_millis(900), "{:?}", harness.until_next());
 }
@@ -264,7 +259,7 @@ fn links_are_handed_off_without_a_goodbye() {
     let mut harness = Harness::new(0, settings(2));
     harness.actions();
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    assert_eq!(harness.mesh.hand_over(harness.now), 1);
+    assert_eq!(harness.hand_over(), 1);
     let down = Action::Down { link, peer: ReplicaId(1), lane: 0, reason: DownReason::HandedOver };
     assert_eq!(harness.actions(), [Action::HandOver { link }, down]);
     assert!(harness.mesh.is_finished());
@@ -277,9 +272,9 @@ fn a_link_with_a_retired_key_is_closed_instead_of_handed_off() {
     harness.actions();
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     let retired = changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    harness.mesh.reconfigure(retired, harness.now, harness.random);
+    harness.reconfigure(retired, harness.random);
     harness.actions();
-    assert_eq!(harness.mesh.hand_over(harness.now), 0);
+    assert_eq!(harness.hand_over(), 0);
     assert_eq!(harness.actions(), [Action::Goodbye { link, reason: GoodbyeReason::KEY_RETIRED }]);
     assert!(!harness.mesh.is_finished());
 }
@@ -290,9 +285,9 @@ fn an_acceptor_that_hands_off_closes_retired_links_with_shutdown() {
     let mut harness = Harness::new(1, no_heartbeats());
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 1);
     let retired = changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    harness.mesh.reconfigure(retired, harness.now, harness.random);
+    harness.reconfigure(retired, harness.random);
     harness.actions();
-    assert_eq!(harness.mesh.hand_over(harness.now), 0);
+    assert_eq!(harness.hand_over(), 0);
     assert_eq!(harness.actions(), [Action::Goodbye { link, reason: GoodbyeReason::SHUTDOWN }]);
 }
 
@@ -304,7 +299,7 @@ fn a_peer_in_backoff_is_dialed_soon_after_a_reload() {
     harness.fail(1, Some(&DialError::NoSuchKey { keys: 1 })); // causes the slow wait
     let soon = harness.mesh.settings().reconnect_min;
     assert!(harness.until_next() > soon);
-    harness.mesh.reconfigure(settings(2), harness.now, harness.random);
+    harness.reconfigure(settings(2), harness.random);
     let next = harness.until_next();
     assert!(next <= soon && next > Duration::ZERO, "{next:?}: soon, and not all at once");
 }
@@ -316,8 +311,8 @@ fn a_closing_link_does_not_time_out_the_links_that_are_handed_off() {
     harness.actions();
     harness.establish(&peer(1, Side::Dialer), 1);
     let retired = changed(settings(2), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    harness.mesh.reconfigure(retired, harness.now, harness.random);
-    harness.mesh.hand_over(harness.now);
+    harness.reconfigure(retired, harness.random);
+    harness.hand_over();
     harness.wait_ms(2999);
     assert!(!harness.mesh.is_finished(), "the closing link gets all the time available");
     harness.wait_ms(1);
@@ -351,7 +346,7 @@ fn an_acceptor_waits_for_many_lanes_while_they_keep_arriving() {
     let mut harness = Harness::new(1, many);
     for key in [KEY, OTHER_KEY] {
         if key == OTHER_KEY {
-            harness.mesh.reconfigure(retired.clone(), harness.now, 0);
+            harness.reconfigure(retired.clone(), 0);
         }
         for number in 0..LANES {
             let is_other = |(_, action): &(_, Action)| match action {
@@ -365,7 +360,7 @@ fn an_acceptor_waits_for_many_lanes_while_they_keep_arriving() {
         }
     }
     // The wait is bounded. Otherwise reconnecting one lane repeatedly would keep a retired key in use.
-    harness.mesh.reconfigure(changed(retired, |settings| settings.keys = Some(vec![KEY])), harness.now, 0);
+    harness.reconfigure(changed(retired, |settings| settings.keys = Some(vec![KEY])), 0);
     for _ in 0..70 {
         harness.establish(&lane(0, KEY), 9);
         harness.wait_ms(1000);
@@ -386,7 +381,7 @@ fn a_dialer_gets_time_to_renew_all_its_lanes() {
     let mut harness = Harness::new(0, many.clone());
     harness.actions();
     (0..LANES).for_each(|number| drop(harness.establish(&lane(number, KEY), 1)));
-    harness.mesh.reconfigure(changed(many, |settings| settings.keys = Some(vec![OTHER_KEY])), harness.now, 0);
+    harness.reconfigure(changed(many, |settings| settings.keys = Some(vec![OTHER_KEY])), 0);
     for number in 0..LANES {
         let emitted = harness.wait_ms(100);
         let gives_up = |(_, action): &(_, Action)| {
@@ -403,11 +398,7 @@ fn links_of_other_peers_do_not_delay_retiring_a_key() {
     let quiet = changed(settings(3), |settings| settings.heartbeat_interval = Duration::ZERO);
     let mut harness = Harness::new(2, quiet.clone());
     let (retired, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.reconfigure(
-        changed(quiet, |settings| settings.keys = Some(vec![OTHER_KEY])),
-        harness.now,
-        0,
-    );
+    harness.reconfigure(changed(quiet, |settings| settings.keys = Some(vec![OTHER_KEY])), 0);
     harness.wait(RETIRE_SPREAD / 2);
     let key = Authentication::PreSharedKey(OTHER_KEY);
     harness.establish(&changed(peer(1, Side::Acceptor), |peer| peer.authentication = key), 8);

@@ -1,10 +1,10 @@
 //! Which links the settings admit, and the command policy.
 
-use replink_transport::frame::{Command, ReplicaId, Status};
-use replink_transport::handshake::{Authentication, Side};
-use replink_transport::mesh::{Action, CommandPolicy, Role, Verdict};
+use replink_frame::{Command, ReplicaId, Status};
+use replink_handshake::{Authentication, Side};
 
-use crate::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, settings};
+use super::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, settings};
+use crate::proto::mesh::{Action, CommandPolicy, Role, Verdict};
 
 /// K-3: a pair key authenticates only that pair, and the lane must be in range.
 #[test]
@@ -60,22 +60,6 @@ fn a_peer_with_too_many_closing_links_is_refused_as_busy() {
     assert!(admitted > 4, "a few reconnects are admitted");
     harness.wait(harness.mesh.settings().leave_max());
     assert!(!matches!(judge(&mut harness), Verdict::Refuse { .. }));
-}
-
-#[test]
-#[expect(deprecated, reason = "tests the deprecated methods")]
-fn the_deprecated_permission_checks_follow_the_policy() {
-    let settings = changed(settings(2), |settings| {
-        settings.members.insert(ReplicaId(0), Role::Standby);
-        settings.commands = settings.commands.deny(Role::Standby, Command::PREPARE);
-    });
-    assert!(!Harness::new(0, settings.clone()).mesh.we_may_send(Command::PREPARE));
-    let mut harness = Harness::new(1, settings);
-    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    assert!(harness.mesh.we_may_send(Command::PREPARE));
-    assert!(harness.mesh.may_send(link, Command::PING) && !harness.mesh.may_send(link, Command::PREPARE));
-    harness.mesh.shutdown(harness.now);
-    assert!(!harness.mesh.may_send(link, Command::PING), "the link is no longer up");
 }
 
 /// D-15: after a partition, the Finish of an abandoned connection can arrive after that of its replacement.

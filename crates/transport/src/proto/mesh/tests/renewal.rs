@@ -3,21 +3,21 @@
 
 use std::time::Duration;
 
-use replink_transport::frame::{GoodbyeReason, ReplicaId};
-use replink_transport::handshake::{Authentication, Peer, Side};
-use replink_transport::mesh::{Action, DownReason, LinkId, Loss, MeshSettings};
+use replink_frame::{GoodbyeReason, ReplicaId};
+use replink_handshake::{Authentication, Peer, Side};
 
-use crate::harness::{Harness, KEY, OTHER_KEY, changed, peer, settings};
+use super::harness::{Harness, KEY, OTHER_KEY, changed, peer, settings};
+use crate::proto::mesh::{Action, DownReason, LinkId, Loss, MeshSettings};
 
 #[test]
 fn an_acceptor_keeps_a_superseded_link_until_its_successor_arrives() {
     let mut harness = Harness::new(1, settings(2));
     let (old, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
     assert_eq!(harness.actions(), []);
     assert_eq!(harness.mesh.link(ReplicaId(0), 0), Some(old), "the old link is still up");
     // The link is not pinged after the peer's goodbye, even after a reload.
-    harness.mesh.reconfigure(settings(2), harness.now, 0);
+    harness.reconfigure(settings(2), 0);
     assert_eq!(harness.wait_ms(2000), []);
     let (new, actions) = harness.establish(&peer(0, Side::Acceptor), 9);
     let renewed = Action::Renewed { link: old, peer: ReplicaId(0), lane: 0, by: new };
@@ -40,7 +40,7 @@ fn a_dialer_keeps_a_superseded_link_only_while_renewing_it() {
         if renewing {
             assert_eq!(harness.wait(age).len(), 1, "the renewal is dialed");
         }
-        harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+        harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
         let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
         assert_eq!(harness.actions().contains(&goodbye), !renewing);
         assert_eq!(harness.mesh.link(ReplicaId(1), 0), renewing.then_some(old));
@@ -56,18 +56,15 @@ fn a_dialer_keeps_a_superseded_link_only_while_renewing_it() {
 fn awaiting_successor() -> (Harness, LinkId) {
     let mut harness = Harness::new(1, settings(2));
     let (old, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.reconfigure(
-        changed(settings(2), |settings| settings.keys = Some(vec![OTHER_KEY])),
-        harness.now,
-        harness.random,
-    );
+    harness
+        .reconfigure(changed(settings(2), |settings| settings.keys = Some(vec![OTHER_KEY])), harness.random);
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::KEY_RETIRED };
     while !harness.actions().contains(&goodbye) {
         harness.mesh.handle_activity(old, harness.now);
         harness.now += Duration::from_millis(100);
     }
-    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
-    harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
+    harness.handle_closed(old, DownReason::Lost(Loss::Ended), 0);
     assert_eq!(harness.actions(), [], "no Down: the dialer considers the link renewed");
     (harness, old)
 }
@@ -100,7 +97,7 @@ fn the_wait_for_an_announced_successor_is_bounded() {
     assert_eq!(emitted.iter().map(|(_, action)| action).collect::<Vec<_>>(), [&down(old)]);
 
     let (mut harness, old) = awaiting_successor();
-    harness.mesh.shutdown(harness.now);
+    harness.shutdown();
     assert_eq!(harness.actions(), [down(old)], "no successor can arrive after a shutdown");
     assert!(harness.mesh.is_finished());
 
@@ -130,15 +127,11 @@ fn both_ends_agree_on_renewed_or_down() {
         for replicas in [1, 2] {
             let members = settings(2).members.into_iter();
             let members = members.filter(|&(id, _)| replicas == 2 || id.0 == local).collect();
-            harness.mesh.reconfigure(
-                changed(settings(2), |settings| settings.members = members),
-                harness.now,
-                0,
-            );
+            harness.reconfigure(changed(settings(2), |settings| settings.members = members), 0);
         }
         let (new, actions) = harness.establish(&peer(other, side), 9);
         assert!(!actions.iter().any(|action| matches!(action, Action::Down { .. } | Action::Renewed { .. })));
-        harness.mesh.handle_goodbye(old, GoodbyeReason::OPERATOR, harness.now, 0);
+        harness.handle_goodbye(old, GoodbyeReason::OPERATOR, 0);
         assert_eq!(harness.actions(), [down(old, other)]);
         assert_eq!(harness.mesh.link(ReplicaId(other), 0), Some(new));
     }
@@ -150,7 +143,7 @@ fn replaced(settings: MeshSettings) -> (Harness, LinkId) {
     harness.actions();
     let (old, _) = harness.establish(&peer(1, Side::Dialer), 1);
     harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
     harness.actions();
     (harness, old)
 }
@@ -181,18 +174,18 @@ fn a_closing_link_that_makes_progress_gets_more_time() {
     assert_eq!(harness.wait(leave_max / 10).len(), 1, "a long stall closes the link");
 
     let (mut harness, old) = replaced(no_heartbeats());
-    harness.mesh.shutdown(harness.now);
+    harness.shutdown();
     assert!(sends_for(&mut harness, old, leave_max), "a shutdown extends no deadline");
 
     // A second renewal, as in a rollback, does not cut the first link short.
     let (mut harness, old) = replaced(no_heartbeats());
     let (third, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.handle_goodbye(LinkId(third.0 - 1), GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.handle_goodbye(LinkId(third.0 - 1), GoodbyeReason::SUPERSEDED, 0);
     assert!(!sends_for(&mut harness, old, leave_max * 20));
 
     // Without a successor, nothing shows that the peer is alive.
     let (mut harness, old) = replaced(no_heartbeats());
-    harness.mesh.handle_closed(LinkId(old.0 + 1), DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.handle_closed(LinkId(old.0 + 1), DownReason::Lost(Loss::Ended), 0);
     assert!(!sends_for(&mut harness, old, Duration::from_secs(59)));
     assert!(sends_for(&mut harness, old, Duration::from_secs(1)));
 }
@@ -205,7 +198,7 @@ fn a_link_is_not_renewed_for_its_age_while_an_older_one_closes() {
         harness.mesh.handle_send_progress(old, harness.now);
         assert_eq!(harness.wait(age), []);
     }
-    harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.handle_closed(old, DownReason::Lost(Loss::Ended), 0);
     assert!(matches!(harness.wait_ms(200)[..], [(_, Action::Dial { .. })]));
 }
 
@@ -219,9 +212,9 @@ fn a_link_with_a_retired_key_closes_within_a_minute() {
         let (old, _) = harness.establish(&peer(0, Side::Acceptor), 9);
         if closes_before {
             harness.establish(&with_the_other_key(0, Side::Acceptor), 9);
-            harness.mesh.reconfigure(only_other.clone(), harness.now, 0);
+            harness.reconfigure(only_other.clone(), 0);
         } else {
-            harness.mesh.reconfigure(only_other.clone(), harness.now, 0);
+            harness.reconfigure(only_other.clone(), 0);
             harness.establish(&with_the_other_key(0, Side::Acceptor), 9);
         }
         assert!(
@@ -238,9 +231,9 @@ fn a_link_with_a_retired_key_closes_within_a_minute() {
         let mut harness = Harness::new(1, slow(both.clone()));
         let (old, _) = harness.establish(&peer(0, Side::Acceptor), 9);
         harness.establish(&with_the_other_key(0, Side::Acceptor), 9);
-        harness.mesh.reconfigure(slow(only_other.clone()), harness.now, 0);
+        harness.reconfigure(slow(only_other.clone()), 0);
         if accepted_again {
-            harness.mesh.reconfigure(slow(both.clone()), harness.now, 0);
+            harness.reconfigure(slow(both.clone()), 0);
         }
         assert_eq!(sends_for(&mut harness, old, Duration::from_secs(200)), !accepted_again);
     }
@@ -260,17 +253,17 @@ fn a_link_whose_successor_is_gone_is_down() {
                 && !harness.mesh.is_leaving(new)
                 && !harness.mesh.is_leaving(LinkId(99))
         );
-        harness.mesh.handle_closed(new, DownReason::Lost(Loss::Ended), harness.now, 0);
+        harness.handle_closed(new, DownReason::Lost(Loss::Ended), 0);
         harness.actions();
-        harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+        harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
         let down = Action::Down { link: old, peer: other, lane: 0, reason: DownReason::Superseded };
         assert_eq!(harness.actions(), [down]);
     }
     let mut harness = Harness::new(1, no_heartbeats());
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.shutdown(harness.now);
+    harness.shutdown();
     harness.actions();
-    harness.mesh.handle_goodbye(link, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.handle_goodbye(link, GoodbyeReason::SUPERSEDED, 0);
     let reason = DownReason::Ended(GoodbyeReason::SHUTDOWN);
     assert_eq!(harness.actions(), [Action::Down { link, peer: ReplicaId(0), lane: 0, reason }]);
 }

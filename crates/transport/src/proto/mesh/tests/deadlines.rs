@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use replink_transport::frame::GoodbyeReason;
-use replink_transport::handshake::Side;
-use replink_transport::mesh::{Action, LinkId};
+use replink_frame::GoodbyeReason;
+use replink_handshake::Side;
 
-use crate::harness::{Harness, changed, peer, settings};
+use super::harness::{Harness, changed, peer, settings};
+use crate::proto::mesh::{Action, LinkId};
 
 /// Returns a dialer and an acceptor with this `heartbeat_interval` and `heartbeat_timeout`, each with one link.
 fn both_ends(interval: u64, timeout: u64) -> [(Harness, LinkId); 2] {
@@ -59,7 +59,7 @@ fn a_shutdown_takes_one_timeout_or_five_seconds_without_one() {
     for (interval, timeout, expected) in [(700, 3000, 3100), (0, 3000, 3100), (0, 0, 5100)] {
         for (mut harness, link) in both_ends(interval, timeout) {
             harness.wait_ms(100);
-            harness.mesh.shutdown(harness.now);
+            harness.shutdown();
             assert_eq!(close_of_busy_link(&mut harness, link), Some(expected));
         }
     }
@@ -69,7 +69,7 @@ fn a_shutdown_takes_one_timeout_or_five_seconds_without_one() {
 fn a_close_that_the_peer_begins_takes_one_timeout() {
     for (mut harness, link) in both_ends(700, 3000) {
         harness.wait_ms(100);
-        harness.mesh.handle_goodbye(link, GoodbyeReason::SHUTDOWN, harness.now, 0);
+        harness.handle_goodbye(link, GoodbyeReason::SHUTDOWN, 0);
         assert_eq!(close_of_busy_link(&mut harness, link), Some(3100));
     }
 }
@@ -77,9 +77,9 @@ fn a_close_that_the_peer_begins_takes_one_timeout() {
 #[test]
 fn the_peers_answer_does_not_restart_the_time_of_a_close() {
     for (mut harness, link) in both_ends(700, 3000) {
-        harness.mesh.shutdown(harness.now);
+        harness.shutdown();
         harness.wait_ms(2000);
-        harness.mesh.handle_goodbye(link, GoodbyeReason::SHUTDOWN, harness.now, 0);
+        harness.handle_goodbye(link, GoodbyeReason::SHUTDOWN, 0);
         assert_eq!(close_of_busy_link(&mut harness, link), Some(3000));
     }
 }
@@ -91,7 +91,7 @@ fn the_link_of_a_removed_peer_ends_after_one_timeout() {
         let removed = harness.mesh.links().next().unwrap().1.replica;
         let mut alone = harness.mesh.settings().clone();
         alone.members.remove(&removed);
-        harness.mesh.reconfigure(alone, harness.now, 0);
+        harness.reconfigure(alone, 0);
         assert_eq!(close_of_busy_link(&mut harness, link), Some(3100));
     }
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use replink_transport::frame::{GoodbyeReason, ReplicaId, Version};
-use replink_transport::handshake::{Authentication, Side};
-use replink_transport::mesh::{Action, DownReason, LinkId, Loss, MeshSettings, RETIRE_SPREAD, Verdict};
+use replink_frame::{GoodbyeReason, ReplicaId, Version};
+use replink_handshake::{Authentication, Side};
 
-use crate::harness::{Harness, OTHER_KEY, address, changed, peer, settings};
+use super::harness::{Harness, OTHER_KEY, address, changed, peer, settings};
+use crate::proto::mesh::{Action, DownReason, LinkId, Loss, MeshSettings, RETIRE_SPREAD, Verdict};
 
 const DIAL: Action = Action::Dial { peer: ReplicaId(1), lane: 0 };
 const SECOND: Duration = Duration::from_secs(1);
@@ -64,13 +64,13 @@ fn sends_until_closed(harness: &mut Harness, link: LinkId) -> Option<Duration> {
 fn a_dialer_renews_once_and_keeps_the_link_while_that_fails() {
     let (mut harness, old) = linked(Side::Dialer, no_heartbeats());
     renew_links(&mut harness);
-    harness.mesh.reconfigure(no_heartbeats(), harness.now, 0); // a further reload does not cancel it
+    harness.reconfigure(no_heartbeats(), 0); // a further reload does not cancel it
     assert_eq!(wait(&mut harness, RETIRE_SPREAD), [DIAL]);
     harness.fail(1, None);
     assert_eq!(wait(&mut harness, MINUTE), [DIAL]);
     assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(old));
     let (by, _) = harness.establish(&peer(1, Side::Dialer), 9);
-    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
     assert_eq!(harness.actions(), [Action::Renewed { link: old, peer: ReplicaId(1), lane: 0, by }]);
     assert_eq!(wait(&mut harness, MINUTE), [Action::Close { link: old }]);
 }
@@ -86,7 +86,7 @@ fn an_acceptor_asks_for_a_successor_once_the_dialer_would_renew_the_link() {
         assert_eq!(harness.until_next(), grace);
         assert_eq!(wait(&mut harness, grace), [request(old)]);
         let (by, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-        harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+        harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
         assert_eq!(harness.actions(), [Action::Renewed { link: old, peer: ReplicaId(0), lane: 0, by }]);
         assert_eq!(wait(&mut harness, MINUTE), [Action::Close { link: old }]);
     }
@@ -97,7 +97,7 @@ fn an_acceptor_does_not_ask_if_the_dialer_renews_the_link_first() {
     let (mut harness, old) = linked(Side::Acceptor, no_heartbeats());
     renew_links(&mut harness);
     harness.wait(RETIRE_SPREAD);
-    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
     assert_eq!(wait(&mut harness, 4 * SECOND + SECOND / 2), []);
     harness.establish(&peer(0, Side::Acceptor), 9);
     assert_eq!(wait(&mut harness, MINUTE), [Action::Close { link: old }]);
@@ -167,7 +167,7 @@ fn a_retired_key_takes_precedence_over_a_request() {
     harness.wait(MINUTE);
     harness.mesh.renew_links(harness.now, 0);
     let retired = changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    harness.mesh.reconfigure(retired, harness.now, u64::MAX);
+    harness.reconfigure(retired, u64::MAX);
     assert_eq!(wait(&mut harness, RETIRE_SPREAD + SECOND), []);
     assert_eq!(wait(&mut harness, SECOND), [request(link)]);
     assert_eq!(

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use replink_transport::frame::{Command, GoodbyeReason, ReplicaId, Version};
-use replink_transport::handshake::Side;
-use replink_transport::mesh::{Action, DownReason, Loss, MeshSettings, MeshWarning};
+use replink_frame::{Command, GoodbyeReason, ReplicaId, Version};
+use replink_handshake::Side;
 
-use crate::harness::{Harness, address, changed, peer, settings};
+use super::harness::{Harness, address, changed, peer, settings};
+use crate::proto::mesh::{Action, DownReason, Loss, MeshSettings, MeshWarning};
 
 fn warnings(actions: impl IntoIterator<Item = Action>) -> Vec<MeshWarning> {
     let warning = |action| match action {
@@ -23,7 +23,7 @@ fn denied_commands_are_reported_per_peer_and_command() {
         for command in [Command::PREPARE, Command::PREPARE_OK] {
             for first in [true, false] {
                 let (link, _) = harness.establish(&peer(replica, Side::Acceptor), 9);
-                harness.mesh.handle_fault(link, DownReason::Denied(command), harness.now, 0);
+                harness.handle_fault(link, DownReason::Denied(command), 0);
                 let denied = MeshWarning::Denied { peer: ReplicaId(replica), address: address(9), command };
                 assert_eq!(denied.peer(), ReplicaId(replica));
                 let expected = if first { vec![denied] } else { vec![] };
@@ -60,13 +60,9 @@ fn a_process_that_keeps_moving_is_not_a_clone() {
     for from in [7, 8, 9] {
         assert_eq!(warnings(harness.take_over(&zero, from)), []);
     }
-    harness.mesh.reconfigure(settings(2), harness.now, 0);
-    harness.mesh.reconfigure(
-        changed(settings(2), |settings| _ = settings.members.remove(&ReplicaId(0))),
-        harness.now,
-        0,
-    );
-    harness.mesh.reconfigure(settings(2), harness.now, 0);
+    harness.reconfigure(settings(2), 0);
+    harness.reconfigure(changed(settings(2), |settings| _ = settings.members.remove(&ReplicaId(0))), 0);
+    harness.reconfigure(settings(2), 0);
     harness.actions();
     for from in [9, 8] {
         assert_eq!(warnings(harness.take_over(&zero, from)), []);
@@ -80,7 +76,7 @@ fn a_denied_command_on_a_closing_link_is_reported() {
     let (old, _) = harness.establish(&peer(0, Side::Acceptor), 9);
     harness.establish(&peer(0, Side::Acceptor), 9);
     let reason = DownReason::Denied(Command::PREPARE);
-    harness.mesh.handle_fault(old, reason, harness.now, 0);
+    harness.handle_fault(old, reason, 0);
     let emitted = harness.actions();
     assert!(
         emitted.contains(&Action::Down { link: old, peer: ReplicaId(0), lane: 0, reason }),
@@ -111,7 +107,7 @@ fn an_absent_peer_is_reported_every_minute() {
     );
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
     assert_eq!(emitted(&mut harness, 100), []);
-    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.handle_closed(link, DownReason::Lost(Loss::Ended), 0);
     assert_eq!(emitted(&mut harness, 31), [(230, absent)]);
 }
 
@@ -120,7 +116,7 @@ fn an_absent_peer_is_reported_every_minute() {
 fn reloads_do_not_hide_an_absent_peer() {
     let mut harness = Harness::new(1, settings(2));
     let mut emitted = |settings: MeshSettings| {
-        harness.mesh.reconfigure(settings, harness.now, harness.random);
+        harness.reconfigure(settings, harness.random);
         harness.wait_ms(20_000).into_iter().filter(|(_, action)| matches!(action, Action::Warn(_))).count()
     };
     assert_eq!([(); 5].map(|()| emitted(settings(2))), [1, 0, 0, 1, 0], "after 5 s, and a minute later");
@@ -146,7 +142,7 @@ fn the_wait_for_lanes_starts_with_the_first_link() {
     assert_eq!(harness.wait_ms(2000).len(), 1);
     for _ in 0..3 {
         let up = harness.mesh.link(ReplicaId(0), 1).unwrap();
-        harness.mesh.handle_closed(up, DownReason::Lost(Loss::Ended), harness.now, 0);
+        harness.handle_closed(up, DownReason::Lost(Loss::Ended), 0);
         harness.establish(&lane(1), 9);
         let emitted = harness.wait_ms(5000);
         assert!(!emitted.iter().any(|(_, action)| matches!(action, Action::Warn(_))), "{emitted:?}");
@@ -159,9 +155,9 @@ fn absence_is_counted_from_the_goodbye() {
     let mut harness =
         Harness::new(1, changed(settings(2), |settings| settings.heartbeat_interval = Duration::ZERO));
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.handle_goodbye(link, GoodbyeReason::SHUTDOWN, harness.now, 0);
+    harness.handle_goodbye(link, GoodbyeReason::SHUTDOWN, 0);
     harness.wait_ms(4000);
-    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.handle_closed(link, DownReason::Lost(Loss::Ended), 0);
     assert_eq!(harness.wait_ms(25_900), []);
     assert_eq!(warnings(harness.wait_ms(100).into_iter().map(|(_, action)| action)).len(), 1);
 }
@@ -184,14 +180,14 @@ fn renewals_through_a_nat_with_two_addresses_are_not_clones() {
             harness.mesh.handle_ping_sent(old, counter, harness.now);
             harness.wait_ms(1);
             if let Goodbye::Early = goodbye {
-                harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+                harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
             }
             let (new, mut actions) = harness.establish(&zero, from);
             if !matches!(goodbye, Goodbye::Early) {
                 harness.mesh.handle_pong(old, counter, harness.now); // a heartbeat from before the renewal
             }
             if let Goodbye::Late = goodbye {
-                harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+                harness.handle_goodbye(old, GoodbyeReason::SUPERSEDED, 0);
             }
             actions.extend(harness.actions());
             assert_eq!(warnings(actions), []);

@@ -1,0 +1,156 @@
+//! What the mesh reports for a link that ends with unread or unsent frames (D-14, R-3).
+
+use replink_frame::{Flags, GoodbyeReason};
+use replink_handshake::{Peer, Side};
+
+use super::harness::{Harness, changed, peer, settings};
+use crate::proto::codec::{Inbound, Outbound, OutboundLimits};
+use crate::proto::exchange::tests::session;
+use crate::proto::live::chain::Names;
+use crate::proto::mesh::{Action, DownReason, Input, LastInput, LinkFacts, LinkId, Loss};
+
+const SHUT_DOWN: DownReason = DownReason::Ended(GoodbyeReason::SHUTDOWN);
+const REMOVED: DownReason = DownReason::Ended(GoodbyeReason::OPERATOR);
+const SUPERSEDED: DownReason = DownReason::Superseded;
+const UNFINISHED: DownReason = DownReason::Lost(Loss::Unfinished);
+const CUT: DownReason = DownReason::Lost(Loss::Ended);
+/// The reason of the link that has renewed the failed one.
+const GAP: DownReason = DownReason::Lost(Loss::OlderLinkFailed);
+
+/// Each cause, the link's frames, and the reasons of all `Down` actions. A renewal without a loss has none.
+const TABLE: &[(Cause, Frames, &[DownReason])] = &[
+    (Cause::ShutdownIsAnswered, Frames::None, &[SHUT_DOWN]),
+    (Cause::ShutdownIsAnswered, Frames::Queued, &[SHUT_DOWN]),
+    (Cause::ShutdownIsOverdue, Frames::None, &[SHUT_DOWN]),
+    (Cause::ShutdownIsOverdue, Frames::Queued, &[SHUT_DOWN]),
+    (Cause::ShutdownIsOverdue, Frames::Unread, &[UNFINISHED]),
+    (Cause::ShutdownIsOverdue, Frames::StillArriving, &[UNFINISHED]),
+    (Cause::ShutdownIsOverdue, Frames::UnseenPings, &[SHUT_DOWN]),
+    (Cause::ShutdownIsOverdue, Frames::UnseenFrame, &[UNFINISHED]),
+    (Cause::ShutdownIsCut, Frames::None, &[SHUT_DOWN]),
+    (Cause::ShutdownIsCut, Frames::Unread, &[CUT]),
+    (Cause::RemovalIsOverdue, Frames::None, &[REMOVED]),
+    (Cause::RemovalIsOverdue, Frames::Unread, &[UNFINISHED]),
+    (Cause::PeerRestarts, Frames::None, &[SUPERSEDED]),
+    (Cause::PeerRestarts, Frames::Unread, &[UNFINISHED]),
+    (Cause::PeerRestarts, Frames::UnseenPings, &[SUPERSEDED]),
+    (Cause::PeerRestarts, Frames::UnseenFrame, &[UNFINISHED]),
+    (Cause::RenewalIsAnswered, Frames::None, &[]),
+    (Cause::RenewalIsAnswered, Frames::Queued, &[GAP]),
+    (Cause::RenewalIsAnswered, Frames::InSocket, &[GAP]),
+    (Cause::RenewalIsCut, Frames::None, &[GAP, CUT]),
+    (Cause::UnnamedRenewalIsCut, Frames::None, &[CUT]),
+];
+
+/// Why the link closes, and how that ends: with the peer's goodbye, at its time limit, or with the end of the stream.
+#[derive(Clone, Copy, Debug)]
+enum Cause {
+    ShutdownIsAnswered,
+    ShutdownIsOverdue,
+    ShutdownIsCut,
+    RemovalIsOverdue,
+    PeerRestarts,
+    RenewalIsAnswered,
+    RenewalIsCut,
+    /// The peer lacks the flag `renewal`, so its new link may be a reconnection.
+    UnnamedRenewalIsCut,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Frames {
+    None,
+    Unread,
+    /// The embedder takes a frame just before the time limit.
+    StillArriving,
+    /// The owner is busy, and later finds this input.
+    UnseenPings,
+    UnseenFrame,
+    Queued,
+    InSocket,
+}
+
+impl Frames {
+    fn facts(self, harness: &Harness) -> LinkFacts {
+        let time_limit = harness.now + harness.mesh.settings().leave_max();
+        LinkFacts {
+            input: match self {
+                Self::Unread => Input::Unread,
+                Self::UnseenPings | Self::UnseenFrame => Input::Unseen,
+                _ => Input::Taken,
+            },
+            last_frame: (self == Self::StillArriving).then_some(time_limit),
+            has_queued_frames: self == Self::Queued,
+            has_frames_in_socket: self == Self::InSocket,
+        }
+    }
+}
+
+impl Cause {
+    fn dialer(self) -> Peer {
+        let flags = if matches!(self, Self::UnnamedRenewalIsCut) { Flags::NONE } else { Flags::RENEWAL };
+        changed(peer(0, Side::Acceptor), |peer| peer.flags = flags)
+    }
+
+    /// Ends `link`, which has these `names`, and returns all actions.
+    fn end(self, harness: &mut Harness, link: LinkId, names: Names) -> Vec<Action> {
+        let dialer = self.dialer();
+        let mut actions = Vec::new();
+        match self {
+            Self::ShutdownIsAnswered | Self::ShutdownIsOverdue | Self::ShutdownIsCut => harness.shutdown(),
+            Self::RemovalIsOverdue => {
+                harness.reconfigure(changed(settings(2), |settings| _ = settings.members.pop_first()), 0);
+            }
+            Self::PeerRestarts => {
+                return harness.establish(&changed(dialer, |peer| peer.incarnation += 1), 1).1;
+            }
+            Self::RenewalIsAnswered | Self::RenewalIsCut => {
+                actions = harness.establish_named(&dialer, 1, Names { own: None, predecessor: names.own }).1;
+            }
+            Self::UnnamedRenewalIsCut => actions = harness.establish(&dialer, 1).1,
+        }
+        match self {
+            Self::ShutdownIsOverdue | Self::RemovalIsOverdue => {
+                harness.now += harness.mesh.settings().leave_max();
+                return harness.actions();
+            }
+            Self::ShutdownIsAnswered => harness.handle_goodbye(link, GoodbyeReason::SHUTDOWN, 0),
+            Self::RenewalIsAnswered => harness.handle_goodbye(link, GoodbyeReason::SUPERSEDED, 0),
+            _ => {}
+        }
+        harness.handle_closed(link, CUT, 0);
+        actions.extend(harness.actions());
+        actions
+    }
+}
+
+/// Only a real handshake yields a name.
+fn names_of_a_first_link() -> Names {
+    let limits = OutboundLimits::default();
+    let (receiving, sending) = session().split();
+    Names::new(&Inbound::new(receiving, limits.frame_size), &Outbound::new(sending, limits), None)
+}
+
+/// Returns the reasons that the embedder sees. It settles those that are open, as the link's owner would.
+fn reported_reasons(cause: Cause, frames: Frames) -> Vec<DownReason> {
+    let mut harness = Harness::new(1, settings(2));
+    let names = names_of_a_first_link();
+    let (link, _) = harness.establish_named(&cause.dialer(), 1, names);
+    harness.facts.insert(link, frames.facts(&harness));
+    let actions = cause.end(&mut harness, link, names);
+
+    let found = LastInput { has_unread_frame: frames == Frames::UnseenFrame, last_frame: None, end: None };
+    let settle = |action| match action {
+        Action::Down { link, reason, .. } => {
+            Some(harness.open_reasons.get(&link).map_or(reason, |open| open.settle(&found)))
+        }
+        _ => None,
+    };
+    actions.into_iter().filter_map(settle).collect()
+}
+
+#[test]
+fn the_reported_reason_follows_from_the_cause_and_the_frames() {
+    for &(cause, frames, expected) in TABLE {
+        assert_eq!(reported_reasons(cause, frames), expected, "{cause:?} with {frames:?}");
+    }
+}

@@ -1,4 +1,4 @@
-//! Compares what a node needs with the process's limits on file descriptors and threads.
+//! A node's limits on file descriptors and threads, and their comparison with those of the process.
 //!
 //! Usage is read from `/proc` and `/sys/fs/cgroup`. Whatever cannot be read there counts as unused or
 //! unlimited.
@@ -9,6 +9,14 @@ use std::path::Path;
 use rustix::process::{Resource, getrlimit, getuid};
 
 use crate::report::warning::Warning;
+
+/// The most links that may be in the delivery queue of one peer and lane.
+///
+/// A queued link keeps its descriptor even after its connection has ended. Without a limit, a peer could
+/// stall the oldest link and reconnect until this node runs out of descriptors.
+///
+/// Unauthenticated links do not count against an authenticated peer, so a queue can hold twice this many.
+pub(super) const QUEUED_LINKS_MAX: usize = 16;
 
 /// Descriptors needed beyond one per link: for handshakes, renewals, lookups and reading a reloaded file.
 const SPARE_DESCRIPTORS: u64 = 16;

@@ -318,8 +318,8 @@ fn a_paused_link_is_resumed_after_the_last_guard() {
                 [thread::spawn(move || drop(first)), thread::spawn(move || drop(Pause::new(lane, target)))];
 
             // This is what `Shard::decode` does for a frame.
-            let gate = &shared.lane.gate;
-            let stops = || gate.is_closed() && gate.wait(mailboxes.resumer(&shared.owner));
+            let pauses = &shared.lane.pauses;
+            let stops = || pauses.is_paused() && pauses.wait(mailboxes.resumer(&shared.owner));
             let mut is_stopped = stops();
             if moves {
                 assert!(mailboxes.transfer(1, link, Some(0)).is_ok());

@@ -57,6 +57,7 @@ mod loom_tests;
 mod mailbox;
 mod options;
 mod ping_log;
+mod resolver;
 mod room;
 mod settings;
 mod shard;
@@ -88,11 +89,11 @@ use crate::proto::endpoint::EndpointError;
 use crate::proto::exchange::EntropyError;
 use crate::report::own_address::OwnAddressWatch;
 use crate::security::SecurityStatus;
-use control::resolver::system_resolver;
 use control::{Control, Startup};
 use hand_off::collector::InheritedLinks;
 use limits::ThreadBudget;
 use mailbox::Mailboxes;
+use resolver::system_resolver;
 use settings::Settings;
 use shared::Shared;
 
@@ -102,7 +103,6 @@ pub use crate::report::stats::{
     ShardStats,
 };
 pub use crate::report::warning::Warning;
-pub use control::resolver::{Resolver, ResolverAnswer};
 pub use destination::To;
 pub use event::{Event, LinkDown, LinkUp, Refusal, Reloaded, Unreachable};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
@@ -114,6 +114,7 @@ pub use handle::{Handle, WhenUp};
 pub use lane::Pause;
 pub use link_sender::{LinkSender, WhenDrained};
 pub use options::{BUSY_MAX, NodeOptions, Placement};
+pub use resolver::{Resolver, ResolverAnswer};
 pub use settings::ReloadError;
 pub(crate) use shard::runtime;
 pub use shard::{Events, Shard};

@@ -34,19 +34,12 @@ use std::time::Instant;
 use replink_frame::ReplicaId;
 use replink_handshake::{Authentication, Peer};
 
+use crate::node::limits::QUEUED_LINKS_MAX;
 use crate::node::link::{Ending, SharedLink};
 use crate::os::driver::Socket;
 use crate::proto::live::ack_timeout::AckTimeout;
 use crate::proto::mesh::LinkId;
 use crate::proto::peer_lane::PeerLane;
-
-/// The most links that may be in the delivery queue of one peer and lane.
-///
-/// A queued link keeps its descriptor even after its connection has ended. Without a limit, a peer could
-/// stall the oldest link and reconnect until this node runs out of descriptors.
-///
-/// Unauthenticated links do not count against an authenticated peer, so a queue can hold twice this many.
-pub(in crate::node) const QUEUED_LINKS_MAX: usize = 16;
 
 /// The most probes served at once.
 const PROBES_MAX: usize = 16;

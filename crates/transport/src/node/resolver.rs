@@ -17,6 +17,9 @@ use crate::node::mailbox::Resolution;
 use crate::proto::mesh::Warned;
 use crate::sys::start_thread;
 
+/// Operators filter their logs by this released name.
+const LOG_TARGET: &str = "replink_transport::node::control::resolver";
+
 /// The shortest time between two lookups of one name, however often its replica is unreachable.
 const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
@@ -29,7 +32,7 @@ pub type Resolver = Arc<dyn Fn(&Address, ResolverAnswer) -> io::Result<()> + Sen
 pub type ResolverAnswer = Box<dyn FnOnce(io::Result<Vec<SocketAddr>>) + Send>;
 
 /// Returns the operating system's resolver, running on at most `threads_max` threads.
-pub(in crate::node) fn system_resolver(threads_max: u64) -> Resolver {
+pub(super) fn system_resolver(threads_max: u64) -> Resolver {
     threaded_resolver(threads_max, |name| Ok(name.to_socket_addrs()?.collect()))
 }
 
@@ -42,7 +45,7 @@ struct LookupQueue {
 
 /// Turns a blocking lookup function into a [`Resolver`] with up to `threads_max` threads, which exit when
 /// idle.
-pub(in crate::node) fn threaded_resolver(
+pub(super) fn threaded_resolver(
     threads_max: u64,
     look_up: impl Fn(&Address) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
 ) -> Resolver {
@@ -220,7 +223,7 @@ impl AddressBook {
             if let Err(error) = started
                 && source.warned.is_due((), now)
             {
-                tracing::warn!(%peer, "can't start a lookup of {}: {error}", source.configured);
+                tracing::warn!(target: LOG_TARGET, %peer, "can't start a lookup of {}: {error}", source.configured);
             }
         }
     }
@@ -240,7 +243,7 @@ impl AddressBook {
         }
         let error = match result {
             Ok(found) if !found.is_empty() => {
-                tracing::debug!(%peer, ?found, "resolved {name}");
+                tracing::debug!(target: LOG_TARGET, %peer, ?found, "resolved {name}");
                 (source.resolved, source.warned) = (found, Warned::default());
                 return entry.merge_sources();
             }
@@ -249,7 +252,7 @@ impl AddressBook {
         };
         // With `cluster.listen` set, a replica's own name need not resolve on its own machine.
         if peer != self.local && source.warned.is_due((), now) {
-            tracing::warn!(%peer, "can't look up {name}: {error}");
+            tracing::warn!(target: LOG_TARGET, %peer, "can't look up {name}: {error}");
         }
         false
     }

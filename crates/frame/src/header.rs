@@ -270,6 +270,15 @@ mod tests {
     }
 
     #[test]
+    fn a_mutable_view_changes_the_bytes_in_place() {
+        let mut bytes = [0; HEADER_SIZE];
+        GenericHeader::view_mut(&mut bytes).reserved_command[1] = 7;
+        let mut expected = [0; HEADER_SIZE];
+        expected[129] = 7;
+        assert_eq!(bytes, expected);
+    }
+
+    #[test]
     fn writing_fields_changes_only_their_bytes() {
         let vote = Vote { granted: 1, term: 0x0302.into() };
         let mut header = GenericHeader::view(&[0xff; HEADER_SIZE]).with_fields(&vote);

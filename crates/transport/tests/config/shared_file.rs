@@ -186,6 +186,22 @@ fn parse_with_roster(text: &str, own_keys: &[&str]) -> Result<Config, ConfigErro
 }
 
 #[test]
+fn default_nodes_apply_only_to_a_file_without_a_roster() {
+    let sources = Fake::default().variable(SECRET.as_bytes());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let load = |text: &str, nodes: &[NodeConfig]| {
+        std::fs::write(&file, text).unwrap();
+        Config::load_with_default_nodes(&file, &sources, nodes).map(|config| config.nodes)
+    };
+    let without_roster = "[cluster]\nname = 'orders'\n";
+    assert_eq!(load(without_roster, &roster_in_code()).unwrap(), roster_in_code());
+    assert!(load(without_roster, &[]).unwrap_err().to_string().contains("cluster.nodes"));
+
+    let with_roster = text("", "", "", "");
+    assert_eq!(load(&with_roster, &roster_in_code()).unwrap(), load(&with_roster, &[]).unwrap());
+}
+
+#[test]
 fn the_roster_in_code_replaces_one_in_the_servers_format() {
     let similar = ["[{ id = 7, address = '10.0.0.1:80', replica_port = 7400 }]", "[]"];
     for nodes in FOREIGN_ROSTERS.into_iter().chain(similar) {

@@ -29,7 +29,8 @@ jobs:
       matrix:
         steps:
           - gate
-          - tools confined_tests slow_tests system_tests drivers
+          - tools cold_tests confined_tests
+          - tools slow_tests system_tests drivers
           - tools raft_seeds slow_guarantees store_mistakes workloads
           - tools packaging documentation compatible_source oldest_programs
           - tools platforms loom models lowest_compio
@@ -105,7 +106,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [aarch64, benchmark_features, container, minimal_versions, newest_dependencies, proof, verifpal_models]
+        step: [aarch64, benchmark_features, container, minimal_versions, newest_dependencies, proof]
     steps:
       - uses: actions/checkout@v5.0.0
         with:

@@ -83,10 +83,3 @@ pub fn processor_time(process: u32) -> Option<u64> {
     let fields = stat(process)?;
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
-
-/// Returns the memory used by all TCP sockets on the machine, in bytes.
-pub fn socket_memory() -> Option<u64> {
-    let text = fs::read_to_string("/proc/net/sockstat").ok()?;
-    let line = text.lines().find(|line| line.starts_with("TCP:"))?;
-    Some(line.split_whitespace().last()?.parse::<u64>().ok()? * 4096)
-}

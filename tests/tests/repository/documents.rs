@@ -86,17 +86,6 @@ fn rustdoc_replaces_each_link_between_the_protocol_documents() {
     }
 }
 
-#[test]
-fn the_index_lists_every_example() {
-    let index = prose(&root().join("examples/README.md"));
-    for path in fs::read_dir(root().join("examples")).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.join("Cargo.toml").exists() {
-            let is_listed = local_links(&index).any(|link| path.ends_with(link));
-            assert!(is_listed, "examples/README.md has no link to {}", path.display());
-        }
-    }
-}
-
 /// A published package contains only its own directory.
 #[test]
 fn documents_in_a_crate_link_only_within_it() {

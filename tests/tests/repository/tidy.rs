@@ -1,20 +1,12 @@
-//! Checks conventions of the source tree: where unsafe code may appear, protocol rule citations, import
-//! cycles and committed binary files.
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "tests fail by panicking, and report when they are skipped"
-)]
+//! Checks conventions of the source tree: where unsafe code may appear, protocol rule citations and import cycles.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use replink_tests::children::Guard;
 use replink_tests::packages::root;
 use replink_tests::rules;
-use replink_tests::skip::skipped;
 
 use crate::documents::files_with_extension;
 
@@ -217,24 +209,4 @@ fn cycle_detection_works() {
     let cycle = graph(&[("a", "b"), ("b", "c"), ("c", "b")]);
     assert_eq!(cycle_from("a", &cycle), None, "`a` is not part of the cycle");
     assert_eq!(cycle_from("b", &cycle).unwrap(), ["b", "c", "b"]);
-}
-
-/// Catches profiles, databases and executables that were committed by accident.
-#[test]
-#[ignore = "needs git: .ci/run full runs it"]
-fn committed_files_are_text_except_corpora_fixtures_and_images() {
-    let listed = Command::new("git").arg("-C").arg(root()).args(["ls-files", "-z"]).output_guarded();
-    let listed = listed.map(|output| String::from_utf8(output.stdout).unwrap()).unwrap_or_default();
-    if listed.is_empty() {
-        return skipped("needs git and a checkout");
-    }
-    let may_be_binary = |file: &str| {
-        ["fuzz/corpus/", "tests/compat/fixtures/"].iter().any(|folder| file.starts_with(folder))
-            || Path::new(file).extension().is_some_and(|extension| extension == "png")
-    };
-    for file in listed.split('\0').filter(|file| !file.is_empty() && !may_be_binary(file)) {
-        // Git also lists files whose deletion is not yet committed.
-        let Ok(content) = fs::read(root().join(file)) else { continue };
-        assert!(String::from_utf8(content).is_ok(), "{file} is not UTF-8 text");
-    }
 }

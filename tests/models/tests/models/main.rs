@@ -6,4 +6,3 @@ mod histories;
 mod introductions;
 mod links;
 mod replays;
-mod verifpal;

@@ -1,5 +1,5 @@
 //! A server that accepts its sockets itself, and authenticates each.
-#![expect(clippy::missing_errors_doc, reason = "the README quotes this file")]
+#![expect(clippy::missing_errors_doc, reason = "the manual quotes this file")]
 
 pub mod duplicates;
 

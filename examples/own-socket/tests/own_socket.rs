@@ -1,4 +1,4 @@
-//! Runs the example, and checks what the README says about duplicates of a socket.
+//! Runs the example, and checks what `docs/own-links.md` says about duplicates of a socket.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::io::Write;

@@ -1,5 +1,11 @@
 //! The interface between a node and the message layer in `replink-requests`. It may change in any release.
 //!
+//! A *layer* is the `Messenger` or `Cluster` on one shard. Its *items* are messages, requests and replies.
+//!
+//! Here, a *pause* is how a layer prepares for a hand-off: it finishes the work in flight, and then its shard stops reading.
+//! That has nothing to do with `Handle::pause`, with which a server holds back one lane. A pause goes through numbered
+//! *stages*, each of which stops more of the peers' traffic. `Stage` in `replink-requests` defines them.
+//!
 //! No method blocks, and only [`LinkQueue::write`] encrypts or writes. The layer can therefore call the others
 //! while its caller holds a lock.
 
@@ -16,6 +22,8 @@ use crate::proto::mesh::{LinkId, Role};
 
 /// The node beneath a message layer.
 pub trait Host: Send + Sync {
+    // The node and its settings.
+
     /// Returns this node's replica ID.
     fn replica(&self) -> ReplicaId;
 
@@ -33,18 +41,31 @@ pub trait Host: Send + Sync {
         true
     }
 
-    /// Returns the send queue of `link`, unless the link has ended or been replaced.
-    fn link(&self, link: LinkId) -> Option<Arc<dyn LinkQueue>>;
-
-    /// Returns whether any link may still accept frames.
-    fn has_links(&self) -> bool;
-
     /// Returns the settings of the last accepted reload.
     fn settings(&self) -> HostSettings;
 
     /// Returns a number that changes whenever [`Host::settings`] may have, and when another shard adopts a link on the
     /// default lane of this layer's shard.
     fn settings_version(&self) -> u64;
+
+    // Links.
+
+    /// Returns the send queue of `link`, unless the link has ended or been replaced.
+    fn link(&self, link: LinkId) -> Option<Arc<dyn LinkQueue>>;
+
+    /// Returns whether any link may still accept frames.
+    fn has_links(&self) -> bool;
+
+    /// Returns the shard that owns the link to `peer` on `lane`, if that is not this layer's shard. The default suits a
+    /// host with one shard.
+    fn other_owner(&self, _peer: ReplicaId, _lane: u16) -> Option<usize> {
+        None
+    }
+
+    /// Lets the node close a lane to a removed member before the grace period is over.
+    fn release(&self, peer: ReplicaId, lane: u16);
+
+    // Traffic, across all shards.
 
     /// Reserves a period of `length` in the node's schedule for bulk traffic. Returns its start, which is
     /// `earliest` or later. Periods never overlap, whichever shard reserves them.
@@ -53,13 +74,15 @@ pub trait Host: Send + Sync {
     /// Counts an item that was refused because its queue was full.
     fn count_backpressure(&self);
 
-    /// Lets the node close a lane to a removed member before the grace period is over.
-    fn release(&self, peer: ReplicaId, lane: u16);
+    // A hand-off to another process.
 
-    /// Returns the shard that owns the link to `peer` on `lane`, if that is not this layer's shard. The default suits a
+    /// Records that this layer is ready to enter the given stage of its pause. Returns whether the layers of all shards
+    /// are. If not, the last of them wakes this one.
+    ///
+    /// A layer that went ahead would keep its peers waiting until the slowest shard had drained. The default suits a
     /// host with one shard.
-    fn other_owner(&self, _peer: ReplicaId, _lane: u16) -> Option<usize> {
-        None
+    fn reach_stage(&self, _stage: u8) -> bool {
+        true
     }
 
     /// Makes a hand-off pass on only `links`, and close the other links of this layer's shard. `undelivered` is the
@@ -70,11 +93,7 @@ pub trait Host: Send + Sync {
     /// transfers never fail.
     fn count_in_flight(&self, _link: LinkId, _items: u64) {}
 
-    /// Records that this layer is ready for the stage of a pause with this number. Returns whether the layers of all
-    /// shards are. If not, the last of them wakes this one. The default suits a host with one shard.
-    fn reach_stage(&self, _stage: u8) -> bool {
-        true
-    }
+    // A shutdown.
 
     /// Asks the layers of all shards to shut down by `deadline`, through [`HostSettings::shutdown_by`].
     fn announce_shutdown(&self, deadline: Instant);

@@ -117,27 +117,30 @@ impl<S: Socket> SimulatedExport<S> {
         Collected::default()
     }
 
-    /// Serializes each exported link for the process that chose `nonce`, and passes it to `give`.
+    /// Serializes each exported link for the process that chose `nonce`, and passes it to `send`.
     ///
-    /// `name` must identify a socket uniquely and identically in both processes. If `give` fails, that link
-    /// is closed. Returns the number of links taken, and the errors of the others.
+    /// `socket_id` must identify a socket uniquely and identically in both processes. If `send` fails, that link
+    /// is closed. Returns the number of links that live on in the successor, and the errors of the others.
     pub fn give(
         self,
         nonce: &[u8; 32],
-        name: impl Fn(&S) -> Vec<u8>,
-        mut give: impl FnMut(&S, &[u8]) -> Result<(), HandOffError>,
+        socket_id: impl Fn(&S) -> Vec<u8>,
+        mut send: impl FnMut(&S, &[u8]) -> Result<(), HandOffError>,
     ) -> (usize, Vec<HandOffError>) {
         let Collected { exported, unfinished, .. } = self.take_links();
         let mut issuer = TicketIssuer::new(*nonce);
         let mut given = 0;
         let mut lost: Vec<_> = errors_of(unfinished).collect();
         for ExportedLink { shared, inbound, outbound, follows_gap } in exported {
-            let (socket, codecs) = (shared.socket(), (inbound, outbound));
+            let socket = shared.socket();
+            let codecs = (inbound, outbound);
             let endpoint = &self.settings.endpoint;
-            let taken = link_state::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {
-                give(socket, &Zeroizing::new(parts.concat()))
+            let taken = link_state::pack(&mut issuer, endpoint, &socket_id(socket), codecs, |parts| {
+                send(socket, &Zeroizing::new(parts.concat()))
             });
             match taken {
+                // An older link of this lane has lost frames, so this one must deliver none. The successor gets it
+                // only so that its server sees a `Down`, and resends. `lost` already names the lane.
                 Ok(()) if follows_gap => socket.shutdown(),
                 Ok(()) => given += 1,
                 Err(error) => {
@@ -185,10 +188,10 @@ impl<S: Socket> SimulatedImport<S> {
     /// # Errors
     ///
     /// Returns the [`HandOffError::Refused`] that the predecessor would receive.
-    pub fn take(&mut self, socket: S, name: &[u8], parcel: &[u8]) -> Result<(), HandOffError> {
+    pub fn take(&mut self, socket: S, socket_id: &[u8], parcel: &[u8]) -> Result<(), HandOffError> {
         let redemption = self.redeemer.advance();
         let mut body = Body::new(parcel, parcel.len() as u64);
-        match link_state::unpack(&mut body, name, redemption, &self.settings.successor_endpoint()) {
+        match link_state::unpack(&mut body, socket_id, redemption, &self.settings.successor_endpoint()) {
             Ok((inbound, outbound)) => {
                 self.inherited.push(OpenLink { socket, inbound, outbound });
                 Ok(())

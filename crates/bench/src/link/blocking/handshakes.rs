@@ -43,6 +43,8 @@ pub(crate) fn dial(dialer: &Endpoint, address: SocketAddr, run: &Run) -> Result<
 fn accept(acceptor: &Endpoint, listener: &TcpListener, run: &Run) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(run);
     loop {
+        // This call advances the counter to the run's phase, which starts and stops its measurement. The result is
+        // ignored, because the dialer may still need an answer after the window has ended.
         counter.is_running();
         let (stream, _) = listener.accept()?;
         let link = Link::new(stream)?;

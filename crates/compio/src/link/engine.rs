@@ -5,10 +5,11 @@
 //! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime. A frame that is likely to
 //!   stay alone skips the task, and goes to the socket at once (see [`Pace`]).
 //! - **Reads** of a socket wake the caller and then the task (see [`ReadWaker`]), because the caller may have stopped receiving, and the
-//!   peer's pings need an answer. Those of any other stream wake only the task. A caller who takes a frame leaves no read in flight, so it
-//!   wakes the task too. By the time that runs, the caller has usually started the next read. [`Mode`] has the diagram.
+//!   peer's pings need an answer. Those of any other stream wake only the task.
+//! - A caller who takes a frame leaves no read in flight, so it wakes the task too. By the time that runs, the caller has usually started the
+//!   next read. Otherwise the task *takes over* after [`TAKEOVER_DELAY`], unless the caller returns first. [`Mode`] has the diagram.
 //!
-//! So reads need no timer. The task's *tick* is only for heartbeats, time limits and reloads.
+//! So the only timer of a link whose caller waits is its *tick*, for heartbeats, time limits and reloads.
 //!
 //! No operation sees a caller's waker. It can carry one of compio's cancel tokens, which would cancel that operation.
 
@@ -36,6 +37,10 @@ use crate::settings::Current;
 
 /// The longest time between two ticks.
 const TICK_MAX: Duration = ARRIVING_INTERVAL;
+
+/// How long a link reads nothing after its caller has taken a frame. The peer's pings get no answer meanwhile. But a goodbye behind that frame
+/// stays unread too, so a caller who briefly awaits something else can still answer.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 
 /// The number of reads of a backlog after which the answers leave, and the next read waits for the runtime.
 const BACKLOG_READS_MAX: u8 = 12;
@@ -78,6 +83,8 @@ pub(super) struct Engine {
     /// The value of `Writer::written` at which the last application frame has been written.
     frames_end: u64,
     tick_at: Instant,
+    /// Set while the task knows that the caller has left no read in flight.
+    takeover_at: Option<Instant>,
     task: Waker,
     /// Whether the task has been woken for a queued frame, and has not run yet.
     is_task_woken: bool,
@@ -106,6 +113,7 @@ impl Engine {
             writer,
             mode: Mode::TaskReads,
             tick_at: Instant::now(),
+            takeover_at: None,
             // A new task runs without being woken, and then polls every operation again.
             task: Waker::noop().clone(),
             is_task_woken: true,
@@ -117,21 +125,21 @@ impl Engine {
         }
     }
 
-    /// Does the task's work. Returns the time of the next tick, or how the link has ended.
+    /// Does the task's work. Returns when it must run again, or how the link has ended.
     pub(super) fn run_task(
         &mut self,
         inbound: &mut Inbound,
+        now: Instant,
         context: &mut Context<'_>,
     ) -> Result<Instant, Box<LinkEnd>> {
         self.task.clone_from(context.waker());
         self.read_waker.handle_task(&self.task);
         self.is_task_woken = false;
         self.pace.handle_wait();
-        let now = Instant::now();
         if self.mode == Mode::Detaching {
             return Ok(now + TICK_MAX);
         }
-        if self.read_waker.take_signal() || self.reader.is_idle() {
+        if self.read_waker.take_signal() || self.takeover_at.is_some_and(|at| at <= now) {
             self.mode.give_to_task();
         }
         if self.tick_at <= now || self.is_record_behind() {
@@ -150,7 +158,13 @@ impl Engine {
         if self.rules.succession().is_some() {
             self.read_waker.wake_caller();
         }
-        Ok(self.tick_at)
+        self.takeover_at = self.needs_takeover().then(|| self.takeover_at.unwrap_or(now + TAKEOVER_DELAY));
+        Ok(self.takeover_at.map_or(self.tick_at, |at| at.min(self.tick_at)))
+    }
+
+    /// Returns whether the caller has the reads, and has left none in flight.
+    fn needs_takeover(&self) -> bool {
+        self.mode == Mode::CallerReads && self.reader.is_idle()
     }
 
     fn tick(&mut self, now: Instant) {
@@ -240,8 +254,10 @@ impl Engine {
         let result = self.poll_input(inbound);
         if result.is_pending() && self.socket_waker.is_none() {
             self.mode.give_to_task();
-        } else if self.reader.is_idle() {
-            self.read_waker.wake_task();
+        }
+        if self.needs_takeover() != self.takeover_at.is_some() {
+            self.takeover_at = None;
+            self.read_waker.wake_task(); // It sets or clears its timer.
         }
         if result.is_ready() {
             self.traffic.frames += u64::from(matches!(result, Poll::Ready(Ok(()))));

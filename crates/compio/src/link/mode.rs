@@ -5,7 +5,7 @@
 //!   new ──► TaskReads ───────────────────────► CallerReads
 //!            │     ▲                             │    ▲
 //!            │     └─────────────────────────────┘    │
-//!            │ a tick, or input that the caller left  │ the caller polls
+//!            │ a timer, or input that the caller left │ the caller polls
 //!            │ the task finds a frame                 │
 //!            └────────────────────────► FrameWaits ───┘
 //!

@@ -130,12 +130,13 @@ impl Task {
         // Most wake-ups are for reads and writes, and leave the timer as it is.
         let mut timer_at = None;
         poll_fn(|context| {
+            let now = Instant::now();
             // This comes first, so that the tick sees any input that has arrived.
-            if timer_at.is_some() && timer.as_mut().poll(context).is_ready() {
+            if timer_at.is_some_and(|at| at <= now) && timer.as_mut().poll(context).is_ready() {
                 timer_at = None;
                 enter_ring();
             }
-            let tick_at = match self.0.with(|engine, inbound| engine.run_task(inbound, context)) {
+            let tick_at = match self.0.with(|engine, inbound| engine.run_task(inbound, now, context)) {
                 Some(Ok(tick_at)) => tick_at,
                 Some(Err(end)) => {
                     self.0.end_with(*end);

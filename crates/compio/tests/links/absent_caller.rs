@@ -16,6 +16,7 @@ use replink_tests::nodes::{ClusterFixture, prepare};
 use replink_tests::process::open_files;
 use replink_tests::watchdog::test_deadline;
 use replink_transport::codec::Received;
+use replink_transport::frame::GoodbyeReason;
 use replink_transport::handshake::ControlMessage;
 use replink_transport::{ReplicaId, blocking};
 
@@ -145,13 +146,14 @@ async fn can_sleep_between_frames(is_layered: bool) -> bool {
     let receive = async {
         loop {
             link.receive().await.unwrap();
+            sleep(Duration::from_millis(1)).await; // As if it stored the frame.
         }
     };
     let watch_timers = async {
         for _ in 0..ATTEMPTS {
             sleep(Duration::from_millis(50)).await;
             peer.send_frame();
-            sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(8)).await;
             if Runtime::with_current(Runtime::current_timeout).is_none_or(|next| next > HALF_A_TICK) {
                 return true;
             }
@@ -166,6 +168,29 @@ fn a_frame_leaves_no_timer_while_the_caller_waits_for_the_next() {
     on_each_driver(async |_| {
         for is_layered in [false, true] {
             assert!(can_sleep_between_frames(is_layered).await, "layered: {is_layered}");
+        }
+    });
+}
+
+async fn can_answer_before_a_goodbye(is_layered: bool) -> bool {
+    for _ in 0..ATTEMPTS {
+        let (mut link, mut peer) = Peer::link(is_layered).await;
+        peer.sender.queue(&prepare(0, 0), "").unwrap();
+        peer.sender.goodbye(GoodbyeReason::SHUTDOWN).unwrap();
+        link.receive().await.unwrap();
+        sleep(Duration::from_millis(1)).await;
+        if link.sender().queue(&prepare(1, 0), "").is_ok() {
+            return true;
+        }
+    }
+    false
+}
+
+#[test]
+fn a_caller_that_is_away_only_briefly_can_still_answer_the_last_frame() {
+    on_each_driver(async |_| {
+        for is_layered in [false, true] {
+            assert!(can_answer_before_a_goodbye(is_layered).await, "layered: {is_layered}");
         }
     });
 }

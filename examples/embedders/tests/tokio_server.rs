@@ -166,4 +166,5 @@ fn a_shutdown_names_the_requests_that_have_no_answer() {
     let mut follower = follower_with_lost_requests(&site);
     follower.end(Signal::TERM);
     assert_eq!(follower.requests("unanswered"), (1..100).collect::<Vec<_>>());
+    assert!(follower.printed().contains("stopped after 101 requests"));
 }

@@ -2,7 +2,7 @@
 //!
 //! Run it as `tokio-server CLUSTER.TOML ID METRICS_ADDRESS`. Each line of its input is a request, which it forwards to replica 0. That leader
 //! executes the request and answers. After a lost link, a request may arrive twice or out of order. SIGINT or SIGTERM stops the server, which
-//! then names each request that has no answer.
+//! then names each request that has no answer, and says how much of its input it has taken.
 #![expect(clippy::print_stdout, reason = "printing stands in for the server's work")]
 
 use std::collections::{BTreeMap, VecDeque};
@@ -39,18 +39,18 @@ async fn main() -> Result<(), Failure> {
 
     let (clients, requests) = mpsc::channel(64);
     thread::spawn(move || {
-        for line in io::stdin().lock().split(b'\n').map_while(Result::ok) {
-            let _ = clients.blocking_send(Bytes::from(line)); // This fails only while the process exits.
-        }
+        let mut lines = io::stdin().lock().split(b'\n').map_while(Result::ok);
+        lines.try_for_each(|line| clients.blocking_send(Bytes::from(line)))
     });
     let server =
-        Server { node: shard.handle(), next_number: 0, unanswered: BTreeMap::new(), unsent: BTreeMap::new() };
+        Server { node: shard.handle(), taken: 0, unanswered: BTreeMap::new(), unsent: BTreeMap::new() };
     tokio::spawn(server.run(shard, requests, monitor)).await?
 }
 
 struct Server {
     node: Handle,
-    next_number: u32,
+    /// The count of requests, which also numbers them.
+    taken: u32,
     /// The requests that this replica has forwarded, by number.
     unanswered: BTreeMap<u32, Bytes>,
     /// Each peer has its own list, so that a slow one holds up no other.
@@ -87,13 +87,12 @@ impl Server {
             }
             self.queue_unsent();
         }
-        requests.close();
-        let waiting = std::iter::from_fn(|| requests.try_recv().ok());
-        self.unanswered.into_values().chain(waiting).for_each(|request| println!("unanswered {request:?}"));
+        self.unanswered.values().for_each(|request| println!("unanswered {request:?}"));
+        println!("stopped after {} requests; any later input was not taken", self.taken);
         Ok(())
     }
 
-    /// Keeps each frame that the node refuses for now. A `Drained` or an `Up` ends a later poll, and so leads here again.
+    /// Keeps each frame that the node refuses for now. The loop calls this again after the `Drained` or the `Up`.
     fn queue_unsent(&mut self) {
         for unsent in self.unsent.values_mut() {
             while let Some(Outgoing { to, header, body }) = unsent.front() {
@@ -136,12 +135,12 @@ impl Server {
     }
 
     fn forward(&mut self, request: Bytes) {
+        self.taken = self.taken.wrapping_add(1);
         if self.node.replica() == LEADER {
             return println!("executed {request:?}");
         }
-        self.unanswered.insert(self.next_number, request.clone());
-        self.push(LEADER, LEADER.into(), Command::PREPARE, self.next_number, request);
-        self.next_number = self.next_number.wrapping_add(1);
+        self.unanswered.insert(self.taken, request.clone());
+        self.push(LEADER, LEADER.into(), Command::PREPARE, self.taken, request);
     }
 
     fn push(&mut self, peer: ReplicaId, to: To, command: Command, number: u32, body: Bytes) {

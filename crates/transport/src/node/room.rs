@@ -1,6 +1,6 @@
 //! [`RoomClaims`]: who gets the room that frees up in a link's send queue.
 //!
-//! Three kinds of sender compete for it, and none may starve:
+//! Three kinds of sender compete for it:
 //!
 //! | The sender | Needs | Its rival |
 //! |---|---|---|
@@ -11,7 +11,8 @@
 //! So the first send of the line is woken when half of the queue is free, unless a `Drained` is owed. It becomes *overdue* once the link has
 //! written [`TURNOVERS_MAX`] times the frames that were queued when it was first refused. Each write then wakes it.
 //!
-//! A send that is refused although it is overdue, or although half of the queue is free, *reserves* the room. Nothing passes the line until it has left.
+//! A send that is refused although it is overdue, or although half of the queue is free, *reserves* the room. No `queue_async` passes the line
+//! until that send has left. `queue` and `send` promise to take any room that there is, so they ignore a reservation.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -15,6 +15,10 @@ const SLICE_NANOS: u64 = 1_000_000;
 /// The most calls between two readings of the clock.
 const STRIDE_MAX: u32 = 16;
 
+/// The yields that a thread leaves out after one was dropped. A loop around a `select` may drop each call that yields, and with a steady rhythm
+/// that would always be the same sender's.
+const SKIPPED_YIELDS: u32 = 16;
+
 /// Further threads share the slices of earlier ones. Their yields are then less regular.
 const THREADS_MAX: usize = 64;
 
@@ -34,6 +38,16 @@ struct Slice {
     calls: AtomicU32,
     /// The time of the first call.
     began: AtomicU64,
+    yields_to_skip: AtomicU32,
+}
+
+/// Notices a yield that is dropped before its second poll.
+struct OpenYield<'a>(&'a Slice);
+
+impl Drop for OpenYield<'_> {
+    fn drop(&mut self) {
+        self.0.yields_to_skip.store(SKIPPED_YIELDS, Relaxed);
+    }
 }
 
 impl SendSlices {
@@ -56,12 +70,16 @@ impl SendSlices {
         reads_clock && clock().saturating_sub(slice.began.load(Relaxed)) >= SLICE_NANOS
     }
 
-    /// Lets the thread's other tasks run once.
+    /// Ends the slice, and lets the thread's other tasks run once.
     pub(in crate::node) async fn yield_now(&self) {
+        let slice = self.of_this_thread();
+        slice.calls.store(0, Relaxed);
+        if slice.yields_to_skip.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
+            return;
+        }
+        let open = OpenYield(slice);
         let mut has_yielded = false;
         poll_fn(|context| {
-            // The first poll starts a slice for the next caller, and the second one for this task.
-            self.of_this_thread().calls.store(0, Relaxed);
             if mem::replace(&mut has_yielded, true) {
                 return Poll::Ready(());
             }
@@ -69,6 +87,9 @@ impl SendSlices {
             Poll::Pending
         })
         .await;
+        mem::forget(open);
+        // Other tasks may have used up the new slice, and this one may have moved to another thread.
+        self.of_this_thread().calls.store(0, Relaxed);
     }
 
     #[inline]
@@ -94,13 +115,19 @@ mod tests {
         assert_eq!(calls, [1, 8, 1_008]);
     }
 
-    /// A slow loop around a `select` would otherwise never get its frame queued.
     #[test]
-    fn the_call_after_a_dropped_yield_does_not_yield() {
+    fn a_select_that_drops_each_yield_starves_no_sender() {
         let slices = SendSlices::new();
-        assert_eq!([0, SLICE_NANOS].map(|now| slices.is_over(|| now)), [false, true]);
-        assert!(pin!(slices.yield_now()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        assert!(!slices.is_over(|| 9 * SLICE_NANOS));
+        let call = |now| {
+            !slices.is_over(|| now)
+                || pin!(slices.yield_now()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        };
+        let mut queued = 0;
+        for now in (0..100).map(|round| round * 2 * SLICE_NANOS) {
+            queued += u32::from(call(now));
+            call(now); // Another sender of the same loop.
+        }
+        assert!((90..100).contains(&queued), "{queued}");
     }
 
     #[test]

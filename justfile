@@ -158,14 +158,14 @@ reviewed:
 release-check: reviewed features msrv minimal-versions packages docs-rs compat semver
     ! grep -n '^repository = "https://example' Cargo.toml
 
-# Compare replink with raw TCP, rustls, tonic and quinn, in 10 minutes. See --help, or try: just workloads quorum
+# Compare replink with raw TCP, rustls, tonic and quinn, in 15 minutes. See --help, or try: just workloads quorum
 workloads *options:
     cargo run --release -p replink-workloads --features aws-lc -- {{options}}
 
 # Run the workloads, and rewrite the chart and the tables of the README and the manual. Use an otherwise idle machine.
 workloads-publish *options:
     cargo run --release -p replink-workloads --features aws-lc -- \
-        --chart docs/performance.svg --update README.md,docs/internals/benchmarks.md {{options}}
+        --chart docs/performance.svg --update README.md,docs/performance.md,docs/internals/benchmarks.md {{options}}
 
 # Count instructions per operation with valgrind, and fail above the budget.
 instructions:

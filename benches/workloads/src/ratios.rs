@@ -4,7 +4,7 @@ use std::{iter, ptr};
 
 use replink_benches::Spread;
 
-use crate::job::{Contender, Outcome, Provider, Workload};
+use crate::job::{Contender, Job, Outcome, Provider, Workload};
 use crate::results::Series;
 
 /// Returns whether `series` can be the base of ratios. The untuned tokio-rustls can only if the tuned one was not measured.
@@ -12,9 +12,19 @@ fn is_base(series: &Series, all: &[Series]) -> bool {
     match series.job.contender {
         contender if series.job.tuning.is_plaintext => contender.has_raw_frames(),
         _ if matches!(series.job.workload, Workload::SharedLane { .. }) => series.job.tasks == 0,
+        // A handshake without ML-KEM does less work.
+        _ if lacks_ml_kem(series.job) && all.iter().any(|other| is_tls_with_ml_kem(other.job)) => false,
         Contender::Rustls => all.iter().all(|other| other.job.contender != Contender::RustlsTuned),
         contender => contender.is_rustls(),
     }
+}
+
+fn lacks_ml_kem(job: Job) -> bool {
+    job.workload == Workload::Handshake && (job.provider == Provider::Ring || job.tuning.x25519_only)
+}
+
+fn is_tls_with_ml_kem(job: Job) -> bool {
+    job.workload == Workload::Handshake && job.contender.is_rustls() && !lacks_ml_kem(job)
 }
 
 pub(crate) fn describe_base(all: &[Series]) -> String {

@@ -404,6 +404,19 @@ mod tests {
     }
 
     #[test]
+    fn a_handshake_is_compared_with_a_tls_that_has_ml_kem_too() {
+        let mut all = [
+            stream(Contender::Async, 0, [4.0; 3]),
+            stream(Contender::RustlsTuned, 0, [2.0; 3]),
+            with_ring(stream(Contender::RustlsTuned, 0, [8.0; 3])),
+        ];
+        for series in &mut all {
+            series.job.workload = Workload::Handshake;
+        }
+        assert_contains("handshakes", all, &["async API | 4000 k/s, **2.00×**"]);
+    }
+
+    #[test]
     fn the_summary_compares_runtimes_of_the_same_kind() {
         let all = [
             stream(Contender::FramedLink, 64, [1.0; 3]),

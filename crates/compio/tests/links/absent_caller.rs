@@ -14,6 +14,7 @@ use replink_tests::alone::alone;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, prepare};
 use replink_tests::process::open_files;
+use replink_tests::shard_threads::wait_until;
 use replink_tests::watchdog::test_deadline;
 use replink_transport::codec::Received;
 use replink_transport::frame::GoodbyeReason;
@@ -204,6 +205,7 @@ fn the_waker_of_a_caller_does_not_keep_its_runtime_alive() {
             assert!(poll_once(link.receive().with_cancel(CancelToken::new())).await.is_none());
             std::mem::forget(link); // The runtime ends while the link is open.
         });
-        assert_eq!(open_files(), before);
+        // A thread of compio's pool can hold the polling driver for a moment longer.
+        wait_until("the descriptors are closed", || open_files() == before);
     });
 }

@@ -4,9 +4,9 @@ use std::process;
 
 use anyhow::Result;
 
-pub(crate) fn exit_on_error(result: Result<()>) {
-    if let Err(error) = result {
+pub(crate) fn exit_on_error<T>(result: Result<T>) -> T {
+    result.unwrap_or_else(|error| {
         eprintln!("Error: {error:#}");
         process::exit(1);
-    }
+    })
 }

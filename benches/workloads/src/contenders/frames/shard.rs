@@ -40,7 +40,7 @@ pub(super) fn start<P: Poller>(testbed: &Testbed, Job { workload, tasks, tuning,
             if let Workload::SharedLane { size } = workload {
                 return task.receive_from_tasks(size, tasks.max(1)).await;
             }
-            let log = Log::open(workload)?;
+            let log = Log::open(workload);
             task.wait_for_mesh(links).await?;
             match workload {
                 Workload::Stream { size } => task.receive_stream(size).await,
@@ -242,7 +242,7 @@ impl<P: Poller> Task<P> {
     async fn answer(mut self, log: Log, body: Bytes) -> Result<()> {
         loop {
             self.poll(|outbox, Origin { peer, lane }, frame| {
-                log.store(&frame)?;
+                log.store(&frame);
                 outbox.queue((peer, lane), frame.sequence(), &body)
             })
             .await?;

@@ -109,7 +109,7 @@ async fn serve<T: Transport>(transport: T, listener: net::TcpListener, workload:
     let listener = T::Socket::listen(listener)?;
     loop {
         let connection = transport.accept(T::Socket::accept_from(&listener).await?).await?;
-        let log = Log::open(workload)?;
+        let log = Log::open(workload);
         match workload {
             Workload::Stream { size } => T::Socket::spawn_task(receive_stream::<T>(connection, size)),
             Workload::RoundTrip { .. } => {
@@ -166,7 +166,7 @@ async fn answer<T: Transport>(
 ) -> Result<()> {
     loop {
         let frame = flush_before_waiting(receiver.receive(), async || sender.flush().await).await??;
-        log.store(&frame)?;
+        log.store(&frame);
         sender.send(frame.sequence(), &body).await?;
     }
 }

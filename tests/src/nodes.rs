@@ -312,6 +312,11 @@ pub fn replaced() -> (ClusterFixture, Vec<Replica>, Config) {
 ///
 /// If the condition does not hold within half of [`TEST_TIME_MAX`].
 pub fn poll_until(replicas: &mut [Replica], what: &str, mut done: impl FnMut(&mut [Replica]) -> bool) {
+    poll_until_dyn(replicas, what, &mut done);
+}
+
+/// Takes a trait object, so that this loop is not compiled again for each caller.
+fn poll_until_dyn(replicas: &mut [Replica], what: &str, done: &mut dyn FnMut(&mut [Replica]) -> bool) {
     let deadline = Instant::now() + TEST_TIME_MAX / 2;
     while !done(replicas) {
         if Instant::now() >= deadline {
@@ -335,11 +340,18 @@ pub fn expect_no_link_timeout(replicas: &[Replica]) {
 
 /// Runs `work` on another thread, polls all replicas until it finishes, and returns its result.
 pub fn poll_while<T: Send>(replicas: &mut [Replica], work: impl FnOnce() -> T + Send) -> T {
+    let mut result = None;
+    poll_while_dyn(replicas, Box::new(|| result = Some(work())));
+    result.unwrap()
+}
+
+/// Takes a box, so that the start of a thread is not compiled again for each caller.
+fn poll_while_dyn(replicas: &mut [Replica], work: Box<dyn FnOnce() + Send + '_>) {
     thread::scope(|scope| {
         let thread = scope.spawn(work);
         poll_until(replicas, "the helper thread has finished", |_| thread.is_finished());
-        thread.join().unwrap_or_else(|panic| resume_unwind(panic))
-    })
+        thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+    });
 }
 
 /// Connects from the loopback address 127.0.0.`from`, with read and write timeouts.

@@ -23,6 +23,11 @@ pub fn test_deadline() -> Instant {
 ///
 /// If `test` panics or times out.
 pub fn with_watchdog<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> T {
+    watch(Box::new(test))
+}
+
+/// Takes a box, because the code that starts a thread would otherwise be compiled again for each test.
+fn watch<T: Send + 'static>(test: Box<dyn FnOnce() -> T + Send>) -> T {
     let _descriptors = Reservation::ordinary();
     let (done, wait) = channel();
     let name = thread::current().name().unwrap_or("test").to_owned();

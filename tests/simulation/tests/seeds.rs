@@ -415,7 +415,7 @@ fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for scenario in SCENARIOS {
+    let check = |scenario| {
         let count = if matches!(scenario, Scenario::Membership | Scenario::Reconnects) { 1 } else { 3 };
         for seed in [3, 1_000, u64::MAX].into_iter().take(count) {
             let options = RunOptions { scenario, ..RunOptions::default() };
@@ -425,7 +425,12 @@ fn the_same_seed_gives_the_same_run() {
             assert_eq!(first, once(), "{scenario:?}, seed {seed}");
             assert!(first.nanos > 0 && first.hash != 0);
         }
-    }
+    };
+    thread::scope(|scope| {
+        for scenario in SCENARIOS {
+            scope.spawn(move || check(scenario));
+        }
+    });
 }
 
 /// Each deliberate defect is detected, and is reported under the rule that it breaks.

@@ -14,7 +14,7 @@ use replink_transport::{Inbound, Outbound, OutboundLimits, Received, SendCause};
 /// Returns the queued bytes without consuming them.
 fn waiting(outbound: &mut Outbound) -> Vec<u8> {
     let Some(batch) = outbound.lend() else { return Vec::new() };
-    let bytes = batch.iter().flatten().copied().collect();
+    let bytes = batch.iter().collect::<Vec<_>>().concat();
     assert!(outbound.lend().is_none(), "only one batch can be lent at a time");
     outbound.take_back(batch, 0);
     bytes
@@ -174,14 +174,14 @@ fn frames_queued_during_a_send_keep_their_order() {
             }
             let all = batch.len();
             let written = random.pick(&[0, 1, 300, all / 2, all]).min(all);
-            stream.extend(batch.iter().flatten().take(written));
+            stream.extend_from_slice(&batch.iter().collect::<Vec<_>>().concat()[..written]);
             outbound.take_back(batch, written);
             if random.once_in(4) {
                 outbound.relax();
             }
         }
         while let Some(batch) = outbound.lend() {
-            stream.extend(batch.iter().flatten());
+            batch.iter().for_each(|slice| stream.extend_from_slice(slice));
             let all = batch.len();
             outbound.take_back(batch, all);
         }

@@ -471,11 +471,11 @@ fn partly_written_records_are_not_resealed() {
                 let bytes = if random.once_in(2) {
                     let mut slices = [IoSlice::new(&[]); 4];
                     let count = outbound.slices(&mut slices);
-                    slices[..count].iter().flat_map(|slice| slice.to_vec()).collect()
+                    slices[..count].iter().map(|slice| &**slice).collect::<Vec<_>>().concat()
                 } else {
                     let batch = outbound.lend().unwrap();
                     assert!(!batch.can_be_shared(), "the record buffer is reused");
-                    let bytes: Vec<u8> = batch.iter().flat_map(<[u8]>::to_vec).collect();
+                    let bytes = batch.iter().collect::<Vec<_>>().concat();
                     outbound.take_back(batch, 0);
                     bytes
                 };

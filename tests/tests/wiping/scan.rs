@@ -9,6 +9,11 @@ use std::thread;
 /// The length of a match. Finding either half of a 32-byte key counts.
 const HALF: usize = 16;
 
+/// The number of bytes that are read at once.
+const BUFFER_LEN: usize = 64 * 1024;
+
+static ZEROS: [u8; BUFFER_LEN] = [0; BUFFER_LEN];
+
 /// A key to search for. It is stored masked, so that the search does not find its own pattern.
 #[derive(Clone, Debug)]
 pub(crate) struct Pattern {
@@ -44,7 +49,7 @@ impl Scanner {
         let (ask, asked) = channel::<Vec<Pattern>>();
         let (answer, answers) = channel();
         thread::spawn(move || {
-            let mut buffer = vec![0; 64 * 1024];
+            let mut buffer = vec![0; BUFFER_LEN];
             for patterns in asked {
                 let _ = answer.send(scan(&patterns, &mut buffer));
                 buffer.fill(0);
@@ -86,7 +91,9 @@ fn scan(patterns: &[Pattern], buffer: &mut [u8]) -> Vec<Found> {
                 break;
             }
             searched += len;
-            for offset in 0..len.saturating_sub(HALF - 1) {
+            // Most memory is unused stack. In a block of zeros, every offset gives the same result as the first.
+            let examined = if buffer[..len] == ZEROS[..len] { len.min(HALF) } else { len };
+            for offset in 0..examined.saturating_sub(HALF - 1) {
                 if own.contains(&(address + offset)) {
                     continue;
                 }

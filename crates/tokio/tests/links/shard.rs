@@ -45,7 +45,7 @@ fn runtime() -> Runtime {
 
 /// Runs `test` in a single-threaded runtime with a `LocalSet`, under the watchdog.
 fn on_one_thread<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F + Send + 'static) {
-    with_watchdog(move || runtime().block_on(LocalSet::new().run_until(async move { test().await })));
+    crate::support::run(|| async { LocalSet::new().run_until(async move { test().await }).await });
 }
 
 fn shards(fixture: &ClusterFixture, replica: u8, shards: usize, link: &str) -> Vec<AsyncShard> {

@@ -5,6 +5,7 @@
 use std::future::Future;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use replink_tests::links::{ACCEPTOR, AUTH, config_with};
 use replink_tests::nodes::prepare;
 use replink_tests::watchdog::with_watchdog;
@@ -20,15 +21,20 @@ pub const PLAIN: &str = "heartbeat_interval = \"0s\"\nsealed = \"off\"\n";
 pub const SILENT: &str = "heartbeat_interval = \"0s\"\n";
 
 /// Runs `test` in a single-threaded runtime, under the watchdog.
+///
+/// The future is boxed, because tokio's scheduler would otherwise be compiled again for each test.
 pub fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
-    with_watchdog(move || Builder::new_current_thread().enable_all().build().unwrap().block_on(test()));
+    with_watchdog(move || {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(test().boxed_local());
+    });
 }
 
 /// Like [`run`], with a paused clock that advances whenever all tasks are idle.
 pub fn run_paused<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
     with_watchdog(move || {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-        runtime.block_on(test());
+        runtime.block_on(test().boxed_local());
     });
 }
 

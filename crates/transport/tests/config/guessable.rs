@@ -155,7 +155,18 @@ impl Random {
 }
 
 #[test]
+fn random_keys_in_each_usual_spelling_are_not_insecure() {
+    check_random_keys(500);
+}
+
+#[test]
+#[ignore = "slow: .ci/run full runs it"]
 fn ten_thousand_random_keys_in_each_usual_spelling_are_not_insecure() {
+    check_random_keys(10_000);
+}
+
+/// Checks `count` keys in each spelling.
+fn check_random_keys(count: usize) {
     const HEX: &[u8] = b"0123456789abcdef";
     const BASE64: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     const BASE64_URL: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -193,7 +204,7 @@ fn ten_thousand_random_keys_in_each_usual_spelling_are_not_insecure() {
     for (name, spell) in spellings {
         let mut random = Random(Xoshiro256PlusPlus::seed_from_u64(1));
         // One configuration takes many keys, which keeps the test quick.
-        for _ in 0..200 {
+        for _ in 0..count / 50 {
             let keys: Vec<_> = (0..50).map(|_| spell(&mut random)).collect();
             let builder = Config::builder("orders").node(ReplicaId(0), address).enabled(false);
             let secrets = keys.iter().map(|key| Secret::new(key.clone()).unwrap());

@@ -7,6 +7,7 @@ mod acknowledgements;
 mod address;
 mod arguments;
 mod bench;
+mod build_profile;
 mod check;
 mod command_policy;
 mod completions;

@@ -12,6 +12,7 @@ use replink_bench::{Comparison, Driver, Failure, Placement, Plan, ReplicaLink, c
 use replink_transport::config;
 
 use crate::arguments::{BenchOptions, MeasuredDriver};
+use crate::build_profile::unoptimized_warning;
 use crate::exit::{self, fail};
 use crate::output::{self, Text};
 
@@ -21,6 +22,9 @@ pub(crate) fn run(options: &BenchOptions) -> ExitCode {
         if options.unpinned { (Placement::Floating, None) } else { Placement::available() };
     let plan = Plan::within(options.seconds, placement);
     let would_corrupt_json = options.json && output::is_one_stream();
+    if !would_corrupt_json && let Some(warning) = unoptimized_warning("bench") {
+        let _ = writeln!(stderr(), "warning: {warning}"); // The log of this command shows only errors.
+    }
     let shows_progress = stderr().is_terminal() && !would_corrupt_json;
     match measure(link, plan, shows_progress) {
         Ok(results) => {

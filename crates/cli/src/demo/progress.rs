@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::cluster::{Cluster, Report};
 use super::error::DemoError;
+use crate::build_profile::unoptimized_warning;
 use crate::output::{self, Text};
 
 /// The longest time without progress. It is generous because a backup syncs its file before the last
@@ -49,8 +50,9 @@ pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {
             Some("replicated") => {
                 bar.finish_and_clear();
                 let (bytes, micros) = (number("bytes"), number("micros").max(1));
+                let caveat = unoptimized_warning("demo").map(|text| format!(" ({text})")).unwrap_or_default();
                 return print(&format!(
-                    "every backup wrote and acknowledged {bytes} bytes in {:.3} s: {:.1} MB/s to each",
+                    "every backup wrote and acknowledged {bytes} bytes in {:.3} s: {:.1} MB/s to each{caveat}",
                     as_f64(micros) / 1e6,
                     as_f64(bytes) / as_f64(micros)
                 ));

@@ -31,6 +31,8 @@ fn replicates_its_own_executable_and_rejects_impostors() {
     ] {
         assert!(demo.stdout.contains(expected), "{expected} not in {}", demo.stdout);
     }
+    let rate = demo.stdout.lines().find(|line| line.contains("MB/s")).unwrap();
+    assert_eq!(rate.contains("cargo run --release -- demo"), cfg!(debug_assertions), "{rate}");
 }
 
 #[test]

@@ -6,6 +6,10 @@ ci *steps:
 test:
     cargo test
 
+# Test an edit in the transport, with its unit tests and the node's: just quick, or just quick mesh
+quick *filter:
+    CARGO_INCREMENTAL=1 cargo test -p replink-transport -p replink-tests --lib --test node -- {{filter}}
+
 # Run rustfmt and clippy.
 lint:
     .ci/run lint

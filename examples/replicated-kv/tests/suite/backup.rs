@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use super::stopped::Stopped;
-use super::{Cluster, TIMEOUT, exclusive, wait_for};
+use super::{Cluster, TIMEOUT, shared, wait_for};
 
 #[test]
 fn restore_prints_the_facts_of_the_backup_and_needs_no_key() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = Stopped::new();
     fs::remove_file(store.path("cluster.key")).unwrap();
     let facts = store.succeeds("backup --from data-0 --to monday");
@@ -20,7 +20,7 @@ fn restore_prints_the_facts_of_the_backup_and_needs_no_key() {
 
 #[test]
 fn backup_neither_overwrites_nor_nests() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = Stopped::new();
     store.succeeds("backup --from data-0 --to monday/");
     fs::create_dir(store.path("empty")).unwrap();
@@ -36,7 +36,7 @@ fn backup_neither_overwrites_nor_nests() {
 
 #[test]
 fn backup_refuses_a_source_that_may_lack_writes() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = Stopped::new();
     symlink("private/data", store.path("dangling")).unwrap();
     store.fails("backup --from dangling --to out", "only a symbolic link");
@@ -50,7 +50,7 @@ fn backup_refuses_a_source_that_may_lack_writes() {
 
 #[test]
 fn serve_refuses_a_backup_and_leaves_it_intact() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = Stopped::new();
     store.succeeds("backup --from data-0 --to monday");
     store.copy("monday/.", "data-0");
@@ -63,7 +63,7 @@ fn serve_refuses_a_backup_and_leaves_it_intact() {
 
 #[test]
 fn damaged_source_is_refused() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = Stopped::new();
     store.succeeds("backup --from data-0 --to monday");
     store.damage("monday/state.redb");
@@ -78,7 +78,7 @@ fn damaged_source_is_refused() {
 
 #[test]
 fn restore_takes_the_newest_source_of_one_history() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = Stopped::new();
     store.succeeds("backup --from data-0 --to monday");
     store.write_and_crash("/kv/second");
@@ -90,7 +90,7 @@ fn restore_takes_the_newest_source_of_one_history() {
 
 #[test]
 fn restore_refuses_a_plain_copy_that_hides_a_newer_one() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = Stopped::new();
     store.copy("data-0", "copy");
     store.write_and_crash("/kv/second");
@@ -104,7 +104,7 @@ fn restore_refuses_a_plain_copy_that_hides_a_newer_one() {
 
 #[test]
 fn repair_of_a_source_causes_a_warning() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = Stopped::new();
     for command in ["backup --from data-0 --to a", "restore --from data-0 --to b"] {
         assert!(
@@ -120,7 +120,7 @@ fn repair_of_a_source_causes_a_warning() {
 
 #[test]
 fn remains_of_a_killed_command_are_named() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = Stopped::new();
     fs::create_dir(store.path(".partial-killed")).unwrap();
     for command in
@@ -132,7 +132,7 @@ fn remains_of_a_killed_command_are_named() {
 
 #[test]
 fn restore_counts_each_complete_replica_once_towards_a_majority() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     for id in 0..3 {
         wait_for("a read", TIMEOUT, || (cluster.send(id, "GET", "/kv", b"").status == 200).then_some(()));

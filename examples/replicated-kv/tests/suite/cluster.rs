@@ -1,6 +1,6 @@
 //! A test cluster of replica processes, with a proxy in front of each replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use replink_tests::children::{Guard, Guarded};
@@ -24,6 +24,10 @@ const PORT: u16 = 7400;
 
 /// The deadline for anything that is expected to happen.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The last byte of the first address of each unused range. A cluster's proxies outlive it for a moment, so its range is reused last.
+static FREE_RANGES: LazyLock<Mutex<VecDeque<u8>>> =
+    LazyLock::new(|| Mutex::new((0..=u8::MAX).step_by(16).collect()));
 
 /// A cluster with its own range of loopback addresses.
 pub(crate) struct Cluster {
@@ -77,11 +81,10 @@ impl Cluster {
 
     /// Writes the files of `founders` replicas, without starting any.
     pub(crate) fn prepare(founders: u8, link: &'static str) -> Self {
-        static CLUSTERS: AtomicU8 = AtomicU8::new(0);
         let [.., high, low] = std::process::id().to_be_bytes();
         // All of 127.0.0.0/8 is loopback. A range derived from the process ID avoids clashes with other
         // tests.
-        let network = [127, 64 | (high & 63), low, CLUSTERS.fetch_add(16, Ordering::Relaxed)];
+        let network = [127, 64 | (high & 63), low, FREE_RANGES.lock().unwrap().pop_front().unwrap()];
         let cluster = Self {
             directory: TempDir::new().unwrap(),
             partitions: Partitions::default(),
@@ -360,6 +363,7 @@ impl Drop for Cluster {
         for replica in &mut self.replicas {
             replica.end();
         }
+        FREE_RANGES.lock().unwrap().push_back(self.network[3]);
         if std::thread::panicking() {
             for replica in &self.replicas {
                 let log = self.log(replica.id);

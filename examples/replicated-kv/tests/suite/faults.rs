@@ -13,7 +13,7 @@ use replink_tests::children::Guard;
 use replink_tests::random::Random;
 use rustix::process::Signal;
 
-use super::{Cluster, Load, TIMEOUT, exclusive, request, wait_for};
+use super::{Cluster, Load, TIMEOUT, exclusive, request, shared, wait_for};
 
 /// How long a fault lasts: longer than the link and election timeouts.
 const FAULT_DURATION: Duration = Duration::from_millis(1500);
@@ -94,7 +94,7 @@ fn survives_partitions() {
 /// With a later term, it would depose the leader as soon as that heard from it.
 #[test]
 fn follower_that_hears_no_leader_says_so_and_begins_no_term() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let cluster = Cluster::start(3);
     let cut_off = cluster.follower();
     for other in (0..3).filter(|&id| id != cut_off) {
@@ -140,7 +140,7 @@ fn hot_upgrade_causes_no_link_loss_or_election() {
 /// The successor disconnects just after the running process has stopped serving.
 #[test]
 fn links_close_gracefully_if_the_successor_dies() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     cluster.wait_until_healthy(&[0, 1, 2]);
     let successor = UnixStream::connect(cluster.directory.path().join("data-0/upgrade.sock")).unwrap();
@@ -347,7 +347,7 @@ fn everything_for_minutes() {
 /// It also rejects writes without appending them.
 #[test]
 fn leader_without_a_majority_reports_no_leader() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     cluster.wait_until_healthy(&[0, 1, 2]);
     let leader = cluster.leader();

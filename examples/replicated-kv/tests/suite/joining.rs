@@ -9,7 +9,7 @@ use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
 
 use super::membership::{KEY, remove};
-use super::{Cluster, Load, TIMEOUT, exclusive, request, wait_for};
+use super::{Cluster, Load, TIMEOUT, exclusive, request, shared, wait_for};
 
 /// Starts a new replica with the cluster's name and key, its own address, and the address of `member`.
 fn join(cluster: &mut Cluster, id: u8, member: u8) {
@@ -88,7 +88,7 @@ fn cluster_grows_from_one_replica_to_five_under_load() {
 
 #[test]
 fn interrupted_join_yields_one_member() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     join(&mut cluster, 1, 0);
     for _ in 0..2 {
@@ -100,7 +100,7 @@ fn interrupted_join_yields_one_member() {
 
 #[test]
 fn joiner_never_takes_the_place_of_another_replica() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     join(&mut cluster, 1, 0);
     join(&mut cluster, 2, 0);
@@ -128,7 +128,7 @@ fn joiner_never_takes_the_place_of_another_replica() {
 
 #[test]
 fn joiner_that_cannot_listen_leaves_no_member() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let cluster = Cluster::start(1);
     let occupant = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = occupant.local_addr().unwrap().to_string();
@@ -140,7 +140,7 @@ fn joiner_that_cannot_listen_leaves_no_member() {
 
 #[test]
 fn joiner_says_why_it_is_waiting() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     cluster.kill(0);
     cluster.configure(1, KEY, false);
@@ -151,7 +151,7 @@ fn joiner_says_why_it_is_waiting() {
 
 #[test]
 fn learner_can_correct_its_address_but_a_voter_cannot_move() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     let wrong = free_addresses(1)[0];
     join_unreachably(&cluster, 1, wrong);
@@ -166,7 +166,7 @@ fn learner_can_correct_its_address_but_a_voter_cannot_move() {
 
 #[test]
 fn unreachable_learner_does_not_count_for_readiness() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     let addresses = free_addresses(2);
     let metrics = addresses[0];

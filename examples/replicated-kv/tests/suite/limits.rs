@@ -11,7 +11,7 @@ use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
 use tempfile::TempDir;
 
-use super::{TIMEOUT, exclusive, request, url, wait_for};
+use super::{TIMEOUT, exclusive, request, shared, url, wait_for};
 
 /// A cluster of one replica that takes a snapshot every 20 entries.
 struct Replica {
@@ -80,7 +80,7 @@ fn write_values(client: &mut BufReader<TcpStream>, count: usize) {
 
 #[test]
 fn idle_connections_beyond_the_cap_are_closed_and_existing_clients_are_served() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut replica = Replica::start("ulimit -n 128");
     let mut client = replica.connect();
     write_values(&mut client, 1);
@@ -118,7 +118,7 @@ fn replica_survives_running_out_of_descriptors() {
 /// A limit on the size of files stands in for a full disk, which would need root.
 #[test]
 fn replica_that_cannot_grow_its_files_exits_with_the_cause() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut replica = Replica::start("trap '' XFSZ && ulimit -f 16384");
     let value = vec![b'v'; 1 << 20];
     let status = wait_for("the replica to exit", TIMEOUT, || {
@@ -138,7 +138,7 @@ fn replica_that_cannot_grow_its_files_exits_with_the_cause() {
 
 #[test]
 fn oversized_requests_are_refused_promptly() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut replica = Replica::start("true");
     let huge = "content-length: 1000000000000\r\n\r\n";
     let chunks = format!("10000\r\n{}\r\n", "v".repeat(0x10000)).repeat(64);
@@ -164,7 +164,7 @@ fn oversized_requests_are_refused_promptly() {
 
 #[test]
 fn upgrade_socket_is_private_whatever_the_umask() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let replica = Replica::start("umask 0 && mkdir data");
     let socket = fs::metadata(replica.directory.path().join("data/upgrade.sock")).unwrap();
     assert_eq!(socket.permissions().mode() & 0o777, 0o600);

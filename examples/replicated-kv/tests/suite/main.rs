@@ -24,13 +24,13 @@ mod proxy;
 mod readiness;
 mod recovery;
 mod replace;
+mod slots;
 mod stopped;
 mod store;
 mod upgrade;
 #[cfg(target_os = "linux")]
 mod upgrade_under_load;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -39,13 +39,7 @@ pub(crate) use cluster::{Cluster, TIMEOUT, url};
 pub(crate) use history::{Action, History, Operation, Outcome};
 pub(crate) use linearizability::{Verdict, check};
 pub(crate) use load::Load;
-
-/// Lets only one test run a cluster at a time. Several clusters on two cores starve each other into constant
-/// elections.
-pub(crate) fn exclusive() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
-}
+pub(crate) use slots::{exclusive, shared};
 
 /// Polls `found` until it returns a value, and panics after `within`.
 pub(crate) fn wait_for<T>(what: &str, within: Duration, mut found: impl FnMut() -> Option<T>) -> T {

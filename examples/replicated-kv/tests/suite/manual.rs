@@ -9,7 +9,7 @@ use replink_tests::free_addresses::free_addresses;
 use replink_tests::skip::has_programs;
 use tempfile::TempDir;
 
-use super::exclusive;
+use super::shared;
 
 fn run(scenario: &str) {
     run_with(scenario, &[]);
@@ -19,7 +19,7 @@ fn run_with(scenario: &str, variables: &[(&str, &str)]) {
     if !has_programs(&["bash", "curl"]) {
         return;
     }
-    let _exclusive = exclusive();
+    let _slot = shared();
     let directory = TempDir::new().unwrap();
     let binaries = Path::new(env!("CARGO_BIN_EXE_replicated-kv")).parent().unwrap().to_owned();
     let path = env::var_os("PATH").unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{Cluster, Load, TIMEOUT, exclusive, wait_for};
+use super::{Cluster, Load, TIMEOUT, exclusive, shared, wait_for};
 
 pub(crate) const KEY: &str = "shared_secret_file = \"cluster.key\"";
 
@@ -77,7 +77,7 @@ fn replicas_are_added_and_removed_under_load() {
 /// stall.
 #[test]
 fn removal_that_would_lose_the_majority_is_refused() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let others: Vec<u8> = (0..3).filter(|&id| id != leader).collect();
@@ -95,7 +95,7 @@ fn removal_that_would_lose_the_majority_is_refused() {
 /// Every replica restarts with a file that lists no nodes, and finds its peers through the log.
 #[test]
 fn restarted_replica_needs_no_roster() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     join(&mut cluster, 3, 0);
     remove(&cluster, 1, 0);
@@ -120,7 +120,7 @@ fn restarted_replica_needs_no_roster() {
 /// It has the lower ID, so it has to dial the leader, but neither its log nor its file names that replica.
 #[test]
 fn returning_replica_learns_of_a_leader_that_joined_in_its_absence() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     cluster.wait_until_healthy(&[0, 1, 2]);
     cluster.kill(0);
@@ -145,7 +145,7 @@ fn returning_replica_learns_of_a_leader_that_joined_in_its_absence() {
 /// leader when it went down, and at first still believes that it is.
 #[test]
 fn replica_with_a_stale_log_finds_the_cluster_through_its_file() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     let away = cluster.leader();
     cluster.kill(away);
@@ -173,7 +173,7 @@ fn replica_with_a_stale_log_finds_the_cluster_through_its_file() {
 /// The log is stale again, but here the new members reuse the addresses of the members that it names.
 #[test]
 fn replica_with_a_stale_log_finds_new_members_at_old_addresses() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(4);
     cluster.kill(0);
     for (old, new, others) in [(1, 4, [2, 3]), (2, 5, [3, 4])] {

@@ -7,7 +7,7 @@ use replink_tests::children::Guard;
 use replink_tests::skip::skipped;
 use tempfile::TempDir;
 
-use super::{Cluster, TIMEOUT, exclusive, request, wait_for};
+use super::{Cluster, TIMEOUT, request, shared, wait_for};
 
 /// The names under which Chromium may be installed.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
@@ -40,7 +40,7 @@ fn browse(url: &str) -> Option<String> {
 
 #[test]
 fn page_shows_the_cluster_status() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     cluster.wait_until_healthy(&[0, 1, 2]);
     let page = request(cluster.http(0), "GET", "/", b"", TIMEOUT).unwrap();
@@ -80,7 +80,7 @@ fn page_shows_the_cluster_status() {
 
 #[test]
 fn a_wrong_key_and_a_leader_without_followers_are_named() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(2);
     cluster.wait_until_healthy(&[0, 1]);
     let leader = cluster.leader();

@@ -8,7 +8,7 @@ use replink_tests::children::Guard;
 use replink_tests::skip::has_programs;
 
 use super::membership::KEY;
-use super::{Cluster, TIMEOUT, exclusive, request, wait_for};
+use super::{Cluster, TIMEOUT, request, shared, wait_for};
 
 fn metrics(cluster: &Cluster, id: u8) -> SocketAddr {
     SocketAddr::new(cluster.address(id).ip(), 9400)
@@ -41,7 +41,7 @@ fn wait_until_not_ready(cluster: &Cluster, id: u8, cause: &str) {
 /// Replicas 1 and 2 are a linked majority, but replica 2 cannot vote.
 #[test]
 fn new_store_that_loses_a_voter_before_its_last_founder_votes_is_not_ready() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::prepare(3, "");
     (0..3).for_each(|id| enable_metrics(&cluster, id));
     (0..2).for_each(|id| cluster.launch(id));
@@ -63,7 +63,7 @@ fn new_store_that_loses_a_voter_before_its_last_founder_votes_is_not_ready() {
 /// The follower links with the other follower, which makes a majority, but gets no entries from it.
 #[test]
 fn restarted_follower_is_ready_only_once_it_has_the_earlier_writes() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     let late = cluster.follower();
     cluster.stop(late);
@@ -93,7 +93,7 @@ fn restarted_follower_is_ready_only_once_it_has_the_earlier_writes() {
 
 #[test]
 fn joiner_is_ready_only_as_a_voter() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     cluster.configure(1, KEY, false);
     enable_metrics(&cluster, 1);
@@ -108,7 +108,7 @@ fn joiner_is_ready_only_as_a_voter() {
 /// The founder loses its disk while the other member is down, and founds a second cluster.
 #[test]
 fn contested_replica_serves_no_client() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     cluster.configure(1, KEY, false);
     cluster.start_proxy(1);
@@ -136,7 +136,7 @@ fn replica_is_not_ready_while_its_disk_is_stalled() {
     if !has_programs(&["cc"]) {
         return;
     }
-    let _exclusive = exclusive();
+    let _slot = shared();
     let cluster = Cluster::prepare(1, "");
     enable_metrics(&cluster, 0);
     let library = cluster.directory.path().join("stalled_disk.so");

@@ -14,7 +14,7 @@ use replicated_kv::types::{Entry, LogId};
 use replink_tests::children::Guard;
 
 use super::membership::KEY;
-use super::{Cluster, TIMEOUT, exclusive, request, wait_for};
+use super::{Cluster, TIMEOUT, request, shared, wait_for};
 
 fn put(cluster: &Cluster, id: u8, key: &str) {
     let path = format!("/kv/{key}");
@@ -100,7 +100,7 @@ fn assert_fails(output: &Output, expected: &str) {
 /// Only replicas 0 and 1 have the write. With the vote of replica 1, replica 2 would lead without it.
 #[test]
 fn wiped_voter_does_not_elect_a_replica_that_lacks_a_write() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     put(&cluster, 2, "first");
     assert_eq!(keys(&cluster, 2), ["first"]);
@@ -128,7 +128,7 @@ fn wiped_voter_does_not_elect_a_replica_that_lacks_a_write() {
 /// may have completed the change, and committed writes without it.
 #[test]
 fn wiped_voter_does_not_trust_a_partner_whose_log_has_a_third_voter() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(2);
     put(&cluster, 1, "first");
     cluster.wipe(0);
@@ -142,7 +142,7 @@ fn wiped_voter_does_not_trust_a_partner_whose_log_has_a_third_voter() {
 /// The committed roster of replica 1 has three voters.
 #[test]
 fn wiped_voter_copies_a_partner_whose_log_has_removed_the_third_voter() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     put(&cluster, 1, "first");
     keys(&cluster, 1);
@@ -159,7 +159,7 @@ fn wiped_voter_copies_a_partner_whose_log_has_removed_the_third_voter() {
 /// Its state machine names it as a member, so it does not ask to join.
 #[test]
 fn joiner_that_has_lost_only_its_log_serves_a_probation() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(2);
     join(&mut cluster, 2);
     cluster.wait_until_healthy(&[0, 1, 2]);
@@ -184,7 +184,7 @@ fn joiner_that_has_lost_only_its_log_serves_a_probation() {
 /// Its file lists no other replica, so it depends on their announcements.
 #[test]
 fn wiped_sole_founder_does_not_found_a_second_cluster() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     put(&cluster, 0, "first");
     let original = history(&cluster, 0);
@@ -210,7 +210,7 @@ fn wiped_sole_founder_does_not_found_a_second_cluster() {
 /// The founder cannot know of the other member, which is down when it starts.
 #[test]
 fn second_cluster_of_a_wiped_founder_is_not_ready_and_stays_apart() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     join(&mut cluster, 1);
     cluster.wait_until_healthy(&[0, 1]);
@@ -237,7 +237,7 @@ fn second_cluster_of_a_wiped_founder_is_not_ready_and_stays_apart() {
 /// The log begins with many entries during which the founder is the only voter.
 #[test]
 fn wiped_founder_replays_its_time_as_the_only_voter() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     put(&cluster, 0, "first");
     for _ in 0..12 {
@@ -257,7 +257,7 @@ fn wiped_founder_replays_its_time_as_the_only_voter() {
 
 #[test]
 fn wiped_founder_takes_the_membership_from_the_leader_whatever_its_file_lists() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     put(&cluster, 0, "first");
     for listed in [&[2][..], &[0, 2], &[0, 1, 2, 3, 4], &[]] {
@@ -273,7 +273,7 @@ fn wiped_founder_takes_the_membership_from_the_leader_whatever_its_file_lists() 
 
 #[test]
 fn wiped_joiner_that_knows_its_id_serves_a_probation() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(2);
     put(&cluster, 0, "first");
     join(&mut cluster, 2);
@@ -289,7 +289,7 @@ fn wiped_joiner_that_knows_its_id_serves_a_probation() {
 
 #[test]
 fn wiped_replica_at_a_new_address_names_the_one_that_its_peers_dial() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     put(&cluster, 0, "first");
     let old = cluster.address(2);
@@ -312,7 +312,7 @@ fn founding_can_be_forbidden() {
 
 #[test]
 fn founder_that_starts_late_becomes_a_voter() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::prepare(3, "");
     cluster.launch(0);
     cluster.launch(1);
@@ -336,7 +336,7 @@ fn founder_that_starts_late_becomes_a_voter() {
 
 #[test]
 fn leader_reports_and_repairs_a_log_that_went_back() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     let backup = cluster.directory.path().join("backup");
     // After an election, the new leader would not know how long the log has been.
@@ -360,7 +360,7 @@ fn leader_reports_and_repairs_a_log_that_went_back() {
 /// Plain copies keep the history, so only the restored voters can tell that the newer roster is not theirs.
 #[test]
 fn leftover_stays_out_of_a_store_that_was_copied_back() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     put(&cluster, 0, "first");
     let root = cluster.directory.path().to_owned();
@@ -387,7 +387,7 @@ fn leftover_stays_out_of_a_store_that_was_copied_back() {
 /// Replica 2 keeps its old directory. It has a member's ID and address, and the longer log.
 #[test]
 fn restored_store_refuses_a_replica_of_the_old_history() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     let backup = cluster.directory.path().join("backup");
     let restored = cluster.directory.path().join("restored");
@@ -427,7 +427,7 @@ fn restored_store_refuses_a_replica_of_the_old_history() {
 
 #[test]
 fn restore_moves_a_store_to_new_addresses() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     let restored = cluster.directory.path().join("restored");
     put(&cluster, 0, "first");

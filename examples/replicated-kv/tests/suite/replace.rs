@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use replink_tests::skip::skipped;
 
 use super::stopped::Stopped;
-use super::{Cluster, TIMEOUT, exclusive, wait_for};
+use super::{Cluster, TIMEOUT, shared, wait_for};
 
 const CONFIRM: &str = "confirm --dir data-0 --with restored/replica-0";
 const EMPTY: &str = "replace --dir data-0 --keep-in kept";
@@ -38,7 +38,7 @@ fn kept(store: &Stopped) -> Vec<PathBuf> {
 
 #[test]
 fn running_replica_is_refused() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = restorable();
     store.cluster.launch(0);
     for command in [EMPTY, FILL] {
@@ -61,7 +61,7 @@ fn running_replica_is_refused() {
 
 #[test]
 fn replica_does_not_start_during_a_replacement() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = Stopped::new();
     let directory = File::open(store.path("data-0")).unwrap();
     directory.lock().unwrap();
@@ -70,7 +70,7 @@ fn replica_does_not_start_during_a_replacement() {
 
 #[test]
 fn damaged_files_are_kept_and_other_files_stay() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = restorable();
     fs::write(store.path("data-0/log.redb"), "damaged").unwrap();
     fs::write(store.path("data-0/state.redb"), "").unwrap();
@@ -84,7 +84,7 @@ fn damaged_files_are_kept_and_other_files_stay() {
 
 #[test]
 fn old_files_can_be_restored() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = restorable();
     store.succeeds(EMPTY);
     // The second run finds nothing to keep.
@@ -95,7 +95,7 @@ fn old_files_can_be_restored() {
 
 #[test]
 fn unfinished_directory_is_refused_until_the_command_is_repeated() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = restorable();
     // The command cannot delete this temporary file, and stops just after it has marked the directory.
     fs::create_dir(store.path("data-0/part-obstacle")).unwrap();
@@ -112,7 +112,7 @@ fn unfinished_directory_is_refused_until_the_command_is_repeated() {
 
 #[test]
 fn repeating_a_finished_replacement_loses_no_later_write() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = restorable();
     store.copy("restored", "spare");
     store.succeeds(FILL);
@@ -130,7 +130,7 @@ fn repeating_a_finished_replacement_loses_no_later_write() {
 
 #[test]
 fn only_an_intact_result_of_restore_is_accepted() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = restorable();
     store.succeeds("backup --from data-0 --to backup");
     store.copy("data-0", "copy");
@@ -147,7 +147,7 @@ fn only_an_intact_result_of_restore_is_accepted() {
 
 #[test]
 fn move_is_refused_over_later_writes_of_the_old_store_or_of_another_try() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = Stopped::new();
     fs::create_dir(store.path("kept")).unwrap();
     store.succeeds(MOVE);
@@ -167,7 +167,7 @@ fn move_is_refused_over_later_writes_of_the_old_store_or_of_another_try() {
 
 #[test]
 fn move_replaces_a_restored_directory_that_has_no_later_entries() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = Stopped::new();
     store.succeeds("backup --from data-0 --to old");
     let put_in_place = |restore: &str| {
@@ -185,7 +185,7 @@ fn move_replaces_a_restored_directory_that_has_no_later_entries() {
 
 #[test]
 fn move_is_refused_over_unreadable_data_but_not_over_none() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = Stopped::new();
     fs::create_dir(store.path("kept")).unwrap();
     store.succeeds(MOVE);
@@ -209,7 +209,7 @@ fn move_is_refused_over_unreadable_data_but_not_over_none() {
 
 #[test]
 fn confirm_needs_a_replica_that_runs_on_the_restored_data() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut store = restorable();
     store.copy("restored", "spare");
     store.fails(CONFIRM, "has not put restored/replica-0 in place");
@@ -227,7 +227,7 @@ fn confirm_needs_a_replica_that_runs_on_the_restored_data() {
 
 #[test]
 fn replica_that_has_caught_up_by_itself_is_confirmed_and_not_overwritten() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     for restore in ["restore", "restore --require-majority"] {
         let source = Stopped::new();
         let mut store = Stopped { cluster: Cluster::prepare(3, ""), history: source.history.clone() };
@@ -259,7 +259,7 @@ fn replica_that_has_caught_up_by_itself_is_confirmed_and_not_overwritten() {
 #[test]
 fn failed_step_of_a_restore_advises_what_keeps_the_writes_of_the_new_store() {
     const REPLACE_DISK: &str = "replace this disk once they are ready";
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = restorable();
     store.fails("restore --from data-0 --to restored", "go on with step 3");
     store.succeeds(&FILL.replace("data-0", "other"));
@@ -281,7 +281,7 @@ fn failed_step_of_a_restore_advises_what_keeps_the_writes_of_the_new_store() {
 
 #[test]
 fn link_of_systemd_is_kept_or_created() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = restorable();
     let (link, target) = (store.path("data-0"), store.path("private/data-0"));
     fs::create_dir(store.path("private")).unwrap();
@@ -305,7 +305,7 @@ fn link_of_systemd_is_kept_or_created() {
 #[test]
 fn new_files_belong_to_the_owner_of_the_directory() {
     const NOBODY: u32 = 65534;
-    let _exclusive = exclusive();
+    let _slot = shared();
     let store = restorable();
     if chown(store.path("data-0"), Some(NOBODY), Some(NOBODY)).is_err() {
         return skipped("this user cannot give a file to another");

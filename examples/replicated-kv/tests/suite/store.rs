@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Cluster, Response, TIMEOUT, exclusive, request, request_with_host, url, wait_for};
+use super::{Cluster, Response, TIMEOUT, request, request_with_host, shared, url, wait_for};
 
 /// A running `replicated-kv local` and the HTTP addresses of its replicas.
 struct Local {
@@ -73,7 +73,7 @@ impl Local {
 
 #[test]
 fn local_serves_the_documented_api() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let local = Local::start(None);
     assert_eq!(local.send(0, "GET", "/kv", b"").text(), "[]");
     // A write at any replica is visible at all of them.
@@ -175,7 +175,7 @@ fn assert_cluster_status(local: &Local) {
 
 #[test]
 fn local_resumes_from_its_directory() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let directory = TempDir::new().unwrap();
     let local = Local::start(Some(directory.path()));
     assert_eq!(local.send(0, "PUT", "/kv/kept", b"over a restart").status, 204);
@@ -191,7 +191,7 @@ fn local_resumes_from_its_directory() {
 /// the original processes is left.
 #[test]
 fn killed_replicas_of_local_can_be_restarted() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let temporary = TempDir::new().unwrap();
     // Ignore SIGHUP, as `nohup` does.
     let command = ["-c", "trap '' HUP; exec \"$0\" local", env!("CARGO_BIN_EXE_replicated-kv")];
@@ -229,7 +229,7 @@ fn killed_replicas_of_local_can_be_restarted() {
 
 #[test]
 fn local_deletes_its_key_when_the_terminal_closes() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let temporary = TempDir::new().unwrap();
     // Restore the default action: the test runner may ignore SIGHUP, and children inherit that.
     let command = ["--default-signal=HUP", env!("CARGO_BIN_EXE_replicated-kv"), "local"];
@@ -241,7 +241,7 @@ fn local_deletes_its_key_when_the_terminal_closes() {
 
 #[test]
 fn replicas_exit_when_local_is_killed() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let directory = TempDir::new().unwrap();
     let local = Local::start(Some(directory.path()));
     let replicas = children_of(local.child.id());
@@ -255,7 +255,7 @@ fn replicas_exit_when_local_is_killed() {
 /// A majority is killed and later restarted.
 #[test]
 fn requests_get_503_without_a_leader() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.send(0, "PUT", "/kv/a", b"1").status, 204);
     let left = cluster.follower();
@@ -285,7 +285,7 @@ fn requests_get_503_without_a_leader() {
 
 #[test]
 fn replica_stops_although_its_parent_had_blocked_signals() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = replink_tests::process::with_blocked_signals(|| Cluster::start(1));
     cluster.stop(0);
     assert!(!cluster.log(0).contains("SIGHUP"), "{}", cluster.log(0));

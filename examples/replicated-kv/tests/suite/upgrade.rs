@@ -6,7 +6,7 @@ use std::process::Command;
 
 use replink_tests::children::Guard;
 
-use super::{Cluster, TIMEOUT, exclusive, wait_for};
+use super::{Cluster, TIMEOUT, shared, wait_for};
 
 fn upgrade_to_a_taken_port(cluster: &Cluster) {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -23,7 +23,7 @@ fn upgrade_to_a_taken_port(cluster: &Cluster) {
 
 #[test]
 fn taken_http_port_leaves_the_old_process_running() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let cluster = Cluster::start(1);
     upgrade_to_a_taken_port(&cluster);
     assert_eq!(cluster.send(0, "GET", "/cluster", b"").status, 200);
@@ -32,7 +32,7 @@ fn taken_http_port_leaves_the_old_process_running() {
 /// 0.1.2 does not record its address, and leaves the record of a process that ran before it.
 #[test]
 fn taken_http_port_fails_the_hand_off_if_the_record_is_outdated() {
-    let _exclusive = exclusive();
+    let _slot = shared();
     let mut cluster = Cluster::start(1);
     let record = cluster.data(0).join("upgrade.http");
     let outdated = fs::read(&record).unwrap();

@@ -31,7 +31,7 @@ jobs:
           - gate
           - tools cold_tests confined_tests
           - tools slow_tests system_tests drivers
-          - tools raft_seeds slow_guarantees store_mistakes workloads
+          - tools stable_openraft raft_seeds slow_guarantees store_mistakes workloads
           - tools packaging documentation compatible_source oldest_programs
           - tools platforms loom models lowest_compio
           - simulation optimized_wiping

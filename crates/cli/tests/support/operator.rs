@@ -14,6 +14,7 @@ use std::time::Instant;
 
 use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
+use replink_tests::skip::{has_programs, skipped};
 use replink_transport::config::SECRET_VARIABLE;
 
 use super::procedure::{Action, Procedures, Step};
@@ -40,9 +41,64 @@ cd / && exec "$@"
 /// The line that a shell prints when it has finished a script.
 const DONE: &str = "@@ done";
 
+/// Turns the files of "First start" into those of [`Setup::Customized`].
+const CUSTOMIZE: &str = r#"
+mkdir -m 700 keys
+mv cluster.key keys
+sed -i 's|cluster.key|keys/&|' cluster.toml
+printf "  [cluster.link]\n  lanes = 2\n  # At first: shared_secret_file = 'cluster.key'\n" >> cluster.toml
+"#;
+
+const MAKE_KEYS_READ_ONLY: &str =
+    "for each in *.key keys/*.key pairs.keys; do [ ! -e \"$each\" ] || chmod 400 \"$each\"; done\n";
+
+/// How a cluster's files are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Setup {
+    /// Exactly as in the manual.
+    Sample,
+    /// With two lanes, indented TOML, single quotes, a comment that names a key, and keys of mode 0400 in a subdirectory.
+    Customized,
+}
+
+impl Setup {
+    pub fn lanes(self) -> u8 {
+        match self {
+            Self::Sample => 1,
+            Self::Customized => 2,
+        }
+    }
+
+    /// Returns the path of the key file with this name, relative to a machine's directory.
+    pub fn key_path(self, name: &str) -> String {
+        match self {
+            Self::Sample => name.to_owned(),
+            Self::Customized => format!("keys/{name}"),
+        }
+    }
+
+    fn format(self, toml: String) -> String {
+        match self {
+            Self::Sample => toml,
+            Self::Customized => toml.replace('"', "'").lines().flat_map(|line| ["  ", line, "\n"]).collect(),
+        }
+    }
+
+    fn shell(self) -> Command {
+        if self == Self::Sample || !rustix::process::geteuid().is_root() {
+            return Command::new("sh");
+        }
+        // With this capability, root could write to a key of mode 0400.
+        let mut command = Command::new("setpriv");
+        command.args(["--bounding-set=-dac_override", "--inh-caps=-dac_override", "sh"]);
+        command
+    }
+}
+
 /// A set of simulated machines. Each maps one of the manual's 10.0.0.x addresses to a temporary directory and
 /// loopback ports.
 pub struct Operator {
+    pub setup: Setup,
     page: Procedures,
     folder: tempfile::TempDir,
     /// The replica address and the metrics address, by the last octet of the manual's address.
@@ -55,11 +111,22 @@ struct Machine {
     folder: PathBuf,
     metrics: SocketAddr,
     shell: Shell,
+    /// Whether the steps skip this machine.
+    is_down: bool,
 }
 
 impl Operator {
-    /// Creates the machines of replicas 0, 1 and 2.
-    pub fn new() -> Self {
+    /// Creates the machines of replicas 0, 1 and 2, and writes their files as in "First start". Reports a skip if this
+    /// machine cannot run the steps.
+    pub fn new(setup: Setup) -> Option<Self> {
+        if !has_programs(&["awk", "grep", "sed"]) {
+            return None;
+        }
+        let tried = setup.shell().args(["-c", ":"]).output_guarded();
+        if !tried.as_ref().is_ok_and(|output| output.status.success()) {
+            skipped(format_args!("cannot start a shell that obeys file modes: {tried:?}"));
+            return None;
+        }
         let folder = tempfile::tempdir().unwrap();
         for (name, script) in [("scp", SCP), ("systemd-run", SYSTEMD_RUN)] {
             let program = folder.path().join(name);
@@ -67,11 +134,16 @@ impl Operator {
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
         }
         let addresses = (1..=5).map(|last| (last, free_addresses(2).try_into().unwrap())).collect();
-        let mut operator = Self { page: Procedures::read(), folder, addresses, machines: BTreeMap::new() };
+        let mut operator =
+            Self { setup, page: Procedures::read(), folder, addresses, machines: BTreeMap::new() };
         for replica in 0..3 {
             operator.machine(&format!("replica {replica}"), replica, replica + 1);
         }
-        operator
+        operator.follow_some("First start", ..2);
+        if setup == Setup::Customized {
+            operator.run_everywhere(CUSTOMIZE);
+        }
+        Some(operator)
     }
 
     /// Adds a machine for `replica` at 10.0.0.`last`.
@@ -79,7 +151,8 @@ impl Operator {
         let folder = self.folder_of(last);
         fs::create_dir(&folder).unwrap();
         let metrics = self.addresses[&last][1];
-        let mut machine = Machine { folder, metrics, shell: Shell::start(self.folder.path()) };
+        let shell = Shell::start(self.setup.shell(), self.folder.path());
+        let mut machine = Machine { folder, metrics, shell, is_down: false };
         let helpers = self.page.shell_helpers();
         let own = helpers.replace("id=0", &format!("id={replica}"));
         assert!(own.contains("metrics=10.0.0.1:9400") && own.contains(&format!("id={replica}")), "{own}");
@@ -97,6 +170,22 @@ impl Operator {
     /// Records that a machine's metrics have moved to 10.0.0.`last`.
     pub fn move_metrics(&mut self, name: &str, last: u8) {
         self.machines.get_mut(name).unwrap().metrics = self.addresses[&last][1];
+    }
+
+    /// Kills a machine's replica, and makes the steps skip that machine. Its directory moves away, so that `scp` to it fails.
+    pub fn take_down(&mut self, name: &str) {
+        self.run(name, "kill -KILL \"$(cat pid)\"\nwait\nmv \"$PWD\" \"$PWD.down\"\n");
+        self.machines.get_mut(name).unwrap().is_down = true;
+    }
+
+    /// Makes a machine reachable again, without starting its replica.
+    pub fn bring_back(&mut self, name: &str) {
+        self.run(name, "mv \"$PWD.down\" \"$PWD\"\n");
+        self.machines.get_mut(name).unwrap().is_down = false;
+    }
+
+    pub fn step_count(&self, heading: &str) -> usize {
+        self.page.steps(heading).len()
     }
 
     /// Runs the procedure with this heading.
@@ -118,9 +207,12 @@ impl Operator {
     }
 
     fn run_step(&mut self, step: &Step) {
-        let names = self.machine_names(&step.machines);
+        let names = self.reachable(&step.machines);
         let at_once = step.machines.ends_with(", at the same time");
         for name in &names {
+            if self.setup == Setup::Customized {
+                self.machines.get_mut(name).unwrap().shell.run(MAKE_KEYS_READ_ONLY);
+            }
             for action in &step.actions {
                 match action {
                     Action::Run(script) => {
@@ -135,7 +227,8 @@ impl Operator {
                         let folder = &self.machines[name].folder;
                         let file = folder.join("cluster.toml");
                         let before = fs::read_to_string(&file).unwrap_or_default();
-                        fs::write(file, edit.apply(&before, &self.localize(fragment, folder))).unwrap();
+                        let after = edit.apply(&before, &self.localize(fragment, folder));
+                        fs::write(file, self.setup.format(after)).unwrap();
                     }
                 }
             }
@@ -159,6 +252,11 @@ impl Operator {
     }
 
     /// Returns the names of the machines that a step runs on.
+    fn reachable(&self, place: &str) -> Vec<String> {
+        self.machine_names(place).into_iter().filter(|name| !self.machines[name].is_down).collect()
+    }
+
+    /// Returns the machines that a step names.
     fn machine_names(&self, place: &str) -> Vec<String> {
         let place = place.split(", at the same time").next().unwrap();
         let place = place.split(", one at a time").next().unwrap();
@@ -222,6 +320,13 @@ impl Operator {
         shell.run(script);
         shell.transcript.clone()
     }
+
+    /// Calls [`Operator::run`] for every replica whose machine is not down.
+    pub fn run_everywhere(&mut self, script: &str) {
+        for name in self.reachable("every replica") {
+            self.run(&name, script);
+        }
+    }
 }
 
 /// A shell that exits at the first failed command.
@@ -234,10 +339,9 @@ struct Shell {
 }
 
 impl Shell {
-    fn start(programs: &Path) -> Self {
+    fn start(mut command: Command, programs: &Path) -> Self {
         let replink = Path::new(env!("CARGO_BIN_EXE_replink")).parent().unwrap();
         let path = format!("{}:{}:{}", programs.display(), replink.display(), std::env::var("PATH").unwrap());
-        let mut command = Command::new("sh");
         command
             .env("PATH", path)
             .env_remove(SECRET_VARIABLE)

@@ -144,10 +144,10 @@ impl Edit {
     }
 }
 
-/// Splits TOML text into tables, each with its header.
+/// Splits TOML text into tables, each with its header and without indentation.
 fn split_tables(toml: &str) -> Vec<String> {
     let mut tables: Vec<String> = Vec::new();
-    for line in toml.lines().filter(|line| !line.is_empty()) {
+    for line in toml.lines().map(str::trim_start).filter(|line| !line.is_empty()) {
         if line.starts_with('[') {
             tables.push(String::new());
         }

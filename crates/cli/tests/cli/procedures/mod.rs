@@ -4,17 +4,45 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use replink_tests::skip::has_programs;
+use crate::support::operator::{Operator, Setup};
 
-use crate::support::operator::Operator;
+mod helpers;
+mod outages;
 
-/// Starts a cluster by following "First start". Returns `None` if a program that the manual uses is missing.
-fn started() -> Option<Operator> {
-    if !has_programs(&["awk", "grep", "sed"]) {
-        return None;
-    }
-    let mut operator = Operator::new();
-    operator.follow("First start");
+/// Makes two tests of each function: one for each [`Setup`].
+macro_rules! test_both_setups {
+    ($($test:ident,)*) => {$(
+        mod $test {
+            #[test]
+            fn sample() {
+                super::$test(super::Setup::Sample);
+            }
+
+            #[test]
+            #[ignore = "slow: .ci/run full runs it"]
+            fn customized() {
+                super::$test(super::Setup::Customized);
+            }
+        }
+    )*};
+}
+
+test_both_setups! {
+    a_replica_is_added_and_removed,
+    a_machine_is_replaced,
+    a_replica_moves_to_another_address,
+    linked_works_with_systemd_credentials,
+    lost_key_files_are_restored,
+    a_leaked_key_is_retired,
+    a_key_is_rotated_by_hand,
+    a_cluster_without_authentication_gets_a_key_and_is_upgraded,
+    pair_secrets_are_introduced_restored_and_rotated,
+}
+
+/// Starts a cluster by following "First start". Returns `None` if this machine cannot run the steps.
+fn started(setup: Setup) -> Option<Operator> {
+    let mut operator = Operator::new(setup)?;
+    operator.follow_some("First start", 2..);
     assert_linked(&operator, 3);
     // The ids that the manual asks the operator to compare are printed, and are equal.
     for shown in ["\n  id = ", "\n  offered_key_id = "] {
@@ -28,16 +56,16 @@ fn started() -> Option<Operator> {
     Some(operator)
 }
 
-/// Asserts that every replica has a sealed link to each of the others, and expects no further peer.
+/// Asserts that every replica has a sealed link on each lane to each of the others, and expects no further peer.
 #[track_caller]
 fn assert_linked(operator: &Operator, replicas: u8) {
     for replica in 0..replicas {
         let samples = operator.scrape(&format!("replica {replica}"));
-        let others = f64::from(replicas) - 1.0;
+        let links = (replicas - 1) * operator.setup.lanes();
         let found = ["replink_links", "replink_sealed_links", "replink_ready"].map(|name| samples.get(name));
-        assert!(found == [others, others, 1.0], "replica {replica} of {replicas}: {found:?}");
+        assert!(found == [links, links, 1].map(f64::from), "replica {replica} of {replicas}: {found:?}");
         let ups = samples.all("replink_peer_up").count();
-        assert_eq!(ups, usize::from(replicas) - 1, "replica {replica} has the wrong roster");
+        assert_eq!(ups, usize::from(links), "replica {replica} has the wrong roster");
     }
 }
 
@@ -59,17 +87,19 @@ fn assert_linked_to(operator: &Operator, last: u8) {
     assert!(up.contains(&format!("\"{}\"", operator.address(last))), "{up}");
 }
 
-/// Asserts that no replica has this file.
+/// Asserts that no replica has the key file with this name.
 #[track_caller]
-fn assert_deleted(operator: &Operator, file: &str) {
+fn assert_deleted(operator: &Operator, name: &str) {
+    let file = &operator.setup.key_path(name);
     for replica in 0..3 {
         assert!(!operator.path(&format!("replica {replica}"), file).exists(), "{file} of replica {replica}");
     }
 }
 
-/// Returns how many of a replica's links have ended, excluding renewals.
+/// Returns how many of a replica's links have ended per lane, excluding renewals.
 fn ended(operator: &Operator, replica: u8) -> f64 {
     operator.scrape(&format!("replica {replica}")).sum("replink_links_ended_total")
+        / f64::from(operator.setup.lanes())
 }
 
 /// Probes replica 1 as replica 0, with this `[cluster.auth]` table, and returns the handshake status.
@@ -85,9 +115,8 @@ fn probe(operator: &mut Operator, auth: &str) -> String {
     status.split('"').nth(1).unwrap().to_owned()
 }
 
-#[test]
-fn a_replica_is_added_and_removed() {
-    let Some(mut operator) = started() else { return };
+fn a_replica_is_added_and_removed(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
     operator.machine("replica 3", 3, 4);
     operator.follow("Add a replica");
     assert_linked(&operator, 4);
@@ -95,25 +124,23 @@ fn a_replica_is_added_and_removed() {
 
     operator.follow("Remove a replica");
     assert_linked(&operator, 3);
-    assert!(!operator.path("replica 3", "cluster.key").exists());
+    assert!(!operator.path("replica 3", &setup.key_path("cluster.key")).exists());
     assert!((0..3).all(|replica| ended(&operator, replica) == 1.0), "an unrelated link ended");
 }
 
-#[test]
-fn a_machine_is_replaced() {
-    let Some(mut operator) = started() else { return };
+fn a_machine_is_replaced(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
     operator.rename("replica 2", "the old machine");
     operator.machine("the new machine", 2, 4);
     operator.follow("Replace a machine");
-    assert!(!operator.path("the old machine", "cluster.key").exists());
+    assert!(!operator.path("the old machine", &setup.key_path("cluster.key")).exists());
     operator.rename("the new machine", "replica 2");
     assert_linked(&operator, 3);
     assert_linked_to(&operator, 4);
 }
 
-#[test]
-fn a_replica_moves_to_another_address() {
-    let Some(mut operator) = started() else { return };
+fn a_replica_moves_to_another_address(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
     // `linked` must read the links and their keys from a single status report.
     let count = "replink() { [ \"$1\" != status ] || echo >> asked; command replink \"$@\"; }";
     operator.run("replica 0", &format!("({count}; linked 2)\n[ \"$(wc -l < asked)\" = 1 ]\n"));
@@ -126,16 +153,15 @@ fn a_replica_moves_to_another_address() {
 }
 
 /// Under systemd the key is a service credential, which the operator's shell cannot read directly.
-#[test]
-fn linked_works_with_systemd_credentials() {
-    let Some(mut operator) = started() else { return };
+fn linked_works_with_systemd_credentials(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
     operator.run("replica 2", "stop\n");
     let as_service = r#"
         stop
-        mkdir keys
-        cp -p cluster.key keys_cluster.key
-        mv cluster.key keys
-        sed -i 's|"cluster.key"|"$CREDENTIALS_DIRECTORY/keys_cluster.key"|' cluster.toml
+        mv "$(key)" keys_cluster.key
+        mkdir -p keys
+        cp -p keys_cluster.key keys/cluster.key
+        sed -i "s|$(key)|\$CREDENTIALS_DIRECTORY/keys_cluster.key|" cluster.toml
         (export CREDENTIALS_DIRECTORY="$PWD"; start)
     "#;
     operator.run("replica 0", as_service);
@@ -151,13 +177,12 @@ fn linked_works_with_systemd_credentials() {
     operator.run("replica 0", wait);
     operator.run("replica 2", "start\n");
     operator.run("replica 0", "wait \"$waiting\"\n");
-    assert_eq!(operator.scrape("replica 0").get("replink_links"), 2.0);
+    assert_eq!(operator.scrape("replica 0").get("replink_links"), f64::from(2 * setup.lanes()));
 }
 
-#[test]
-fn lost_key_files_are_restored() {
-    let Some(mut operator) = started() else { return };
-    operator.run("replica 2", "rm cluster.key\nif reload; then exit 1; fi\n");
+fn lost_key_files_are_restored(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
+    operator.run("replica 2", "rm \"$(key)\"\nif reload; then exit 1; fi\n");
     // Without the key file, `linked` cannot tell which keys are valid.
     operator.run("replica 2", "if linked 2; then exit 1; fi\n");
     assert_linked(&operator, 3);
@@ -169,7 +194,7 @@ fn lost_key_files_are_restored() {
     // Now lose the file on every replica.
     let before = key_ids(&operator, 3);
     for replica in 0..3 {
-        operator.run(&format!("replica {replica}"), "rm cluster.key\n");
+        operator.run(&format!("replica {replica}"), "rm \"$(key)\"\n");
     }
     operator.follow("All key files are lost");
     assert_linked(&operator, 3);
@@ -177,11 +202,10 @@ fn lost_key_files_are_restored() {
     assert!(after.len() == 1 && after != before, "{before:?} {after:?}");
 }
 
-#[test]
-fn a_leaked_key_is_retired() {
-    let Some(mut operator) = started() else { return };
+fn a_leaked_key_is_retired(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
     let before = key_ids(&operator, 3);
-    operator.run("replica 0", "cp -p cluster.key stolen.key\n");
+    operator.run("replica 0", "cp -p \"$(key)\" stolen.key\n");
     let stolen = "shared_secret_file = \"stolen.key\"";
     assert_eq!(probe(&mut operator, stolen), "ok");
     operator.follow("Rotate the key");
@@ -197,7 +221,12 @@ fn a_leaked_key_is_retired() {
     }
     let (_, status) = transcript.split_once("$ replink status").unwrap();
     let new = key_ids(&operator, 3);
-    assert_eq!(status.matches(new.first().unwrap()).count(), 3, "the offered key and both links: {status}");
+    let links = usize::from(2 * setup.lanes());
+    assert_eq!(
+        status.matches(new.first().unwrap()).count(),
+        1 + links,
+        "the offered key and each link: {status}"
+    );
     assert_linked(&operator, 3);
     assert!(key_ids(&operator, 3).is_disjoint(&before));
     assert_eq!(probe(&mut operator, stolen), "unknown_key");
@@ -211,9 +240,9 @@ fn a_leaked_key_is_retired() {
     assert!(key_ids(&operator, 3).is_disjoint(&before));
     assert_deleted(&operator, "new.key");
     // If generating the key fails, nothing is copied to the other replicas.
-    operator.run("replica 1", "mv cluster.key aside.key\n");
+    operator.run("replica 1", "mv \"$(key)\" aside.key\n");
     operator.expect_failure("replica 0", "Rotate the key", 2);
-    assert!(!operator.path("replica 1", "cluster.key").exists());
+    assert!(!operator.path("replica 1", &setup.key_path("cluster.key")).exists());
 }
 
 /// Runs the first `steps` steps of the manual rotation, after the two that it shares with the automatic one.
@@ -222,11 +251,10 @@ fn rotate_by_hand(operator: &mut Operator, steps: usize) {
     operator.follow_some("Rotate the key by hand", ..steps);
 }
 
-#[test]
-fn a_key_is_rotated_by_hand() {
-    let Some(mut operator) = started() else { return };
+fn a_key_is_rotated_by_hand(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
     let before = key_ids(&operator, 3);
-    operator.run("replica 0", "cp -p cluster.key old.key\n");
+    operator.run("replica 0", "cp -p \"$(key)\" old.key\n");
     rotate_by_hand(&mut operator, 3);
     assert_linked(&operator, 3);
     assert!(key_ids(&operator, 3).is_disjoint(&before));
@@ -241,8 +269,8 @@ fn a_key_is_rotated_by_hand() {
     assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "a link ended");
 
     // `retire` refuses to delete the key in use.
-    operator.run("replica 0", "if retire cluster.key; then exit 1; fi\n");
-    assert!(operator.path("replica 0", "cluster.key").exists());
+    operator.run("replica 0", "if retire \"$(key)\"; then exit 1; fi\n");
+    assert!(operator.path("replica 0", &setup.key_path("cluster.key")).exists());
 
     // An unfinished rotation leaves the old key accepted. `status` must show it even if no link uses it.
     let before = key_ids(&operator, 3);
@@ -259,12 +287,11 @@ fn a_key_is_rotated_by_hand() {
     );
 }
 
-#[test]
-fn a_cluster_without_authentication_gets_a_key_and_is_upgraded() {
-    let Some(mut operator) = started() else { return };
+fn a_cluster_without_authentication_gets_a_key_and_is_upgraded(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
     for replica in 0..3 {
         let off =
-            "stop\nrm cluster.key\nsed -i 's/^shared_secret_file.*/enabled = false/' cluster.toml\nstart\n";
+            "stop\nrm \"$(key)\"\nsed -i 's/^ *shared_secret_file.*/enabled = false/' cluster.toml\nstart\n";
         operator.run(&format!("replica {replica}"), off);
     }
     for replica in 0..3 {
@@ -284,10 +311,9 @@ fn a_cluster_without_authentication_gets_a_key_and_is_upgraded() {
     assert_linked(&operator, 3);
 }
 
-#[test]
-fn pair_secrets_are_introduced_restored_and_rotated() {
-    let Some(mut operator) = started() else { return };
-    operator.run("replica 0", "cp -p cluster.key old.key\n");
+fn pair_secrets_are_introduced_restored_and_rotated(setup: Setup) {
+    let Some(mut operator) = started(setup) else { return };
+    operator.run("replica 0", "cp -p \"$(key)\" old.key\n");
     operator.follow("Switch to pair secrets");
     assert_linked(&operator, 3);
     assert_eq!(key_ids(&operator, 3).len(), 3, "one for each pair");

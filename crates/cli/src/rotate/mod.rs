@@ -51,6 +51,12 @@ const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The hint for a file that shares no key with a replica, if nothing proves that the replica reads that file.
+const OTHER_KEYS_HINT: &str = "Check that --metrics and --config belong to the same cluster, and that this command has the \
+     replicas' REPLINK_CLUSTER_* variables. If the file is a stale copy from before a rotation, take its key settings \
+     and key files from a running replica. If a key file was overwritten, restore it before any replica reloads or \
+     restarts.";
+
 pub(crate) fn run(options: &RotateOptions) -> ExitCode {
     let mut rotation = match Rotation::prepare(options) {
         Ok(rotation) => rotation,
@@ -168,6 +174,7 @@ impl Rotation {
             self.failed_links.observe(replica);
             self.add_member(replica)?;
         }
+        self.check_keys_are_in_use(&replicas)?;
         // An operator who omits a listed replica may be taking step 1 one machine at a time, which is harmless. One who
         // omits any other member may not know of it.
         if !self.roster.is_in_files() {
@@ -185,6 +192,19 @@ impl Rotation {
         self.wait_for_closing_links()?;
         self.print_failed_links();
         self.print_summary(was_done);
+        Ok(())
+    }
+
+    /// Fails if a file shares no key with any replica. The metrics do not name their cluster, so only the keys can show
+    /// that `--metrics` points at another one, whose progress says nothing about the readers of the file.
+    fn check_keys_are_in_use(&self, replicas: &[Replica]) -> Result<(), Blocker> {
+        for file in &self.files {
+            if replicas.iter().all(|replica| replica.has_only_other_keys(file)) {
+                let problem =
+                    format!("no replica at --metrics uses any of the keys in {}", file.path.display());
+                return Err(Blocker::new(problem, OTHER_KEYS_HINT));
+            }
+        }
         Ok(())
     }
 
@@ -208,11 +228,14 @@ impl Rotation {
                 ));
             }
             if replica.has_only_other_keys(file) {
-                return Err(Blocker::new(
-                    format!("replica {id} uses none of the keys in {}", file.path.display()),
+                let problem = format!("replica {id} uses none of the keys in {}", file.path.display());
+                let hint = if replica.path_to(file).is_some() {
                     "Run this command with the same REPLINK_CLUSTER_* variables as the replica, because the key IDs \
-                     depend on them. If the file or a key has changed since the replica loaded it, restore it.",
-                ));
+                     depend on them. If the file or a key has changed since the replica loaded it, restore it."
+                } else {
+                    OTHER_KEYS_HINT
+                };
+                return Err(Blocker::new(problem, hint));
             }
             if let Some(path) = replica.path_to(file) {
                 file.add_reader(path);

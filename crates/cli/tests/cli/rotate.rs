@@ -692,6 +692,50 @@ fn nothing_is_changed_without_the_variables_of_the_replica() {
     assert_code(&finish(rotate().envs([APP])), 0, "done");
 }
 
+/// A replica that already has the new key would make both steps look complete.
+#[test]
+fn nothing_is_changed_at_the_metrics_of_another_cluster() {
+    for staging_secret in [OTHER_SECRET, b"a third secret for tests, 32 bytes or more"] {
+        let staging = Cluster::of(free_addresses(1));
+        staging.write_secret("cluster.key", staging_secret);
+        fs::write(staging.config(), staging.toml("staging", OLD, LINK)).unwrap();
+        let metrics = free_addresses(1)[0].to_string();
+        let _serve = Running::serve(&staging.config(), 0, &["--metrics", &metrics]);
+
+        let orders = Cluster::of(free_addresses(1));
+        orders.write_secret("new.key", OTHER_SECRET);
+        for heading in ["[cluster]\n", "[cluster]\nreplica_id = 0\n"] {
+            let before = orders.toml("orders", OLD, LINK).replace("[cluster]\n", heading);
+            fs::write(orders.config(), &before).unwrap();
+            let mut command = rotation(&orders.config(), &orders.path("new.key"), &metrics);
+            let stopped = finish(command.args(["--wait", "1"]));
+            assert_code(&stopped, 4, "nothing was changed");
+            assert_code(&stopped, 4, "--metrics and --config belong to the same cluster");
+            assert_eq!(fs::read_to_string(orders.config()).unwrap(), before);
+        }
+    }
+}
+
+#[test]
+fn a_stale_copy_among_the_files_is_named_and_can_be_replaced() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    cluster.write_config("shared_secret_file = \"new.key\"", LINK);
+    let metrics = free_addresses(1)[0].to_string();
+    let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
+    let copy = cluster.write_config_of(0, OLD, LINK);
+    let before = fs::read_to_string(&copy).unwrap();
+    let rotate =
+        || finish(rotation(&cluster.config(), &cluster.path("new.key"), &metrics).arg("--config").arg(&copy));
+
+    let stopped = rotate();
+    assert_code(&stopped, 4, &format!("uses any of the keys in {}", copy.display()));
+    assert_code(&stopped, 4, "stale copy");
+    assert_eq!(fs::read_to_string(&copy).unwrap(), before);
+    fs::copy(cluster.config(), &copy).unwrap();
+    assert_code(&rotate(), 0, "done");
+}
+
 /// The replica has taken both steps. Its old link to replica 1 drains for some scrapes, and then fails.
 #[test]
 fn a_link_that_fails_while_it_drains_is_named() {

@@ -39,7 +39,7 @@ pub(crate) enum Command {
     DemoReplica(DemoReplicaOptions),
     /// Print a new cluster secret, or write one secret per pair of replicas
     #[command(
-        after_help = "To write a key file that only you can read: (umask 077 && replink keygen > cluster.key)"
+        after_help = "To create a key file that only you can read:\n  (umask 077 && replink keygen > cluster.key)"
     )]
     Keygen(KeygenOptions),
     /// Validate a cluster.toml and show its settings and security warnings
@@ -59,11 +59,10 @@ pub(crate) enum Command {
     #[command(after_help = "Exit codes: 0 success, 2 --expect was not met, 3 no response or not a replica.")]
     Status(StatusOptions),
     /// Move a running cluster to a new key without losing a link or a frame
-    #[command(
-        after_help = "Run it on every machine of the cluster, or on one machine that has all the files. It is safe to \
+    #[command(after_help = "To create the new key:\n  (umask 077 && replink keygen > new.key)\n\n\
+        Run `rotate` on every machine of the cluster, or on one machine that has all the files. It is safe to \
         interrupt: running it again resumes the rotation. If a replica refuses a step, its file is restored.\n\
-        Exit codes: 0 done, 1 invalid configuration, 4 incomplete (the message explains how to continue)."
-    )]
+        Exit codes: 0 done, 1 invalid configuration, 4 incomplete (the message explains how to continue).")]
     Rotate(RotateOptions),
     /// Benchmark links against raw TCP on this machine
     Bench(BenchOptions),
@@ -345,7 +344,7 @@ pub(crate) struct RotateOptions {
     /// The cluster.toml files to update: that of this machine's replica, or one per replica
     #[arg(long, value_name = "FILE", num_args = 1.., required = true)]
     pub(crate) config: Vec<PathBuf>,
-    /// File with the new secret; create it with `(umask 077; replink keygen > new.key)`
+    /// File with the new secret
     #[arg(long, value_name = "FILE")]
     pub(crate) new_key: PathBuf,
     /// The `serve --metrics` address of every replica in the cluster: HOST:PORT, :PORT or an http:// URL

@@ -38,8 +38,8 @@ use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
 use clap::error::ErrorKind;
+use clap::{CommandFactory, FromArgMatches, Parser};
 use replink_transport::config::SECRET_VARIABLE;
 
 use arguments::{Arguments, Command, LogFormat};
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
     if let Err(error) = signals::emulate_default_actions() {
         return fail(format_args!("can't listen for signals: {error}"));
     }
-    let arguments = match Arguments::try_parse().map_err(escape_arguments) {
+    let arguments = match parse_arguments().map_err(escape_arguments) {
         Ok(arguments) => arguments,
         Err(error) => {
             let printed = match misplaced_secret::hide_arguments(&error.to_string()) {
@@ -102,6 +102,15 @@ fn main() -> ExitCode {
         output.flush(flush_timeout);
     }
     code
+}
+
+fn parse_arguments() -> Result<Arguments, clap::Error> {
+    let mut command = Arguments::command();
+    if !io::stdout().is_terminal() {
+        // Help in a pipe is not wrapped, so that `grep` shows an option's whole description.
+        command = command.term_width(0);
+    }
+    Arguments::from_arg_matches(&command.try_get_matches()?)
 }
 
 /// Returns `error` with the control characters escaped in any argument that it quotes.

@@ -14,6 +14,8 @@ mod demo_signals;
 #[cfg(target_os = "linux")]
 mod dropped_keys;
 mod flood;
+#[cfg(target_os = "linux")]
+mod help;
 mod membership;
 mod metrics;
 mod migration;

@@ -14,9 +14,6 @@ use crate::arguments::KeygenOptions;
 use crate::exit::fail;
 use crate::output;
 
-/// The command that writes a key file which only its owner can read.
-const WRITE_KEY_FILE: &str = "(umask 077 && replink keygen > cluster.key)";
-
 pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
     if options.pairwise {
         let (Some(config), Some(out)) = (&options.config, &options.out) else {
@@ -25,9 +22,11 @@ pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
         return pairwise::run(config, &options.own, out);
     }
     if options.out.is_some() {
-        return fail(format_args!(
-            "--out needs --pairwise; a shared secret goes to stdout, so write its file with: {WRITE_KEY_FILE}"
-        ));
+        // A real name in this advice could be that of the key in use, which the shell would overwrite.
+        return fail(
+            "--out needs --pairwise; a shared secret goes to stdout, so write its file with: \
+             (umask 077 && replink keygen > NEW_FILE)",
+        );
     }
     let secret = match generate() {
         Ok(secret) => secret,
@@ -39,7 +38,7 @@ pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
         return fail(format_args!("can't write the secret: {error}"));
     }
     if is_world_readable_file(&io::stdout()) {
-        tracing::warn!("all users can read the new key file; run chmod 600 on it, or use: {WRITE_KEY_FILE}");
+        tracing::warn!("all users can read the new key file; run chmod 600 on it");
     }
     ExitCode::SUCCESS
 }

@@ -333,9 +333,11 @@ fn check_is_brief_and_ends_with_the_verdict_and_the_warnings() {
 #[test]
 fn keygen_says_how_to_write_a_key_file() {
     let cluster = Cluster::new("", "");
-    for arguments in [&["keygen", "--help"][..], &["keygen", "--out", "other.key"]] {
+    for (arguments, file) in
+        [(&["keygen", "--help"][..], "cluster.key"), (&["keygen", "--out", "other.key"], "NEW_FILE")]
+    {
         let shown = finish(replink().args(arguments).current_dir(cluster.path("")));
-        assert!((shown.stdout + &shown.stderr).contains("(umask 077 && replink keygen > cluster.key)"));
+        assert!((shown.stdout + &shown.stderr).contains(&format!("(umask 077 && replink keygen > {file})")));
     }
     for (mode, warns) in [(0o644, true), (0o600, false)] {
         let file = fs::File::create(cluster.path("new.key")).unwrap();
@@ -343,5 +345,6 @@ fn keygen_says_how_to_write_a_key_file() {
         let child = replink().arg("keygen").stdout(file).stderr(Stdio::piped()).spawn_guarded().unwrap();
         let stderr = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
         assert_eq!(stderr.contains("chmod 600"), warns, "{stderr}");
+        assert!(!stderr.contains("umask"), "a umask does not change a file that exists: {stderr}");
     }
 }

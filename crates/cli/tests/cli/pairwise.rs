@@ -256,7 +256,7 @@ fn a_pair_is_rotated_and_no_other_link_goes_down() {
 }
 
 /// Adds a replica with a fresh secret per pair, without the root secret, and also tries the edits in the
-/// wrong order. `procedures.rs` tests the documented order.
+/// wrong order. The module `procedures` tests the documented order.
 #[test]
 fn a_replica_is_added_and_removed() {
     let cluster = Cluster::new("", "");

@@ -1,7 +1,8 @@
 # Prometheus alerts for the metrics of `replink serve --metrics`. docs/reference.md explains the metrics, and
 # docs/operating.md how to find a cause. Test the rules with `promtool test rules alerts_test.yml`.
 #
-# The rules suit a scrape interval of up to a minute.
+# The rules suit a scrape interval of up to a minute. One sample then stands for a minute, so a shorter `for`
+# would fire on a single scrape that falls into a restart.
 #
 # Counters start at 0, so `increase` sees the first event. But a replica that has just started may already
 # report more than 0 in its first scrape, so some rules also fire on a nonzero counter in a young process.
@@ -26,7 +27,7 @@ groups:
       # name.
       - alert: ReplinkGone
         expr: up == 0 and on (job, instance) last_over_time(replink_build_info[30d])
-        for: 30s
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped: its process or host is down, or its metrics are unreachable"
@@ -45,7 +46,7 @@ groups:
 
       - alert: ReplinkNotReady
         expr: replink_ready == 0
-        for: 30s
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not connected to a majority of the voters, or may not serve; its /readyz says why"
@@ -210,12 +211,13 @@ groups:
           summary: "{{ $labels.instance }} still accepts the key {{ $labels.key_id }}, which it has not offered for a day"
 
       # Lasts until a reload succeeds, because the next restart would read the same file. Replicas of 0.1.4 and
-      # older lack the gauge, so the counter stands in for it.
+      # older lack the gauge, so the counter stands in for it. A failed scrape also lacks the gauge, which
+      # `last_over_time` bridges.
       - alert: ReplinkReloadFailed
         expr: >
           replink_last_reload_successful == 0
           or increase(replink_reloads_total{result="failed"}[15m]) > 0
-          unless on (job, instance) replink_last_reload_successful
+          unless on (job, instance) last_over_time(replink_last_reload_successful[15m])
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} failed to reload its configuration and is still using the old one"

@@ -73,9 +73,9 @@ tests:
       - {series: 'replink_ready{instance="a"}', values: '1 0x20'}
       - {series: 'replink_healthy{instance="a"}', values: '1 0x20'}
     alert_rule_test:
-      - {alertname: ReplinkNotReady, eval_time: 30s, exp_alerts: []}
+      - {alertname: ReplinkNotReady, eval_time: 1m, exp_alerts: []}
       - alertname: ReplinkNotReady
-        eval_time: 1m
+        eval_time: 1m15s
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:

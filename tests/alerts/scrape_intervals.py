@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that each alert with a window gives the same verdict at every usual scrape interval. Needs promtool."""
+"""Checks each alert's verdict at every usual scrape interval, with one scrape that fails. Needs promtool."""
 
 import json
 import re
@@ -18,17 +18,26 @@ INTERVALS = [15, 30, 60]
 STEP = 5
 CALM_TIME = 600
 TOTAL_TIME = 1800
+# The time of the failed scrape, since the trouble began. It restarts each `for`, so it leaves time for the longest.
+FAILURE_TIME = 420
 
 # Returns a metric's value at a time since the trouble began. Every interval has a scrape at each whole minute.
-Signal = Callable[[int], int]
+Signal = Callable[[int], int | str]
+
+# What Prometheus records for a series that a scrape no longer finds.
+STALE = "stale"
 
 
-def one_sample(value: int, usual: int = 0) -> Signal:
+def always(value: int) -> Signal:
+    return lambda _: value
+
+
+def one_sample(value: int | str, usual: int = 0) -> Signal:
     return lambda time: value if time == 0 else usual
 
 
-def lasting(value: int) -> Signal:
-    return lambda time: value if time >= 0 else 0
+def lasting(value: int | str, usual: int = 0) -> Signal:
+    return lambda time: value if time >= 0 else usual
 
 
 def with_dips(value: int) -> Signal:
@@ -39,45 +48,54 @@ def per_minute(count: int) -> Signal:
     return lambda time: max(time, 0) * count // 60
 
 
+def with_failed_scrape(metric: str, signal: Signal) -> Signal:
+    failed: int | str = 0 if metric == "up" else STALE
+    return lambda time: failed if time == FAILURE_TIME else signal(time)
+
+
 class Case(NamedTuple):
     alert: str
     metric: str
     silent: Signal
-    firing: Signal
+    firing: Signal | None
     labels: str = ""
+    # The other metric that the rule needs, with its constant value.
+    constant: tuple[str, int] | None = None
 
 
 CASES = [
-    Case("Backpressure", "backpressure_total", lasting(1000), per_minute(1)),
-    Case("BrokenRecord", "broken_records_total", lasting(0), lasting(1)),
-    Case("CannotAccept", "accept_errors_total", lasting(0), lasting(1)),
-    Case("LinksFlap", "links_ended_total", lasting(2), lasting(4), 'reason="reset"'),
-    Case("LinksRenewed", "links_renewed_total", lasting(15), per_minute(3)),
-    Case("OtherHistory", "other_history_peers", lasting(0), one_sample(1)),
-    Case("OutputDropped", "events_dropped_total", lasting(0), lasting(1)),
-    Case("Refused", "handshakes_total", lasting(0), lasting(1), 'status="bad_mac"'),
-    Case("ReloadFailed", "reloads_total", lasting(0), lasting(1), 'result="failed"'),
-    Case("SlowApplication", "link_waits_for_credit", one_sample(1), with_dips(1)),
-    Case("SlowPeer", "link_queue_bytes", one_sample(130 << 20), with_dips(128 << 20)),
-    Case("SlowPeer", "link_queue_frames", one_sample(1100), with_dips(1024)),
-    Case("Strangers", "closed_unread_total", lasting(200), per_minute(90)),
-    Case("Stuck", "healthy", lambda _: 1, one_sample(0, usual=1)),
-    Case("WeakerLink", "weaker_links_total", lasting(0), lasting(1)),
+    Case("AllGone", "replink_build_info", one_sample(STALE, usual=1), lasting(STALE, usual=1)),
+    Case("Backpressure", "replink_backpressure_total", lasting(1000), per_minute(1)),
+    Case("BrokenRecord", "replink_broken_records_total", always(0), lasting(1)),
+    Case("CannotAccept", "replink_accept_errors_total", always(0), lasting(1)),
+    Case("FilesShort", "process_open_fds", one_sample(90), lasting(90), constant=("process_max_fds", 100)),
+    Case("FramesNotTaken", "replink_peer_frame_wait_seconds", lasting(59), one_sample(61)),
+    Case("Gone", "up", one_sample(0, usual=1), lasting(0, usual=1)),
+    Case("LinksFlap", "replink_links_ended_total", lasting(2), lasting(4), 'reason="reset"', ("replink_peer_up", 1)),
+    Case("LinksRenewed", "replink_links_renewed_total", lasting(15), per_minute(3), constant=("replink_peer_up", 1)),
+    Case("NotAuthenticated", "replink_unauthenticated_links", always(0), one_sample(1)),
+    Case("NotReady", "replink_ready", one_sample(0, usual=1), lasting(0, usual=1)),
+    Case("NotSealed", "replink_links", one_sample(1), lasting(1), constant=("replink_sealed_links", 0)),
+    Case("OtherHistory", "replink_other_history_peers", always(0), one_sample(1)),
+    Case("OutputDropped", "replink_events_dropped_total", always(0), lasting(1),
+         constant=("replink_log_lines_dropped_total", 0)),
+    Case("PeerDown", "replink_peer_up", one_sample(0, usual=1), lasting(0, usual=1)),
+    Case("PortOpen", "replink_security_findings", always(0), one_sample(1), 'kind="migrating"'),
+    Case("Refused", "replink_handshakes_total", always(0), lasting(1), 'status="bad_mac"'),
+    Case("ReloadFailed", "replink_reloads_total", always(0), lasting(1), 'result="failed"'),
+    # A later reload has succeeded.
+    Case("ReloadFailed", "replink_reloads_total", lasting(1), None, 'result="failed"',
+         ("replink_last_reload_successful", 1)),
+    # It fires only after a day, which alerts_test.yml covers.
+    Case("RotationUnfinished", "replink_key_links", always(0), None, 'offered="false"'),
+    Case("SlowApplication", "replink_link_waits_for_credit", one_sample(1), with_dips(1)),
+    Case("SlowPeer", "replink_link_queue_bytes", one_sample(130 << 20), with_dips(128 << 20)),
+    Case("SlowPeer", "replink_link_queue_frames", one_sample(1100), with_dips(1024)),
+    Case("Strangers", "replink_closed_unread_total", lasting(200), per_minute(90),
+         constant=("replink_handshakes_broken_total", 0)),
+    Case("Stuck", "replink_healthy", always(1), one_sample(0, usual=1)),
+    Case("WeakerLink", "replink_weaker_links_total", always(0), lasting(1)),
 ]
-
-# The second metric that some of these rules need, with its value.
-CONSTANTS = {
-    "LinksFlap": ("peer_up", 1),
-    "LinksRenewed": ("peer_up", 1),
-    "OutputDropped": ("log_lines_dropped_total", 0),
-    "Strangers": ("handshakes_broken_total", 0),
-}
-
-
-def alerts_with_a_window() -> set[str]:
-    """`last_over_time` does not count, because the number of samples cannot change its result."""
-    rules = re.sub(r"(?m)^\s*#.*$", "", RULES.read_text()).split("- alert: Replink")[1:]
-    return {rule.split()[0] for rule in rules if re.search(r"(increase|rate|(?<!last)_over_time)\(", rule)}
 
 
 def scrape(signal: Signal, interval: int, offset: int) -> str:
@@ -86,18 +104,29 @@ def scrape(signal: Signal, interval: int, offset: int) -> str:
     return " ".join(str(signal(time)) if time % interval == 0 else "_" for time in times)
 
 
+def target_metrics(case: Case, signal: Signal) -> dict[str, Signal]:
+    """Returns all metrics of a replica whose `case.metric` follows `signal`."""
+    metrics = {"up": always(1), "replink_build_info": always(1), case.metric: signal}
+    if case.constant:
+        metric, value = case.constant
+        metrics[metric] = always(value)
+    return metrics
+
+
 def promtool_test() -> dict[str, object]:
-    """Gives each combination an instance of its own, because promtool takes long for each further test."""
+    """Gives each combination a job of its own, because promtool takes long for each further test."""
     series = []
     checks = []
-    for case, must_fire, interval, offset in product(CASES, [False, True], INTERVALS, [0, STEP]):
-        instance = f'instance="{case.metric} {must_fire=} {interval=} {offset=}"'
-        values = scrape(case.firing if must_fire else case.silent, interval, offset)
-        series.append({"series": f"replink_{case.metric}{{{instance}, {case.labels}}}", "values": values})
-        if case.alert in CONSTANTS:
-            metric, value = CONSTANTS[case.alert]
-            series.append({"series": f"replink_{metric}{{{instance}}}", "values": f"{value}x{TOTAL_TIME // STEP}"})
-        alerts = f'ALERTS{{alertname="Replink{case.alert}", alertstate="firing", {instance}}}'
+    for (index, case), must_fire, interval, offset in product(enumerate(CASES), [False, True], INTERVALS, [0, STEP]):
+        trouble = case.firing if must_fire else case.silent
+        if trouble is None:
+            continue
+        job = f'job="{index} {case.metric} {must_fire=} {interval=} {offset=}"'
+        for metric, signal in target_metrics(case, trouble).items():
+            labels = case.labels if metric == case.metric else ""
+            values = scrape(with_failed_scrape(metric, signal), interval, offset)
+            series.append({"series": f'{metric}{{{job}, instance="a", {labels}}}', "values": values})
+        alerts = f'ALERTS{{alertname="Replink{case.alert}", alertstate="firing", {job}}}'
         checks.append({
             "expr": f"count(count_over_time({alerts}[1h]))",
             "eval_time": f"{TOTAL_TIME}s",
@@ -107,9 +136,9 @@ def promtool_test() -> dict[str, object]:
 
 
 def main() -> int:
-    unmatched = alerts_with_a_window() ^ {case.alert for case in CASES}
+    unmatched = set(re.findall(r"- alert: Replink(\w+)", RULES.read_text())) ^ {case.alert for case in CASES}
     if unmatched:
-        sys.exit(f"CASES must list exactly the alerts that have a window, but differs in {sorted(unmatched)}")
+        sys.exit(f"CASES must list exactly the alerts of {RULES.name}, but differs in {sorted(unmatched)}")
     with tempfile.NamedTemporaryFile("w") as file:
         json.dump({"rule_files": [str(RULES)], "evaluation_interval": "15s", "tests": [promtool_test()]}, file)
         file.flush()

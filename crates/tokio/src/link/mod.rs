@@ -61,10 +61,10 @@ enum Caller {
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-/// # use replink_tokio::{StreamEndpoint, transport::{EndpointSettings, Endpoint, handshake::*}};
-/// # fn endpoint(replica: u8) -> Result<StreamEndpoint, Box<dyn std::error::Error>> {
-/// #     let key = Key::derive(&App::default(), &Secret::new(vec![7; 32])?);
-/// #     let local = Local::new(App::default(), cluster_id("orders"), ReplicaId(replica)).incarnation(7);
+/// # use replink_tokio::{StreamEndpoint, transport::{EndpointSettings, Endpoint, handshake::*, incarnation, secret_bytes}};
+/// # fn endpoint(replica: u8, secret: &Secret) -> Result<StreamEndpoint, Box<dyn std::error::Error>> {
+/// #     let key = Key::derive(&App::default(), secret);
+/// #     let local = Local::new(App::default(), cluster_id("orders"), ReplicaId(replica)).incarnation(incarnation()?);
 /// #     let (keys, roster) = (Some(KeyRing::new(key, []).into()), (0..2).map(ReplicaId).collect());
 /// #     Ok(Endpoint::new(EndpointSettings::new(local, keys, roster))?.into())
 /// # }
@@ -72,7 +72,9 @@ enum Caller {
 /// use replink_tokio::{LinkEnd, accept, initiate};
 ///
 /// let (ours, theirs) = tokio::io::duplex(4096); // or any other stream
-/// # let (zero, one) = (endpoint(0)?, endpoint(1)?);
+/// # let secret = Secret::new(secret_bytes()?.to_vec())?;
+/// # let (zero, one) = (endpoint(0, &secret)?, endpoint(1, &secret)?);
+/// // `zero` and `one` are the `StreamEndpoint`s of two replicas.
 /// let (ours, theirs) = tokio::join!(initiate(&zero, ours, ReplicaId(1)), accept(&one, theirs));
 /// let (mut ours, mut theirs) = (ours?, theirs?);
 ///

@@ -7,10 +7,11 @@
 //! ```
 //! # use std::{cell::RefCell, collections::VecDeque, error::Error, rc::Rc, sync::Arc};
 //! # use std::time::{Duration, Instant};
-//! # use replink_transport::handshake::{self, Availability, ChannelBinding, DialTarget, Fresh, Key, KeyRing};
-//! # use replink_transport::handshake::{EphemeralSecret, KemSeed, Local, Nonce, Secret};
-//! # use replink_transport::{Endpoint, EndpointSettings, frame::ReplicaId};
+//! # use replink_transport::handshake::{self, Availability, ChannelBinding, DialTarget, Key, KeyRing};
+//! # use replink_transport::handshake::{Local, Secret};
+//! # use replink_transport::{Endpoint, EndpointSettings, frame::ReplicaId, incarnation, secret_bytes};
 //! use replink_transport::exchange::{Accepted, Accepting, Dialing, Exchange, Want};
+//! use replink_transport::fresh; // Draws the random values of one handshake. It needs the feature `entropy`.
 //! # struct Pipe { sending: Rc<RefCell<VecDeque<u8>>>, receiving: Rc<RefCell<VecDeque<u8>>> }
 //! # impl Pipe {
 //! #     fn pair() -> (Self, Self) {
@@ -25,17 +26,14 @@
 //! #         receiving.drain(..count).collect()
 //! #     }
 //! # }
-//! # fn endpoint(replica: u8) -> Result<Endpoint, Box<dyn Error>> {
+//! # fn endpoint(replica: u8, secret: &Secret) -> Result<Endpoint, Box<dyn Error>> {
 //! #     let (app, replica) = (handshake::App::default(), ReplicaId(replica));
-//! #     let key = Key::derive(&app, &Secret::new(vec![7; 32])?);
-//! #     let local = Local::new(app, handshake::cluster_id("orders"), replica).incarnation(7);
+//! #     let key = Key::derive(&app, secret);
+//! #     let local = Local::new(app, handshake::cluster_id("orders"), replica).incarnation(incarnation()?);
 //! #     let roster = (0..3).map(ReplicaId).collect();
 //! #     Ok(Endpoint::new(EndpointSettings::new(local, Some(Arc::new(KeyRing::new(key, []))), roster))?)
 //! # }
-//! # fn fresh(byte: u8) -> Fresh { // a real one is random (H-2)
-//! #     let ephemeral = EphemeralSecret::new([byte; 32]);
-//! #     Fresh::new(Nonce::new([byte; 32]).expect("not zero"), ephemeral).with_kem(KemSeed::new(&[byte; 64]))
-//! # }
+//!
 //! /// Moves bytes until the pipe is empty or the exchange wants something other than I/O.
 //! fn drive(exchange: &mut impl Exchange<Link = Pipe>, now: Instant) {
 //!     loop {
@@ -50,7 +48,8 @@
 //!     }
 //! }
 //! # fn main() -> Result<(), Box<dyn Error>> {
-//! # let (dialer, acceptor) = (endpoint(0)?, endpoint(2)?);
+//! # let secret = Secret::new(secret_bytes()?.to_vec())?;
+//! # let (dialer, acceptor) = (endpoint(0, &secret)?, endpoint(2, &secret)?);
 //! # let (target, address) = (DialTarget::new(ReplicaId(2)), "192.0.2.1:7400".parse()?);
 //! # let now = Instant::now();
 //! # let deadline = now + Duration::from_secs(5);
@@ -59,11 +58,11 @@
 //! let mut dialing = Dialing::new(&dialer, target, vec![address], deadline, now);
 //! let mut accepting = Accepting::new(far, &acceptor, ChannelBinding::None, deadline);
 //! assert!(matches!(dialing.want(), Want::Connect { .. }));
-//! dialing.connected(near, ChannelBinding::None, fresh(1), now);
+//! dialing.connected(near, ChannelBinding::None, fresh()?, now);
 //! drive(&mut dialing, now); // writes the Hello
 //! drive(&mut accepting, now); // reads the Hello
 //! assert!(matches!(accepting.want(), Want::Answer));
-//! accepting.answer(Availability::Open, fresh(2), now);
+//! accepting.answer(Availability::Open, fresh()?, now);
 //! drive(&mut accepting, now); // writes the challenge
 //! drive(&mut dialing, now); // reads the challenge and writes the Finish
 //! drive(&mut accepting, now); // reads the Finish, and writes the ML-KEM key

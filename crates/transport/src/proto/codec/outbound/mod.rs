@@ -89,23 +89,20 @@ impl Default for OutboundLimits {
 /// # use std::sync::Arc;
 /// # use replink_transport::frame::{Command, Flags, GenericHeader, ReplicaId};
 /// # use replink_transport::handshake::{self as h, Receiving, Sending};
-/// # fn fresh(byte: u8) -> h::Fresh {
-/// #     h::Fresh::new(h::Nonce::new([byte; 32]).expect("not zero"), h::EphemeralSecret::new([byte; 32]))
-/// # }
 /// # fn one_direction() -> (Sending, Receiving) {
-/// #     let ring = || {
-/// #         let secret = h::Secret::new(vec![7; 32]).expect("long enough");
-/// #         Arc::new(h::KeyRing::new(h::Key::derive(&h::App::default(), &secret), []))
-/// #     };
+/// #     let fresh = || replink_transport::fresh().expect("randomness");
+/// #     let secret = replink_transport::secret_bytes().expect("randomness");
+/// #     let secret = h::Secret::new(secret.to_vec()).expect("long enough");
+/// #     let ring = || Arc::new(h::KeyRing::new(h::Key::derive(&h::App::default(), &secret), []));
 /// #     let local = |replica| h::Local::new(h::App::default(), h::cluster_id("orders"), ReplicaId(replica));
 /// #     let (flags, roster) = (h::FlagPolicy::new(Flags::NONE, Flags::SEALED), (0..2).map(ReplicaId).collect());
 /// #     let dialer = h::Dialer::new(h::DialerConfig::new(local(0), ring()).flags(flags));
 /// #     let acceptor = h::Acceptor::new(h::AcceptorConfig::new(local(1), ring(), roster).flags(flags));
 /// #     let (target, unbound) = (h::DialTarget::new(ReplicaId(1)), h::ChannelBinding::None);
-/// #     let (waiting, hello) = dialer.begin((), target, unbound, fresh(1)).expect("a Hello");
+/// #     let (waiting, hello) = dialer.begin((), target, unbound, fresh()).expect("a Hello");
 /// #     let answering = acceptor.begin((), h::ChannelBinding::None);
 /// #     let (answering, challenge) =
-/// #         answering.receive(hello.bytes(), h::Availability::Open, fresh(2)).expect("a challenge");
+/// #         answering.receive(hello.bytes(), h::Availability::Open, fresh()).expect("a challenge");
 /// #     let (dialed, finish) = waiting.receive(challenge.bytes()).expect("a Finish");
 /// #     let accepted = answering.receive(finish.bytes()).expect("a proof").admit();
 /// #     (dialed.into_parts().1.split().1, accepted.into_parts().1.split().0)

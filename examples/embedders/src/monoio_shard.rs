@@ -1,4 +1,12 @@
 //! Runs a shard as a task of a monoio runtime.
+//!
+//! A copy of this file needs these dependencies:
+//!
+//! ```toml
+//! futures-lite = "2"
+//! monoio = "0.2.4"
+//! replink-transport = { path = "../replink/crates/transport" }
+//! ```
 
 use std::io;
 use std::os::fd::AsFd;

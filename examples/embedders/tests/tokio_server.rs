@@ -138,6 +138,18 @@ fn every_request_is_executed_once_despite_a_late_leader_full_queues_and_a_rotati
     follower.end(Signal::INT);
 }
 
+#[test]
+fn sighup_does_not_end_the_server() {
+    let site = Site::new();
+    let mut leader = site.start(0);
+    leader.request(0..1);
+    leader.expect("executed", 0..1);
+    leader.signal(Signal::HUP);
+    leader.request(1..2);
+    leader.expect("executed", 0..2);
+    leader.end(Signal::TERM);
+}
+
 /// Returns a follower whose leader has died with the requests 1 to 99 in its socket.
 fn follower_with_lost_requests(site: &Site) -> Server {
     let mut leader = site.start(0);

@@ -1,6 +1,7 @@
 //! A link with `sealed = "off"`, on which each thread writes to its own duplicate of the socket.
 //!
 //! The link comes from `blocking::open`, which starts no thread. So this code makes every write, and one lock orders them.
+//! `sender.link().stream().try_clone()` returns a duplicate.
 
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, TcpStream};

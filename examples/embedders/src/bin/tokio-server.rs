@@ -2,14 +2,23 @@
 //!
 //! Run it as `tokio-server CLUSTER.TOML ID METRICS_ADDRESS`. Each line of its input is a request, which it forwards to replica 0. That leader
 //! executes the request and answers. After a lost link, a request may arrive twice or out of order. SIGINT or SIGTERM stops the server, which
-//! then names each request that has no answer, and says how much of its input it has taken.
+//! then names each request that has no answer, and says how much of its input it has taken. It reloads CLUSTER.TOML when that changes,
+//! and on SIGHUP.
+//!
+//! A copy of this file needs these dependencies:
+//!
+//! ```toml
+//! replink-ops = { path = "../replink/crates/ops" }
+//! replink-tokio = { path = "../replink/crates/tokio" }
+//! tokio = { version = "1", features = ["macros", "rt", "signal", "sync"] }
+//! tracing-subscriber = "0.3"
+//! ```
 #![expect(clippy::print_stdout, reason = "printing stands in for the server's work")]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufRead};
 use std::thread;
 
-use embedders::Failure;
 use replink_ops::{MetricsServer, Monitor, Reloader};
 use replink_tokio::AsyncShard;
 use replink_tokio::transport::{
@@ -17,6 +26,8 @@ use replink_tokio::transport::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Receiver};
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 const LEADER: ReplicaId = ReplicaId(0);
 
@@ -29,7 +40,9 @@ async fn main() -> Result<(), Failure> {
     let [file, id, metrics] =
         arguments.try_into().map_err(|_| "usage: tokio-server CLUSTER.TOML ID METRICS_ADDRESS")?;
     tracing_subscriber::fmt().with_writer(io::stderr).try_init()?;
-    let reloader = Reloader::new().on_file_change(); // Before the file is loaded, so that no change is missed.
+    // This comes before the file is loaded, so that no change is missed. Leave out `on_sighup` if your server has another
+    // use for that signal.
+    let reloader = Reloader::new().on_file_change().on_sighup()?;
     let metrics = MetricsServer::bind(metrics.as_str())?;
     let node = Node::bind(Config::load(&file)?, NodeOptions::new(ReplicaId(id.parse()?)))?;
     let shard = replink_tokio::into_shards(node, 1)?.remove(0);

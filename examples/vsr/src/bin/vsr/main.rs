@@ -7,7 +7,7 @@
 //!
 //! With `--metrics ADDRESS`, a replica serves the metrics that `replink status` and `replink rotate` read. With
 //! `--listener-on-stdin`, it inherits its listening socket instead of binding one. It logs to stderr, reloads CONFIG when that
-//! changes, and stops on SIGINT or SIGTERM.
+//! changes or on SIGHUP, and stops on SIGINT or SIGTERM.
 
 mod demo;
 mod operations;

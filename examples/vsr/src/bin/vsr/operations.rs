@@ -1,4 +1,13 @@
 //! What an operator needs of a replica: logs, metrics, reloads and an orderly shutdown. Nothing here is specific to VSR.
+//!
+//! A copy of this file needs these dependencies:
+//!
+//! ```toml
+//! replink-ops = { path = "../replink/crates/ops" }
+//! replink-transport = { path = "../replink/crates/transport" }
+//! signal-hook = "0.4"
+//! tracing-subscriber = "0.3"
+//! ```
 
 use std::path::{Path, PathBuf};
 use std::{io, thread};
@@ -8,7 +17,7 @@ use replink_transport::Config;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::Failure;
+type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The parts that must exist before the node does.
 pub(crate) struct Operations {
@@ -30,7 +39,8 @@ impl Operations {
         tracing_subscriber::fmt().with_writer(io::stderr).try_init()?;
         Ok(Self {
             file: file.to_owned(),
-            reloader: Reloader::new().on_file_change(),
+            // Leave out `on_sighup` if your server has another use for that signal.
+            reloader: Reloader::new().on_file_change().on_sighup()?,
             // If this port is taken, the replica fails before its peers have seen it.
             metrics: metrics_address.map(MetricsServer::bind).transpose()?,
             signals: Signals::new([SIGINT, SIGTERM])?,

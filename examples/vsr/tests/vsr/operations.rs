@@ -12,6 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use replink_tests::children::{Guard, Guarded};
+use replink_tests::fixtures::SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::build_cli;
 use replink_tests::watchdog::with_watchdog;
@@ -80,6 +81,20 @@ impl Replica {
     }
 }
 
+/// Writes `cluster.toml`, with `link` as further lines of `[cluster.link]`.
+fn write_config(directory: &Path, link: &str) {
+    let mut text = format!("{CONFIG}{link}\n");
+    for (id, address) in free_addresses(3).iter().enumerate() {
+        writeln!(text, "[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"").unwrap();
+    }
+    fs::write(directory.join("cluster.toml"), text).unwrap();
+}
+
+fn write_key(path: &Path, secret: &[u8]) {
+    fs::write(path, secret).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
+}
+
 /// Waits for a condition that costs a request or a file to check.
 fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     replink_tests::shard_threads::wait_until(what, || {
@@ -113,14 +128,9 @@ fn a_rotation_loses_no_link_and_no_operation() {
             output.stdout
         };
         for key in ["old.key", "new.key"].map(|name| directory.path().join(name)) {
-            fs::write(&key, replink("keygen")).unwrap();
-            fs::set_permissions(key, Permissions::from_mode(0o600)).unwrap();
+            write_key(&key, &replink("keygen"));
         }
-        let mut text = CONFIG.to_owned();
-        for (id, address) in free_addresses(3).iter().enumerate() {
-            writeln!(text, "[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"").unwrap();
-        }
-        fs::write(directory.path().join("cluster.toml"), text).unwrap();
+        write_config(directory.path(), "");
 
         let mut replicas = [0, 1, 2].map(|id| Replica::start(directory.path(), id));
         for replica in &replicas {
@@ -145,5 +155,33 @@ fn a_rotation_loses_no_link_and_no_operation() {
         wait_until("every link has ended with a goodbye", || {
             replicas[1].printed().matches("is down: the peer left").count() as u64 == LINKS
         });
+    });
+}
+
+#[test]
+fn a_late_replica_is_dialed_despite_a_long_reconnect_delay_in_the_file() {
+    with_watchdog(|| {
+        let directory = tempfile::tempdir().unwrap();
+        write_key(&directory.path().join("old.key"), SECRET);
+        write_config(directory.path(), "reconnect_min = '1h'\nreconnect_max = '1h'");
+        let dialer = Replica::start(directory.path(), 0);
+        wait_until("the first dials have failed", || {
+            dialer.sum("replink_dial_failures_total{") >= Some(LINKS)
+        });
+        let late = Replica::start(directory.path(), 1);
+        wait_until("both lanes to the dialer are up", || late.sum("replink_peer_up{") == Some(2));
+    });
+}
+
+#[test]
+fn sighup_does_not_end_a_replica() {
+    with_watchdog(|| {
+        let directory = tempfile::tempdir().unwrap();
+        write_key(&directory.path().join("old.key"), SECRET);
+        write_config(directory.path(), "");
+        let mut replica = Replica::start(directory.path(), 0);
+        wait_until("the replica runs", || replica.sum("replink_dial_failures_total{") > Some(0));
+        kill_process(Pid::from_child(&replica.process), Signal::HUP).unwrap();
+        replica.stop(Signal::TERM);
     });
 }

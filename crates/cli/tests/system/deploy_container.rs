@@ -160,7 +160,10 @@ fn commands_of_the_manual_succeed_beside_the_replica_of_the_containerfile() {
         let manual = fs::read_to_string(root().join("docs/operating.md")).unwrap();
         let row = between(&manual, "| [`container`]", "\n");
         let health_check = row.split('`').find(|code| code.contains("replink status")).unwrap();
-        let commands = [health_check, between(&manual, " exec replink-0 -- ", "`")];
+        let option = between(row, "followed by the same `", "`");
+        let health_check_at = |address| format!("{health_check} {}", option.replace("ADDR", address));
+        let own_check = health_check_at("127.0.0.1:9400");
+        let commands = [own_check.as_str(), between(&manual, " exec replink-0 -- ", "`")];
         for command in commands {
             let unanswered = exec(command);
             assert_eq!(unanswered.status.code(), Some(3), "{command}: {}", unanswered.stderr);
@@ -174,6 +177,8 @@ fn commands_of_the_manual_succeed_beside_the_replica_of_the_containerfile() {
                 finished.status.success()
             });
         }
+        // A healthy replica on the default port must not answer for a neighbour that is down.
+        assert_eq!(exec(&health_check_at("127.0.0.1:9401")).status.code(), Some(3));
     });
 }
 

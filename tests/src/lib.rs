@@ -24,6 +24,7 @@ pub mod soak;
 pub mod streams;
 pub mod tutorial;
 pub mod vectors;
+pub mod waiting_call;
 pub mod warnings;
 
 pub use replink_harness::{descriptors, skip, timeouts, watchdog};

@@ -141,6 +141,8 @@ pub enum Defect {
     FullInboxStopsPolls,
     /// A server with a tick gets only short polls, although frames wait.
     PollsStayShort,
+    /// No `Drained` comes while a task streams on the lane.
+    StreamPreventsDrained,
     /// A pause does not hold for the lane's next link.
     PauseEndsWithItsLink,
     /// After a `Down`, the server resends only at the next `Up`, even if the lane has a link.
@@ -153,7 +155,7 @@ pub enum Defect {
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 72] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -221,6 +223,7 @@ impl Defect {
         Self::DrainAwaitsIdle,
         Self::FullInboxStopsPolls,
         Self::PollsStayShort,
+        Self::StreamPreventsDrained,
         Self::PauseEndsWithItsLink,
         Self::ResendAwaitsNextUp,
         Self::SuccessorOmitsAcknowledgement,
@@ -236,6 +239,7 @@ impl Defect {
             Self::DialsRepeated => Scenario::Reconnects,
             Self::FullInboxStopsPolls => Scenario::Pace,
             Self::PollsStayShort => Scenario::IrregularPace,
+            Self::StreamPreventsDrained => Scenario::Room,
             Self::PauseEndsWithItsLink
             | Self::ResendAwaitsNextUp
             | Self::SuccessorOmitsAcknowledgement
@@ -302,6 +306,7 @@ impl Defect {
             Self::DrainAwaitsIdle => Rule::DrainTime,
             Self::FullInboxStopsPolls => Rule::Pace,
             Self::PollsStayShort => Rule::CatchUp,
+            Self::StreamPreventsDrained => Rule::Room,
             Self::PauseEndsWithItsLink => Rule::Pauses,
             Self::ResendAwaitsNextUp | Self::SuccessorOmitsAcknowledgement => Rule::Resends,
             Self::RenewalDisconnects => Rule::IsConnected,

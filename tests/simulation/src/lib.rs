@@ -39,6 +39,7 @@ mod process;
 mod reasons;
 mod reconnects;
 mod reports;
+mod room;
 mod rotation;
 mod rules;
 mod scenario;
@@ -137,6 +138,9 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
             flow_control::Script::new(&network, seed, options.defect),
             flow_control::Script::run,
         ),
+        Scenario::Room => {
+            leak_on_failure(room::Script::new(&network, seed, options.defect), room::Script::run)
+        }
         Scenario::Reconnects => {
             leak_on_failure(reconnects::Script::new(&network, seed, options.defect), reconnects::Script::run)
         }

@@ -111,6 +111,9 @@ pub enum Rule {
     IsConnected = 51,
     /// A server with a tick that needs at most half of its time for frames catches up after its last stall.
     CatchUp = 52,
+    /// While the callers of `queue` take less than a quarter of a link, it writes at most four full queues until a `Drained` comes. A waiting
+    /// send takes at most that for each task that waits on its lane.
+    Room = 53,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -130,7 +133,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 53] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -183,6 +186,7 @@ impl Rule {
         Self::Resends,
         Self::IsConnected,
         Self::CatchUp,
+        Self::Room,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

@@ -24,4 +24,6 @@ pub enum Scenario {
     IrregularPace,
     /// Two nodes whose servers pause lanes, wait for room and resend, as the manual says.
     FlowControl,
+    /// Two nodes, of which one has several kinds of sender that compete for the room in one send queue.
+    Room,
 }

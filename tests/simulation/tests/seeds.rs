@@ -36,7 +36,10 @@ const IRREGULAR_PACE_SEED: &str = "REPLINK_IRREGULAR_PACE_SEED";
 /// Like [`SEED`], for the scenario of flow control.
 const FLOW_CONTROL_SEED: &str = "REPLINK_FLOW_CONTROL_SEED";
 
-const SCENARIOS: [Scenario; 10] = [
+/// Like [`SEED`], for the scenario of the room in a send queue.
+const ROOM_SEED: &str = "REPLINK_ROOM_SEED";
+
+const SCENARIOS: [Scenario; 11] = [
     Scenario::Links,
     Scenario::Messages,
     Scenario::Membership,
@@ -47,6 +50,7 @@ const SCENARIOS: [Scenario; 10] = [
     Scenario::Pace,
     Scenario::IrregularPace,
     Scenario::FlowControl,
+    Scenario::Room,
 ];
 
 /// Set to the number of seeds to run, or to `from..to`.
@@ -100,6 +104,10 @@ const FLOW_CONTROL_TO_MEET: &[&str] = &[
     "reset",
     "rotation",
 ];
+
+/// Like [`TO_MEET`], for the scenario of the room in a send queue.
+const ROOM_TO_MEET: &[&str] =
+    &["`Drained` takes more than a turnover", "a send waits for more than a turnover"];
 
 /// Coverage labels that must occur within [`COVERAGE_SEEDS`] seeds. A fault that never happens tests nothing.
 const TO_MEET: &[&str] = &[
@@ -380,6 +388,11 @@ fn a_server_that_follows_the_manual_gets_every_frame_to_its_peer() {
 }
 
 #[test]
+fn no_sender_starves_beside_a_stream() {
+    check_seeds(Scenario::Room, ROOM_TO_MEET);
+}
+
+#[test]
 fn cluster_under_load_silences_no_peer_and_drains_in_time() {
     check_seeds(Scenario::ClusterLoad, LOAD_TO_MEET);
 }
@@ -401,7 +414,8 @@ fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
         | Scenario::MessengerLoad
         | Scenario::Pace
         | Scenario::IrregularPace
-        | Scenario::FlowControl => 1,
+        | Scenario::FlowControl
+        | Scenario::Room => 1,
     };
     let met = run_all(scenario, from, from + to.saturating_sub(from).div_ceil(share));
     // Some labels of the membership are too rare for its share of the seeds.
@@ -488,6 +502,7 @@ fn seed_variable(scenario: Scenario) -> &'static str {
         Scenario::Pace => PACE_SEED,
         Scenario::IrregularPace => IRREGULAR_PACE_SEED,
         Scenario::FlowControl => FLOW_CONTROL_SEED,
+        Scenario::Room => ROOM_SEED,
     }
 }
 

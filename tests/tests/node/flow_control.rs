@@ -1,6 +1,6 @@
 //! Tests of pauses, of sends that wait in a line, and of the turns of waiting tasks and of links.
 
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, prepare};
+use replink_tests::waiting_call::Call;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::node::{Handle, NodeOptions};
 use replink_transport::{Event, SendCause, To};
@@ -46,6 +47,12 @@ impl<T> Task<T> {
         self.is_woken.0.load(Ordering::SeqCst)
     }
 
+    /// Polls a new task, and does so again if it has only yielded, as `queue_async` may.
+    fn start(&mut self) -> Poll<T> {
+        let first = self.poll();
+        if first.is_pending() { self.poll() } else { first }
+    }
+
     fn poll(&mut self) -> Poll<T> {
         if !self.is_woken.0.swap(false, Ordering::SeqCst) {
             return Poll::Pending;
@@ -54,17 +61,23 @@ impl<T> Task<T> {
     }
 }
 
-fn send(handle: &Handle, to: impl Into<To>, view: u32) -> Task<Result<(), SendCause>> {
+fn with_each_call(test: fn(Call)) {
+    for call in Call::ALL {
+        with_watchdog(move || test(call));
+    }
+}
+
+fn send(call: Call, handle: &Handle, to: impl Into<To>, view: u32) -> Task<Result<(), SendCause>> {
     let (handle, to) = (handle.clone(), to.into());
-    Task::new(async move {
-        handle.queue_when_ready(to, &prepare(view, 0), "").await.map_err(|error| error.cause())
-    })
+    Task::new(
+        async move { call.send(&handle, to, &prepare(view, 0), "").await.map_err(|error| error.cause()) },
+    )
 }
 
 /// Starts a send that must wait.
-fn waiting_send(handle: &Handle, to: impl Into<To>, view: u32) -> Task<Result<(), SendCause>> {
-    let mut task = send(handle, to, view);
-    assert_eq!(task.poll(), Poll::Pending);
+fn waiting_send(call: Call, handle: &Handle, to: impl Into<To>, view: u32) -> Task<Result<(), SendCause>> {
+    let mut task = send(call, handle, to, view);
+    assert_eq!(task.start(), Poll::Pending);
     task
 }
 
@@ -214,40 +227,46 @@ fn two_tasks_share_a_full_lane_in_the_order_of_their_arrival() {
 
 #[test]
 fn room_wakes_only_the_first_send_and_a_cancelled_one_lets_the_next_go_on() {
-    with_watchdog(|| {
+    with_each_call(|call| {
         let (_fixture, mut nodes) = connected(1, SMALL_QUEUES);
         let handle = nodes[0].handle();
         fill_queue(&handle);
-        let [first, mut second, mut third] = [1, 2, 3].map(|view| waiting_send(&handle, ONE, view));
+        let [first, mut second, mut third] = [1, 2, 3].map(|view| waiting_send(call, &handle, ONE, view));
         poll_until(&mut nodes, "there is room", |_| first.is_woken());
         assert!(!second.is_woken() && !third.is_woken());
-        let mut newcomer = waiting_send(&handle, ONE, 4);
+        write_queued(&mut nodes[0]);
+        let mut newcomer = send(call, &handle, ONE, 4);
+        let passes_line = call == Call::QueueAsync;
+        assert_eq!(newcomer.start(), if passes_line { Poll::Ready(Ok(())) } else { Poll::Pending });
         handle.queue(ONE, &prepare(9, 0), "").unwrap(); // It ignores the line.
 
         drop(first);
-        for task in [&mut second, &mut third, &mut newcomer] {
+        for task in [&mut second, &mut third] {
             assert_eq!(task.poll(), Poll::Ready(Ok(())));
         }
+        if !passes_line {
+            assert_eq!(newcomer.poll(), Poll::Ready(Ok(())));
+        }
+        let expected = if passes_line { [0, 0, 0, 0, 4, 9, 2, 3] } else { [0, 0, 0, 0, 9, 2, 3, 4] };
         poll_until(&mut nodes, "the last frame has arrived", |nodes| {
-            views_from(&nodes[1], ZERO).contains(&4)
+            views_from(&nodes[1], ZERO).contains(&expected[7])
         });
-        assert_eq!(views_from(&nodes[1], ZERO), [0, 0, 0, 0, 9, 2, 3, 4]);
+        assert_eq!(views_from(&nodes[1], ZERO), expected);
     });
 }
 
 #[test]
 fn misuse_waits_neither_for_its_turn_nor_for_a_link() {
-    with_watchdog(|| {
+    with_each_call(|call| {
         let (_fixture, nodes) = connected(1, SMALL_QUEUES);
         let handle = nodes[0].handle();
         fill_queue(&handle);
-        let _first = waiting_send(&handle, ONE, 1);
-        let header = prepare(1, 0);
+        let _first = waiting_send(call, &handle, ONE, 1);
         for (to, body) in
             [(ONE.into(), "long"), (ReplicaId(7).into(), "long"), (ZERO.into(), ""), (To::from((ONE, 9)), "")]
         {
-            let future = pin!(handle.queue_when_ready(to, &header, body));
-            let result = future.poll(&mut Context::from_waker(Waker::noop()));
+            let handle = handle.clone();
+            let result = Task::new(async move { call.send(&handle, to, &prepare(1, 0), body).await }).start();
             let Poll::Ready(Err(error)) = result else { panic!("{to:?}: {result:?}") };
             assert!(error.is_misuse(), "{error}");
             assert_eq!(error.into_frame().1, body);
@@ -257,7 +276,7 @@ fn misuse_waits_neither_for_its_turn_nor_for_a_link() {
 
 #[test]
 fn a_reply_to_a_restarted_peer_is_stale_and_does_not_wait_for_its_turn() {
-    with_watchdog(|| {
+    with_each_call(|call| {
         let (fixture, mut nodes) = connected(1, SMALL_QUEUES);
         let handle = nodes[0].handle();
         let back = To::back(handle.link(ONE, 0).unwrap(), ONE, 0);
@@ -265,12 +284,12 @@ fn a_reply_to_a_restarted_peer_is_stale_and_does_not_wait_for_its_turn() {
         // The new process is not polled yet.
         poll_until(&mut nodes[..1], "the link is down", |nodes| nodes[0].downs().count() == 1);
         assert_eq!(handle.queue(back, &prepare(0, 0), "").unwrap_err().cause(), SendCause::NotConnected);
-        let mut first = waiting_send(&handle, ONE, 1);
-        let mut reply = waiting_send(&handle, back, 2);
+        let mut first = waiting_send(call, &handle, ONE, 1);
+        let mut reply = waiting_send(call, &handle, back, 2);
 
         poll_until(&mut nodes, "the reply is woken", |_| reply.is_woken());
         assert_eq!(reply.poll(), Poll::Ready(Err(SendCause::StaleReply)));
-        assert_eq!(send(&handle, back, 3).poll(), Poll::Ready(Err(SendCause::StaleReply)));
+        assert_eq!(send(call, &handle, back, 3).start(), Poll::Ready(Err(SendCause::StaleReply)));
         assert_eq!(handle.queue(back, &prepare(4, 0), "").unwrap_err().cause(), SendCause::StaleReply);
         assert_eq!(first.poll(), Poll::Ready(Ok(())));
         poll_until(&mut nodes, "the other frame has arrived", |nodes| views_from(&nodes[1], ZERO) == [1]);
@@ -279,13 +298,13 @@ fn a_reply_to_a_restarted_peer_is_stale_and_does_not_wait_for_its_turn() {
 
 #[test]
 fn a_removal_and_a_stop_end_every_waiting_send() {
-    with_watchdog(|| {
+    with_each_call(|call| {
         let fixture = ClusterFixture::new(3, "");
         let mut config = fixture.config(AUTH, FAST_RECONNECT);
         let mut nodes = [Replica::start(&fixture, config.clone(), NodeOptions::new(ZERO), 1)];
         let handle = nodes[0].handle();
         let [removed, stopped] =
-            [1, 2].map(|peer| [1, 2].map(|view| waiting_send(&handle, ReplicaId(peer), view)));
+            [1, 2].map(|peer| [1, 2].map(|view| waiting_send(call, &handle, ReplicaId(peer), view)));
         let mut expect = |tasks: [Task<_>; 2], cause| {
             for mut task in tasks {
                 poll_until(&mut nodes, "the send has failed", |_| {
@@ -374,7 +393,7 @@ fn a_server_that_holds_back_with_a_steady_rhythm_serves_each_link() {
 #[test]
 fn a_new_link_wakes_only_the_tasks_that_wait_for_its_peer() {
     const ABSENT: ReplicaId = ReplicaId(2);
-    with_watchdog(|| {
+    with_each_call(|call| {
         // The one link of version 1 also serves a shard whose default lane is 1.
         for (auth, shard) in [(AUTH.to_owned(), 0), (format!("{AUTH}\nversion = 1"), 1)] {
             let fixture = ClusterFixture::new(3, "");
@@ -382,8 +401,8 @@ fn a_new_link_wakes_only_the_tasks_that_wait_for_its_peer() {
                 fixture.config(&format!("{AUTH}\nmin_version = 1"), "lanes = 2\nsealed = \"optional\"");
             let mut nodes = vec![Replica::start(&fixture, acceptor, NodeOptions::new(ONE), 2)];
             let handle = nodes[0].shards[shard].handle();
-            let mut served = waiting_send(&handle, ZERO, 0);
-            let other_send = waiting_send(&handle, ABSENT, 0);
+            let mut served = waiting_send(call, &handle, ZERO, 0);
+            let other_send = waiting_send(call, &handle, ABSENT, 0);
             let mut other_wait = Task::new(handle.when_up(ABSENT, 0));
             assert!(other_wait.poll().is_pending());
 

@@ -14,6 +14,7 @@ use replink_compio::AsyncShard;
 use replink_tests::alone::alone;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, Replica, poll_until, prepare};
+use replink_tests::waiting_call::Call;
 use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
 use replink_transport::{Config, Node, NodeOptions, ReplicaId, Shard};
 
@@ -176,9 +177,15 @@ fn a_panic_of_the_task_that_has_a_link_wakes_the_dialer_on_another_thread() {
 /// Each shard serves 256 tasks of the other thread. If it woke them all at once, both threads could wait for each other's runtime.
 #[test]
 fn many_tasks_of_two_threads_wait_for_room_on_each_others_lane() {
+    for call in Call::ALL {
+        wait_for_room_on_each_others_lane(call);
+    }
+}
+
+fn wait_for_room_on_each_others_lane(call: Call) {
     const TASKS: usize = 256;
     const FRAMES_PER_TASK: usize = 20;
-    with_watchdog(|| {
+    with_watchdog(move || {
         let fixture = ClusterFixture::new(2, "");
         let config = fixture.config(AUTH, &format!("{SILENT}lanes = 2\nsend_queue_frames = 16"));
         let shards = shards(&fixture, &config, 2);
@@ -189,7 +196,7 @@ fn many_tasks_of_two_threads_wait_for_room_on_each_others_lane() {
                 let node = node.clone();
                 async move {
                     for _ in 0..FRAMES_PER_TASK {
-                        node.queue_when_ready((PEER, other_lane), &prepare(0, 0), "").await.unwrap();
+                        call.send(&node, (PEER, other_lane), &prepare(0, 0), "").await.unwrap();
                     }
                 }
             };

@@ -11,6 +11,6 @@ mod connection;
 mod room_tests;
 mod script;
 mod server;
-mod task;
+pub(crate) mod task;
 
 pub(crate) use script::Script;

@@ -5,9 +5,10 @@ use std::task::Poll;
 use replink_sim::Handle;
 use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
 use replink_sim::internals::trace::Trace;
+use replink_tests::waiting_call::Call;
 use replink_transport::{Bytes, Command, Config, Event, GenericHeader};
 
-use super::task::{Call, SendTask};
+use super::task::SendTask;
 use crate::pace::embedder::{Embedder, Pace};
 use crate::pace::pair::{ACCEPTOR, DIALER, PacedPair, config};
 use crate::rules::Broken;

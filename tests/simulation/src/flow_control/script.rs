@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use replink_sim::Random;
 use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
+use replink_tests::waiting_call::Call;
 use replink_transport::ReplicaId;
 
 use super::server::{Lane, Server};
-use super::task::Call;
 use crate::defects::Defect;
 use crate::faults::{cut, record};
 use crate::pace::embedder::{Embedder, Pace};

@@ -9,10 +9,11 @@ use std::task::Poll;
 
 use replink_sim::Handle;
 use replink_sim::internals::network::Network;
+use replink_tests::waiting_call::Call;
 use replink_transport::{Command, DownReason, Event, Pause, ReplicaId, SendCause, To};
 
 use super::connection::ConnectionWatch;
-use super::task::{Call, SendTask};
+use super::task::SendTask;
 use crate::defects::Defect;
 use crate::pace::embedder::{Embedder, Pace};
 use crate::rules::{Broken, broken};

@@ -6,23 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 use replink_sim::Handle;
+use replink_tests::waiting_call::Call;
 use replink_transport::{Bytes, Command, GenericHeader, SendError, To};
 
 static BODY: [u8; 1024] = [7; 1024];
 
-/// The method of `Handle` that a task awaits.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Call {
-    QueueAsync,
-    QueueWhenReady,
-}
-
-impl Call {
-    pub(super) const ALL: [Self; 2] = [Self::QueueAsync, Self::QueueWhenReady];
-}
-
 /// It is polled only after a wake-up, so one that is lost stops its lane.
-pub(super) struct SendTask {
+pub(crate) struct SendTask {
     /// The number in the frame.
     pub(super) number: u32,
     future: Pin<Box<dyn Future<Output = Result<(), SendError>>>>,
@@ -42,7 +32,7 @@ impl SendTask {
         Self::with_body(handle, call, to, command, number, Bytes::from_static(&BODY))
     }
 
-    pub(super) fn with_body(
+    pub(crate) fn with_body(
         handle: &Handle,
         call: Call,
         to: To,
@@ -54,19 +44,16 @@ impl SendTask {
         let future = async move {
             let mut header = GenericHeader::new(handle.cluster(), command, body.len());
             header.view = number.into();
-            match call {
-                Call::QueueAsync => handle.queue_async(to, &header, body).await,
-                Call::QueueWhenReady => handle.queue_when_ready(to, &header, body).await,
-            }
+            call.send(&handle, to, &header, body).await
         };
         Self { number, future: Box::pin(future), is_woken: Arc::new(Flag(AtomicBool::new(true))) }
     }
 
-    pub(super) fn is_woken(&self) -> bool {
+    pub(crate) fn is_woken(&self) -> bool {
         self.is_woken.0.load(Ordering::Relaxed)
     }
 
-    pub(super) fn poll(&mut self) -> Poll<Result<(), SendError>> {
+    pub(crate) fn poll(&mut self) -> Poll<Result<(), SendError>> {
         if !self.is_woken.0.swap(false, Ordering::Relaxed) {
             return Poll::Pending;
         }

@@ -9,7 +9,7 @@
 //! | waits for `Drained` | An empty queue | A waiting send that refills the queue too early |
 //!
 //! So the first send of the line is woken when half of the queue is free, unless a `Drained` is owed. It becomes *overdue* once the link has
-//! written [`TURNOVERS_MAX`] times the frames that were queued when it was first refused. Each write then wakes it.
+//! written [`TURNOVERS_MAX`] times the bytes that were queued when it was first refused. Each write then wakes it.
 //!
 //! A send that is refused although it is overdue, or although half of the queue is free, *reserves* the room. No `queue_async` passes the line
 //! until that send has left. `queue` and `send` promise to take any room that there is, so they ignore a reservation.
@@ -34,7 +34,7 @@ pub(super) struct RoomClaims {
 }
 
 struct Claim {
-    /// The count of written frames from which the send is overdue.
+    /// The count of written bytes from which the send is overdue.
     overdue_at: u64,
     has_reserved: bool,
 }
@@ -45,17 +45,17 @@ impl RoomClaims {
         self.is_reserved.load(Ordering::Acquire)
     }
 
-    /// Returns the count of written frames from which some send is overdue, or `None` if no refused send waits.
+    /// Returns the count of written bytes from which some send is overdue, or `None` if no refused send waits.
     pub(super) fn overdue_at(&self) -> Option<u64> {
         lock(&self.claims).values().map(|claim| claim.overdue_at).min()
     }
 
     /// Records that `queue` had no room for `send`.
     pub(super) fn handle_refusal(&self, send: WaiterId, queue: OutboundStats, is_half_free: bool) {
-        let overdue_at = queue.written_frames + TURNOVERS_MAX * queue.queued_frames as u64;
+        let overdue_at = queue.written_bytes + TURNOVERS_MAX * queue.queued_bytes;
         let mut claims = lock(&self.claims);
         let claim = claims.entry(send).or_insert(Claim { overdue_at, has_reserved: false });
-        if is_half_free || queue.written_frames >= claim.overdue_at {
+        if is_half_free || queue.written_bytes >= claim.overdue_at {
             claim.has_reserved = true;
             self.is_reserved.store(true, Ordering::Release);
         }

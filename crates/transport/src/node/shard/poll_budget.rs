@@ -18,6 +18,9 @@ const CATCH_UP_FACTOR: u32 = 10;
 /// The longest that any poll delivers frames. An overloaded embedder must still get to its own timers.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
+/// The longest absence that the manual allows. If an absence is shorter than the usual one by more than this, the usual one was a stall.
+const ABSENCE_MAX: Duration = Duration::from_millis(600);
+
 /// The most frames between two readings of the clock.
 const STRIDE_MAX: u8 = 16;
 
@@ -39,7 +42,7 @@ pub(super) struct PollBudget {
 /// would earn ever longer ones. So the polls grow step by step, and start again from one slice whenever the absence has grown with them.
 ///
 /// A single stall looks the same, so nothing that an absence has shown may last. A smaller step back would not do: only a poll of one slice
-/// corrects a `usual_absence` that was itself a stall.
+/// corrects a `usual_absence` that was itself a short stall.
 struct Growth {
     /// The most that an absence can earn now.
     limit: Duration,
@@ -54,7 +57,7 @@ impl Growth {
 
     /// Returns how long the poll after `absence` may last.
     fn grant(&mut self, absence: Duration) -> Duration {
-        if self.granted < SLICE * 2 {
+        if self.granted < SLICE * 2 || absence + ABSENCE_MAX < self.usual_absence {
             self.usual_absence = absence;
         }
         let earned = (SLICE + absence * CATCH_UP_FACTOR).min(CATCH_UP_MAX);
@@ -277,6 +280,22 @@ mod tests {
         let mut stall = Some(300);
         let absence = |slices| 100 * slices + stall.take().unwrap_or(0);
         assert_eq!(slices_of_polls(absence, 0), [1, 2, 4, 8, 1, 2, 1, 2]);
+    }
+
+    /// No batch takes much longer than this stall, so none would end the growth.
+    #[test]
+    fn a_long_stall_does_not_become_the_usual_absence() {
+        let mut stall = Some(2000);
+        let absence = |slices| 40 * slices + stall.take().unwrap_or(0);
+        assert_eq!(slices_of_polls(absence, 0), [1, 2, 4, 1, 2, 4, 1, 2]);
+    }
+
+    /// `Events::next` states this limit.
+    #[test]
+    fn after_a_short_stall_the_polls_stay_long_if_storing_their_frames_is_quick() {
+        let mut stall = Some(500);
+        let absence = |slices| 10 * slices + stall.take().unwrap_or(0);
+        assert_eq!(slices_of_polls(absence, 0), [1, 2, 4, 8, 16, 32, 50, 50]);
     }
 
     #[test]

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use replink_frame::{GenericHeader, ReplicaId};
 
 use super::link::SharedLink;
+use super::room::DrainWait;
 use super::shared::Shared;
-use super::wait::{self, WaitError, WaiterId};
+use super::wait::{self, WaitError};
 use crate::os::driver::Socket;
 use crate::os::link::Link;
 use crate::proto::codec::{QueuedFrame, SendCause, SendError, Sent};
@@ -171,7 +172,7 @@ impl<S: Socket> LinkSender<S> {
     ///
     /// [`WaitError::Gone`] if the link has ended.
     pub fn when_drained(&self) -> WhenDrained<S> {
-        WhenDrained { sender: self.clone(), waiter: None, written_target: None, has_yielded: false }
+        WhenDrained { sender: self.clone(), wait: DrainWait::default() }
     }
 
     /// Blocks until the link's queue has emptied, for at most `timeout`. See [`LinkSender::when_drained`].
@@ -217,53 +218,24 @@ impl<S: Socket> fmt::Debug for LinkSender<S> {
 #[must_use = "a future does nothing unless it is awaited"]
 pub struct WhenDrained<S: Socket = Link> {
     sender: LinkSender<S>,
-    waiter: Option<WaiterId>,
-    /// The count of written frames that includes all which were queued at the first poll.
-    written_target: Option<u64>,
-    /// Whether it has let an older waiter run first.
-    has_yielded: bool,
-}
-
-impl<S: Socket> WhenDrained<S> {
-    /// A task on another thread than the shard's may run only after a faster one has begun to refill the queue. It must still get its turn.
-    fn is_drained(&mut self) -> bool {
-        let outbound = &self.sender.link.outbound;
-        let stats = outbound.stats();
-        let target = *self.written_target.get_or_insert(stats.written_frames + stats.queued_frames as u64);
-        stats.queued_frames == 0 || (stats.written_frames >= target && outbound.is_half_free())
-    }
+    wait: DrainWait,
 }
 
 impl<S: Socket> Future for WhenDrained<S> {
     type Output = Result<(), WaitError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = &mut *self;
-        this.sender.link.capacity_waiters.register(&mut this.waiter, context.waker());
-        if let Some(cause) = this.sender.link.outbound.ended() {
-            return Poll::Ready(Err(WaitError::Gone(cause)));
-        }
-        let is_drained = this.is_drained();
-        let LinkSender { shared, link } = &this.sender;
-        if !is_drained {
-            this.has_yielded = false;
-            shared.flusher.request_drained(link);
-            return Poll::Pending;
-        }
-        // Some runtimes first run the task that was woken last. One yield is the limit, because the older future may never be polled again.
-        if !this.has_yielded && link.capacity_waiters.is_older_waiter_due(this.waiter) {
-            this.has_yielded = true;
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        link.capacity_waiters.deregister(this.waiter.take());
-        Poll::Ready(Ok(()))
+        let Self { sender: LinkSender { shared, link }, wait } = &mut *self;
+        let request_drained = || shared.flusher.request_drained(link);
+        link.room
+            .poll_drained(&link.outbound, wait, context.waker(), request_drained)
+            .map_err(WaitError::Gone)
     }
 }
 
 impl<S: Socket> Drop for WhenDrained<S> {
     fn drop(&mut self) {
-        self.sender.link.capacity_waiters.deregister(self.waiter);
+        self.sender.link.room.end_drain_wait(&mut self.wait);
     }
 }
 

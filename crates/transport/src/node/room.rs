@@ -1,36 +1,51 @@
-//! [`RoomClaims`]: who gets the room that frees up in a link's send queue.
+//! [`Room`]: decides which sender gets the room that frees up in a link's send queue, and when to wake it.
 //!
-//! Three kinds of sender compete for it:
+//! A *waiting send* is a call of `queue_async` or `queue_when_ready` that could not queue its frame at once. The *line* is the list of a lane's
+//! waiting sends, and only the first of them waits here. The *owner* is the shard that writes the link.
 //!
-//! | The sender | Needs | Its rival |
-//! |---|---|---|
-//! | waits in the lane's line | A wake-up while its frame fits | Senders that never wait, and so keep the queue from emptying |
-//! | passes that line, in `queue_async` | A queue that is half free | None, because it joins the line otherwise |
-//! | waits for `Drained` | An empty queue | A waiting send that refills the queue too early |
+//! Suppose that a queue of 1,024 frames is full, with 4 MiB, and refuses a waiting send:
 //!
-//! So the first send of the line is woken when half of the queue is free, unless a `Drained` is owed. It becomes *overdue* once the link has
-//! written [`TURNOVERS_MAX`] times the bytes that were queued when it was first refused. Each write then wakes it.
+//! 1. The send is woken once fewer than 512 frames are left. It need not wait for an empty queue, which the callers of `queue` may never allow.
+//! 2. But if `queue` has also refused a frame, its caller is *owed* `Event::Drained`, which needs an empty queue. The send then sleeps
+//!    until the queue is empty, because its task would fill the queue again.
+//! 3. Other senders may prevent both. So the send is *overdue* once the link has written 8 MiB, twice what was queued. From then on, each
+//!    write wakes it.
 //!
-//! A send that is refused although it is overdue, or although half of the queue is free, *reserves* the room. No `queue_async` passes the line
-//! until that send has left. `queue` and `send` promise to take any room that there is, so they ignore a reservation.
+//! A new `queue_async` passes the line while half of the queue is free, which could starve a large frame. So a send *reserves* the room if it is
+//! refused although it is overdue, or although half of the queue is free. No `queue_async` passes the line until that send has left. `queue` and
+//! `send` promise to take any room that there is, so they ignore a reservation.
+//!
+//! No wake-up is lost, because a waiter registers before it looks at the queue, and a writer changes the queue before it looks for waiters.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, Waker};
 
-use super::wait::WaiterId;
-use crate::proto::codec::OutboundStats;
+use super::wait::{WaiterId, Waiters};
+use crate::os::driver::Socket;
+use crate::proto::codec::{OutboundStats, SendCause, SharedOutbound};
 use crate::sync::lock;
 
-/// A queue empties within two turnovers unless the other senders take more than half of the link.
+/// A send is overdue once the link has written this many times the bytes that were queued. That is enough to empty the queue, unless other
+/// senders take more than half of the link. A count of frames would not be, because small frames reach it early.
 const TURNOVERS_MAX: u64 = 2;
 
-/// The waiting sends that one link has refused. It has several only if it is a peer's single lane, and so serves the lines of all default lanes.
+/// The senders that wait for one link's send queue. Any thread may use it.
+///
+/// A waker may run arbitrary code, so call the `handle_` methods without holding a lock.
 #[derive(Default)]
-pub(super) struct RoomClaims {
+pub(super) struct Room {
+    /// The waiting sends, and the futures of `when_drained`.
+    waiters: Waiters,
+    /// The waiting sends that the queue has refused. There are several only if the link is a peer's single lane, and so serves the lines of
+    /// all default lanes.
+    claims: Mutex<BTreeMap<WaiterId, Claim>>,
     /// Whether any claim has reserved the room. A new send reads this without the lock.
     is_reserved: AtomicBool,
-    claims: Mutex<BTreeMap<WaiterId, Claim>>,
+    owes_drained: AtomicBool,
+    /// Whether the embedder has taken the link's `Event::Renewed`. Any `Drained` must then come from the link's replacement.
+    is_renewed: AtomicBool,
 }
 
 struct Claim {
@@ -39,19 +54,61 @@ struct Claim {
     has_reserved: bool,
 }
 
-impl RoomClaims {
+/// The state of one call of `when_drained`.
+#[derive(Default)]
+pub(super) struct DrainWait {
+    id: Option<WaiterId>,
+    /// The count of written frames that includes all which were queued at the first poll.
+    written_target: Option<u64>,
+    /// Whether it has let an older waiter run first.
+    has_yielded: bool,
+}
+
+impl DrainWait {
+    /// A task on another thread than the owner's may run only after a faster one has begun to refill the queue. It must still get its turn.
+    fn is_drained(&mut self, queue: &SharedOutbound<impl Socket>) -> bool {
+        let stats = queue.stats();
+        let target = *self.written_target.get_or_insert(stats.written_frames + stats.queued_frames as u64);
+        stats.queued_frames == 0 || (stats.written_frames >= target && queue.is_half_free())
+    }
+}
+
+impl Room {
+    // Waiting sends.
+
+    /// Returns whether a new `queue_async` may queue its frame without joining the line.
+    ///
+    /// The line moves by one frame for each wake-up. If every call had to join it, it might never end.
     #[inline]
-    pub(super) fn is_reserved(&self) -> bool {
-        self.is_reserved.load(Ordering::Acquire)
+    pub(super) fn may_pass(
+        &self,
+        queue: &SharedOutbound<impl Socket>,
+        is_line_empty: impl FnOnce() -> bool,
+    ) -> bool {
+        !self.is_reserved.load(Ordering::Acquire) && (is_line_empty() || queue.is_half_free())
     }
 
-    /// Returns the count of written bytes from which some send is overdue, or `None` if no refused send waits.
-    pub(super) fn overdue_at(&self) -> Option<u64> {
-        lock(&self.claims).values().map(|claim| claim.overdue_at).min()
+    /// Lets a waiting send `append` its frame to `queue`. If that is full, `task` is woken when it should try again.
+    ///
+    /// The first attempt assigns the id in `send`. The caller must pass it to [`Room::end_send`], whatever the result is.
+    pub(super) fn attempt_send<T>(
+        &self,
+        queue: &SharedOutbound<impl Socket>,
+        send: &mut Option<WaiterId>,
+        task: &Waker,
+        append: impl FnOnce() -> Result<T, SendCause>,
+    ) -> Result<T, SendCause> {
+        // In the other order, the last write could fall between these two steps, and find no waiter.
+        self.waiters.register(send, task);
+        let result = append();
+        if result.as_ref().is_err_and(|cause| cause.is_backpressure()) {
+            let send = send.expect("a registration assigns the id");
+            self.claim(send, queue.stats(), queue.is_half_free());
+        }
+        result
     }
 
-    /// Records that `queue` had no room for `send`.
-    pub(super) fn handle_refusal(&self, send: WaiterId, queue: OutboundStats, is_half_free: bool) {
+    fn claim(&self, send: WaiterId, queue: OutboundStats, is_half_free: bool) {
         let overdue_at = queue.written_bytes + TURNOVERS_MAX * queue.queued_bytes;
         let mut claims = lock(&self.claims);
         let claim = claims.entry(send).or_insert(Claim { overdue_at, has_reserved: false });
@@ -62,9 +119,114 @@ impl RoomClaims {
     }
 
     /// Records that `send` no longer waits on this link.
-    pub(super) fn release(&self, send: WaiterId) {
+    pub(super) fn end_send(&self, send: WaiterId) {
         let mut claims = lock(&self.claims);
         claims.remove(&send);
         self.is_reserved.store(claims.values().any(|claim| claim.has_reserved), Ordering::Release);
+        drop(claims); // The destructor of a waker may run arbitrary code.
+        self.waiters.deregister(Some(send));
+    }
+
+    // Senders that wait for an empty queue.
+
+    /// Polls a call of `when_drained`. While frames are left, it calls `request_drained`, which must ask the owner to empty the queue.
+    pub(super) fn poll_drained(
+        &self,
+        queue: &SharedOutbound<impl Socket>,
+        wait: &mut DrainWait,
+        task: &Waker,
+        request_drained: impl FnOnce(),
+    ) -> Poll<Result<(), SendCause>> {
+        self.waiters.register(&mut wait.id, task);
+        if let Some(cause) = queue.ended() {
+            return Poll::Ready(Err(cause));
+        }
+        if !wait.is_drained(queue) {
+            wait.has_yielded = false;
+            request_drained();
+            return Poll::Pending;
+        }
+        // Some runtimes first run the task that was woken last. One yield is the limit, because the older future may never be polled again.
+        if !wait.has_yielded && self.waiters.is_older_waiter_due(wait.id) {
+            wait.has_yielded = true;
+            task.wake_by_ref();
+            return Poll::Pending;
+        }
+        self.end_drain_wait(wait);
+        Poll::Ready(Ok(()))
+    }
+
+    pub(super) fn end_drain_wait(&self, wait: &mut DrainWait) {
+        self.waiters.deregister(wait.id.take());
+    }
+
+    /// Records that a sender expects `Drained`. Returns whether the caller must pass that request on to the link's replacement.
+    #[must_use]
+    pub(super) fn request_drained(&self) -> bool {
+        // This races with `handle_renewed`. Each sets its flag and then reads the other's, so at least one sees both.
+        self.owes_drained.store(true, Ordering::SeqCst);
+        self.is_renewed.load(Ordering::SeqCst) && self.owes_drained.swap(false, Ordering::SeqCst)
+    }
+
+    #[inline]
+    pub(super) fn owes_drained(&self) -> bool {
+        self.owes_drained.load(Ordering::Acquire)
+    }
+
+    // What happens to the link.
+
+    /// Wakes the waiters if a write has made enough room for a waiting send. It locks `queue` only if a send waits.
+    #[inline]
+    pub(super) fn handle_write(&self, queue: &SharedOutbound<impl Socket>) {
+        if self.waiters.has_waiters() && self.has_room_to_offer(queue) {
+            self.waiters.wake();
+        }
+    }
+
+    #[cold]
+    fn has_room_to_offer(&self, queue: &SharedOutbound<impl Socket>) -> bool {
+        let overdue_at = lock(&self.claims).values().map(|claim| claim.overdue_at).min();
+        let Some(overdue_at) = overdue_at else { return false };
+        (!self.owes_drained() && queue.is_half_free()) || queue.stats().written_bytes >= overdue_at
+    }
+
+    /// Like [`Room::handle_write`], after a sender has written by itself. It also wakes the waiters for an empty queue, because the owner
+    /// may not be polled for a long time.
+    #[inline]
+    pub(super) fn handle_direct_write(&self, queue: &SharedOutbound<impl Socket>) {
+        if self.waiters.has_waiters() && queue.is_empty() {
+            self.waiters.wake();
+        }
+        self.handle_write(queue);
+    }
+
+    /// Wakes the waiters after the owner has found the queue empty. Returns whether a `Drained` is due.
+    ///
+    /// A link that `has_left` has written its goodbye and takes no more frames, so it keeps the request for its replacement.
+    #[inline]
+    #[must_use]
+    pub(super) fn handle_empty(&self, has_left: bool) -> bool {
+        // Clear the flag first. A new waiter is then either woken here or sets the flag again.
+        let is_drained_due = !has_left && self.owes_drained.swap(false, Ordering::AcqRel);
+        self.waiters.wake();
+        is_drained_due
+    }
+
+    /// Records that the embedder has taken `Renewed`. Returns whether the caller must request `Drained` from the link's replacement.
+    #[must_use]
+    pub(super) fn handle_renewed(&self) -> bool {
+        self.is_renewed.store(true, Ordering::SeqCst);
+        self.owes_drained.swap(false, Ordering::SeqCst)
+    }
+
+    /// Wakes the waiters of a link that takes no more frames, so that they fail or look for the next link.
+    pub(super) fn handle_end(&self) {
+        self.waiters.wake();
+    }
+
+    /// Adds a waiter that has no condition of its own.
+    #[cfg(all(test, not(loom)))]
+    pub(super) fn add_waiter(&self, task: &Waker) {
+        self.waiters.register(&mut None, task);
     }
 }

@@ -196,11 +196,11 @@ impl Wake for WakeCounter {
 
 /// The queue will never drain here, so the waiter would wait forever.
 #[test]
-fn an_export_wakes_capacity_waiters() {
+fn an_export_wakes_the_waiters_for_room() {
     let (mut shard, link, _) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
     let woken = Arc::new(WakeCounter(AtomicU32::new(0)));
-    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
+    link.room.add_waiter(&task::Waker::from(Arc::clone(&woken)));
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.set_expected(1);
     shard.handle_command(ShardCommand::Export { link, pending: PendingLink::new(&collector) });
@@ -209,11 +209,11 @@ fn an_export_wakes_capacity_waiters() {
 
 /// The owner's embedder may be busy for a long time.
 #[test]
-fn the_writer_that_empties_the_queue_wakes_capacity_waiters() {
+fn the_writer_that_empties_the_queue_wakes_the_waiters_for_room() {
     let (shard, link, _) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
     let woken = Arc::new(WakeCounter(AtomicU32::new(0)));
-    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
+    link.room.add_waiter(&task::Waker::from(Arc::clone(&woken)));
     shard.shared.flusher.after_write(&link);
     assert_eq!(woken.0.load(Ordering::Relaxed), 0, "the queue is not empty yet");
     let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
@@ -361,7 +361,7 @@ fn a_waker_may_read_statistics() {
     let (done, is_done) = mpsc::channel();
     thread::spawn(move || {
         let asking = Arc::new(StatsReader(Arc::clone(&shard.shared), AtomicU32::new(0)));
-        link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&asking)));
+        link.room.add_waiter(&task::Waker::from(Arc::clone(&asking)));
         shard.shared.retire(&link, || {});
         done.send(asking.1.load(Ordering::Relaxed))
     });
@@ -388,17 +388,16 @@ struct DrainRequester(Arc<SharedLink<FullSocket>>);
 
 impl task::Wake for DrainRequester {
     fn wake(self: Arc<Self>) {
-        self.0.drain_requested.store(true, Ordering::Release);
+        assert!(!self.0.room.request_drained());
     }
 }
 
 #[test]
 fn a_drain_request_made_during_a_wake_up_is_kept() {
     let (mut shard, link, _) = shard();
-    link.capacity_waiters
-        .register(&mut None, &task::Waker::from(Arc::new(DrainRequester(Arc::clone(&link)))));
+    link.room.add_waiter(&task::Waker::from(Arc::new(DrainRequester(Arc::clone(&link)))));
     shard.flush(link.id());
-    assert!(link.drain_requested.load(Ordering::Acquire), "the request was lost");
+    assert!(link.room.owes_drained(), "the request was lost");
 }
 
 /// A waker that queues a goodbye.
@@ -415,8 +414,7 @@ impl task::Wake for GoodbyeSender {
 fn the_write_half_stays_open_until_the_goodbye_is_written() {
     with_watchdog(|| {
         let (mut shard, link, barriers) = shard();
-        link.capacity_waiters
-            .register(&mut None, &task::Waker::from(Arc::new(GoodbyeSender(Arc::clone(&link)))));
+        link.room.add_waiter(&task::Waker::from(Arc::new(GoodbyeSender(Arc::clone(&link)))));
         let socket = thread::spawn(move || {
             for barrier in barriers.iter() {
                 barrier.wait();

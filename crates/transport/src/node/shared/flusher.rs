@@ -1,7 +1,6 @@
 //! Requests from a sending thread to the shard that owns a link.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use crate::node::link::SharedLink;
 use crate::node::mailbox::Mailboxes;
@@ -20,9 +19,7 @@ impl<S: Socket> Flusher<S> {
 
     /// Asks the owner of `link` to notify senders once its queue is empty, which it may already be.
     pub(in crate::node) fn request_drained(&self, link: &SharedLink<S>) {
-        // This races with `handle_renewed`. Each sets its flag and then reads the other's, so at least one sees both.
-        link.drain_requested.store(true, Ordering::SeqCst);
-        if link.is_renewed.load(Ordering::SeqCst) {
+        if link.room.request_drained() {
             self.pass_on_drained(link);
         }
         if link.owner.force_flush_request() {
@@ -32,15 +29,14 @@ impl<S: Socket> Flusher<S> {
 
     /// Makes the replacement of `link` owe the `Drained` that `link` owes. Call it once the embedder has taken `Renewed`.
     pub(in crate::node) fn handle_renewed(&self, link: &SharedLink<S>) {
-        link.is_renewed.store(true, Ordering::SeqCst);
-        self.pass_on_drained(link);
+        if link.room.handle_renewed() {
+            self.pass_on_drained(link);
+        }
     }
 
     #[cold]
     fn pass_on_drained(&self, link: &SharedLink<S>) {
-        if link.drain_requested.swap(false, Ordering::SeqCst)
-            && let Some(replacement) = link.successor()
-        {
+        if let Some(replacement) = link.successor() {
             self.request_drained(&replacement);
         }
     }
@@ -57,12 +53,8 @@ impl<S: Socket> Flusher<S> {
     ///
     /// The owner may have tried to flush during that write and found the queue busy, so it must check again.
     pub(in crate::node) fn after_write(&self, link: &SharedLink<S>) {
-        // Wake waiters from here, because the owner's embedder may be busy for a long time.
-        if link.capacity_waiters.has_waiters() && link.outbound.is_empty() {
-            link.capacity_waiters.wake();
-        }
-        link.offer_room();
-        if link.drain_requested.load(Ordering::Acquire) && link.owner.request_flush() {
+        link.room.handle_direct_write(&link.outbound);
+        if link.room.owes_drained() && link.owner.request_flush() {
             self.send_flush(link);
         }
     }

@@ -1,4 +1,4 @@
-//! Loom models of the mailboxes, of pauses, and of links that move between shards. Run them with `just loom`.
+//! Loom models of the mailboxes, of pauses, of the room in a send queue, and of links that move between shards. Run them with `just loom`.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex as StdMutex}; // For state that loom need not explore
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use loom::sync::Notify;
 use loom::thread;
 use replink_frame::{Command, GenericHeader, ReplicaId};
@@ -345,6 +346,49 @@ fn a_paused_link_is_resumed_after_the_last_guard() {
             }
             handle_mailboxes();
             assert!(!is_stopped, "the link waits although its lane has no pause");
+        });
+    }
+}
+
+/// A send races with the write that makes room, and with the end of the send before it in the line. Loom reports a lost wake-up as a deadlock.
+///
+/// The model has no renewal. That relies on `SeqCst` accesses, which loom treats as weaker than they are.
+#[test]
+fn a_refused_send_is_woken_by_the_write_that_makes_room() {
+    for owner_writes in [true, false] {
+        check(3, move || {
+            let link = link(&mailboxes(1));
+            let shared = Arc::clone(&link.shared);
+            assert_eq!(queue(&shared, 9), 8, "the queue is full");
+            let lane = Arc::clone(&shared.lane);
+            let [earlier, ticket] = [(); 2].map(|()| lane.line.join(None));
+            let canceller = thread::spawn(move || lane.line.leave(earlier));
+            let writer = thread::spawn(move || {
+                flush(&link);
+                let SharedLink { room, outbound, .. } = &*link.shared;
+                if owner_writes {
+                    room.handle_write(outbound);
+                    assert!(!room.handle_empty(false), "a waiting send is owed no `Drained`");
+                } else {
+                    room.handle_direct_write(outbound);
+                }
+            });
+
+            let SharedLink { room, outbound, lane, .. } = &*shared;
+            let bell = Arc::new(Bell(Notify::new()));
+            let task = Waker::from(Arc::clone(&bell));
+            let header = GenericHeader::new(local().cluster, Command::PREPARE, 0);
+            let append = || outbound.append(&header, &mut Bytes::new());
+            let mut id = None;
+            while !lane.line.poll_turn(ticket, &task)
+                || room.attempt_send(outbound, &mut id, &task, append).is_err()
+            {
+                bell.0.wait();
+            }
+            room.end_send(id.unwrap());
+            canceller.join().unwrap();
+            writer.join().unwrap();
+            assert!(room.may_pass(outbound, || true), "the send has left a reservation behind");
         });
     }
 }

@@ -16,16 +16,17 @@
 //! `send` promise to take any room that there is, so they ignore a reservation.
 //!
 //! No wake-up is lost, because a waiter registers before it looks at the queue, and a writer changes the queue before it looks for waiters.
+//! A model in `loom_tests.rs` checks that.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 
 use super::wait::{WaiterId, Waiters};
 use crate::os::driver::Socket;
 use crate::proto::codec::{OutboundStats, SendCause, SharedOutbound};
-use crate::sync::lock;
+use crate::sync::{AtomicBool, Mutex, MutexGuard};
 
 /// A send is overdue once the link has written this many times the bytes that were queued. That is enough to empty the queue, unless other
 /// senders take more than half of the link. A count of frames would not be, because small frames reach it early.
@@ -110,7 +111,7 @@ impl Room {
 
     fn claim(&self, send: WaiterId, queue: OutboundStats, is_half_free: bool) {
         let overdue_at = queue.written_bytes + TURNOVERS_MAX * queue.queued_bytes;
-        let mut claims = lock(&self.claims);
+        let mut claims = self.claims();
         let claim = claims.entry(send).or_insert(Claim { overdue_at, has_reserved: false });
         if is_half_free || queue.written_bytes >= claim.overdue_at {
             claim.has_reserved = true;
@@ -120,11 +121,15 @@ impl Room {
 
     /// Records that `send` no longer waits on this link.
     pub(super) fn end_send(&self, send: WaiterId) {
-        let mut claims = lock(&self.claims);
+        let mut claims = self.claims();
         claims.remove(&send);
         self.is_reserved.store(claims.values().any(|claim| claim.has_reserved), Ordering::Release);
         drop(claims); // The destructor of a waker may run arbitrary code.
         self.waiters.deregister(Some(send));
+    }
+
+    fn claims(&self) -> MutexGuard<'_, BTreeMap<WaiterId, Claim>> {
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     // Senders that wait for an empty queue.
@@ -185,7 +190,7 @@ impl Room {
 
     #[cold]
     fn has_room_to_offer(&self, queue: &SharedOutbound<impl Socket>) -> bool {
-        let overdue_at = lock(&self.claims).values().map(|claim| claim.overdue_at).min();
+        let overdue_at = self.claims().values().map(|claim| claim.overdue_at).min();
         let Some(overdue_at) = overdue_at else { return false };
         (!self.owes_drained() && queue.is_half_free()) || queue.stats().written_bytes >= overdue_at
     }

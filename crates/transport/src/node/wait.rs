@@ -4,8 +4,8 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use thiserror::Error;
 
 use crate::debug::debug_as_display;
 use crate::proto::codec::SendCause;
+use crate::sync::{AtomicBool, Mutex, MutexGuard};
 use crate::wake::wake_tasks;
 
 /// Identifies a waiter across repeated registrations.

@@ -4,12 +4,12 @@
 //! matters on compio, where a thread that wakes many tasks of another thread waits for that thread.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use crate::proto::mesh::LinkId;
-use crate::sync::lock;
+use crate::sync::{AtomicBool, Mutex, MutexGuard};
 use crate::wake::wake_task;
 
 /// Identifies a send in its line.
@@ -43,9 +43,13 @@ impl Line {
         !self.is_occupied.load(Ordering::Acquire)
     }
 
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Adds a send at the end.
     pub(in crate::node) fn join(&self, reply_link: Option<LinkId>) -> Ticket {
-        let mut state = lock(&self.state);
+        let mut state = self.state();
         let ticket = Ticket(state.next_ticket);
         state.next_ticket += 1;
         state.sends.push_back(Entry { ticket, reply_link, waker: None });
@@ -56,7 +60,7 @@ impl Line {
     /// Returns whether the send is the first. `task` is woken when the send next becomes the first.
     pub(in crate::node) fn poll_turn(&self, ticket: Ticket, task: &Waker) -> bool {
         let task = task.clone();
-        let mut state = lock(&self.state);
+        let mut state = self.state();
         let index = state.index_of(ticket);
         let _replaced = state.sends[index].waker.replace(task);
         drop(state); // The destructor of a waker may run arbitrary code.
@@ -65,7 +69,7 @@ impl Line {
 
     /// Removes a send that has queued its frame, has failed or was dropped.
     pub(in crate::node) fn leave(&self, ticket: Ticket) {
-        let mut state = lock(&self.state);
+        let mut state = self.state();
         let index = state.index_of(ticket);
         let _removed = state.sends.remove(index);
         self.is_occupied.store(!state.sends.is_empty(), Ordering::Release);
@@ -78,7 +82,7 @@ impl Line {
 
     /// Moves the replies that the lane's new link cannot carry to the front, where they fail one after the other.
     pub(in crate::node) fn handle_new_link(&self, carries_reply_to: impl Fn(LinkId) -> bool) {
-        let mut state = lock(&self.state);
+        let mut state = self.state();
         // The sort is stable, so all other sends keep their order.
         state.sends.make_contiguous().sort_by_key(|send| send.reply_link.is_none_or(&carries_reply_to));
         let first = state.take_first_waker();

@@ -31,6 +31,24 @@ use crate::turns::Turns;
 ///
 /// The shard keeps its own `io_uring` or poller, which the runtime sees as one descriptor. Other tasks may queue frames at
 /// any time. An `io_uring` cannot change threads, so create this value on the thread that will poll it.
+///
+/// Send through the [`Handle`](replink_transport::Handle) from `shard.shard().handle()`. Await its `queue_async` only in another task, because the shard
+/// writes nothing while its own task waits. `docs/thread-per-core.md` in the repository builds a whole server.
+///
+/// # Wake-ups from other threads
+///
+/// By default, a compio runtime holds only 64 wake-ups from other threads. Beyond that, it can leave a task asleep, and **two threads can wait
+/// for each other forever**. So set its `sync_queue_size` above the number of its tasks that other threads may wake:
+///
+/// - Of the tasks in `queue_async` or `queue_when_ready`, one counts for each peer and lane.
+/// - Each task in `when_up` or `when_drained` counts, and so does each that waits on a channel of your own.
+/// - The tasks beside a link's own shard count too, because after a shard's panic every wake-up comes from another thread.
+///
+/// ```no_run
+/// let (peers, lanes, other_tasks) = (20, 8, 100);
+/// let runtime = compio::runtime::Runtime::builder().sync_queue_size(peers * lanes + other_tasks + 1).build()?;
+/// # Ok::<(), std::io::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct AsyncShard {
     shard: Shard,

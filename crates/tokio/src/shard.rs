@@ -60,7 +60,8 @@ pub fn into_shards(node: Node, shards: usize) -> io::Result<Vec<AsyncShard>> {
 /// It works with `tokio::spawn`, `spawn_local` and `block_on`, in a single-threaded or multi-threaded
 /// runtime. Every shard of a node must be polled. With one thread and runtime per shard, links on one shard
 /// never wait for those on another. Other tasks send through the [`Handle`], which works on any thread and in
-/// any runtime.
+/// any runtime. Do not await [`Handle::queue_async`] in the task that polls a shard, because that shard would write nothing.
+/// `docs/embedding.md` in the repository has the rules for sending, resending and polling.
 ///
 /// The shard's sockets are registered with the runtime that polls it first. That runtime must keep running
 /// for as long as the shard is polled, even from elsewhere.

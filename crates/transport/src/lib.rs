@@ -11,6 +11,8 @@
 //! - A *frame* is one message: a 256-byte [`GenericHeader`] followed by a body.
 //! - A *sealed* link encrypts and authenticates its frames, in units called *records*.
 //!
+//! The manual is in the repository. Read its page `docs/embedding.md` for the rules that a server must follow: resending, backpressure and polling.
+//!
 //! Labels such as [H-2](protocol#h-2) refer to the rules of the [`protocol`] specification.
 //!
 //! # Modules
@@ -84,6 +86,11 @@ pub use node::{Event, Handle, Node, NodeOptions, Shard};
 #[doc(no_inline)]
 pub use bytes::Bytes;
 #[doc(no_inline)]
+pub use codec::{OwnedFrame, SendCause, SendError};
+#[cfg(feature = "node")]
+#[doc(no_inline)]
+pub use node::{Pause, To};
+#[doc(no_inline)]
 pub use replink_frame::{Command, GenericHeader, ReplicaId};
 
 // Building blocks for applications that drive links themselves.
@@ -104,7 +111,7 @@ pub use replink_handshake as handshake;
 
 // Short paths of types that have their page in a module.
 #[doc(hidden)]
-pub use codec::{Admitted, OwnedFrame, SendCause, SendError};
+pub use codec::Admitted;
 #[cfg(feature = "config")]
 #[doc(hidden)]
 pub use config::{ConfigBuilder, ConfigErrors};
@@ -114,7 +121,7 @@ pub use exchange::{Backoff, EntropyError};
 pub use mesh::{DownReason, LinkId};
 #[cfg(feature = "node")]
 #[doc(hidden)]
-pub use node::{BindError, Events, LinkDown, LinkSender, LinkUp, NodeStats, Pause, To};
+pub use node::{BindError, Events, LinkDown, LinkSender, LinkUp, NodeStats};
 #[doc(hidden)]
 pub use os::cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
 

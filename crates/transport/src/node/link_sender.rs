@@ -163,10 +163,8 @@ impl<S: Socket> LinkSender<S> {
     /// the queue again. The task that has waited longest gets its turn first. The future may not resolve while senders that never wait
     /// keep the queue from emptying.
     ///
-    /// An empty queue wakes all of its waiting tasks at once. compio holds only 64 wake-ups from other threads. Beyond that, it can leave a task
-    /// asleep, and two threads can wait for each other forever. So if 64 or more tasks of one thread may be woken by another, raise
-    /// `RuntimeBuilder::sync_queue_size` above their number. After a shard's panic, every wake-up comes from another thread, even for the
-    /// tasks beside that shard. Of the tasks in `queue_async`, one counts for each peer and lane.
+    /// An empty queue wakes all of its waiting tasks at once. On compio, that can need a larger `sync_queue_size`: see
+    /// `replink_compio::AsyncShard`.
     ///
     /// # Errors
     ///

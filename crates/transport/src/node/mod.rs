@@ -363,6 +363,9 @@ impl Node {
     /// first polled, and yield every frame that the predecessor had not. This call blocks until `deadline` at
     /// most.
     ///
+    /// **The predecessor could not send its answers to the last frames that it took.** The peers see no `Down`, so they resend nothing, and may wait
+    /// for those answers forever. Send them from this process, or repeat the latest acknowledgement at each lane's first [`Event::Up`].
+    ///
     /// If a log defines the membership, pass it with [`NodeOptions::roster`]. Otherwise a link with a replica that `config`
     /// lacks is neither read nor written until [`Handle::follow_log`] adds that replica. It closes if the first call does not,
     /// or after [`Handle::leave_max`].

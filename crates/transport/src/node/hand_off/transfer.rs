@@ -130,6 +130,8 @@ impl Handle {
     /// shard emits [`Event::Stopped`](crate::node::Event::Stopped). The embedder must pass on its own state, such
     /// as its log position, before the successor handles any frame. Links that a reload has retired close with a goodbye instead.
     ///
+    /// An answer that this process can no longer queue is left to the successor: see [`Node::take_over`](crate::Node::take_over).
+    ///
     /// Two things cannot move, so this first waits for them, for at most half of the time. If one does not finish, its lane is lost
     /// ([`HandOffError::Unfinished`]):
     ///

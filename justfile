@@ -42,7 +42,7 @@ models-protocol changes="1":
 miri tests="inbound outbound memory exchange::tests::pair exchange::tests::frames":
     MIRIFLAGS=-Zmiri-disable-isolation cargo +nightly miri test -p replink-transport --no-default-features --features config,entropy,aegis/pure-rust --lib -- {{tests}}
 
-# Find mutations of the sans-I/O code that no test detects. Needs cargo-mutants: just mutants --re src/gate/
+# Find mutations of the sans-I/O code that no test detects. Needs cargo-mutants: just mutants --re src/proto/gate/
 mutants *options:
     CARGO_INCREMENTAL=1 cargo mutants {{options}}
 

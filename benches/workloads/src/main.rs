@@ -72,7 +72,7 @@ fn publish(options: &Options, results: &Results) -> Result<()> {
         results.save(path)?;
     }
     for page in &options.update {
-        pages::update(page, &report::render(results, Rows::FastestTls))?;
+        pages::update(page, &report::render(results, Rows::Published))?;
     }
     if let Some(path) = &options.chart {
         let summary = Summary::of(&results.series)

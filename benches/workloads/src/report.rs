@@ -18,12 +18,13 @@ pub(crate) struct Section {
     pub(crate) text: String,
 }
 
-/// Which setups of rustls get a row.
+/// How much the tables show.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rows {
     All,
-    /// One row has the fastest setup of each column.
-    FastestTls,
+    /// One row has the fastest setup of rustls in each column, and only a base has a rate. A ratio is a median over the rounds, so it
+    /// need not match the quotient of two median rates.
+    Published,
 }
 
 impl Rows {
@@ -54,7 +55,7 @@ pub(crate) fn render(results: &Results, rows: Rows) -> Vec<Section> {
     let quorums = select(|workload| matches!(workload, Workload::Quorum { .. }));
     let requests = select(|workload| matches!(workload, Workload::Request { .. }));
     let replies = select(|workload| matches!(workload, Workload::DistantReply { .. }));
-    let rate = |series: &Series| rate(series, all);
+    let rate = |series: &Series| rate(series, all, rows);
     let cpu = |series: &Series| number(series.median(|outcome| outcome.cores / outcome.rate) * 1e6);
     let latency = |series: &Series| {
         let (p50, p99) = (series.median(|outcome| outcome.p50), series.median(|outcome| outcome.p99));
@@ -119,7 +120,7 @@ pub(crate) fn render(results: &Results, rows: Rows) -> Vec<Section> {
             [grid("Handshakes", &select(|workload| workload == Workload::Handshake), rate)],
         ),
         section("bulk", [bulk(&shaped, all)]),
-        section("distance", [distant_replies, distant_bulk(&distant, all)]),
+        section("distance", [distant_replies, distant_bulk(&distant, rate)]),
         section("idle", [idle(&idlers)]),
     ];
     sections.into_iter().flatten().collect()
@@ -213,8 +214,8 @@ fn method(results: &Results) -> String {
     lines.join(".\n") + ".\n"
 }
 
-/// Formats the rate of `series`, and its ratio if it has one.
-fn rate(series: &Series, all: &[Series]) -> String {
+/// Formats the rate of `series`, its ratio, or both.
+fn rate(series: &Series, all: &[Series], rows: Rows) -> String {
     let (scale, unit) = match series.job.workload {
         Workload::Stream { size } | Workload::SharedLane { size } if size >= 1024 => {
             (size as f64 / 1e9, "GB/s")
@@ -228,6 +229,7 @@ fn rate(series: &Series, all: &[Series]) -> String {
     let merit = series.job.workload.merit();
     let rate = format!("{} {unit}", number(series.median(merit) * scale));
     match ratio(series, all, merit) {
+        Some(ratio) if rows == Rows::Published => ratio,
         Some(ratio) => format!("{rate}, {ratio}"),
         None => rate,
     }
@@ -262,12 +264,12 @@ fn bulk(series: &[&Series], all: &[Series]) -> Option<String> {
     table(&header, rows)
 }
 
-fn distant_bulk(series: &[&Series], all: &[Series]) -> Option<String> {
+fn distant_bulk(series: &[&Series], rate: impl Fn(&Series) -> String) -> Option<String> {
     let rows = series.iter().map(|series| {
         let paths = if series.job.contender == Contender::Async { "1 lane" } else { "2 connections" };
         vec![
             format!("{}, {paths}", series.name),
-            rate(series, all),
+            rate(series),
             number(series.median(|outcome| outcome.p50) * 1e3),
             number(series.median(|outcome| outcome.p99) * 1e3),
             total_of(series, |outcome| outcome.refused),
@@ -384,6 +386,14 @@ mod tests {
     }
 
     #[test]
+    fn a_published_table_has_only_the_rate_of_its_base() {
+        let all =
+            [stream(Contender::Shard, 64, [10.0, 1.2, 6.0]), stream(Contender::Rustls, 64, [10.0, 4.0, 2.0])];
+        let cells = all.each_ref().map(|series| rate(series, &all, Rows::Published));
+        assert_eq!(cells, ["**1.00×** (0.30–3.00)", "4.00 M/s"]);
+    }
+
+    #[test]
     fn each_cell_is_compared_with_its_fastest_tls() {
         let all = [
             stream(Contender::CompioShard, 0, [6.0; 3]),
@@ -398,7 +408,7 @@ mod tests {
             ["headers |  | 0.6× |", "4 KiB |  | 2.0× |", "Some CPU", "the faster of aws-lc and ring"];
         assert_contains("headlines", all.clone(), &expected);
 
-        let published = Rows::FastestTls.select(&all);
+        let published = Rows::Published.select(&all);
         assert_eq!(published.len(), 4);
         assert_contains("compio", published, &["**0.60×**", "**2.00×**", "| TLS | 10.0 M/s | 12.3 GB/s |"]);
     }

@@ -9,10 +9,19 @@ use std::path::{Component, Path, PathBuf};
 /// Returns the path to write into `config` for the absolute path `key`. `old` is the old key's path, as `config` spells it.
 ///
 /// The result starts at the nearest directory above `key` that holds `config` or is part of `old`. If there is none, it is `key`.
+/// For example, if `/srv/app/cluster.toml` names `keys/old.key`:
+///
+/// | `key` | Result |
+/// |---|---|
+/// | `/srv/app/keys/new.key` | `keys/new.key` |
+/// | `/srv/app/new.key` | `new.key` |
+/// | `/mnt/vault/new.key`, if `/srv/app/keys` is a symbolic link to `/mnt/vault` | `keys/new.key` |
+/// | `/etc/new.key` | `/etc/new.key` |
 pub(super) fn choose(key: &Path, config: &Path, old: Option<&Path>) -> PathBuf {
     let mut known_directories: Vec<_> = old.iter().flat_map(|old| old.ancestors().skip(1)).collect();
     known_directories.push(Path::new(""));
-    // If `config` is a symlink, a replica may open its target instead, unless it would not find the old key from there.
+    // Suppose that `config` is a symbolic link to `/srv/v2/cluster.toml`. If `/srv/v2/keys/old.key` exists, a replica may have been started
+    // with that target, so the new path must work from there too. If not, no replica can be using the target.
     let target = fs::canonicalize(config)
         .ok()
         .filter(|target| old.is_none_or(|old| target.with_file_name(old).exists()));

@@ -1,4 +1,7 @@
 //! [`ReadWaker`]: tells both the caller and the task that a link has input.
+//!
+//! The *caller* is the application's task that awaits `receive`. The *task* is the link's own, which answers pings while no caller reads.
+//! [`engine`](super::engine) describes how the two share the link.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -9,7 +12,8 @@ use std::task::{Wake, Waker};
 /// Only the link's thread polls, but a `Waker` must be `Sync`.
 #[derive(Default)]
 pub(super) struct ReadWaker {
-    /// It can hold a cancel token, and through that the runtime. So the link must wake it, and thereby drop it, when it ends.
+    /// The caller's waker can hold a cancel token of compio, which holds the runtime, which holds the link's task and so this value. That cycle of
+    /// references would leak them all. So a link that ends must call `wake_caller`, which drops the caller's waker.
     caller: Mutex<Option<Waker>>,
     /// Empty until the task's first run, which needs no wake-up.
     task: OnceLock<Waker>,

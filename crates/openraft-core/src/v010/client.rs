@@ -1,4 +1,6 @@
 //! `Client`: sends one group's RPCs to one node.
+//!
+//! [`mod.rs`](super) says why this file is one macro, and what `crate` and `$crate` mean in it.
 
 #[doc(hidden)]
 #[macro_export]

@@ -1,4 +1,6 @@
 //! The methods of `Group` that take a `Raft`.
+//!
+//! [`mod.rs`](super) says why this file is one macro, and what `crate` and `$crate` mean in it.
 
 #[doc(hidden)]
 #[macro_export]

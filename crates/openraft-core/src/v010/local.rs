@@ -1,4 +1,6 @@
 //! `Local`: shows openraft's `Raft` to the rules of membership.
+//!
+//! [`mod.rs`](super) says why this file is one macro, and what `crate` and `$crate` mean in it.
 
 #[doc(hidden)]
 #[macro_export]
@@ -133,7 +135,8 @@ macro_rules! define_010_local {
             }
         }
 
-        /// Answers the question of the node `id`, whose log is empty.
+        /// The node `id` has started with an empty log, and asks whether it is new or has lost entries that it once acknowledged. In the second
+        /// case its vote would be unsafe. This answers with what the local `Raft` knows of that node.
         pub(crate) async fn answer_empty_log<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
             raft: Raft<C, SM>,
             id: C::NodeId,

@@ -1,8 +1,6 @@
 //! `RaftService`: passes the peers' RPCs to openraft 0.10.
 //!
-//! This file is one macro, because this crate cannot depend on both the prerelease and the stable release of openraft 0.10.
-//! The adapter for each expands it in its own module `service`. In the macro, `crate` means that adapter, `openraft` is the
-//! adapter's dependency, and `$crate` means this crate.
+//! [`mod.rs`](super) says why this file is one macro, and what `crate` and `$crate` mean in it.
 
 #[doc(hidden)]
 #[macro_export]

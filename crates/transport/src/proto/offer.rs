@@ -17,7 +17,8 @@ pub(crate) enum Offer {
     NoKey,
 }
 
-/// The offers that refused attempts could not make, because only their callers can open another connection.
+/// `initiate` runs one handshake on its caller's connection, and cannot open a second one. If the peer refuses its Hello, for example because of the
+/// key, this remembers what the next call should offer.
 ///
 /// Anyone can forge most refusals, so each offer serves only the next attempt for its peer and lane.
 #[derive(Default, Debug)]

@@ -1,5 +1,10 @@
 //! [`Queue`]: one send queue of an outbox, and the wait queue in front of it.
 //!
+//! - An *item* is one unit of the message layer, such as a message, a request or a reply. It is *accepted* once the queue has promised to send it.
+//! - Its *cost* is the length of its payload plus 64 bytes. Every capacity here is a sum of costs.
+//! - A [*pack*](super::packs) is a frame's body into which several small messages have been copied.
+//! - Only so many requests may be in flight, and each of them holds a *slot*.
+//!
 //! This file defines the order of items. An item takes its *place* with the first attempt to send it, whether or not
 //! there is capacity, and items are sent in the order of their places. An item that is accepted while an earlier sender
 //! still waits therefore stays in the wait queue, behind that sender.
@@ -131,6 +136,25 @@ impl Default for Capacity {
     }
 }
 
+/// The number of some items, and the sum of their costs.
+#[derive(Debug, Default)]
+struct Total {
+    count: usize,
+    cost: u64,
+}
+
+impl Total {
+    fn add(&mut self, cost: u64) {
+        self.count += 1;
+        self.cost += cost;
+    }
+
+    fn remove(&mut self, cost: u64) {
+        self.count -= 1;
+        self.cost -= cost;
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     capacity: Capacity,
@@ -143,8 +167,8 @@ pub(crate) struct Queue {
     /// Every sender and item from the first waiting sender on, in the order of arrival.
     places: BTreeMap<Token, Place>,
     places_cost: u64,
-    /// The number and the cost of the accepted items in `places`.
-    accepted_places: (usize, u64),
+    /// The accepted items in `places`.
+    accepted_places: Total,
     /// The number of accepted items that are not counted (M-33), such as refusals and flow control.
     signals: usize,
     /// The senders that later items have passed.
@@ -166,8 +190,8 @@ impl Queue {
     #[inline]
     pub(crate) fn accepted(&self) -> (usize, u64) {
         (
-            self.packs.messages() + self.items.len() + self.accepted_places.0,
-            self.items_cost + self.accepted_places.1,
+            self.packs.messages() + self.items.len() + self.accepted_places.count,
+            self.items_cost + self.accepted_places.cost,
         )
     }
 
@@ -194,7 +218,7 @@ impl Queue {
 
     /// Returns the number of senders and requests that have a place, but have not been accepted.
     pub(crate) fn waiting(&self) -> usize {
-        self.places.len() - self.accepted_places.0
+        self.places.len() - self.accepted_places.count
     }
 
     /// Returns whether the queue has nothing to send, and no sender that it would admit.
@@ -360,7 +384,7 @@ impl Queue {
         cx: &mut Context,
         now: Instant,
     ) -> bool {
-        let mut accepted_behind = self.accepted_places.0;
+        let mut accepted_behind = self.accepted_places.count;
         let mut ahead = self.items_cost;
         let mut rejected = Vec::new();
         for (&token, place) in &mut self.places {
@@ -396,7 +420,7 @@ impl Queue {
                     }
                     let item = Item { payload: std::mem::take(&mut request.item.payload), ..request.item };
                     *place = Place::Accepted(Queued { item, deadline: request.deadline });
-                    self.accepted_places = (self.accepted_places.0 + 1, self.accepted_places.1 + cost);
+                    self.accepted_places.add(cost);
                 }
             }
             ahead += cost;
@@ -422,7 +446,7 @@ impl Queue {
     /// has been absent for as long. Returns whether it did. Otherwise sets the timer for that.
     fn overtake_absent_senders(&mut self, cx: &mut Context, now: Instant) -> bool {
         let first = match self.places.first_key_value() {
-            Some((&first, Place::Notified { .. })) if self.accepted_places.0 > 0 => first,
+            Some((&first, Place::Notified { .. })) if self.accepted_places.count > 0 => first,
             _ => return false,
         };
         let blocked_since = match self.blocked {
@@ -466,7 +490,8 @@ impl Queue {
         assert_eq!(self.items_cost, self.packs.cost() + unpacked_cost);
         assert_eq!(self.places_cost, self.places.values().map(Place::cost).sum::<u64>());
         let accepted = self.places.values().filter(|place| matches!(place, Place::Accepted(_)));
-        assert_eq!(self.accepted_places, (accepted.clone().count(), accepted.map(Place::cost).sum()));
+        assert_eq!(self.accepted_places.count, accepted.clone().count());
+        assert_eq!(self.accepted_places.cost, accepted.map(Place::cost).sum::<u64>());
         let in_places = self.places.values().filter_map(|place| match place {
             Place::Accepted(queued) => Some(queued),
             _ => None,
@@ -484,7 +509,7 @@ impl Queue {
     fn insert(&mut self, token: Token, place: Place) {
         self.places_cost += place.cost();
         if matches!(place, Place::Accepted(_)) {
-            self.accepted_places = (self.accepted_places.0 + 1, self.accepted_places.1 + place.cost());
+            self.accepted_places.add(place.cost());
         }
         self.places.insert(token, place);
     }
@@ -497,7 +522,7 @@ impl Queue {
         {
             let cost = queued.item.cost();
             self.places_cost -= cost;
-            self.accepted_places = (self.accepted_places.0 - 1, self.accepted_places.1 - cost);
+            self.accepted_places.remove(cost);
             self.push_item(queued);
         }
     }

@@ -15,8 +15,10 @@ const SLICE_NANOS: u64 = 1_000_000;
 /// The most calls between two readings of the clock.
 const STRIDE_MAX: u32 = 16;
 
-/// The yields that a thread leaves out after one was dropped. A loop around a `select` may drop each call that yields, and with a steady rhythm
-/// that would always be the same sender's.
+/// The yields that a thread leaves out after one was dropped.
+///
+/// Suppose that a loop has `queue_async` in a `select`. If the call yields while another branch is ready, the `select` drops the call, and its frame is not
+/// queued. In a loop with a steady rhythm, the next slice would end at the same sender's call again, so that sender would never queue a frame.
 const SKIPPED_YIELDS: u32 = 16;
 
 /// Further threads share the slices of earlier ones. Their yields are then less regular.
@@ -87,7 +89,7 @@ impl SendSlices {
             Poll::Pending
         })
         .await;
-        mem::forget(open);
+        mem::forget(open); // The yield has finished, so the destructor must not count it as dropped.
         // Other tasks may have used up the new slice, and this one may have moved to another thread.
         self.of_this_thread().calls.store(0, Relaxed);
     }

@@ -1,4 +1,8 @@
 //! The outputs of a [`Mesh`](super::Mesh): actions for the caller, admission verdicts and operator warnings.
+//!
+//! The mesh decides when a node dials, pings and ends its links, and does no I/O. Its *caller*, the node's `control`, carries that out and reports back
+//! through the methods of `Mesh` that are named here. For other crates, `released.rs` has `handle_established` in place of `add_link`, and
+//! `handle_closed` in place of `handle_closed_with`. The *embedder* is the server that runs the node.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -26,14 +30,14 @@ impl fmt::Display for LinkId {
 #[non_exhaustive]
 pub enum Action {
     /// Connect to a peer and run the handshake. Report the outcome exactly once, within the handshake
-    /// deadline, with `established` or `dial_failed`.
+    /// deadline, with `add_link` or `handle_dial_failure`.
     Dial {
         /// The replica to dial.
         peer: ReplicaId,
         /// The lane to dial.
         lane: u16,
     },
-    /// Send a `LinkPing`, then report its counter with `pinged`.
+    /// Send a `LinkPing`, then report its counter with `handle_ping_sent`.
     Ping {
         /// The link to ping.
         link: LinkId,
@@ -42,8 +46,8 @@ pub enum Action {
     /// ([C-3](crate::protocol#c-3)). A version 1 link has no goodbye, and only shuts down its sending direction.
     ///
     /// Keep delivering incoming frames until [`Action::Down`]. The mesh emits it when the caller reports the
-    /// peer's goodbye or the end of the stream, or right away if nothing more may be delivered. Report
-    /// `closed` once both ends have sent a goodbye or the stream has ended. If that takes longer than
+    /// peer's goodbye or the end of the stream, or right away if nothing more may be delivered. Call
+    /// `handle_closed_with` once both ends have sent a goodbye or the stream has ended. If that takes longer than
     /// [`leave_max`](super::MeshSettings::leave_max), an [`Action::Close`] follows.
     Goodbye {
         /// The link to close.
@@ -104,12 +108,12 @@ pub enum Action {
 /// The mesh's decision on a peer that has completed the handshake.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[must_use = "send a refused peer its reject, and report an admitted peer with `established`"]
+#[must_use = "send a refused peer its reject, and report an admitted peer's link to the mesh"]
 #[expect(clippy::exhaustive_enums, reason = "callers must handle every verdict, including future ones")]
 pub enum Verdict {
-    /// Admit the peer and report the link with [`Mesh::handle_established`](super::Mesh::handle_established).
+    /// Admit the peer and report the link with `add_link`.
     Admit,
-    /// Admit the peer and report the link with [`Mesh::handle_established`](super::Mesh::handle_established). The new link
+    /// Admit the peer and report the link with `add_link`. The new link
     /// replaces `old`, and possibly links on other lanes.
     Supersede {
         /// The first link that is replaced.

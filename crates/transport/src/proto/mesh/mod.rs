@@ -282,7 +282,7 @@ impl Mesh {
     }
 
     /// Decides whether to admit a peer that has completed the handshake ([D-11](crate::protocol#d-11)). Call
-    /// it between `Verified` and `admit`, and call [`Mesh::handle_established`] directly afterwards. `began` is when
+    /// it between `Verified` and `admit`, and call `add_link` directly afterwards. `began` is when
     /// the handshake started.
     ///
     /// Each peer and lane has at most one link up, and the newest wins, because a peer that reconnects has
@@ -664,7 +664,7 @@ impl Mesh {
     /// link.
     ///
     /// The mesh answers with a goodbye unless this end has already sent one ([C-3](crate::protocol#c-3)).
-    /// Report [`Mesh::handle_closed`] once that goodbye is written.
+    /// Call [`Mesh::handle_closed_with`] once that goodbye is written.
     pub(crate) fn handle_goodbye_with(&mut self, link: LinkId, reason: GoodbyeReason, step: &mut Step<'_>) {
         let now = step.now;
         self.change_links(step, |links, cx| links.handle_goodbye(link, reason, cx));

@@ -6,9 +6,10 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-/// Returns the path to write into `config` for the absolute path `key`. `old` is the old key's path, as `config` spells it.
+/// Returns the path to write into `config` for the absolute path `key`. `old` is the old key's path, as `config` spells it, if that key is in a file.
 ///
-/// The result starts at the nearest directory above `key` that holds `config` or is part of `old`. If there is none, it is `key`.
+/// This looks for the nearest directory above `key` that holds `config` or is part of `old`, and spells that directory as `config` does. If there
+/// is none, the result is `key`.
 /// For example, if `/srv/app/cluster.toml` names `keys/old.key`:
 ///
 /// | `key` | Result |

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Wake, Waker};
 
-/// Wakes the caller of `receive` first, so that a frame reaches it directly. The link's task follows, and reads if the caller has not.
+/// The waker of the socket's pending read.
+///
+/// It wakes the caller of `receive` first, so that a frame reaches it directly. The link's task follows, and reads if the caller has not.
 ///
 /// Only the link's thread polls, but a `Waker` must be `Sync`.
 #[derive(Default)]

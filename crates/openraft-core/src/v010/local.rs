@@ -1,4 +1,5 @@
-//! `Local`: shows openraft's `Raft` to the rules of membership.
+//! `Local`: implements `LocalRaft`, through which the rules of membership read and change openraft's `Raft`. A *record* is openraft's
+//! `Node`, and the application's *directory* converts between that and a replica's address.
 //!
 //! [`mod.rs`](super) says why this file is one macro, and what `crate` and `$crate` mean in it.
 
@@ -141,8 +142,9 @@ macro_rules! define_010_local {
             raft: Raft<C, SM>,
             id: C::NodeId,
         ) -> Result<Answer, Fatal<C>> {
-            // This goes through openraft's task, so the metrics are no longer those from before it has read the log.
+            // This only waits for openraft's task, which answers once its metrics show what the log holds.
             raft.is_initialized().await?;
+            // A deposed leader would not know what the asker has acknowledged to its successor, so a majority must confirm this one.
             let confirm =
                 async { raft.is_leader() && raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok() };
             let own_log = || PeerLog::ending_at(raft.metrics().borrow_watched().last_log_index);

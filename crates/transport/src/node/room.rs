@@ -1,7 +1,9 @@
 //! [`Room`]: decides which sender gets the room that frees up in a link's send queue, and when to wake it.
 //!
 //! A *waiting send* is a call of `queue_async` or `queue_when_ready` that could not queue its frame at once. The *line* is the list of a lane's
-//! waiting sends, and only the first of them waits here. The *owner* is the shard that writes the link.
+//! waiting sends, and only the first of them waits here. The *owner* is the shard that writes the link. A *lane* is one of the parallel
+//! links to a peer, and outlasts a *renewal*, in which a new link replaces the old one. A queue is *half free* only if that holds for both of its
+//! limits, frames and bytes.
 //!
 //! Suppose that a queue of 1,024 frames is full, with 4 MiB, and refuses a waiting send:
 //!
@@ -39,13 +41,13 @@ const TURNOVERS_MAX: u64 = 2;
 pub(super) struct Room {
     /// The waiting sends, and the futures of `when_drained`.
     waiters: Waiters,
-    /// The waiting sends that the queue has refused. There are several only if the link is a peer's single lane, and so serves the lines of
-    /// all default lanes.
+    /// The waiting sends that the queue has refused. That is usually just the first of one line. But a peer with version 1 or without a key has
+    /// only one link, which then serves the lines of several lanes.
     claims: Mutex<BTreeMap<WaiterId, Claim>>,
     /// Whether any claim has reserved the room. A new send reads this without the lock.
     is_reserved: AtomicBool,
     owes_drained: AtomicBool,
-    /// Whether the embedder has taken the link's `Event::Renewed`. Any `Drained` must then come from the link's replacement.
+    /// Whether the server has taken the link's `Event::Renewed`. Any `Drained` must then come from the link's replacement.
     is_renewed: AtomicBool,
 }
 
@@ -66,6 +68,8 @@ pub(super) struct DrainWait {
 }
 
 impl DrainWait {
+    /// Returns whether the queue is empty, or has written the frames that it had at the first poll and is half free.
+    ///
     /// A task on another thread than the owner's may run only after a faster one has begun to refill the queue. It must still get its turn.
     fn is_drained(&mut self, queue: &SharedOutbound<impl Socket>) -> bool {
         let stats = queue.stats();
@@ -79,7 +83,7 @@ impl Room {
 
     /// Returns whether a new `queue_async` may queue its frame without joining the line.
     ///
-    /// The line moves by one frame for each wake-up. If every call had to join it, it might never end.
+    /// The line moves by one frame for each wake-up. If every call had to join it, the line might never empty.
     #[inline]
     pub(super) fn may_pass(
         &self,
@@ -188,6 +192,7 @@ impl Room {
         }
     }
 
+    /// The threshold must be that of `claim`. Otherwise a large frame would be refused after its wake-up without reserving the room.
     #[cold]
     fn has_room_to_offer(&self, queue: &SharedOutbound<impl Socket>) -> bool {
         let overdue_at = self.claims().values().map(|claim| claim.overdue_at).min();
@@ -217,7 +222,7 @@ impl Room {
         is_drained_due
     }
 
-    /// Records that the embedder has taken `Renewed`. Returns whether the caller must request `Drained` from the link's replacement.
+    /// Records that the server has taken `Renewed`. Returns whether the caller must request `Drained` from the link's replacement.
     #[must_use]
     pub(super) fn handle_renewed(&self) -> bool {
         self.is_renewed.store(true, Ordering::SeqCst);

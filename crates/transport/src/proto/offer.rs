@@ -9,18 +9,18 @@ use replink_handshake::DialTarget;
 /// What the Hello of one connection offers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Offer {
-    /// The key with this index in the ring (K-2).
+    /// The key with this index among the configured keys ([K-2](crate::protocol#k-2)).
     Key(usize),
-    /// The same, and sealing although the connection is inside TLS (S-6).
+    /// The same, and encryption although the connection is inside TLS ([S-6](crate::protocol#s-6)).
     KeyAndSealing(usize),
-    /// No key, during a migration (H-12).
+    /// No key, while a cluster turns authentication on ([H-12](crate::protocol#h-12)).
     NoKey,
 }
 
 /// `initiate` runs one handshake on its caller's connection, and cannot open a second one. If the peer refuses its Hello, for example because of the
 /// key, this remembers what the next call should offer.
 ///
-/// Anyone can forge most refusals, so each offer serves only the next attempt for its peer and lane.
+/// Anyone can forge most refusals, and a forged one must not cause a lasting downgrade. So each offer serves only the next attempt for its peer and lane.
 #[derive(Default, Debug)]
 pub(crate) struct NextOffers(Mutex<BTreeMap<(ReplicaId, u16), NextOffer>>);
 

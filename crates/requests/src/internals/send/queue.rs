@@ -66,7 +66,7 @@ enum Place {
     },
     /// A request that waits because too many others are in flight, and its cost.
     NoSlot(u64),
-    /// A request that is accepted when there is capacity, without its caller.
+    /// A request whose payload is already here, so that the queue can accept it without waking its caller.
     Request(Queued),
     Accepted(Queued),
 }
@@ -96,7 +96,7 @@ impl PeerLimits {
     /// for any other item.
     #[inline]
     pub(crate) fn holds(self, cost: u64, request: Option<&Item>) -> bool {
-        // A request without a stream is accepted. If it turns out to be too large, only its own call fails.
+        // A `TimedRequest`, which has no streamed parts, need not wait. If it turns out to be too large, only its own call fails.
         self.awaits_status
             && request.map_or(cost > cost_of(PACKED_PAYLOAD_MAX), |request| request.tag != Tag::TimedRequest)
     }
@@ -114,7 +114,7 @@ impl PeerLimits {
     }
 }
 
-/// The end of a request's wait: its queue has accepted it, or the peer never would.
+/// The end of a request's wait: its queue has accepted it, or has failed it because it breaks the peer's limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admission {
     pub(crate) call: Token,
@@ -169,11 +169,11 @@ pub(crate) struct Queue {
     places_cost: u64,
     /// The accepted items in `places`.
     accepted_places: Total,
-    /// The number of accepted items that are not counted (M-33), such as refusals and flow control.
+    /// The number of accepted items that the message layer has made itself, such as refusals and flow control. [`Queue::counted`] omits them (M-33).
     signals: usize,
     /// The senders that later items have passed.
     overtaken: BTreeSet<Token>,
-    /// The first sender and the time, if accepted items wait only for its return.
+    /// If accepted items wait only for the return of the first sender: that sender, and since when they wait.
     blocked: Option<(Token, Instant)>,
     /// Whether a sender was refused, and has not been notified of new capacity.
     has_refused: bool,

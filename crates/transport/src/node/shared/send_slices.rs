@@ -1,7 +1,7 @@
 //! [`SendSlices`]: makes a task that keeps calling `Handle::queue_async` give up its thread.
 //!
 //! If another thread keeps the send queue empty, such a task never has to wait. So each thread may send for one *slice* of time, and its next call yields.
-//! The slices belong to the node, and not to the thread, because a simulation gives each node a virtual clock.
+//! Each node stores a slice for each thread. A thread-local slice would not do, because a simulation gives each node a virtual clock.
 
 use std::future::poll_fn;
 use std::mem;
@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::task::Poll;
 
-/// It is short because a runtime may check its sockets and timers only after some 60 yields.
+/// It is short because compio and tokio may check their sockets and timers only after some 60 yields.
 const SLICE_NANOS: u64 = 1_000_000;
 
 /// The most calls between two readings of the clock.

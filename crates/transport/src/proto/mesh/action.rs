@@ -105,7 +105,7 @@ pub enum Action {
     Warn(MeshWarning),
 }
 
-/// The mesh's decision on a peer that has completed the handshake.
+/// The decision of `Mesh::handle_candidate` on a peer that has dialed this node, and has completed the handshake.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use = "send a refused peer its reject, and report an admitted peer's link to the mesh"]
@@ -145,7 +145,7 @@ pub enum MeshWarning {
         /// The address of the process that was refused.
         refused: SocketAddr,
     },
-    /// Two processes with the same incarnation keep taking a link from each other, from two addresses. A copy
+    /// Two processes with the same incarnation, the random id of a process, keep taking a link from each other, from two addresses. A copy
     /// of a process or of its machine is running alongside the original. A link that its own dialer renews
     /// does not count, even if a NAT changes its address.
     Cloned {

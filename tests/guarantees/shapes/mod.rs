@@ -6,11 +6,12 @@ mod runtimes;
 mod server;
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use replink_tests::nodes::{ClusterFixture, prepare};
 use replink_tests::shard_threads::wait_until;
 use replink_tests::timeouts::{timed_out, with_growing_times};
+use replink_transport::exchange::UnreachableReason;
 use replink_transport::{Handle, Node, NodeOptions, ReplicaId};
 
 use self::runtimes::Runtime;
@@ -24,6 +25,9 @@ const fn millis(count: u64) -> Duration {
 
 /// A handshake may take as long as twelve slow frames, or eighteen ticks.
 const HANDSHAKE_TIMEOUT: Duration = millis(1800);
+
+/// How long an end may take to count a handshake whose connection it has already closed.
+const COUNTING_MAX: Duration = Duration::from_secs(5);
 
 /// The frames of 1 ms that fit into four ordinary polls.
 const SHORT_POLL_FRAMES: u32 = 90;
@@ -57,7 +61,7 @@ fn rotate(runtime: Runtime, shape: Shape, own: u8, handshake_timeout: Duration) 
     let server = start(own, runtime, shape);
     let peer = start(1 - own, Runtime::Threads, Shape { shards: shape.shards, ..Shape::PROMPT });
     let both = [&server, &peer];
-    wait_until("every lane is up", || {
+    wait_while_linked(both, "every lane is up", || {
         both.iter().all(|end| end.log().lanes.iter().all(|lane| lane.ups == 1))
     });
     let dial_failures = || both.iter().map(|end| count_dial_failures(&end.node)).sum::<u64>();
@@ -69,11 +73,11 @@ fn rotate(runtime: Runtime, shape: Shape, own: u8, handshake_timeout: Duration) 
         move |stop| keep_lanes_full(&peer, ReplicaId(own), &stop)
     });
     // The polls of a server that stays away need a few rounds to reach their length.
-    wait_until("the server is behind", || server.log().polls.len() >= 8);
+    wait_while_linked(both, "the server is behind", || server.log().polls.len() >= 8);
     for end in both {
         end.node.reload(config(end.node.replica().0, &settings.with_next_key())).unwrap();
     }
-    wait_until("every lane has a new link", || {
+    wait_while_linked(both, "every lane has a new link", || {
         if dial_failures() > earlier_failures {
             timed_out("the handshake of a renewal has failed");
         }
@@ -86,7 +90,7 @@ fn rotate(runtime: Runtime, shape: Shape, own: u8, handshake_timeout: Duration) 
     drop(feeder);
     server.log().shape = Shape::PROMPT;
     let sent: Vec<_> = peer.log().lanes.iter().map(|lane| lane.sent).collect();
-    wait_until("every frame has arrived, and every lane is renewed", || {
+    wait_while_linked(both, "every frame has arrived, and every lane is renewed", || {
         let has_all = server.log().lanes.iter().map(|lane| lane.received).eq(sent.iter().copied());
         has_all && both.iter().all(|end| end.log().lanes.iter().all(|lane| lane.renewals == 1))
     });
@@ -96,6 +100,37 @@ fn rotate(runtime: Runtime, shape: Shape, own: u8, handshake_timeout: Duration) 
     for end in both {
         end.node.shutdown();
     }
+}
+
+/// Waits until `is_done`, and fails the test if a link goes down.
+fn wait_while_linked(both: [&Server; 2], what: &str, mut is_done: impl FnMut() -> bool) {
+    wait_until(what, || {
+        let is_done = is_done();
+        check_no_down(both);
+        is_done
+    });
+}
+
+/// The end that sends the last message of a handshake has its link at once. If the other end's time limit expires before it reads that
+/// message, the link goes down. That counts as a timeout, and any other `Down` is final.
+fn check_no_down(both: [&Server; 2]) {
+    let Some(reason) = both.iter().find_map(|end| end.down_reason()) else { return };
+    let noticed_at = Instant::now();
+    while noticed_at.elapsed() < COUNTING_MAX {
+        if let Some(end) = both.iter().find(|end| has_abandoned_handshake(&end.node)) {
+            timed_out(format_args!(
+                "replica {} has abandoned a handshake, and a link is down: {reason}",
+                end.node.replica()
+            ));
+        }
+        thread::sleep(millis(10));
+    }
+    panic!("a link is down: {reason}");
+}
+
+fn has_abandoned_handshake(node: &Handle) -> bool {
+    let stats = node.stats();
+    stats.broken > 0 || stats.dial_failures.iter().any(|&(_, reason, _)| reason == UnreachableReason::Silent)
 }
 
 fn count_dial_failures(node: &Handle) -> u64 {

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use replink_transport::driver::Driver;
-use replink_transport::{Event, Events, Handle};
+use replink_transport::{DownReason, Event, Events, Handle};
 
 /// How a server spends its time.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,13 @@ pub(super) struct Log {
     /// The number of frames in each poll that had any.
     pub(super) polls: Vec<u32>,
     /// The first event that must not have happened.
-    fault: Option<String>,
+    fault: Option<Fault>,
+}
+
+#[derive(Clone)]
+enum Fault {
+    Down(DownReason),
+    Gap(String),
 }
 
 #[derive(Clone)]
@@ -54,11 +60,18 @@ impl Server {
         Self { node, log: Arc::new(Mutex::new(log)) }
     }
 
-    /// Locks the log. Fails the test if a link has gone down, or a frame was out of order.
+    /// Locks the log. Fails the test if a frame was out of order, without a `Down` before it.
     pub(super) fn log(&self) -> MutexGuard<'_, Log> {
         let fault = self.lock().fault.clone();
-        assert_eq!(fault, None, "at replica {}", self.node.replica());
+        if let Some(Fault::Gap(gap)) = fault {
+            panic!("at replica {}, {gap}", self.node.replica());
+        }
         self.lock()
+    }
+
+    /// Returns why the first link has gone down, if any has.
+    pub(super) fn down_reason(&self) -> Option<DownReason> {
+        if let Some(Fault::Down(reason)) = self.log().fault { Some(reason) } else { None }
     }
 
     fn lock(&self) -> MutexGuard<'_, Log> {
@@ -96,13 +109,13 @@ impl Log {
                 let expected = &mut self.lanes[usize::from(lane)].received;
                 let number = frame.header().view.get();
                 if number != *expected {
-                    self.fault.get_or_insert(format!(
+                    self.fault.get_or_insert(Fault::Gap(format!(
                         "lane {lane} has delivered frame {number} in place of {expected}"
-                    ));
+                    )));
                 }
                 *expected += 1;
             }
-            Event::Down(down) => _ = self.fault.get_or_insert(format!("a link is down: {}", down.reason)),
+            Event::Down(down) => _ = self.fault.get_or_insert(Fault::Down(down.reason)),
             _ => {}
         }
     }

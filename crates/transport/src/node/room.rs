@@ -106,7 +106,7 @@ impl Room {
         // In the other order, the last write could fall between these two steps, and find no waiter.
         self.waiters.register(send, task);
         let result = append();
-        if result.as_ref().is_err_and(|cause| cause.is_backpressure()) {
+        if result.as_ref().is_err_and(SendCause::is_backpressure) {
             let send = send.expect("a registration assigns the id");
             self.claim(send, queue.stats(), queue.is_half_free());
         }

@@ -46,7 +46,9 @@ use crate::turns::Turns;
 ///
 /// ```no_run
 /// let (peers, lanes, other_tasks) = (20, 8, 100);
-/// let runtime = compio::runtime::Runtime::builder().sync_queue_size(peers * lanes + other_tasks + 1).build()?;
+/// let runtime = compio::runtime::Runtime::builder()
+///     .sync_queue_size(peers * lanes + other_tasks + 1)
+///     .build()?;
 /// # Ok::<(), std::io::Error>(())
 /// ```
 #[derive(Debug)]
@@ -74,7 +76,9 @@ impl AsyncShard {
 
     /// Waits until the shard has work or `wait_max` has passed, performs the work, and returns the events.
     ///
-    /// With a `Messenger`, pass the result of its `flush`. Events that the caller does not take are returned by the next
+    /// With a `Messenger` of `replink-requests`, pass the result of its `flush` as `wait_max`.
+    ///
+    /// Events that the caller does not take are returned by the next
     /// call, which then does not wait: see [backpressure](Events#backpressure).
     ///
     /// The future may be dropped, as in a `select`. That loses no event, and the next call keeps its turn.

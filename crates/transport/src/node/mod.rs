@@ -40,7 +40,6 @@ mod bind;
 mod control;
 mod destination;
 mod event;
-mod hand_off;
 mod handle;
 pub(crate) mod kit;
 mod lane;
@@ -66,6 +65,9 @@ mod shared;
 mod tests;
 mod wait;
 mod waiting_send;
+
+// rustdoc lists methods in the order of their modules, and the page of `Handle` should not begin with `hand_over`.
+mod hand_off;
 
 use std::fmt;
 use std::io;

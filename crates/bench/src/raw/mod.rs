@@ -56,7 +56,7 @@ impl Raw {
         Self::uncalibrated(spins)
     }
 
-    /// Runs [`calibrate`] for each frame size in `sizes`, with `trial` as the window, and keeps the fastest
+    /// Runs a calibration for each frame size in `sizes`, with `trial` as the window, and keeps the fastest
     /// settings.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ pub(crate) const BURST_BYTES: usize = 2 << 20;
 ///
 /// # Errors
 ///
-/// Fails if polling fails, or the link is not up within [`STALL_MAX`].
+/// Fails if polling fails, or the link is not up within ten seconds.
 pub fn connect(shard: &mut Shard, peer: ReplicaId) -> Result<(), Failure> {
     let (handle, lane, began) = (shard.handle(), shard.lane(), Instant::now());
     while handle.link(peer, lane).is_none() {

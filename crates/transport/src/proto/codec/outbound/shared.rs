@@ -889,7 +889,7 @@ pub enum TakeOutboundError {
     Ended(SendCause),
 }
 
-/// The state of a frame when [`SharedOutbound::send`] returns.
+/// The state of a frame when a call of `send` returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Sent {
@@ -928,7 +928,7 @@ pub enum OwnerRequest {
     Close,
 }
 
-/// The queue size and counters of a [`SharedOutbound`].
+/// The size and counters of a link's send queue.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct OutboundStats {

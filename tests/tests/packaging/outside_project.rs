@@ -56,7 +56,6 @@ fn the_examples_on_stable_openraft_run_from_git_without_a_lock_file_or_a_prerele
     let outside = tempfile::tempdir().unwrap();
     let outside = outside.path();
     let git = format!("git = \"{}\"", commit_checkout(outside));
-    fetch_repository(outside, &git);
 
     let on_09 = manual_dependencies("serde_json").replace(PATH_SOURCE, &git).replace(PATH_SOURCE_09, &git);
     let project = copy_example(outside, "durable-log");
@@ -99,7 +98,9 @@ fn run_without_prerelease(
     let name = project.file_name().unwrap().to_str().unwrap();
     let manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n{dependencies}");
     fs::write(project.join("Cargo.toml"), manifest).unwrap();
-    run(cargo(outside, project, "build").arg("--offline"));
+    // This needs the registry. Offline, cargo would choose among the versions that other projects have left in its
+    // cache, which may lack their optional dependencies.
+    run(&mut cargo(outside, project, "build"));
 
     let lock = fs::read_to_string(project.join("Cargo.lock")).unwrap();
     assert!(lock.contains(&format!("name = \"openraft\"\nversion = \"{openraft}.")));

@@ -131,6 +131,8 @@ pub enum Defect {
     LinkMovesInCalm,
     /// Each dial is made ten times.
     DialsRepeated,
+    /// A failed connect is retried only after up to two seconds.
+    AbsentPeerDialedLate,
     /// Urgent requests are held back with the bulk ones.
     VotesWaitForBulk,
     /// A replica that waits for a frozen peer reads no other link meanwhile.
@@ -155,7 +157,7 @@ pub enum Defect {
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 72] = [
+    pub const ALL: [Self; 73] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -218,6 +220,7 @@ impl Defect {
         Self::ShardIgnoresPeerDown,
         Self::LinkMovesInCalm,
         Self::DialsRepeated,
+        Self::AbsentPeerDialedLate,
         Self::VotesWaitForBulk,
         Self::FrozenPeerStopsReading,
         Self::DrainAwaitsIdle,
@@ -236,7 +239,7 @@ impl Defect {
             Self::ShardDeliversTwice | Self::ShardIgnoresPeerDown | Self::LinkMovesInCalm => {
                 Scenario::Messengers
             }
-            Self::DialsRepeated => Scenario::Reconnects,
+            Self::DialsRepeated | Self::AbsentPeerDialedLate => Scenario::Reconnects,
             Self::FullInboxStopsPolls => Scenario::Pace,
             Self::PollsStayShort => Scenario::IrregularPace,
             Self::StreamPreventsDrained => Scenario::Room,
@@ -261,7 +264,7 @@ impl Defect {
             Self::ReleaseUnreported => Rule::Events,
             Self::ClosingLinkListed => Rule::Lanes,
             Self::PhantomArrivals => Rule::Silence,
-            Self::WrongAddress | Self::HandedOverIsReset => Rule::Connected,
+            Self::WrongAddress | Self::HandedOverIsReset | Self::AbsentPeerDialedLate => Rule::Connected,
             Self::OldKeyStays | Self::EndlessRenewal => Rule::Keys,
             Self::PendingUnbounded | Self::QueuesUnbounded | Self::LinesRepeated | Self::DialsRepeated => {
                 Rule::Limits

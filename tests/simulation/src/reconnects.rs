@@ -3,6 +3,9 @@
 //!
 //! A run has 60 resets, restarts and changes of the secret. The nodes must reconnect (rule 7), and dial each peer at most 20 times per lane
 //! in ten seconds (rule 9).
+//!
+//! Then one node at a time crashes or shuts down, and stays away for a while. It must have its links within 400 ms of its start (rule 7). The
+//! dials that it gets meanwhile have a limit of their own (rule 9).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,6 +34,12 @@ use crate::rules::{Broken, broken};
 const DIALS_MAX: usize = 20;
 const DIAL_PERIOD: u64 = 10 * SECOND;
 
+/// Like [`DIALS_MAX`], for a peer that is not running: one dial in 100 ms, and some shorter waits (D-16).
+const ABSENT_DIALS_MAX: usize = 120;
+
+/// How long a node that starts may wait for its links.
+const START_TIME_MAX: u64 = 400 * MILLISECOND;
+
 /// The longest wait that a rejection asks for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3);
 
@@ -47,6 +56,8 @@ pub(super) struct Script {
     defect: Option<Defect>,
     nodes: Vec<Node>,
     last_process: u32,
+    /// The address of the node that is shutting down or not running.
+    absent: Option<SocketAddr>,
     dialed: DialedAddresses,
     /// The time of each dial, by process and destination.
     dials: BTreeMap<(ProcessId, SocketAddr), Vec<u64>>,
@@ -83,6 +94,7 @@ impl Script {
             defect,
             nodes: Vec::new(),
             last_process: 0,
+            absent: None,
             dialed,
             dials: BTreeMap::new(),
         }
@@ -110,6 +122,11 @@ impl Script {
         self.wait(30 * SECOND)?;
         self.check_connected()?;
 
+        self.network.lock().conditions.delay = (MILLISECOND, 5 * MILLISECOND);
+        for is_graceful in [false, true, false, true] {
+            self.restart_after_absence(is_graceful)?;
+        }
+
         self.nodes.iter().for_each(|node| node.thread.shard.handle().shutdown());
         self.wait(nanos(self.nodes[0].thread.shard.handle().leave_max()))?;
         match self.nodes.iter().find(|node| !node.thread.shard.is_stopped()) {
@@ -123,6 +140,9 @@ impl Script {
             Config::builder("orders").shared_secret(keys::shared(self.secret)).lanes(self.lanes);
         for replica in 0..self.replicas {
             builder = builder.node(ReplicaId(replica), address_of(HostId(replica)));
+        }
+        if self.defect == Some(Defect::AbsentPeerDialedLate) {
+            builder = builder.reconnect_min(Duration::from_secs(1));
         }
         builder.build().unwrap()
     }
@@ -145,6 +165,30 @@ impl Script {
         let replica = self.nodes.remove(index).thread.shard.handle().replica();
         let node = self.start(replica);
         self.nodes.insert(index, node);
+    }
+
+    /// Stops a node that others dial, starts it again after up to twelve seconds, and checks how soon it has its links.
+    fn restart_after_absence(&mut self, is_graceful: bool) -> Result<(), Broken> {
+        let index = 1 + self.random.below(self.nodes.len() - 1);
+        let handle = self.nodes[index].thread.shard.handle();
+        let address = address_of(HostId(handle.replica().0));
+        self.absent = Some(address);
+        if is_graceful {
+            handle.shutdown();
+            self.wait(50 * MILLISECOND)?;
+        }
+        self.network.lock().kill(self.nodes[index].id, false);
+        self.nodes.remove(index);
+        let absence_ms = if self.random.once_in(2) { 0 } else { self.random.below(12_000) };
+        self.wait(absence_ms as u64 * MILLISECOND)?;
+
+        self.absent = None;
+        self.dials.retain(|&(_, dialed), _| dialed != address);
+        let node = self.start(handle.replica());
+        self.nodes.insert(index, node);
+        self.wait(START_TIME_MAX)?;
+        self.check_connected()?;
+        self.wait(nanos(self.config().link.reconnect_max)) // The links count as stable after this time.
     }
 
     /// Gives all nodes a new secret at the same moment.
@@ -189,7 +233,8 @@ impl Script {
             let times = self.dials.entry((process, address)).or_default();
             times.retain(|&at| at + DIAL_PERIOD > now);
             times.extend(std::iter::repeat_n(now, repeats));
-            if times.len() > DIALS_MAX * usize::from(self.lanes) {
+            let dials_max = if self.absent == Some(address) { ABSENT_DIALS_MAX } else { DIALS_MAX };
+            if times.len() > dials_max * usize::from(self.lanes) {
                 return Err(broken!(
                     Limits,
                     "{process:?} dialed {address} {} times in ten seconds",

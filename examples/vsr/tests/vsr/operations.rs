@@ -81,9 +81,8 @@ impl Replica {
     }
 }
 
-/// Writes `cluster.toml`, with `link` as further lines of `[cluster.link]`.
-fn write_config(directory: &Path, link: &str) {
-    let mut text = format!("{CONFIG}{link}\n");
+fn write_config(directory: &Path) {
+    let mut text = CONFIG.to_owned();
     for (id, address) in free_addresses(3).iter().enumerate() {
         writeln!(text, "[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"").unwrap();
     }
@@ -130,7 +129,7 @@ fn a_rotation_loses_no_link_and_no_operation() {
         for key in ["old.key", "new.key"].map(|name| directory.path().join(name)) {
             write_key(&key, &replink("keygen"));
         }
-        write_config(directory.path(), "");
+        write_config(directory.path());
 
         let mut replicas = [0, 1, 2].map(|id| Replica::start(directory.path(), id));
         for replica in &replicas {
@@ -159,26 +158,11 @@ fn a_rotation_loses_no_link_and_no_operation() {
 }
 
 #[test]
-fn a_late_replica_is_dialed_despite_a_long_reconnect_delay_in_the_file() {
-    with_watchdog(|| {
-        let directory = tempfile::tempdir().unwrap();
-        write_key(&directory.path().join("old.key"), SECRET);
-        write_config(directory.path(), "reconnect_min = '1h'\nreconnect_max = '1h'");
-        let dialer = Replica::start(directory.path(), 0);
-        wait_until("the first dials have failed", || {
-            dialer.sum("replink_dial_failures_total{") >= Some(LINKS)
-        });
-        let late = Replica::start(directory.path(), 1);
-        wait_until("both lanes to the dialer are up", || late.sum("replink_peer_up{") == Some(2));
-    });
-}
-
-#[test]
 fn sighup_does_not_end_a_replica() {
     with_watchdog(|| {
         let directory = tempfile::tempdir().unwrap();
         write_key(&directory.path().join("old.key"), SECRET);
-        write_config(directory.path(), "");
+        write_config(directory.path());
         let mut replica = Replica::start(directory.path(), 0);
         wait_until("the replica runs", || replica.sum("replink_dial_failures_total{") > Some(0));
         kill_process(Pid::from_child(&replica.process), Signal::HUP).unwrap();

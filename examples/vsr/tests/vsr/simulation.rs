@@ -76,7 +76,6 @@ impl Scenario {
         // Long partitions end the links and lose frames. Short ones only delay them.
         config.link.heartbeat_interval = 2 * TICK;
         config.link.heartbeat_timeout = 5 * TICK;
-        config.link.reconnect_max = TICK;
         let mut sim = Simulation::new(seed, config);
         sim.set_tick_interval(TICK);
         let mut scenario = Self { sim, history: Rc::default(), last_crashed: REPLICAS[0] };

@@ -23,6 +23,7 @@
 mod action;
 mod close;
 mod close_reason;
+mod dial_schedule;
 mod down;
 mod facts;
 mod leftovers;
@@ -39,10 +40,10 @@ mod settings;
 mod tests;
 mod warnings;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use replink_frame::{GoodbyeReason, KeyId, ReplicaId, Status, Version};
 #[cfg(feature = "node")]
@@ -69,6 +70,7 @@ pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 pub(crate) use warnings::Warned;
 
 use crate::proto::live::chain::{Chain, Names};
+use dial_schedule::DialSchedule;
 use link::MeshLink;
 use link_set::{Context, LinkSet, Output, is_other_process, is_unauthenticated};
 use liveness::OtherProcesses;
@@ -135,7 +137,7 @@ pub struct Mesh {
     local: ReplicaId,
     settings: MeshSettings,
     /// The dial schedule of each peer and lane that this replica dials (H-1).
-    redials: BTreeMap<(ReplicaId, u16), Redial>,
+    redials: DialSchedule,
     links: LinkSet,
     lanes: LaneMonitor,
     warnings: PeerWarnings,
@@ -172,7 +174,7 @@ impl Mesh {
         let mut mesh = Self {
             local,
             settings,
-            redials: BTreeMap::new(),
+            redials: DialSchedule::default(),
             links: LinkSet::default(),
             lanes: LaneMonitor::default(),
             warnings: PeerWarnings::default(),
@@ -195,12 +197,9 @@ impl Mesh {
     /// Returns when to call [`Self::handle_timeout`], which may be in the past, or `None` if no timer is
     /// running.
     pub fn next_timeout(&self) -> Option<Instant> {
-        // A dial that waits for another to finish is overdue, but waking up for it would only make the caller spin.
-        let at_limit = self.peers_at_dial_limit();
-        let dials = self.redials.iter().filter(|((peer, _), _)| !at_limit.contains_key(peer));
-        let dials = dials.filter_map(|(_, redial)| redial.due());
+        let dial = self.redials.next_due(self.settings.dials_at_once);
         let links = self.links.iter().filter_map(|(_, link)| link.due(&self.settings));
-        dials.chain(links).chain(self.lanes.due()).min()
+        links.chain(dial).chain(self.lanes.due()).min()
     }
 
     /// Handles all timers that have expired. Calling it early is harmless.
@@ -214,33 +213,10 @@ impl Mesh {
                 _ => MeshWarning::LanesMissing { peer, up, lanes },
             }));
         }
-        // A peer limits the unauthenticated connections from one address, so many lanes are dialed a few at a time.
-        let mut dials_in_flight = self.dials_in_flight();
-        for (&(peer, lane), redial) in &mut self.redials {
-            let in_flight = dials_in_flight.entry(peer).or_default();
-            if redial.due().is_some_and(|due| due <= now) && *in_flight < self.settings.dials_at_once {
-                *in_flight += 1;
-                redial.dial(now);
-                self.actions.push_back(Action::Dial { peer, lane });
-            }
-        }
+        self.redials.start_due(self.settings.dials_at_once, now, |peer, lane| {
+            self.actions.push_back(Action::Dial { peer, lane });
+        });
         self.check_invariants();
-    }
-
-    /// Counts the dials in flight to each peer.
-    fn dials_in_flight(&self) -> BTreeMap<ReplicaId, usize> {
-        let mut dials_in_flight = BTreeMap::new();
-        for (&(peer, _), _) in self.redials.iter().filter(|(_, redial)| redial.is_dialing()) {
-            *dials_in_flight.entry(peer).or_default() += 1;
-        }
-        dials_in_flight
-    }
-
-    /// Returns the peers that have reached `dials_at_once`.
-    fn peers_at_dial_limit(&self) -> BTreeMap<ReplicaId, usize> {
-        let mut dials_in_flight = self.dials_in_flight();
-        dials_in_flight.retain(|_, in_flight| *in_flight >= self.settings.dials_at_once);
-        dials_in_flight
     }
 
     /// Returns the current settings.
@@ -418,7 +394,7 @@ impl Mesh {
     /// Reports that an [`Action::Dial`] produced no link. `error` is the handshake error, if the attempt got
     /// that far.
     ///
-    /// An authenticated refusal delays the next attempt by at least `reconnect_max`. Any other failure could
+    /// An authenticated refusal other than `draining` delays the next attempt by at least `reconnect_max`. Any other failure could
     /// be forged and gets the normal backoff. The mesh never stops retrying.
     pub fn handle_dial_failure(
         &mut self,
@@ -429,14 +405,32 @@ impl Mesh {
         random: u64,
     ) {
         let mut jitter = Jitter::new(random);
-        // A reload or a shutdown may have removed the lane while the dial was in flight.
-        let Some(redial) = self.redials.get_mut(&(peer, lane)).filter(|redial| redial.is_dialing()) else {
-            return;
-        };
-        redial.back_off(now, &mut jitter);
-        if let Some(refusal) = error.and_then(|error| VerifiedRefusal::from_dial_error(peer, error)) {
-            self.delay_redial(peer, lane, refusal, now, &mut jitter);
-        }
+        let refusal = error.and_then(|error| VerifiedRefusal::from_dial_error(peer, error));
+        self.end_dial((peer, lane), |redial, settings| {
+            redial.handle_failure(settings, refusal, now, &mut jitter);
+        });
+    }
+
+    /// Like [`Mesh::handle_dial_failure`], for a dial that got no connection.
+    ///
+    /// Such a dial costs the peer nothing, and a replica that starts may depose its leader if it waits long for its links. So the
+    /// lane is soon dialed again (D-16).
+    #[cfg(feature = "node")]
+    pub(crate) fn handle_peer_absent(&mut self, peer: ReplicaId, lane: u16, now: Instant, random: u64) {
+        let absent_before = self.redials.absent_lanes();
+        self.end_dial((peer, lane), |redial, settings| {
+            let absent_lanes = absent_before + usize::from(!redial.is_absent());
+            redial.handle_absence(settings, absent_lanes, now, random);
+        });
+    }
+
+    /// Calls `start_wait` if the lane has a dial in flight. A reload or a shutdown may have removed the lane meanwhile.
+    fn end_dial(&mut self, lane_key: (ReplicaId, u16), start_wait: impl FnOnce(&mut Redial, &MeshSettings)) {
+        self.redials.update(lane_key, |redial| {
+            if redial.is_dialing() {
+                start_wait(redial, &self.settings);
+            }
+        });
     }
 
     /// Reports a completed handshake: either a dialed link, or an accepted one that [`Mesh::handle_candidate`] has just
@@ -459,7 +453,7 @@ impl Mesh {
     ) {
         debug_assert!(self.links.get(link).is_none(), "{link} was already established");
         let began = match peer.side {
-            Side::Dialer => self.redials.get(&(peer.replica, peer.lane)).and_then(Redial::dialing_since),
+            Side::Dialer => self.redials.get((peer.replica, peer.lane)).and_then(Redial::dialing_since),
             Side::Acceptor => self.admitted_began.take(),
         };
         let new = NewLink { id: link, peer, address, began: began.unwrap_or(step.now) };
@@ -482,13 +476,11 @@ impl Mesh {
             return false;
         }
         self.actions.push_back(Action::Close { link: id });
-        if let Some(redial) = self.redials.get_mut(&new.lane_key()).filter(|redial| redial.is_dialing()) {
-            redial.back_off(now, &mut step.jitter);
-            // An attacker can cause a dial without a key, which must not delay the next dial with one.
-            if has_rival {
-                redial.slow_down(&self.settings, Duration::ZERO, now, &mut step.jitter);
-            }
-        }
+        // An attacker can cause a dial without a key, which must not delay the next dial with one.
+        let refusal = has_rival.then_some(VerifiedRefusal::LOCAL);
+        self.end_dial(new.lane_key(), |redial, settings| {
+            redial.handle_failure(settings, refusal, now, &mut step.jitter);
+        });
         true
     }
 
@@ -528,9 +520,7 @@ impl Mesh {
             renewal.extend_retire_deadline(&other, &self.settings, now);
         }
         self.set_lanes_up(peer.replica, self.links.lanes_up(peer.replica, &self.settings), now);
-        if let Some(redial) = self.redials.get_mut(&new.lane_key()) {
-            redial.up(id);
-        }
+        self.redials.update(new.lane_key(), |redial| redial.up(id));
     }
 
     /// Renews or closes a new link, if a reload or a shutdown during its handshake asks for that.
@@ -584,11 +574,9 @@ impl Mesh {
     /// embedder.
     ///
     /// Lanes that are backing off are dialed immediately. To prevent a dial storm, this works only once until
-    /// a link stays up. A wait after an authenticated reject is not shortened.
+    /// a link stays up or a connect fails. A wait after an authenticated reject is not shortened.
     pub fn handle_peer_reachable(&mut self, peer: ReplicaId, now: Instant) {
-        for (_, redial) in self.redials.range_mut((peer, 0)..=(peer, u16::MAX)) {
-            redial.expedite(now);
-        }
+        self.redials.update_peer(peer, Redial::can_expedite, |redial| redial.expedite(now));
     }
 
     /// Reports activity on a link ([C-1](crate::protocol#c-1)): a verified record on a sealed link, or any
@@ -725,7 +713,9 @@ impl Mesh {
         match reason {
             DownReason::Rejected(reject) => {
                 if let Some(refusal) = VerifiedRefusal::from_reject(peer.replica, reject) {
-                    self.delay_redial(peer.replica, peer.lane, refusal, now, jitter);
+                    self.redials.update((peer.replica, peer.lane), |redial| {
+                        redial.slow_down(&self.settings, refusal, now, jitter);
+                    });
                 }
             }
             DownReason::Denied(command) => {
@@ -768,20 +758,6 @@ impl Mesh {
         self.actions.extend(self.warnings.record_takeover(lane_key, from, by, now).map(Action::Warn));
     }
 
-    /// Delays the next dial after a verified refusal.
-    fn delay_redial(
-        &mut self,
-        peer: ReplicaId,
-        lane: u16,
-        refusal: VerifiedRefusal,
-        now: Instant,
-        jitter: &mut Jitter,
-    ) {
-        if let Some(redial) = self.redials.get_mut(&(peer, lane)) {
-            redial.slow_down(&self.settings, refusal.retry_after, now, jitter);
-        }
-    }
-
     /// Applies new settings.
     ///
     /// - Links to removed replicas and on removed lanes are closed with `operator`.
@@ -801,10 +777,14 @@ impl Mesh {
         }
         let before = mem::replace(&mut self.settings, settings);
         let settings = &self.settings;
-        self.redials.retain(|&(peer, lane), _| settings.has_place(peer, lane));
+        self.redials.retain_configured(settings);
         self.warnings.reconfigure(settings);
-        for redial in self.redials.values_mut() {
-            redial.reconfigure(settings, now, &mut step.jitter);
+        for &peer in settings.members.keys() {
+            self.redials.update_peer(
+                peer,
+                |_| true,
+                |redial| redial.reconfigure(settings, now, &mut step.jitter),
+            );
         }
         if !self.links.is_stopping() {
             self.add_redials(now);
@@ -889,19 +869,11 @@ impl Mesh {
                 Output::OpenReason(link, reason) => step.open_reasons.push((link, reason)),
                 Output::RenewalDue(link) => _ = self.renew(link, now),
                 Output::LaneFreed { link, lane, has_stayed_up } => {
-                    // A lane whose renewal has begun has its dial already.
-                    if let Some(redial) = self.redials.get_mut(&lane).filter(|redial| redial.is_up(link)) {
-                        if has_stayed_up {
-                            redial.reset_backoff();
-                        }
-                        redial.back_off(now, &mut step.jitter);
-                    }
+                    self.redials.update(lane, |redial| {
+                        redial.handle_link_end(link, has_stayed_up, now, &mut step.jitter);
+                    });
                 }
-                Output::PeerAwaitsDial(lane) => {
-                    if let Some(redial) = self.redials.get_mut(&lane) {
-                        redial.expedite(now);
-                    }
-                }
+                Output::PeerAwaitsDial(lane) => _ = self.redials.update(lane, |redial| redial.expedite(now)),
                 Output::LanesUp { peer, lanes } => self.set_lanes_up(peer, lanes, now),
             }
         }
@@ -915,7 +887,8 @@ impl Mesh {
             return;
         }
         self.links.check_invariants(&self.settings);
-        for (&(peer, lane), redial) in &self.redials {
+        self.redials.check_invariants();
+        for ((peer, lane), redial) in self.redials.iter() {
             // Only the replica with the lower id dials (H-1).
             let is_dialed =
                 !self.links.is_stopping() && peer > self.local && self.settings.has_place(peer, lane);
@@ -935,9 +908,7 @@ impl Mesh {
         let settings = &self.settings;
         for &peer in settings.members.keys().filter(|&&peer| peer > self.local) {
             // H-1: the lower id dials.
-            for lane in 0..settings.lanes {
-                self.redials.entry((peer, lane)).or_insert_with(|| Redial::new(settings, now));
-            }
+            self.redials.add_peer(peer, settings, now);
         }
     }
 
@@ -965,11 +936,12 @@ impl Mesh {
     /// cannot be renewed.
     fn renew(&mut self, id: LinkId, now: Instant) -> bool {
         let Some(link) = self.links.get_mut(id) else { return false };
-        let (peer, redial) = (*link.peer(), self.redials.get_mut(&link.lane_key()));
+        let (peer, lane_key) = (*link.peer(), link.lane_key());
         let Some(renewal) = link.renewal_mut().filter(|renewal| renewal.can_start(&peer)) else {
             return false;
         };
-        let is_scheduled = redial.is_some_and(|redial| redial.is_up(id) && redial.renew(now));
+        let is_scheduled =
+            self.redials.update(lane_key, |redial| redial.is_up(id) && redial.renew(now)) == Some(true);
         if is_scheduled {
             renewal.start();
         }

@@ -1,8 +1,10 @@
-//! Dial scheduling: when to dial a peer's lane again, and how long to back off after a failure.
+//! Dial scheduling: when to dial a peer's lane again, and how long to back off after a failure (D-16).
+//!
+//! A lane is *absent* if its last dial got no connection.
 
 use std::time::{Duration, Instant};
 
-use replink_frame::ReplicaId;
+use replink_frame::{ReplicaId, Status};
 use replink_handshake::{DialError, PeerReject};
 
 use super::{LinkId, MeshSettings, RETRY_AFTER_MAX};
@@ -11,9 +13,12 @@ use crate::proto::exchange::is_proved_by;
 
 /// The dial schedule of one peer and lane.
 pub(super) struct Redial {
+    /// Grows with each failed handshake, and with each link that does not stay up.
     backoff: Backoff,
+    /// Takes the place of `backoff` while the lane is absent. Failed connects say nothing about the peer's next process.
+    absence: Option<Backoff>,
     phase: Phase,
-    /// Whether a wait has been cut short since a link last stayed up.
+    /// Whether a wait has been cut short since a link last stayed up, or a connect failed.
     expedited: bool,
 }
 
@@ -36,6 +41,7 @@ impl Redial {
     pub(super) fn new(settings: &MeshSettings, now: Instant) -> Self {
         Self {
             backoff: Backoff::new(settings.reconnect_min, settings.reconnect_max),
+            absence: None,
             phase: Phase::Waiting { due: now, slow: false },
             expedited: false,
         }
@@ -45,6 +51,9 @@ impl Redial {
     /// ends within `reconnect_min`.
     pub(super) fn reconfigure(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
         self.backoff.set_range(settings.reconnect_min, settings.reconnect_max);
+        if let Some(backoff) = &mut self.absence {
+            backoff.set_range(settings.reconnect_min, settings.reconnect_max);
+        }
         if let Phase::Waiting { due, .. } = &mut self.phase {
             *due = (*due).min(now + jitter.within(settings.reconnect_min));
         }
@@ -56,6 +65,10 @@ impl Redial {
             Phase::Waiting { due, .. } => Some(due),
             Phase::Dialing { .. } | Phase::Up(_) => None,
         }
+    }
+
+    pub(super) fn is_absent(&self) -> bool {
+        self.absence.is_some()
     }
 
     pub(super) fn is_dialing(&self) -> bool {
@@ -75,6 +88,9 @@ impl Redial {
     }
 
     pub(super) fn up(&mut self, link: LinkId) {
+        if self.absence.take().is_some() {
+            self.backoff.reset(); // The peer has started, so the earlier failures were those of another process.
+        }
         self.phase = Phase::Up(link);
     }
 
@@ -99,36 +115,90 @@ impl Redial {
         up
     }
 
-    /// Forgets earlier failures, after a link has stayed up.
-    pub(super) fn reset_backoff(&mut self) {
-        self.backoff.reset();
-        self.expedited = false;
+    /// Starts the wait after `link` has ended. A link that has stayed up makes the lane forget its earlier failures.
+    pub(super) fn handle_link_end(
+        &mut self,
+        link: LinkId,
+        has_stayed_up: bool,
+        now: Instant,
+        jitter: &mut Jitter,
+    ) {
+        if !self.is_up(link) {
+            return; // A lane whose renewal has begun has its dial already.
+        }
+        if has_stayed_up {
+            self.backoff.reset();
+            self.expedited = false;
+        }
+        self.back_off(now, jitter);
+    }
+
+    /// Starts the wait after a dial that has failed, although the peer is not known to be absent.
+    pub(super) fn handle_failure(
+        &mut self,
+        settings: &MeshSettings,
+        refusal: Option<VerifiedRefusal>,
+        now: Instant,
+        jitter: &mut Jitter,
+    ) {
+        self.absence = None;
+        // A long shutdown refuses many dials, which must not lengthen the waits for the peer's next process.
+        if !refusal.is_some_and(|refusal| refusal.is_draining) {
+            self.back_off(now, jitter);
+        }
+        if let Some(refusal) = refusal {
+            self.slow_down(settings, refusal, now, jitter);
+        }
+    }
+
+    /// Starts the wait after a dial that got no connection. `absent_lanes` includes this lane.
+    #[cfg(feature = "node")]
+    pub(super) fn handle_absence(
+        &mut self,
+        settings: &MeshSettings,
+        absent_lanes: usize,
+        now: Instant,
+        random: u64,
+    ) {
+        let backoff =
+            self.absence.get_or_insert_with(|| Backoff::new(settings.reconnect_min, settings.reconnect_max));
+        let wait = backoff.next_wait(random).min(settings.absent_wait_max(absent_lanes));
+        self.phase = Phase::Waiting { due: now + wait, slow: false };
+        self.expedited = false; // The peer's first link must end this wait, which is long if many lanes are absent.
     }
 
     /// Starts the normal wait: exponential backoff with full jitter.
-    pub(super) fn back_off(&mut self, now: Instant, jitter: &mut Jitter) {
+    fn back_off(&mut self, now: Instant, jitter: &mut Jitter) {
         let wait = self.backoff.next_wait(jitter.draw());
         self.phase = Phase::Waiting { due: now + wait, slow: false };
     }
 
     /// Starts the wait after a verified refusal: `reconnect_max`, or the peer's `retry_after` if that is
     /// longer, up to [`RETRY_AFTER_MAX`]. A little jitter separates dialers that were refused together.
+    ///
+    /// A peer that is shutting down may restart at once, so it can ask for as little as `reconnect_min`.
     pub(super) fn slow_down(
         &mut self,
         settings: &MeshSettings,
-        retry_after: Duration,
+        refusal: VerifiedRefusal,
         now: Instant,
         jitter: &mut Jitter,
     ) {
-        let wait = settings.reconnect_max.max(retry_after.min(RETRY_AFTER_MAX));
+        let wait_min = if refusal.is_draining { settings.reconnect_min } else { settings.reconnect_max };
+        let wait = wait_min.max(refusal.retry_after.min(RETRY_AFTER_MAX));
         let wait = wait + jitter.within(settings.reconnect_min);
         self.phase = Phase::Waiting { due: now + wait, slow: true };
     }
 
-    /// Ends a normal wait now. This works only once until a link stays up; otherwise an attacker could
-    /// trigger dials at any rate.
+    /// Returns whether [`Self::expedite`] would end a wait.
+    pub(super) fn can_expedite(&self) -> bool {
+        !self.expedited && matches!(self.phase, Phase::Waiting { slow: false, .. })
+    }
+
+    /// Ends a normal wait now. This works only once until a link stays up or a connect fails; otherwise an attacker could
+    /// trigger handshakes at any rate.
     pub(super) fn expedite(&mut self, now: Instant) {
-        if !self.expedited && matches!(self.phase, Phase::Waiting { slow: false, .. }) {
+        if self.can_expedite() {
             self.expedited = true;
             self.phase = Phase::Waiting { due: now, slow: false };
         }
@@ -139,10 +209,15 @@ impl Redial {
 #[derive(Clone, Copy)]
 pub(super) struct VerifiedRefusal {
     /// The wait that the peer requested, or zero.
-    pub(super) retry_after: Duration,
+    retry_after: Duration,
+    /// Whether the peer is shutting down.
+    is_draining: bool,
 }
 
 impl VerifiedRefusal {
+    /// A refusal that this end has made.
+    pub(super) const LOCAL: Self = Self { retry_after: Duration::ZERO, is_draining: false };
+
     /// Classifies a failed handshake with `dialed`. Returns `None` if an on-path attacker could have caused
     /// the error.
     pub(super) fn from_dial_error(dialed: ReplicaId, error: &DialError) -> Option<Self> {
@@ -150,12 +225,12 @@ impl VerifiedRefusal {
             DialError::Rejected(reject) => Self::from_reject(dialed, *reject),
             // Detected locally, before anything was sent.
             DialError::Direction { .. } | DialError::NoSuchKey { .. } | DialError::NotInVersion1 => {
-                Some(Self { retry_after: Duration::ZERO })
+                Some(Self::LOCAL)
             }
             // The acceptor only needs a moment to read the last Finish.
             DialError::UnconfirmedLink => None,
             // Detected after the challenge's MAC was verified (D-10).
-            _ if error.is_proved() => Some(Self { retry_after: Duration::ZERO }),
+            _ if error.is_proved() => Some(Self::LOCAL),
             _ => None,
         }
     }
@@ -163,8 +238,10 @@ impl VerifiedRefusal {
     /// Classifies a reject (H-7). Any holder of the cluster key can authenticate one, so the sender is
     /// checked too.
     pub(super) fn from_reject(dialed: ReplicaId, reject: PeerReject) -> Option<Self> {
-        is_proved_by(reject, dialed)
-            .then(|| Self { retry_after: Duration::from_millis(reject.retry_after_ms.into()) })
+        is_proved_by(reject, dialed).then(|| Self {
+            retry_after: Duration::from_millis(reject.retry_after_ms.into()),
+            is_draining: reject.status == Status::DRAINING,
+        })
     }
 }
 

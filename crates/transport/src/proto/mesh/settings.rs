@@ -47,7 +47,7 @@ pub struct MeshSettings {
     pub heartbeat_timeout: Duration,
     /// The upper bound of the first backoff after a link is lost.
     pub reconnect_min: Duration,
-    /// The upper bound of any normal backoff, and the minimum wait after an authenticated reject.
+    /// The upper bound of any normal backoff, and the minimum wait after an authenticated reject other than `draining`.
     pub reconnect_max: Duration,
     /// The age at which a link is renewed, or zero for no limit.
     pub link_max_age: Duration,
@@ -85,9 +85,22 @@ impl MeshSettings {
     }
 
     /// Returns how long a link must stay up before the backoff resets to `reconnect_min`. It equals the
-    /// longest backoff, so a flapping peer is dialed no more often than an unreachable one.
+    /// longest backoff, so a flapping peer is dialed no more often than one whose handshakes fail.
     pub fn stay_up_min(&self) -> Duration {
         self.reconnect_max
+    }
+
+    /// Returns the longest wait after a dial that got no connection, if that has happened on `absent_lanes` lanes (D-16).
+    ///
+    /// With the defaults, this is 100 ms for every four lanes. So it adds at most 40 dials a second to those of the backoff.
+    #[cfg(feature = "node")]
+    pub(super) fn absent_wait_max(&self, absent_lanes: usize) -> Duration {
+        const LANES_PER_TURN: usize = 4;
+        const TURNS_PER_RECONNECT_MAX: u32 = 20;
+
+        let turn = (self.reconnect_max / TURNS_PER_RECONNECT_MAX).max(2 * self.reconnect_min);
+        let turns = u32::try_from(absent_lanes.div_ceil(LANES_PER_TURN)).unwrap_or(u32::MAX);
+        turn.saturating_mul(turns)
     }
 
     /// Returns the time limit of a graceful close ([C-3](crate::protocol#c-3)): `heartbeat_timeout`, or

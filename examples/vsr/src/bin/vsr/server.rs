@@ -68,7 +68,7 @@ pub(crate) fn run(
 
 /// Loads the configuration, at startup and for each reload.
 pub(crate) fn load_config(file: &Path) -> Result<Config, Failure> {
-    let mut config = Config::load(file)?;
+    let config = Config::load(file)?;
     if config.link.lanes != LANES {
         return Err(format!("cluster.link.lanes is {}; set it to {LANES}", config.link.lanes).into());
     }
@@ -76,10 +76,6 @@ pub(crate) fn load_config(file: &Path) -> Result<Config, Failure> {
     if !is_expected || config.nodes.len() != REPLICAS.len() {
         return Err("cluster.nodes must list exactly the replicas 0, 1 and 2".into());
     }
-    // A replica that starts late waits up to `reconnect_max` for the lower IDs to dial it. After four ticks without a
-    // heartbeat it would depose a healthy primary, so the default of 2 s is too long.
-    config.link.reconnect_max = config.link.reconnect_max.min(TICK);
-    config.link.reconnect_min = config.link.reconnect_min.min(TICK);
     Ok(config)
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the sans-I/O mesh, in virtual time.
 
+mod absence;
 mod admission;
 mod behaviour;
 mod deadlines;

@@ -3,7 +3,7 @@
 use crate::support::stage::Needs;
 use crate::ways::Way;
 
-/// One promise. `compio` among the exemptions stands for all of its three ways.
+/// One promise. Among the exemptions, `compio` stands for all of its three ways, and `node` for both `link_sender` and `queue_async`.
 pub(crate) struct Promise {
     /// The name of its scenario.
     pub(crate) name: &'static str,
@@ -14,13 +14,14 @@ pub(crate) struct Promise {
 impl Promise {
     /// Returns why `way` need not keep this promise, if that is so.
     pub(crate) fn exemption(&self, way: Way) -> Option<&'static str> {
-        let name = match way {
-            Way::Node => "node",
-            Way::KeepAlive => "keep_alive",
-            Way::FramedLink => "framed_link",
-            Way::CompioIoUring | Way::CompioPolling | Way::CompioLayered => "compio",
+        let names: &[&str] = match way {
+            Way::Node => &["node", "link_sender"],
+            Way::NodeQueueAsync => &["node", "queue_async"],
+            Way::KeepAlive => &["keep_alive"],
+            Way::FramedLink => &["framed_link"],
+            Way::CompioIoUring | Way::CompioPolling | Way::CompioLayered => &["compio"],
         };
-        self.exemptions.iter().find(|(exempt, _)| *exempt == name).map(|&(_, reason)| reason)
+        self.exemptions.iter().find(|(exempt, _)| names.contains(exempt)).map(|&(_, reason)| reason)
     }
 }
 
@@ -37,7 +38,8 @@ macro_rules! contract {
                 Needs::$needs.run(|stage| Box::pin(crate::scenarios::$module::$name(stage)), way, scale);
             }
 
-            test!(node [$($way)*] $(#[$attribute])? node, Node, $needs);
+            test!(link_sender [$($way)*] $(#[$attribute])? node, Node, $needs);
+            test!(queue_async [$($way)*] $(#[$attribute])? node_queue_async, NodeQueueAsync, $needs);
             test!(keep_alive [$($way)*] $(#[$attribute])? keep_alive, KeepAlive, $needs);
             test!(framed_link [$($way)*] $(#[$attribute])? framed_link, FramedLink, $needs);
             test!(compio [$($way)*] $(#[$attribute])? compio_io_uring, CompioIoUring, $needs);
@@ -49,7 +51,10 @@ macro_rules! contract {
 
 /// Defines one test, unless its first argument is in the list that follows.
 macro_rules! test {
-    (node [node $($others:ident)*] $($test:tt)*) => {};
+    (link_sender [node $($others:ident)*] $($test:tt)*) => {};
+    (link_sender [link_sender $($others:ident)*] $($test:tt)*) => {};
+    (queue_async [node $($others:ident)*] $($test:tt)*) => {};
+    (queue_async [queue_async $($others:ident)*] $($test:tt)*) => {};
     (keep_alive [keep_alive $($others:ident)*] $($test:tt)*) => {};
     (framed_link [framed_link $($others:ident)*] $($test:tt)*) => {};
     (compio [compio $($others:ident)*] $($test:tt)*) => {};
@@ -73,7 +78,13 @@ const ONE_SENDER: &str = "it has one sender, and the server's own lock decides w
 const SEND_FLUSHES: &str = "its send also flushes, so a dropped one may have queued its frame";
 const OWNS_NO_SOCKET: &str =
     "its stream is the server's, which closes it, sets TCP's timeouts and decides how it writes";
-const NO_WAITING_SEND: &str = "it has no send that waits: `when_drained` reserves nothing, and says so";
+const RESERVES_NOTHING: &str = "`when_drained` reserves no room, so the tasks that wait in it have no turns";
+const NEVER_YIELDS: &str = "`queue` never yields, so the server's own loop must";
+const YIELDS_RARELY: &str =
+    "it yields once a millisecond, and tokio checks its timers only at every 61st yield";
+const QUEUE_PASSES: &str = "`queue` does not wait its turn, and passes the sends that wait";
+const KEEPS_ITS_PLACE: &str = "a future that is kept holds its place in the line, and those behind it wait";
+const OUTLASTS_LINK: &str = "it addresses a lane, so it waits for the next link until the node has stopped";
 const SHARD_READS: &str =
     "the server must poll the shard, which reads all links, and reports events instead of a receive";
 const OWN_THREAD: &str =
@@ -93,7 +104,8 @@ contract! {
     delivery::an_invalid_frame_is_refused_and_the_link_stays_up needs Nothing;
     delivery::an_oversized_frame_ends_the_link_and_the_peer_learns_why needs Nothing;
     delivery::a_damaged_record_delivers_nothing_and_the_peer_learns_why needs Nothing;
-    delivery::a_lost_link_delivers_its_whole_frames_and_no_part_of_the_next needs Nothing;
+    delivery::a_lost_link_delivers_its_whole_frames_and_no_part_of_the_next needs Nothing,
+        but not queue_async: OUTLASTS_LINK;
     delivery::a_dropped_receive_loses_nothing needs Nothing,
         but not node: SHARD_READS, but not keep_alive: BLOCKS;
     delivery::a_dropped_send_leaves_a_whole_frame_or_none needs Nothing,
@@ -104,17 +116,19 @@ contract! {
     backpressure::a_peer_that_does_not_read_keeps_its_link_and_is_still_heard needs Nothing;
     backpressure::a_stalled_link_does_not_hold_up_another needs Nothing;
     backpressure::a_waiting_send_gets_its_turn_beside_a_stream needs Nothing,
-        but not node: NO_WAITING_SEND, but not framed_link: ONE_SENDER;
+        but not link_sender: RESERVES_NOTHING, but not framed_link: ONE_SENDER;
     backpressure::a_task_that_never_waits_cannot_take_the_room_of_a_waiting_send needs Nothing,
-        but not node: NO_WAITING_SEND, but not keep_alive: NO_QUEUE, but not framed_link: ONE_SENDER;
+        but not node: QUEUE_PASSES, but not keep_alive: NO_QUEUE, but not framed_link: ONE_SENDER;
     backpressure::waiting_sends_are_served_in_order_of_arrival needs Nothing,
-        but not node: NO_WAITING_SEND, but not framed_link: ONE_SENDER;
+        but not link_sender: RESERVES_NOTHING, but not framed_link: ONE_SENDER;
     backpressure::a_send_that_is_no_longer_polled_holds_up_no_other needs Nothing,
-        but not keep_alive: BLOCKS, but not framed_link: ONE_SENDER;
+        but not queue_async: KEEPS_ITS_PLACE, but not keep_alive: BLOCKS, but not framed_link: ONE_SENDER;
     backpressure::a_dropped_send_has_queued_nothing_and_frees_its_room needs Nothing,
         but not keep_alive: BLOCKS, but not framed_link: SEND_FLUSHES;
-    backpressure::waiting_sends_fail_when_the_link_is_lost needs Nothing;
-    backpressure::a_waiting_send_fails_when_the_link_is_lost_and_nobody_receives needs Nothing;
+    backpressure::waiting_sends_fail_when_the_link_is_lost needs Nothing,
+        but not queue_async: OUTLASTS_LINK;
+    backpressure::a_waiting_send_fails_when_the_link_is_lost_and_nobody_receives needs Nothing,
+        but not queue_async: OUTLASTS_LINK;
 
     liveness::an_idle_link_pings_at_its_interval_and_stays_up needs Nothing;
     liveness::a_link_without_heartbeats_answers_pings_and_keeps_a_silent_peer needs Nothing;
@@ -122,9 +136,10 @@ contract! {
         but not node: SHARD_READS, but not framed_link: NO_TASK;
     liveness::a_link_answers_pings_after_a_receive_was_given_up needs Nothing,
         but not node: SHARD_READS, but not keep_alive: READS_ON_DEMAND, but not framed_link: NO_TASK;
-    liveness::a_silent_peer_ends_the_link_and_a_waiting_send needs Nothing;
+    liveness::a_silent_peer_ends_the_link_and_a_waiting_send needs Nothing,
+        but not queue_async: OUTLASTS_LINK;
     liveness::a_silent_peer_ends_a_waiting_send_while_nobody_receives needs Nothing,
-        but not keep_alive: READS_ON_DEMAND, but not framed_link: NO_TASK;
+        but not queue_async: OUTLASTS_LINK, but not keep_alive: READS_ON_DEMAND, but not framed_link: NO_TASK;
     liveness::a_peer_that_falls_silent_within_a_frame_ends_the_link needs Nothing;
     liveness::a_frame_may_take_longer_than_the_timeout needs Nothing;
     liveness::part_of_a_record_does_not_keep_a_sealed_link_alive needs Nothing;
@@ -145,12 +160,12 @@ contract! {
         but not framed_link: OWNS_NO_SOCKET;
     #[ignore = "waits for TCP's timeouts, for about 30 seconds"]
     vanished_host::a_vanished_host_ends_a_waiting_send_while_nobody_receives needs OwnNetwork,
-        but not framed_link: OWNS_NO_SOCKET;
+        but not queue_async: OUTLASTS_LINK, but not framed_link: OWNS_NO_SOCKET;
     #[ignore = "outwaits TCP's timeouts, for 35 seconds"]
     vanished_host::a_peer_that_reads_nothing_for_long_has_not_vanished needs OwnNetwork;
 
     busy_thread::tasks_that_compute_between_sends_keep_their_links needs Nothing,
-        but not node: NO_WAITING_SEND;
+        but not link_sender: NEVER_YIELDS;
     busy_thread::tasks_that_compute_between_receives_keep_their_links needs Nothing,
         but not node: OWN_THREAD;
     busy_thread::a_receiver_that_takes_long_for_each_frame_keeps_its_link needs Nothing,
@@ -159,30 +174,37 @@ contract! {
     busy_thread::a_backlog_of_frames_lets_the_threads_timers_run needs Nothing,
         but not node: OWN_THREAD, but not keep_alive: BLOCKS;
     busy_thread::sends_that_always_find_room_let_the_threads_timers_run needs Nothing,
-        but not node: NO_WAITING_SEND, but not keep_alive: BLOCKS;
+        but not link_sender: NEVER_YIELDS, but not queue_async: YIELDS_RARELY, but not keep_alive: BLOCKS;
     busy_thread::a_loop_that_races_a_receive_against_a_send_lets_the_threads_timers_run needs Nothing,
-        but not node: NO_WAITING_SEND, but not keep_alive: BLOCKS;
+        but not link_sender: NEVER_YIELDS, but not queue_async: YIELDS_RARELY, but not keep_alive: BLOCKS;
     busy_thread::retrying_a_send_on_an_ended_link_lets_the_threads_timers_run needs Nothing,
-        but not node: NO_WAITING_SEND, but not keep_alive: BLOCKS;
+        but not link_sender: NEVER_YIELDS, but not queue_async: OUTLASTS_LINK, but not keep_alive: BLOCKS;
 
-    closing::a_close_sends_the_queue_and_delivers_the_peers_last_frames needs Nothing;
+    closing::a_close_sends_the_queue_and_delivers_the_peers_last_frames needs Nothing,
+        but not queue_async: OUTLASTS_LINK;
     closing::a_close_on_version_1_sends_the_queue_and_ends_the_stream needs Nothing;
     closing::a_close_without_a_key_sends_the_queue_and_ends_the_stream needs Nothing;
-    closing::a_goodbye_is_answered_after_the_queued_frames needs Nothing;
+    closing::a_goodbye_is_answered_after_the_queued_frames needs Nothing,
+        but not queue_async: OUTLASTS_LINK;
     closing::both_ends_may_close_at_once needs Nothing;
     closing::a_close_while_senders_wait_sends_exactly_the_accepted_frames needs Nothing;
     closing::a_close_that_the_peer_ignores_ends_at_the_timeout needs Nothing;
     closing::a_close_ends_a_waiting_send_although_the_peer_does_not_read needs Nothing;
-    closing::a_peer_that_leaves_and_does_not_read_ends_the_link_and_a_waiting_send needs Nothing;
+    closing::a_peer_that_leaves_and_does_not_read_ends_the_link_and_a_waiting_send needs Nothing,
+        but not queue_async: OUTLASTS_LINK;
     closing::frames_that_arrived_in_time_outlast_the_deadline_of_a_close needs Nothing;
-    closing::the_frames_and_the_goodbye_of_a_peer_that_has_gone_are_delivered needs Nothing;
+    closing::the_frames_and_the_goodbye_of_a_peer_that_has_gone_are_delivered needs Nothing,
+        but not queue_async: OUTLASTS_LINK;
     closing::a_link_that_has_ended_closes_its_connection_while_the_server_still_holds_it needs Nothing,
         but not framed_link: OWNS_NO_SOCKET;
 
-    reload::a_retired_key_closes_the_link_without_loss needs BothRoles;
+    reload::a_retired_key_closes_the_link_without_loss needs BothRoles,
+        but not queue_async: OUTLASTS_LINK;
     reload::a_removed_peer_loses_its_link_and_no_frame needs BothRoles;
-    reload::requiring_encryption_closes_an_unsealed_link needs BothRoles;
-    reload::requiring_version_2_closes_a_link_of_version_1 needs BothRoles;
+    reload::requiring_encryption_closes_an_unsealed_link needs BothRoles,
+        but not queue_async: OUTLASTS_LINK;
+    reload::requiring_version_2_closes_a_link_of_version_1 needs BothRoles,
+        but not queue_async: OUTLASTS_LINK;
     reload::a_link_whose_key_is_still_accepted_outlasts_a_reload needs Nothing;
     reload::a_reload_gives_a_link_the_new_heartbeat needs Nothing;
     reload::repeated_reloads_do_not_keep_a_silent_peer needs Nothing;
@@ -196,7 +218,8 @@ contract! {
     retired_key::a_close_for_a_key_lasts_while_the_peers_frames_arrive needs Time;
     retired_key::a_close_for_a_key_lasts_while_the_server_takes_its_backlog needs Time,
         but not node: SHARD_READS;
-    retired_key::a_close_for_a_key_lasts_while_the_peer_takes_the_queue needs Time;
+    retired_key::a_close_for_a_key_lasts_while_the_peer_takes_the_queue needs Time,
+        but not queue_async: OUTLASTS_LINK;
     retired_key::a_close_for_a_key_does_not_wait_a_minute_for_a_silent_peer needs Time;
     #[ignore = "waits for the minute of a retired key"]
     retired_key::a_close_for_a_key_fails_a_minute_after_the_reload needs Time;
@@ -226,7 +249,7 @@ contract! {
     guest::a_closing_link_rests_while_it_waits_for_the_peer needs OwnProcess;
     guest::a_duplicates_write_to_a_sealed_link_is_never_delivered needs OwnProcess;
     guest::a_write_to_a_closed_connection_raises_no_signal needs OwnProcess,
-        but not framed_link: OWNS_NO_SOCKET;
+        but not queue_async: OUTLASTS_LINK, but not framed_link: OWNS_NO_SOCKET;
     guest::the_threads_of_a_link_take_no_signals needs LoneAcceptor,
         but not framed_link: NO_THREAD, but not compio: NO_THREAD;
 }

@@ -69,7 +69,7 @@ impl Lists {
         let full_queue =
             (way != Way::KeepAlive).then_some("a_full_queue_refuses_a_frame_and_later_takes_more");
         lists.applied.extend(QUEUE_LIMITS.map(|key| (key, full_queue)));
-        if way == Way::Node {
+        if matches!(way, Way::Node | Way::NodeQueueAsync) {
             lists.applied.push(("link.lanes", Some("a_lane_beyond_lanes_is_refused")));
             lists.applied.push(("link.link_max_age", None));
         } else {
@@ -126,7 +126,8 @@ fn every_key_is_applied_or_warned_of_or_for_nodes_only() {
 
 #[test]
 fn the_scenario_of_each_key_runs_on_its_way() {
-    for way in Way::ALL {
+    // A node applies its settings whichever call sends its frames.
+    for way in Way::ALL.into_iter().filter(|&way| way != Way::NodeQueueAsync) {
         for name in Lists::of(way).scenarios() {
             let promise = PROMISES.iter().find(|promise| promise.name == name);
             let promise = promise.unwrap_or_else(|| panic!("the contract has no scenario {name}"));

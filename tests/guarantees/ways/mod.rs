@@ -29,7 +29,10 @@ const INCARNATION: u64 = 7;
 /// A way to hold a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Way {
+    /// A node, whose server sends with a `LinkSender` and waits in `when_drained`.
     Node,
+    /// A node, whose server sends with `Handle::queue_async`.
+    NodeQueueAsync,
     KeepAlive,
     FramedLink,
     CompioIoUring,
@@ -39,8 +42,9 @@ pub(crate) enum Way {
 }
 
 impl Way {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Node,
+        Self::NodeQueueAsync,
         Self::KeepAlive,
         Self::FramedLink,
         Self::CompioIoUring,
@@ -51,7 +55,8 @@ impl Way {
     /// Runs `work` on a new runtime of this way, unless the machine lacks it.
     pub(crate) fn block_on(self, work: impl AsyncFnOnce(Rc<dyn Runtime>)) {
         match self {
-            Self::Node => on_tokio::block_on(node::serve, work),
+            Self::Node => on_tokio::block_on(node::serve_with_link_sender, work),
+            Self::NodeQueueAsync => on_tokio::block_on(node::serve_with_queue_async, work),
             Self::KeepAlive => on_tokio::block_on(keep_alive::serve, work),
             Self::FramedLink => on_tokio::block_on(framed_link::serve, work),
             Self::CompioIoUring => compio::block_on(DriverType::IoUring, compio::Stream::Socket, work),

@@ -25,6 +25,7 @@ mod post_quantum;
 mod release;
 mod reload;
 mod send_queue;
+mod server_mistakes;
 mod setup_warnings;
 mod soak;
 mod source;

@@ -85,9 +85,7 @@ impl<S: Socket> LinkSender<S> {
         if shared.permissions.forbids(shared.replica, header.command) {
             return Err(SendCause::Denied(header.command));
         }
-        link.outbound
-            .queue_fragments(header, body)
-            .inspect_err(|&cause| note_backpressure(shared, link, cause))
+        link.outbound.queue_fragments(header, body).inspect_err(|&cause| note_refusal(shared, link, cause))
     }
 
     /// Queues a frame that can be [withdrawn](LinkSender::withdraw) until it is written.
@@ -142,7 +140,7 @@ impl<S: Socket> LinkSender<S> {
                 })
             });
         }
-        link.outbound.queue_all(frames).inspect_err(|error| note_backpressure(shared, link, error.cause()))
+        link.outbound.queue_all(frames).inspect_err(|error| note_refusal(shared, link, error.cause()))
     }
 
     /// Sends a frame on this link at once, like [`Handle::send`](super::Handle::send).
@@ -255,7 +253,7 @@ pub(super) fn submit<S: Socket, T>(
     if shared.permissions.forbids(shared.replica, header.command) {
         return Err(SendError::new(*header, body, SendCause::Denied(header.command)));
     }
-    enqueue(link, header, body).inspect_err(|error| note_backpressure(shared, link, error.cause()))
+    enqueue(link, header, body).inspect_err(|error| note_refusal(shared, link, error.cause()))
 }
 
 #[inline]
@@ -282,10 +280,12 @@ pub(super) fn write_now<S: Socket>(
     link.outbound.send(header, body).inspect(|_| shared.flusher.after_write(link))
 }
 
-/// If `cause` is backpressure, counts it and arranges for `Event::Drained`.
-fn note_backpressure<S: Socket>(shared: &Shared<S>, link: &SharedLink<S>, cause: SendCause) {
+/// If `cause` is backpressure, counts it and arranges for `Event::Drained`. Logs an oversized frame.
+fn note_refusal<S: Socket>(shared: &Shared<S>, link: &SharedLink<S>, cause: SendCause) {
     if cause.is_backpressure() {
         shared.counters.backpressure.fetch_add(1, Ordering::Relaxed);
         shared.flusher.request_drained(link);
+    } else {
+        shared.warn_if_oversized(link.peer().replica, cause);
     }
 }

@@ -6,19 +6,16 @@
 //!
 //! - [`ShardClock`] records when each shard last polled its driver.
 //! - [`Activity`] records what the owning shard has seen on one link.
-//! - [`spawn_keepalive`] starts the thread that pings while a shard is busy.
+//!
+//! The [keepalive thread](super::keepalive) pings while a shard is busy.
 //!
 //! Times of type `u64` are nanoseconds since the node's epoch, so that they fit in atomics.
 
-use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{OnceLock, Weak};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::proto::live::pulse::pings_faster_when_stuck;
 use crate::proto::mesh::{ARRIVING_INTERVAL, InputEnd, MeshSettings};
-use crate::sys::start_thread;
 
 /// An embedder that runs this long between two polls may have made its shard miss signs of liveness.
 const BUSY_NANOS_MIN: u64 = 10_000_000;
@@ -31,9 +28,6 @@ pub(super) const CATCH_UP_POLLS: u32 = 4;
 
 /// How long control waits for a shard that it has woken to confirm a peer's silence. It waits again if the shard has not polled by then.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(100);
-
-/// The keepalive thread's longest sleep. A reload may enable heartbeats or shorten their interval.
-const KEEPALIVE_SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Converts a duration to nanoseconds, saturating.
 #[inline]
@@ -119,8 +113,12 @@ impl ShardClock {
 
     /// Returns for how long a poll of the shard has been due.
     pub(super) fn unpolled_for(&self, now: u64) -> Duration {
-        let since = self.busy_since().filter(|_| !self.is_retired.load(Ordering::Relaxed));
-        Duration::from_nanos(now.saturating_sub(since.unwrap_or(now)))
+        Duration::from_nanos(now.saturating_sub(self.unpolled_since().unwrap_or(now)))
+    }
+
+    /// Like [`Self::busy_since`], but also `None` for a shard that needs no more polls.
+    pub(super) fn unpolled_since(&self) -> Option<u64> {
+        self.busy_since().filter(|_| !self.is_retired.load(Ordering::Relaxed))
     }
 
     /// Returns when the shard last checked for input, or `None` while it waits in its driver.
@@ -395,80 +393,6 @@ impl Activity {
     }
 }
 
-/// What the keepalive thread needs from a node.
-pub(super) trait Heartbeats: Send + Sync + 'static {
-    /// Returns the heartbeat interval (zero if heartbeats are off), or `None` once the node has stopped.
-    fn interval(&self) -> Option<Duration>;
-    /// Returns how long `shard` has gone without polling, or `None` while it waits in its driver.
-    fn busy_for(&self, shard: usize, now: Instant) -> Option<Duration>;
-    /// Returns whether a poll of `shard` has lately run out of time with frames left.
-    fn has_backlog(&self, shard: usize, now: Instant) -> bool;
-    /// Returns whether `shard` has been left to an outer event loop, which polls it as soon as input arrives.
-    fn waits_in_outer_loop(&self, shard: usize) -> bool;
-    /// Sends a ping on every link that is up, and whose owning shard `is_due`.
-    fn ping_links(&self, is_due: impl Fn(usize) -> bool, now: Instant);
-}
-
-/// Starts the thread that pings peers while a shard is busy, for up to `busy_max` at a time. It ends when the node does.
-///
-/// While the embedder handles an event, its shard does nothing, and peers would declare this replica dead. The thread
-/// stands in for two things:
-///
-/// - the regular pings, which shard 0 sends on every link, whichever shard owns it;
-/// - the owner's pongs, if the regular pings are too rare for a peer with a faster heartbeat (C-2).
-pub(super) fn spawn_keepalive(node: Weak<impl Heartbeats>, busy_max: Duration) -> io::Result<()> {
-    start_thread("replink-ping", move || {
-        let mut regular = Rounds { last: Instant::now() };
-        let mut stand_ins = Rounds { last: Instant::now() };
-        while let Some(node) = node.upgrade() {
-            let Some(interval) = node.interval() else { break };
-            let now = Instant::now();
-            let is_busy = |shard, at_least| {
-                node.busy_for(shard, now).is_some_and(|busy| (at_least..=busy_max).contains(&busy))
-            };
-            if regular.take_due(interval, now) && is_busy(0, interval) {
-                node.ping_links(|_| true, now);
-            }
-            let stand_in_interval =
-                if pings_faster_when_stuck(interval) { ARRIVING_INTERVAL } else { Duration::ZERO };
-            if stand_ins.take_due(stand_in_interval, now) {
-                let is_stuck = |owner| {
-                    node.has_backlog(owner, now)
-                        || (is_busy(owner, ARRIVING_INTERVAL / 2) && !node.waits_in_outer_loop(owner))
-                };
-                node.ping_links(is_stuck, now);
-            }
-            drop(node); // Do not keep the node alive while sleeping.
-            thread::sleep(regular.sleep(interval, now).min(stand_ins.sleep(stand_in_interval, now)));
-        }
-    })
-    .map(drop)
-}
-
-/// The schedule of one kind of the keepalive thread's pings. An interval of zero means that there are none.
-struct Rounds {
-    last: Instant,
-}
-
-impl Rounds {
-    /// Returns whether a round is due, and if so counts it as done.
-    fn take_due(&mut self, interval: Duration, now: Instant) -> bool {
-        let is_due = self.sleep(interval, now).is_zero();
-        if is_due {
-            self.last = now;
-        }
-        is_due
-    }
-
-    /// Returns how long to sleep until the next round, or until the settings should be read again.
-    fn sleep(&self, interval: Duration, now: Instant) -> Duration {
-        if interval.is_zero() {
-            return KEEPALIVE_SLEEP_MAX;
-        }
-        (self.last + interval).saturating_duration_since(now).min(KEEPALIVE_SLEEP_MAX)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -566,16 +490,5 @@ mod tests {
         assert_eq!((reports, activity.take_pong()), (1, 100_000));
         assert!(activity.record_pong(100_001), "the next pong is reported again");
         assert_eq!((0..1000).filter(|_| activity.record_pong(0)).count(), 0, "0 answers no ping");
-    }
-
-    #[test]
-    fn the_keepalive_thread_notices_a_reload_within_a_second() {
-        let start = Instant::now();
-        let sleep = |interval, after| {
-            let now = start + Duration::from_millis(after);
-            Rounds { last: start }.sleep(Duration::from_millis(interval), now).as_millis()
-        };
-        assert_eq!([sleep(600_000, 0), sleep(0, 5000)], [1000, 1000]);
-        assert_eq!([sleep(500, 0), sleep(500, 499), sleep(500, 500), sleep(500, 9000)], [500, 1, 0, 0]);
     }
 }

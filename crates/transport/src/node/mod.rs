@@ -41,6 +41,7 @@ mod control;
 mod destination;
 mod event;
 mod handle;
+mod keepalive;
 pub(crate) mod kit;
 mod lane;
 mod limits;
@@ -347,7 +348,7 @@ impl Node {
             let shared = &shard.handle().shared;
             shared.listener.set(duplicate);
             if !busy_max.is_zero() {
-                liveness::spawn_keepalive(Arc::downgrade(shared), busy_max)?;
+                keepalive::spawn_keepalive(Arc::downgrade(shared), busy_max)?;
             }
             if shared.settings.current().config.can_seal() {
                 measure_cipher(shared.replica);

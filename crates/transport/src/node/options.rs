@@ -41,7 +41,7 @@ pub struct NodeOptions {
     /// alive.
     ///
     /// After that the pings stop, and peers declare this replica dead once `heartbeat_timeout` has passed.
-    /// Zero disables the thread. While another shard is busy, shard 0 pings for it. Only a peer whose `heartbeat_timeout` is shorter
+    /// Zero disables the thread, and its warning of a shard that is not polled. While another shard is busy, shard 0 pings for it. Only a peer whose `heartbeat_timeout` is shorter
     /// than this replica's interval then depends on the thread.
     ///
     /// No ping can pass a send that has filled its socket. That link ends unless its shard is polled within the peer's

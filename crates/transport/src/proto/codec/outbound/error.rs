@@ -72,7 +72,7 @@ pub enum SendCause {
     StaleReply,
 }
 
-/// The link stays up after a frame that is too large, so this message is the only trace of that setting.
+/// The link stays up after a frame that is too large, so this message must name the setting.
 fn explain_frame_error(error: &FrameError, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match error {
         FrameError::Size { found, limit } if found > limit => write!(

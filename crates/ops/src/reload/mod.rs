@@ -143,7 +143,7 @@ impl Reloader {
         self
     }
 
-    /// Passes the message of each failed reload to `handler` instead of logging it.
+    /// Passes the message of each failed reload to `handler` instead of logging it. If `handler` panics, later reloads still run.
     pub fn with_failure_handler(mut self, handler: impl FnMut(&str) + Send + 'static) -> Self {
         self.reporter.on_failure = Box::new(handler);
         self
@@ -153,6 +153,9 @@ impl Reloader {
     ///
     /// `reload` must load the configuration the way startup does, and pass it to [`Handle::reload`]. If it
     /// fails or panics, the reload counts as failed.
+    ///
+    /// **The text of its error goes to the log and to systemd's status,** so it must hold no secret. replink's own errors never do. But
+    /// figment, config-rs and `toml` quote the line of a syntax error.
     ///
     /// # Errors
     ///
@@ -170,7 +173,7 @@ impl Reloader {
     }
 
     /// Like [`Self::start`], for a monitor from [`Monitor::for_endpoint`]. `reload` must pass the configuration to the
-    /// endpoint's own `reload`.
+    /// endpoint's own `reload`, and its error must hold no secret.
     ///
     /// # Errors
     ///
@@ -367,7 +370,8 @@ impl<F: FnMut() -> Result<(), ReloadFailure>> Worker<F> {
     fn report(&mut self, result: Result<(), String>) {
         self.monitor.count_reload(result.is_ok());
         if let Err(problem) = &result {
-            (self.reporter.on_failure)(problem);
+            let handled = catch_unwind(AssertUnwindSafe(|| (self.reporter.on_failure)(problem)));
+            drop(handled); // The panic hook has reported a panic, which must not end all later reloads.
         }
         #[cfg(feature = "systemd")]
         match (&self.reporter.systemd, &result) {

@@ -118,6 +118,21 @@ fn panic_in_the_reload_function_is_a_failed_reload() {
     }
 }
 
+#[test]
+fn panic_in_the_failure_handler_does_not_end_later_reloads() {
+    let cluster = Cluster::new(1);
+    let (server, (sender, problems)) = (cluster.start(0), channel());
+    let reloader = Reloader::new().with_failure_handler(move |problem| {
+        sender.send(problem.to_owned()).unwrap();
+        panic!("a bug of the embedder's");
+    });
+    let reloader = reloader.start(&server.monitor, |_| Err("no such file".into())).unwrap();
+    for _ in 0..2 {
+        reloader.request();
+        assert_eq!(problems.recv_timeout(TEST_TIME_MAX).unwrap(), "no such file");
+    }
+}
+
 /// This is the only test that handles SIGHUP, which is sent to the whole process.
 #[test]
 #[cfg(target_os = "linux")]

@@ -228,6 +228,9 @@ impl Node {
     /// Creates a node on an open listener, such as one from a supervisor. The configured listen address is
     /// ignored.
     ///
+    /// The socket must already listen. If this process has inherited it, set `FD_CLOEXEC`. Otherwise the programs that it starts inherit the
+    /// socket too, and keep the port after its exit.
+    ///
     /// # Errors
     ///
     /// Fails if the configuration is invalid or the listener is unusable. See [`BindError`].

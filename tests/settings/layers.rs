@@ -193,3 +193,27 @@ fn a_loader_adds_own_keys_and_a_directory() {
     assert_eq!(config.auth.secret_source, Some(SecretSource::File(key.path().to_owned())));
     assert_eq!(settings.build().unwrap_err().iter().count(), 2);
 }
+
+#[test]
+fn own_keys_beside_flattened_settings_survive_a_round_trip() {
+    #[derive(Deserialize, Serialize)]
+    struct ClusterTable {
+        view_timeout_ms: u64,
+        #[serde(flatten)]
+        replink: ClusterSettings,
+    }
+
+    let text = file("", "").replace("[cluster]\n", "[cluster]\nview_timeout_ms = 750\n");
+    let table: ClusterTable = Figment::from(Toml::string(&text)).extract_inner("cluster").unwrap();
+    assert_eq!(table.replink.build().unwrap().name, "orders");
+    let written = serde_json::to_value(&table).unwrap();
+    assert_eq!((&written["view_timeout_ms"], &written["name"]), (&json!(750), &json!("orders")));
+}
+
+#[test]
+fn a_secret_in_place_of_a_path_is_hidden_and_a_real_path_is_kept() {
+    let path = "/run/secrets/orders-replica-shared-secret";
+    let auth = format!("accept_secret_files = ['{path}', '{}']", "9f2c41d7".repeat(8));
+    let written = serde_json::to_value(from_toml(&file(&auth, "")).cluster).unwrap();
+    assert_eq!(written["auth"]["accept_secret_files"], json!([path, "(not shown)"]));
+}

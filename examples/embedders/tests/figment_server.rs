@@ -12,6 +12,7 @@ use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::build_cli;
 use replink_tests::shard_threads::wait_until;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Runs `command`, which must succeed, and returns its output.
 fn run(command: &mut Command) -> String {
@@ -26,7 +27,7 @@ fn write_private(path: &Path, content: &[u8]) {
 }
 
 #[test]
-fn check_and_rotate_work_from_outside_the_directory_of_the_file() {
+fn check_rotate_and_sigterm_work_from_outside_the_directory_of_the_file() {
     let (cli, directory, addresses) = (build_cli(), tempfile::tempdir().unwrap(), free_addresses(4));
     let etc = directory.path().join("etc");
     fs::create_dir(&etc).unwrap();
@@ -62,4 +63,12 @@ fn check_and_rotate_work_from_outside_the_directory_of_the_file() {
     let report = run(replink(rotate).args(&metrics));
     // Both servers watch the file, so one may load a step before the command asks it.
     assert!(report.contains("done: the new key is the only one on every replica"), "{report}");
+
+    kill_process(Pid::from_child(&servers[1]), Signal::TERM).unwrap();
+    wait_until("the server has stopped", || servers[1].try_wait().unwrap().is_some());
+    assert!(servers[1].wait().unwrap().success());
+    wait_until("its peer has had a goodbye", || {
+        let status = replink("status --json --metrics").arg(&metrics[0]).output_guarded().unwrap();
+        String::from_utf8_lossy(&status.stdout).contains("goodbye_shutdown")
+    });
 }

@@ -14,6 +14,7 @@ use toml::de::{DeTable, DeValue};
 use zeroize::Zeroizing;
 
 use super::keys::{self, Section};
+use super::misplaced_secret::is_misplaced_secret;
 use super::overrides::{ALLOW, comma_list, without_span};
 use super::reader::key_text;
 use super::{Config, ConfigErrors};
@@ -40,6 +41,19 @@ use super::{Config, ConfigErrors};
 /// If the settings come from a file, use [`ConfigLoader::build_for_file`](super::ConfigLoader::build_for_file)
 /// instead, so that the server and the CLI find the same key files.
 ///
+/// If the server has keys of its own under `[cluster]`, flatten this type into a struct that has them. Otherwise the server cannot read them, and they
+/// are serialized as `"(not shown)"`.
+///
+/// ```
+/// # use replink_transport::config::ClusterSettings;
+/// #[derive(serde::Deserialize, serde::Serialize)]
+/// struct ClusterTable {
+///     view_timeout_ms: u64,
+///     #[serde(flatten)]
+///     replink: ClusterSettings,
+/// }
+/// ```
+///
 /// # Environment variables
 ///
 /// These forms are accepted too, because layers of environment variables produce them:
@@ -56,6 +70,11 @@ use super::{Config, ConfigErrors};
 /// `Serialize` and `Debug` omit `shared_secret` and `accept_secrets`. They also hide the values of unknown
 /// keys, which could be secrets under a misspelled name. This type wipes its strings on drop, but the
 /// deserializer's copies are out of its reach, so prefer `shared_secret_file`.
+///
+/// A generated secret in place of a path is hidden too, but a passphrase there looks like a file's name. If a key file has a random name and no
+/// extension, begin its path with `./`.
+///
+/// **figment and config-rs quote the line of a syntax error,** with any secret on it. Remove that line before you print their errors.
 #[derive(Clone, Default)]
 pub struct ClusterSettings(Entries);
 
@@ -233,6 +252,7 @@ fn redact_table(entries: &Entries, section: &Section) -> Value {
         let value = match (key.as_str(), value) {
             ("shared_secret" | "accept_secrets", _) if section.accepts(key) => return None,
             _ if !section.accepts(key) => Value::string(HIDDEN),
+            ("shared_secret_file" | "accept_secret_files" | "pairwise", _) => redact_paths(value),
             ("auth", _) => subtable(value, &keys::AUTH),
             ("link", _) => subtable(value, &keys::LINK),
             ("nodes", Value::List(nodes)) => {
@@ -245,6 +265,18 @@ fn redact_table(entries: &Entries, section: &Section) -> Value {
         Some((key_text(key), value))
     };
     Value::Table(entries.iter().filter_map(redact).collect())
+}
+
+/// Copies a path or a list of paths, without any secret that was put in place of one.
+fn redact_paths(value: &Value) -> Value {
+    match value {
+        Value::List(items) if items.iter().all(Value::is_scalar) => {
+            Value::List(items.iter().map(redact_paths).collect())
+        }
+        Value::List(_) | Value::Table(_) => Value::string(HIDDEN),
+        Value::String(text) if text.split(',').any(is_misplaced_secret) => Value::string(HIDDEN),
+        _ => value.clone(),
+    }
 }
 
 impl Serialize for Value {

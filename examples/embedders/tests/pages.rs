@@ -121,24 +121,24 @@ fn two_processes_of_the_first_program_with_different_keys_say_so() {
         let mut replicas = [start_first_program(&folders[0], "0"), start_first_program(&folders[1], "1")];
         for replica in &mut replicas {
             let mut lines = BufReader::new(replica.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
-            assert!(lines.any(|line| line.starts_with("no link: ") && line.contains("key")));
+            assert!(lines.any(|line| line.contains("rejected: ") && line.contains("key")));
         }
     });
 }
 
-/// Runs `program` as replica `id` without its peer, until it prints a line that starts with `expected`.
+/// Runs `program` as replica `id` without its peer, until it prints a line that contains `expected`.
 fn expect_alone(program: &'static str, id: &'static str, expected: &'static str) {
     let folder = folder_with(&first_configuration(), SECRET);
     with_watchdog(move || {
         let mut replica = start_program(program, &folder, id);
         let mut lines = BufReader::new(replica.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
-        assert!(lines.any(|line| line.starts_with(expected)), "{program} has ended without {expected:?}");
+        assert!(lines.any(|line| line.contains(expected)), "{program} has ended without {expected:?}");
     });
 }
 
 #[test]
 fn the_first_program_names_a_peer_that_never_dials() {
-    expect_alone(env!("CARGO_BIN_EXE_page-compio"), "1", "warning: replica 0");
+    expect_alone(env!("CARGO_BIN_EXE_page-compio"), "1", "peer_absent");
 }
 
 #[test]
@@ -149,7 +149,36 @@ fn programs_with_a_node_report_an_unreachable_peer() {
         env!("CARGO_BIN_EXE_page-transport"),
         env!("CARGO_BIN_EXE_page-tokio-shard"),
     ] {
-        expect_alone(program, "0", "no link: ");
+        expect_alone(program, "0", "can't reach replica 1");
+    }
+}
+
+#[test]
+fn every_program_warns_of_a_guessable_key() {
+    let programs = Path::new(env!("CARGO_BIN_EXE_page-compio")).parent().unwrap();
+    for source in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin")).unwrap() {
+        let name = source.unwrap().path().file_stem().unwrap().to_str().unwrap().to_owned();
+        let arguments: &[&str] = match name.as_str() {
+            "figment-server" => &["cluster.toml"],
+            "tokio-server" => &["cluster.toml", "0", "127.0.0.1:0"],
+            _ if name.starts_with("page-") => &["0"],
+            _ => &["cluster.toml", "0"],
+        };
+        let folder = folder_with(&first_configuration(), &[b'0'; 64]);
+        let (output, writer) = std::io::pipe().unwrap();
+        let _program = Program::new(programs.join(&name))
+            .args(arguments)
+            .current_dir(&folder)
+            .env_remove(SECRET_VARIABLE)
+            .envs([("ORDERS_METRICS", "127.0.0.1:0"), ("ORDERS_CLUSTER__REPLICA_ID", "0")])
+            .stdout(writer.try_clone().unwrap())
+            .stderr(writer)
+            .spawn_guarded()
+            .unwrap();
+        with_watchdog(move || {
+            let mut lines = BufReader::new(output).lines().map(Result::unwrap);
+            assert!(lines.any(|line| line.contains("INSECURE")), "{name} has ended without a warning");
+        });
     }
 }
 

@@ -112,7 +112,8 @@ fn lost_links_are_reported() {
         Replica::start(folder.path(), true).wait_until_running();
         let mut stderr = String::new();
         running.0.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
-        assert_eq!(stderr, "hot-upgrade: 0 links handed off, 1 lost\n");
+        assert_eq!(stderr.lines().last(), Some("hot-upgrade: 0 links handed off, 1 lost"));
+        assert!(stderr.contains("INSECURE"), "the log must warn of this test's guessable key: {stderr}");
         assert!(running.0.wait().unwrap().success());
     });
 }

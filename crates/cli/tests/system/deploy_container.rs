@@ -139,8 +139,7 @@ fn run_as_documented(image: &Path) -> Running {
     cluster.write_config(&format!("shared_secret_file = '{key_path}'"), "");
     let volume = between(options, "--volume ./config:", ":");
     copy_into(image, cluster.config(), &format!("{volume}/cluster.toml"));
-    let secret = between(options, "--secret ", ",");
-    copy_into(image, cluster.path("cluster.key"), &format!("/run/secrets/{secret}"));
+    copy_into(image, cluster.path("cluster.key"), &format!("{volume}/{key_path}"));
 
     let mut serve = enter(image, between(&text, "\nENTRYPOINT [\"", "\"]"));
     // The test reads the events, to learn that the replica has started.

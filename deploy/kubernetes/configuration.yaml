@@ -1,6 +1,6 @@
 # The cluster's configuration. The key is a Secret that you create separately, so that it is in no manifest:
 #
-#   (umask 077 && replink keygen > cluster.key)
+#   replink keygen --out cluster.key
 #   kubectl --namespace replink create secret generic replink-keys --from-file=cluster.key
 #
 # Pods read both at startup. After a change: kubectl --namespace replink rollout restart statefulset/replink

@@ -29,7 +29,7 @@ pub(crate) fn check_path(option: &str, path: &Path) -> Result<(), String> {
     }
     Err(format!(
         "{option} names no file {HIDDEN}; it takes a path. If you passed a secret, other users may have seen it in the \
-         process list, so create a new one with: (umask 077 && replink keygen > new.key)"
+         process list, so create a new one with: replink keygen --out new.key"
     ))
 }
 

@@ -16,6 +16,8 @@ pub(crate) struct ActiveConfig {
     pub(crate) reloader: Option<ReloaderInfo>,
     /// The result of [`configuration_hash`].
     pub(crate) hash: String,
+    /// The result of [`cluster_hash`].
+    pub(crate) cluster_hash: String,
     pub(crate) criteria: Criteria,
     pub(crate) heartbeat_interval: Duration,
     /// The number of successful and of failed reloads.
@@ -36,6 +38,14 @@ pub(crate) struct ReloaderInfo {
     pub(crate) is_watching: bool,
     /// Whether SIGHUP reloads the file, and is not known to do anything else.
     pub(crate) invites_sighup: bool,
+}
+
+/// Returns the name of the cluster in the metrics. Their port is open, and the ID itself is all that guards a cluster without a key.
+///
+/// `replink rotate` of other releases computes this too, so it must not change.
+pub fn cluster_hash(config: &Config) -> String {
+    let input = format!("replink cluster {}", config.cluster);
+    blake3::hash(input.as_bytes()).to_hex()[..16].to_owned()
 }
 
 /// Hashes the effective configuration, so that operators can compare replicas.

@@ -63,6 +63,12 @@ pub use reload::{ReloadFailure, Reloader, RunningReloader};
 #[cfg(feature = "systemd")]
 pub use systemd::Systemd;
 
+/// What the `replink` command needs beyond the public API. It may change in any release.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::active_config::cluster_hash;
+}
+
 /// Compiles the README's examples as doctests.
 #[cfg(all(doctest, feature = "http", feature = "reload", feature = "systemd"))]
 #[doc = include_str!("../README.md")]

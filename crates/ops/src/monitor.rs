@@ -9,7 +9,7 @@ use replink_transport::internals::failures;
 use replink_transport::node::{Event, Handle};
 use replink_transport::security::SecurityWarning;
 
-use crate::active_config::{ActiveConfig, ReloaderInfo, configuration_hash};
+use crate::active_config::{ActiveConfig, ReloaderInfo, cluster_hash, configuration_hash};
 use crate::exposition::Snapshot;
 use crate::health::Criteria;
 use crate::process::Usage;
@@ -239,6 +239,7 @@ impl Monitor {
             active: ActiveConfig {
                 reloader: reloads.reloader(),
                 hash: configuration_hash(&config),
+                cluster_hash: cluster_hash(&config),
                 criteria: Criteria::new(&config, replica),
                 heartbeat_interval: config.link.heartbeat_interval,
                 reloads: (reloads.succeeded, reloads.failed),

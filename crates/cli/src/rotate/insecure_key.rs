@@ -28,7 +28,7 @@ pub(super) fn check(key_file: &Path, files: &[ConfigFile], urls: &[MetricsUrl]) 
         return Ok(());
     }
     let remedy = if files.iter().all(|file| file.stage() == Stage::Old) {
-        "create the new key with replink keygen, or pass --allow-insecure-key to use this one"
+        "create the new key with replink keygen --out FILE, or pass --allow-insecure-key to use this one"
     } else if replicas.iter().any(|replica| replica.has_key_outside(files)) {
         "it has probably overwritten a key in use, so do not reload or restart any replica, and restore this file from a \
          backup or another machine"

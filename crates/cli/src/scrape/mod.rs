@@ -1,7 +1,7 @@
 //! Fetches and parses the metrics of a running replica, as Prometheus does. No key is needed.
 //!
 //! The page is untrusted. `client` streams it through `text_format`, and `replica_metrics` keeps only the
-//! values that `status` and `rotate` use, so time is linear in the size of the page and memory is bounded.
+//! values that the commands use, so time is linear in the size of the page and memory is bounded.
 
 mod client;
 mod replica_metrics;

@@ -39,6 +39,8 @@ mod readme;
 #[cfg(target_os = "linux")]
 mod redirection;
 #[cfg(target_os = "linux")]
+mod reload;
+#[cfg(target_os = "linux")]
 mod rotate;
 #[cfg(target_os = "linux")]
 mod rotate_joined;
@@ -50,6 +52,8 @@ mod serve;
 mod shards;
 #[cfg(target_os = "linux")]
 mod status;
+#[cfg(target_os = "linux")]
+mod status_linked;
 #[path = "../support/mod.rs"]
 mod support;
 #[cfg(target_os = "linux")]

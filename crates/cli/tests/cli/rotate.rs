@@ -695,10 +695,11 @@ fn nothing_is_changed_without_the_variables_of_the_replica() {
 /// A replica that already has the new key would make both steps look complete.
 #[test]
 fn nothing_is_changed_at_the_metrics_of_another_cluster() {
-    for staging_secret in [OTHER_SECRET, b"a third secret for tests, 32 bytes or more"] {
+    let third: &[u8] = b"a third secret for tests, 32 bytes or more";
+    for (name, staging_secret) in [("staging", OTHER_SECRET), ("staging", third), ("orders", third)] {
         let staging = Cluster::of(free_addresses(1));
         staging.write_secret("cluster.key", staging_secret);
-        fs::write(staging.config(), staging.toml("staging", OLD, LINK)).unwrap();
+        fs::write(staging.config(), staging.toml(name, OLD, LINK)).unwrap();
         let metrics = free_addresses(1)[0].to_string();
         let _serve = Running::serve(&staging.config(), 0, &["--metrics", &metrics]);
 
@@ -717,23 +718,57 @@ fn nothing_is_changed_at_the_metrics_of_another_cluster() {
 }
 
 #[test]
-fn a_stale_copy_among_the_files_is_named_and_can_be_replaced() {
+fn a_stale_copy_is_updated_alone_or_beside_the_replicas_file() {
     let cluster = Cluster::of(free_addresses(1));
     cluster.write_secret("new.key", OTHER_SECRET);
     cluster.write_config("shared_secret_file = \"new.key\"", LINK);
     let metrics = free_addresses(1)[0].to_string();
     let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
-    let copy = cluster.write_config_of(0, OLD, LINK);
-    let before = fs::read_to_string(&copy).unwrap();
-    let rotate =
-        || finish(rotation(&cluster.config(), &cluster.path("new.key"), &metrics).arg("--config").arg(&copy));
+    let copy = cluster.path("copy.toml");
+    for (heading, is_alone) in
+        [("[cluster]\n", true), ("[cluster]\n", false), ("[cluster]\nreplica_id = 0\n", true)]
+    {
+        fs::write(&copy, cluster.toml("orders", OLD, LINK).replace("[cluster]\n", heading)).unwrap();
+        let mut command = rotation(&copy, &cluster.path("new.key"), &metrics);
+        if !is_alone {
+            command.arg("--config").arg(cluster.config());
+        }
+        assert_code(&finish(&mut command), 0, "done");
+        assert!(!fs::read_to_string(&copy).unwrap().contains("cluster.key"));
+    }
+}
 
-    let stopped = rotate();
-    assert_code(&stopped, 4, &format!("uses any of the keys in {}", copy.display()));
-    assert_code(&stopped, 4, "stale copy");
-    assert_eq!(fs::read_to_string(&copy).unwrap(), before);
-    fs::copy(cluster.config(), &copy).unwrap();
-    assert_code(&rotate(), 0, "done");
+#[test]
+fn a_replica_that_overrides_the_clusters_name_causes_only_a_warning() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    cluster.write_config(OLD, LINK);
+    let metrics = free_addresses(1)[0].to_string();
+    let mut serve = serve_command(&cluster.config(), 0);
+    let _serve =
+        Running::listening(serve.args(["--metrics", &metrics]).env("REPLINK_CLUSTER_NAME", "staging"));
+    let rotated = finish(&mut rotation(&cluster.config(), &cluster.path("new.key"), &metrics));
+    assert_code(&rotated, 0, "reports another cluster");
+}
+
+#[test]
+fn the_old_key_stays_if_down_names_the_wrong_replica() {
+    let cluster = Cluster::of(free_addresses(2));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    let [own, other] = [0, 1].map(|replica| cluster.write_config_of(replica, OLD, LINK));
+    let metrics = free_addresses(1)[0].to_string();
+    let _alive = Running::serve(&other, 1, &[]);
+    let mut serve = Running::serve(&own, 0, &["--metrics", &metrics]);
+    serve.event("up");
+    for (down, expected) in [
+        ("0,1", "nothing was changed: replica 0 answers at --metrics"),
+        ("7", "nothing was changed: replica 7 is not a member"),
+        ("1", "replica 1 is in --down, but it has a link to replica 0"),
+    ] {
+        let mut command = rotation(&own, &cluster.path("new.key"), &metrics);
+        assert_code(&finish(command.args(["--wait", "0.5", "--down", down])), 4, expected);
+        assert!(fs::read_to_string(&own).unwrap().contains("cluster.key"));
+    }
 }
 
 /// The replica has taken both steps. Its old link to replica 1 drains for some scrapes, and then fails.

@@ -11,6 +11,8 @@ pub mod history;
 pub mod hosts;
 pub mod load;
 #[cfg(target_os = "linux")]
+pub mod machine;
+#[cfg(target_os = "linux")]
 pub mod name_server;
 #[cfg(target_os = "linux")]
 pub mod operator;
@@ -25,6 +27,8 @@ pub mod random_faults;
 #[cfg(target_os = "linux")]
 pub mod sandbox;
 pub mod scrape;
+#[cfg(target_os = "linux")]
+pub mod streaming_server;
 #[cfg(target_os = "linux")]
 pub mod terminal;
 #[cfg(target_os = "linux")]

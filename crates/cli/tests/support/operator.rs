@@ -1,24 +1,22 @@
-//! Runs the procedures in `docs/operating.md` against real replicas, with one shell per simulated machine.
+//! Runs the procedures in `docs/operating.md` and `docs/pair-secrets.md` against real replicas.
+//!
+//! Replica 0 embeds replink, and streams frames to the others throughout. They run the manual's `replink serve`.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::ops::RangeBounds;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{ChildStdin, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::thread;
-use std::time::Instant;
+use std::process::Command;
+use std::{fs, thread};
 
-use replink_tests::children::{Guard, Guarded};
+use replink_tests::alone::alone;
+use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::skip::{has_programs, skipped};
-use replink_transport::config::SECRET_VARIABLE;
 
+use super::machine::Machine;
 use super::procedure::{Action, Procedures, Step};
-use super::process::TEST_TIMEOUT;
 use super::scrape::Samples;
 
 /// A replica's directory in the manual.
@@ -29,35 +27,25 @@ const SCP: &str = "exec cp \"$@\"\n";
 
 /// A stand-in for `systemd-run`, which passes the files of a directory to the command as credentials.
 const SYSTEMD_RUN: &str = r#"
-[ "$1 $2 $3 $4" = "--pipe --wait -q -p" ] || exit
-from=${5#LoadCredential=keys:}
-shift 5
+[ "$1 $2 $3 $4 $5" = "--pipe --wait -q --same-dir -p" ] || exit
+from=${6#LoadCredential=keys:}
+shift 6
 CREDENTIALS_DIRECTORY=$(mktemp -d -p "$from/..") || exit
 for file in "$from"/*; do cp -p "$file" "$CREDENTIALS_DIRECTORY/keys_${file##*/}"; done
 export CREDENTIALS_DIRECTORY
-cd / && exec "$@"
+exec "$@"
 "#;
 
-/// The line that a shell prints when it has finished a script.
-const DONE: &str = "@@ done";
-
-/// Turns the files of "First start" into those of [`Setup::Customized`].
-const CUSTOMIZE: &str = r#"
-mkdir -m 700 keys
-mv cluster.key keys
-sed -i 's|cluster.key|keys/&|' cluster.toml
-printf "  [cluster.link]\n  lanes = 2\n  # At first: shared_secret_file = 'cluster.key'\n" >> cluster.toml
-"#;
-
-const MAKE_KEYS_READ_ONLY: &str =
-    "for each in *.key keys/*.key pairs.keys; do [ ! -e \"$each\" ] || chmod 400 \"$each\"; done\n";
+/// Settings of the server that look like replink's.
+pub const SERVER_SETTINGS: &str = "  [clients]\n  jwt_shared_secret_file = 'jwt.key'\n  \
+    jwt.shared_secret_file = 'jwt.key'\n  [http]\n  shared_secret_file = 'http.key'\n";
 
 /// How a cluster's files are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Setup {
     /// Exactly as in the manual.
     Sample,
-    /// With two lanes, indented TOML, single quotes, a comment that names a key, and keys of mode 0400 in a subdirectory.
+    /// With two lanes, indented TOML, single quotes, [`SERVER_SETTINGS`], and keys of mode 0400 in a subdirectory.
     Customized,
 }
 
@@ -84,14 +72,16 @@ impl Setup {
         }
     }
 
-    fn shell(self) -> Command {
+    fn shell(self) -> fn() -> Command {
         if self == Self::Sample || !rustix::process::geteuid().is_root() {
-            return Command::new("sh");
+            return || Command::new("sh");
         }
-        // With this capability, root could write to a key of mode 0400.
-        let mut command = Command::new("setpriv");
-        command.args(["--bounding-set=-dac_override", "--inh-caps=-dac_override", "sh"]);
-        command
+        || {
+            // With this capability, root could write to a key of mode 0400.
+            let mut command = Command::new("setpriv");
+            command.args(["--bounding-set=-dac_override", "--inh-caps=-dac_override", "sh"]);
+            command
+        }
     }
 }
 
@@ -99,66 +89,72 @@ impl Setup {
 /// loopback ports.
 pub struct Operator {
     pub setup: Setup,
-    page: Procedures,
+    pub page: Procedures,
+    /// Keyed by the name that the manual uses, such as "replica 0".
+    machines: BTreeMap<String, Machine>,
     folder: tempfile::TempDir,
     /// The replica address and the metrics address, by the last octet of the manual's address.
     addresses: BTreeMap<u8, [SocketAddr; 2]>,
-    /// Keyed by the name that the manual uses, such as "replica 0".
-    machines: BTreeMap<String, Machine>,
-}
-
-struct Machine {
-    folder: PathBuf,
-    metrics: SocketAddr,
-    shell: Shell,
-    /// Whether the steps skip this machine.
-    is_down: bool,
+    /// The paths that the operator puts in for `cluster.key` and `new.key`.
+    key_paths: [String; 2],
 }
 
 impl Operator {
-    /// Creates the machines of replicas 0, 1 and 2, and writes their files as in "First start". Reports a skip if this
+    /// Runs `test` in a process of its own, with the files of replicas 0, 1 and 2 as in "First start". Reports a skip if this
     /// machine cannot run the steps.
-    pub fn new(setup: Setup) -> Option<Self> {
-        if !has_programs(&["awk", "grep", "sed"]) {
-            return None;
+    pub fn with(setup: Setup, test: impl FnOnce(&mut Self)) {
+        if !has_programs(&["grep", "sed"]) {
+            return;
         }
-        let tried = setup.shell().args(["-c", ":"]).output_guarded();
+        let tried = setup.shell()().args(["-c", ":"]).output_guarded();
         if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-            skipped(format_args!("cannot start a shell that obeys file modes: {tried:?}"));
-            return None;
+            return skipped(format_args!("cannot start a shell that obeys file modes: {tried:?}"));
         }
+        alone(None, || {
+            let mut operator = Self::new(setup);
+            test(&mut operator);
+            operator.machine("replica 0").expect_progress();
+            operator.stop("replica 0");
+        });
+    }
+
+    fn new(setup: Setup) -> Self {
         let folder = tempfile::tempdir().unwrap();
         for (name, script) in [("scp", SCP), ("systemd-run", SYSTEMD_RUN)] {
             let program = folder.path().join(name);
             fs::write(&program, format!("#!/bin/sh\n{script}")).unwrap();
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
         }
-        let addresses = (1..=5).map(|last| (last, free_addresses(2).try_into().unwrap())).collect();
-        let mut operator =
-            Self { setup, page: Procedures::read(), folder, addresses, machines: BTreeMap::new() };
+        let mut operator = Self {
+            setup,
+            page: Procedures::read(),
+            machines: BTreeMap::new(),
+            folder,
+            addresses: (1..=5).map(|last| (last, free_addresses(2).try_into().unwrap())).collect(),
+            key_paths: ["cluster.key", "new.key"].map(|name| setup.key_path(name)),
+        };
         for replica in 0..3 {
-            operator.machine(&format!("replica {replica}"), replica, replica + 1);
+            operator.add_machine(&format!("replica {replica}"), replica, replica + 1);
         }
         operator.follow_some("First start", ..2);
         if setup == Setup::Customized {
-            operator.run_everywhere(CUSTOMIZE);
+            for name in operator.reachable("every replica") {
+                operator
+                    .edit(&name, |text| format!("{text}  [cluster.link]\n  lanes = 2\n{SERVER_SETTINGS}"));
+            }
         }
-        Some(operator)
+        operator
     }
 
     /// Adds a machine for `replica` at 10.0.0.`last`.
-    pub fn machine(&mut self, name: &str, replica: u8, last: u8) {
-        let folder = self.folder_of(last);
-        fs::create_dir(&folder).unwrap();
-        let metrics = self.addresses[&last][1];
-        let shell = Shell::start(self.setup.shell(), self.folder.path());
-        let mut machine = Machine { folder, metrics, shell, is_down: false };
-        let helpers = self.page.shell_helpers();
-        let own = helpers.replace("id=0", &format!("id={replica}"));
-        assert!(own.contains("metrics=10.0.0.1:9400") && own.contains(&format!("id={replica}")), "{own}");
-        let own = own.replace("metrics=10.0.0.1:", &format!("metrics=10.0.0.{last}:"));
-        machine.shell.run(&self.localize(&own, &machine.folder));
+    pub fn add_machine(&mut self, name: &str, replica: u8, last: u8) {
+        let machine =
+            Machine::new(replica, self.folder_of(last), self.addresses[&last][1], self.setup.shell());
         self.machines.insert(name.to_owned(), machine);
+    }
+
+    pub fn machine(&mut self, name: &str) -> &mut Machine {
+        self.machines.get_mut(name).unwrap()
     }
 
     /// Changes the name by which steps refer to a machine.
@@ -167,25 +163,42 @@ impl Operator {
         self.machines.insert(name.to_owned(), machine);
     }
 
-    /// Records that a machine's metrics have moved to 10.0.0.`last`.
-    pub fn move_metrics(&mut self, name: &str, last: u8) {
-        self.machines.get_mut(name).unwrap().metrics = self.addresses[&last][1];
+    /// Chooses the names that later steps use for the present key and for the next one.
+    pub fn name_keys(&mut self, present: &str, next: &str) {
+        self.key_paths = [present, next].map(|name| self.setup.key_path(name));
+    }
+
+    pub fn start(&mut self, name: &str) {
+        if name == "replica 0" {
+            self.machine(name).start_streaming();
+        } else {
+            self.start_with_prefix(name, "");
+        }
+    }
+
+    /// Starts the manual's command for the service manager, with `prefix` before it.
+    pub fn start_with_prefix(&mut self, name: &str, prefix: &str) {
+        let command = self.localize(&format!("{prefix} {}", self.page.service_command()), name);
+        self.machine(name).start(&command);
+    }
+
+    pub fn stop(&mut self, name: &str) {
+        self.machine(name).stop("TERM");
     }
 
     /// Kills a machine's replica, and makes the steps skip that machine. Its directory moves away, so that `scp` to it fails.
     pub fn take_down(&mut self, name: &str) {
-        self.run(name, "kill -KILL \"$(cat pid)\"\nwait\nmv \"$PWD\" \"$PWD.down\"\n");
-        self.machines.get_mut(name).unwrap().is_down = true;
+        let machine = self.machine(name);
+        machine.stop("KILL");
+        machine.is_down = true;
+        fs::rename(&machine.folder, machine.folder.with_extension("down")).unwrap();
     }
 
     /// Makes a machine reachable again, without starting its replica.
     pub fn bring_back(&mut self, name: &str) {
-        self.run(name, "mv \"$PWD.down\" \"$PWD\"\n");
-        self.machines.get_mut(name).unwrap().is_down = false;
-    }
-
-    pub fn step_count(&self, heading: &str) -> usize {
-        self.page.steps(heading).len()
+        let machine = self.machine(name);
+        machine.is_down = false;
+        fs::rename(machine.folder.with_extension("down"), &machine.folder).unwrap();
     }
 
     /// Runs the procedure with this heading.
@@ -196,59 +209,74 @@ impl Operator {
     /// Runs a range of a procedure's steps, counted from 0.
     pub fn follow_some(&mut self, heading: &str, steps: impl RangeBounds<usize>) {
         for (_, step) in (0..).zip(self.page.steps(heading)).filter(|(number, _)| steps.contains(number)) {
-            self.run_step(&step);
+            self.take_step(&step);
         }
     }
 
-    /// Replaces a machine's shell helper with the manual's variant for systemd.
-    pub fn use_systemd_helper(&mut self, name: &str, function: &str) {
-        let own = self.localize(&self.page.systemd_helper(function), &self.machines[name].folder);
-        self.run(name, &own);
+    /// Runs one step, counted from 0, on other `machines` than it names.
+    pub fn follow_on(&mut self, machines: &str, heading: &str, step: usize) {
+        let step = self.page.steps(heading).remove(step);
+        self.take_step(&Step { machines: machines.to_owned(), ..step });
     }
 
-    fn run_step(&mut self, step: &Step) {
+    /// Runs one step, counted from 0, on one machine, and requires it to fail.
+    pub fn expect_failure(&mut self, name: &str, heading: &str, step: usize) {
+        let step = self.page.steps(heading).remove(step);
+        assert!(!self.try_step(name, &step), "{}", self.transcript(name));
+    }
+
+    fn take_step(&mut self, step: &Step) {
         let names = self.reachable(&step.machines);
-        let at_once = step.machines.ends_with(", at the same time");
-        for name in &names {
-            if self.setup == Setup::Customized {
-                self.machines.get_mut(name).unwrap().shell.run(MAKE_KEYS_READ_ONLY);
+        if self.setup == Setup::Customized {
+            for name in &names {
+                make_keys_read_only(&self.machines[name].folder);
             }
-            for action in &step.actions {
-                match action {
-                    Action::Run(script) => {
-                        let script = self.localize(script, &self.machines[name].folder);
-                        let shell = &mut self.machines.get_mut(name).unwrap().shell;
-                        shell.submit(&script);
-                        if !at_once {
-                            shell.wait();
-                        }
-                    }
-                    Action::Edit(edit, fragment) => {
-                        let folder = &self.machines[name].folder;
-                        let file = folder.join("cluster.toml");
-                        let before = fs::read_to_string(&file).unwrap_or_default();
-                        let after = edit.apply(&before, &self.localize(fragment, folder));
-                        fs::write(file, self.setup.format(after)).unwrap();
+        }
+        if step.machines.ends_with(", at the same time") {
+            let [Action::Run(script)] = &step.actions[..] else { panic!("{step:?} is not one script") };
+            return self.run_at_once(&names, script);
+        }
+        for name in &names {
+            assert!(self.try_step(name, step), "a step has failed on {name}:\n{}", self.transcript(name));
+        }
+    }
+
+    fn run_at_once(&mut self, names: &[String], script: &str) {
+        let scripts: BTreeMap<_, _> = names.iter().map(|name| (name, self.adapt(script, name))).collect();
+        thread::scope(|scope| {
+            for (name, machine) in &mut self.machines {
+                let Some(script) = scripts.get(name) else { continue };
+                scope.spawn(move || assert!(machine.try_run(script), "{name}:\n{}", machine.transcript));
+            }
+        });
+    }
+
+    /// Takes a step on one machine, up to its first command that fails. Returns whether none has.
+    fn try_step(&mut self, name: &str, step: &Step) -> bool {
+        for action in &step.actions {
+            match action {
+                Action::Run(script) => {
+                    let script = self.adapt(script, name);
+                    if !self.machine(name).try_run(&script) {
+                        return false;
                     }
                 }
+                Action::Edit { edit, file, tables } => {
+                    let file = self.path(name, file);
+                    let before = fs::read_to_string(&file).unwrap_or_default();
+                    let after = edit.apply(&before, &self.localize(tables, name));
+                    fs::write(file, self.setup.format(after)).unwrap();
+                }
+                Action::Start { metrics } => {
+                    if let Some(address) = metrics {
+                        self.machine(name).metrics = self.localize(address, name).parse().unwrap();
+                    }
+                    self.start(name);
+                }
+                Action::Stop => self.stop(name),
             }
         }
-        if at_once {
-            for name in &names {
-                self.machines.get_mut(name).unwrap().shell.wait();
-            }
-        }
-    }
-
-    /// Runs one step (counted from 1) on one machine, and requires it to fail. As in an interactive shell, a failed
-    /// command does not stop the commands after it.
-    pub fn expect_failure(&mut self, name: &str, heading: &str, step: usize) {
-        let actions = &self.page.steps(heading)[step - 1].actions;
-        let [Action::Run(script)] = &actions[..] else {
-            panic!("{heading}: step {step} is not a single script")
-        };
-        let script = self.localize(script, &self.machines[name].folder);
-        self.run(name, &format!("if\n{script}\nthen exit 1; fi\n"));
+        true
     }
 
     /// Returns the names of the machines that a step runs on.
@@ -276,9 +304,39 @@ impl Operator {
         names
     }
 
-    /// Replaces the manual's addresses and paths with this test's, for the machine that owns `folder`.
-    fn localize(&self, text: &str, folder: &Path) -> String {
-        let mut text = text.to_owned();
+    /// Localizes a script, and changes it as "While a replica is down" says.
+    fn adapt(&self, script: &str, name: &str) -> String {
+        let mut script = self.localize(script, name);
+        let replicas = self.machines.iter().filter(|(name, _)| name.starts_with("replica "));
+        for (_, down) in replicas.filter(|(_, machine)| machine.is_down) {
+            let without_copy = |command| match command {
+                _ if !str::contains(command, &format!("{}/", down.folder.display())) => Some(command),
+                _ if command.contains("pairs/") => Some(self.page.inline_code("Generate a set", "mv ")),
+                _ => None,
+            };
+            let commands: Vec<_> = script.split("&&").filter_map(without_copy).collect();
+            script = commands
+                .join("&&")
+                .replace(&format!(" {}", down.metrics), "")
+                .replace("replink rotate", &format!("replink rotate --down {}", down.id))
+                .replace("--expect linked", &format!("--expect linked --down {}", down.id));
+        }
+        script
+    }
+
+    /// Replaces the manual's addresses and paths with this test's, for the machine with this name.
+    fn localize(&self, text: &str, name: &str) -> String {
+        let [present, next] = &self.key_paths;
+        let own_key = |word: &str| {
+            if word.contains("cluster.key") {
+                word.replace("cluster.key", present)
+            } else if word.contains("new.keys") {
+                word.to_owned()
+            } else {
+                word.replace("new.key", next)
+            }
+        };
+        let mut text: String = text.split_inclusive(char::is_whitespace).map(own_key).collect();
         for (last, [replica, metrics]) in &self.addresses {
             let address = format!("10.0.0.{last}");
             text = text
@@ -287,7 +345,7 @@ impl Operator {
                 .replace(&format!("{address}:{FOLDER}"), self.folder_of(*last).to_str().unwrap());
         }
         assert!(!text.contains("10.0.0."), "an address with no mapping: {text}");
-        text.replace(FOLDER, folder.to_str().unwrap())
+        text.replace(FOLDER, self.machines[name].folder.to_str().unwrap())
     }
 
     fn folder_of(&self, last: u8) -> PathBuf {
@@ -308,17 +366,24 @@ impl Operator {
         self.addresses[&last][0]
     }
 
-    /// Returns the commands and output of a machine's shell.
+    /// Returns the commands and output of a machine's shells.
     pub fn transcript(&self, name: &str) -> &str {
-        &self.machines[name].shell.transcript
+        &self.machines[name].transcript
     }
 
-    /// Runs a script that is not in the manual, to inject a fault or inspect state. Restarts the transcript.
+    /// Changes a machine's `cluster.toml` in a way that is not in the manual.
+    pub fn edit(&self, name: &str, change: impl FnOnce(String) -> String) {
+        let file = self.path(name, "cluster.toml");
+        fs::write(&file, change(fs::read_to_string(&file).unwrap())).unwrap();
+    }
+
+    /// Localizes and runs a script that is not in the manual, to inject a fault or inspect state. Restarts the transcript, and returns it.
     pub fn run(&mut self, name: &str, script: &str) -> String {
-        let shell = &mut self.machines.get_mut(name).unwrap().shell;
-        shell.transcript.clear();
-        shell.run(script);
-        shell.transcript.clone()
+        let script = self.localize(script, name);
+        let machine = self.machine(name);
+        machine.transcript.clear();
+        assert!(machine.try_run(&script), "{}", machine.transcript);
+        machine.transcript.clone()
     }
 
     /// Calls [`Operator::run`] for every replica whose machine is not down.
@@ -329,60 +394,9 @@ impl Operator {
     }
 }
 
-/// A shell that exits at the first failed command.
-struct Shell {
-    /// Dropping it also kills the replicas that the shell started.
-    _child: Guarded,
-    stdin: ChildStdin,
-    lines: Receiver<String>,
-    transcript: String,
-}
-
-impl Shell {
-    fn start(mut command: Command, programs: &Path) -> Self {
-        let replink = Path::new(env!("CARGO_BIN_EXE_replink")).parent().unwrap();
-        let path = format!("{}:{}:{}", programs.display(), replink.display(), std::env::var("PATH").unwrap());
-        command
-            .env("PATH", path)
-            .env_remove(SECRET_VARIABLE)
-            .env_remove("REPLINK_LOG")
-            .env_remove("RUST_LOG");
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn_guarded().unwrap();
-        let mut stdin = child.stdin.take().unwrap();
-        stdin.write_all(b"exec 2>&1\nset -eu\n").unwrap();
-        let (sender, lines) = channel();
-        let stdout = BufReader::new(child.stdout.take().unwrap());
-        thread::spawn(move || {
-            for line in stdout.lines().map_while(Result::ok) {
-                let _ = sender.send(line);
-            }
-        });
-        Self { _child: child, stdin, lines, transcript: String::new() }
-    }
-
-    fn run(&mut self, script: &str) {
-        self.submit(script);
-        self.wait();
-    }
-
-    fn submit(&mut self, script: &str) {
-        self.transcript.extend(["$ ", script]);
-        // The redirection keeps commands from reading the next script. The status check is needed because
-        // `set -e` ignores a failed `&&` list.
-        write!(self.stdin, "{{\n{script}\n}} </dev/null\n[ $? = 0 ]\necho '{DONE}'\n").unwrap();
-    }
-
-    fn wait(&mut self) {
-        // A rotation has several waits in sequence.
-        let deadline = Instant::now() + TEST_TIMEOUT * 2;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.lines.recv_timeout(left) {
-                Ok(line) if line == DONE => return,
-                Ok(line) => self.transcript.extend([&line, "\n"]),
-                Err(error) => panic!("a step failed or timed out ({error}):\n{}", self.transcript),
-            }
-        }
+fn make_keys_read_only(folder: &Path) {
+    let keys = fs::read_dir(folder.join("keys")).unwrap().map(|entry| entry.unwrap().path());
+    for key in keys.chain([folder.join("pairs.keys")]).filter(|key| key.exists()) {
+        fs::set_permissions(key, fs::Permissions::from_mode(0o400)).unwrap();
     }
 }

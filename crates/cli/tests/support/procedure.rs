@@ -1,11 +1,12 @@
 //! Parses the procedures in `docs/operating.md` and `docs/pair-secrets.md`, so that tests can run them as written.
 //!
 //! A step is a numbered item that starts with the machines to run it on, such as `1. **On replica 0**`.
-//! Its actions take three forms:
+//! Its actions run in the order of its text, and take these forms:
 //!
-//! - the word "run" followed by inline code, on the step's first line;
+//! - the word "run" followed by inline code;
+//! - the words "start it", "restart it" or "stop it", which stand for the service manager. A restart may continue "with the metrics address";
 //! - an `sh` block;
-//! - a `toml` block, which edits `cluster.toml`. The phrase before the file name selects the [`Edit`].
+//! - a `toml` block, which edits the file that is named just before it. The phrase before that name selects the [`Edit`].
 
 use std::fs;
 
@@ -23,8 +24,17 @@ pub struct Step {
 pub enum Action {
     /// Runs a shell script.
     Run(String),
-    /// Applies these TOML tables to `cluster.toml`.
-    Edit(Edit, String),
+    /// Applies TOML tables to a file.
+    Edit {
+        edit: Edit,
+        file: String,
+        tables: String,
+    },
+    /// Starts the replica, possibly with a new address for its metrics.
+    Start {
+        metrics: Option<String>,
+    },
+    Stop,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -44,58 +54,32 @@ impl Procedures {
         Self(pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat())
     }
 
-    /// Returns the script that every shell runs before its first step.
-    pub fn shell_helpers(&self) -> String {
-        let (_, block) = self.section("Shell helpers").split_once("```sh\n").unwrap();
-        block.split("```").next().unwrap().to_owned()
+    /// Returns the command that the service manager runs.
+    pub fn service_command(&self) -> &str {
+        let (_, block) = self.section("Starting").split_once("```sh\n").unwrap();
+        block.split("```").next().unwrap()
     }
 
-    /// Returns the systemd table's replacement for a shell helper.
-    pub fn systemd_helper(&self, function: &str) -> String {
-        let start = format!("`{function}() {{");
-        let (_, rest) = self.section("systemd").split_once(&start).unwrap_or_else(|| panic!("no {start}"));
-        format!("{}{}\n", &start[1..], rest.split('`').next().unwrap())
+    /// Returns the inline code under this heading that begins with `start`.
+    pub fn inline_code(&self, heading: &str, start: &str) -> &str {
+        let found = self.section(heading).split('`').find(|code| code.starts_with(start));
+        found.unwrap_or_else(|| panic!("{heading} has no {start}"))
     }
 
     /// Returns the steps of the procedure with this heading.
     pub fn steps(&self, heading: &str) -> Vec<Step> {
-        let mut steps: Vec<Step> = Vec::new();
-        let mut lines = self.section(heading).lines();
-        // The prose since the start of the step or the previous block.
-        let mut prose = String::new();
+        let mut steps = Vec::new();
+        let mut lines = self.section(heading).lines().peekable();
         while let Some(line) = lines.next() {
-            if let Some(text) = list_item(line) {
-                let (machines, rest) = text
-                    .strip_prefix("**On ")
-                    .and_then(|text| text.split_once("**"))
-                    .unwrap_or_else(|| panic!("{heading}: the step names no machine: {line}"));
-                let inline = rest.split_once(" run `").and_then(|(_, code)| code.split_once('`'));
-                let actions = inline.map(|(script, _)| Action::Run(format!("{script}\n")));
-                steps.push(Step { machines: machines.to_owned(), actions: actions.into_iter().collect() });
-                prose.clear();
+            assert!(!line.starts_with("```"), "{heading}: a block outside any step");
+            let Some(first_line) = list_item(line) else { continue };
+            let mut text = format!("{first_line}\n");
+            while let Some(line) = lines.next_if(|line| line.is_empty() || line.starts_with(' ')) {
+                text.extend([line.trim_start(), "\n"]);
             }
-            if let Some(language) = line.trim_start().strip_prefix("```") {
-                let indent = line.len() - line.trim_start().len();
-                let block: Vec<_> = lines.by_ref().take_while(|line| line.trim() != "```").collect();
-                let block = block.iter().map(|line| line.get(indent..).unwrap_or_default());
-                let block = block.collect::<Vec<_>>().join("\n") + "\n";
-                let action = match language {
-                    "sh" => Action::Run(block),
-                    "toml" => Action::Edit(Edit::described_by(&prose), block),
-                    _ => continue,
-                };
-                let step = steps.last_mut().unwrap_or_else(|| panic!("{heading}: a block outside any step"));
-                step.actions.push(action);
-                prose.clear();
-            } else {
-                prose += line;
-                prose.push(' ');
-            }
+            steps.push(Step::parse(&text));
         }
         assert!(!steps.is_empty(), "{heading} has no steps");
-        for step in &steps {
-            assert!(!step.actions.is_empty(), "{heading}: the step on {} has no action", step.machines);
-        }
         steps
     }
 
@@ -114,17 +98,62 @@ fn list_item(line: &str) -> Option<&str> {
     number.parse::<u8>().ok().map(|_| text)
 }
 
+impl Step {
+    fn parse(text: &str) -> Self {
+        let parts = text.strip_prefix("**On ").and_then(|text| text.split_once("**"));
+        let (machines, rest) = parts.unwrap_or_else(|| panic!("the step names no machine: {text}"));
+        let mut actions = Vec::new();
+        // Prose and blocks alternate.
+        let mut pieces = rest.split("```");
+        while let Some(prose) = pieces.next() {
+            let prose = prose.replace('\n', " ");
+            actions.extend(actions_in_prose(&prose));
+            match pieces.next().and_then(|block| block.split_once('\n')) {
+                Some(("sh", script)) => actions.push(Action::Run(script.to_owned())),
+                Some(("toml", tables)) => {
+                    let (phrase, file) = prose.trim_end_matches([' ', ':', '`']).rsplit_once(" `").unwrap();
+                    actions.push(Action::Edit {
+                        edit: Edit::described_by(phrase),
+                        file: file.to_owned(),
+                        tables: tables.to_owned(),
+                    });
+                }
+                _ => {}
+            }
+        }
+        assert!(!actions.is_empty(), "the step has no action: {text}");
+        Self { machines: machines.to_owned(), actions }
+    }
+}
+
+fn actions_in_prose(prose: &str) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for (index, _) in prose.match_indices(' ') {
+        let rest = &prose[index + 1..];
+        if let Some(code) = rest.strip_prefix("run `") {
+            actions.push(Action::Run(code.split('`').next().unwrap().to_owned()));
+        } else if rest.starts_with("stop it") {
+            actions.push(Action::Stop);
+        } else if rest.starts_with("start it") {
+            actions.push(Action::Start { metrics: None });
+        } else if let Some(rest) = rest.strip_prefix("restart it") {
+            let address =
+                rest.strip_prefix(" with the metrics address ").and_then(|rest| rest.split(". ").next());
+            actions.extend([Action::Stop, Action::Start { metrics: address.map(str::to_owned) }]);
+        }
+    }
+    actions
+}
+
 impl Edit {
     fn described_by(prose: &str) -> Self {
-        let (before, _) =
-            prose.rsplit_once(" `cluster.toml`").unwrap_or_else(|| panic!("no file in: {prose}"));
         let phrases = [
             ("write", Self::Write),
             ("add this to", Self::Add),
             ("replace this table in", Self::Replace),
             ("remove this from", Self::Remove),
         ];
-        let found = phrases.iter().find(|(phrase, _)| before.ends_with(phrase));
+        let found = phrases.iter().find(|(phrase, _)| prose.ends_with(phrase));
         found.unwrap_or_else(|| panic!("unknown kind of edit: {prose}")).1
     }
 

@@ -85,6 +85,8 @@ impl Snapshot {
             "Time since the shard last polled; 0 while it waits for events.",
             shards.map(|(index, shard)| (vec![("shard", index.to_string())], shard.last_turn.as_secs_f64())),
         );
+        let cluster = vec![("hash", active.cluster_hash.clone())];
+        page.gauge("replink_cluster_info", "A hash of the cluster's ID.", [(cluster, 1_u64)]);
         let hash = vec![("hash", active.hash.clone())];
         page.gauge(
             "replink_config_info",

@@ -99,6 +99,7 @@ fn snapshot(stats: NodeStats) -> Snapshot {
                 invites_sighup: true,
             }),
             hash: "0123456789abcdef".to_owned(),
+            cluster_hash: "fedcba9876543210".to_owned(),
             criteria: Criteria {
                 heartbeat_timeout: Duration::from_secs(5),
                 is_voter: true,
@@ -131,6 +132,7 @@ fn every_statistic_appears_exactly_once() {
         "replink_healthy 1",
         "replink_ready 1",
         "replink_shard_last_turn_seconds{shard=\"0\"} 0.5",
+        "replink_cluster_info{hash=\"fedcba9876543210\"} 1",
         "replink_config_info{hash=\"0123456789abcdef\"} 1",
         "replink_reloads_total{result=\"ok\"} 4",
         "replink_reloads_total{result=\"failed\"} 2",

@@ -90,7 +90,7 @@ impl Reloader {
         }
     }
 
-    /// Also reloads on SIGHUP. `replink rotate` sends that signal, unless the reloader [watches its
+    /// Also reloads on SIGHUP. `replink reload` sends that signal. So does `replink rotate`, unless the reloader [watches its
     /// file](Self::on_file_change).
     ///
     /// **Do not call this if SIGHUP stops your server**, as it does with the feature `termination` of the crate `ctrlc`.

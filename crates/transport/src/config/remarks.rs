@@ -262,7 +262,7 @@ impl fmt::Display for SecretRemark {
                     Placeholder::FilePath => {
                         "to load a key file, name it in shared_secret_file or accept_secret_files"
                     }
-                    _ => "replace it with a secret from replink keygen",
+                    _ => "replace it with a secret from replink keygen --out NEW_FILE",
                 };
                 write!(
                     f,

@@ -1,0 +1,74 @@
+//! Checks, before the first edit, that the files belong to the replicas at `--metrics`.
+//!
+//! The progress of another cluster says nothing about the readers of a file, so a rotation could drop a key that they still need.
+//! The cluster's name alone cannot decide this: two clusters may share one, and a replica may override it.
+
+use super::config_file::{ConfigFile, Stage};
+use super::replica::{Blocker, Replica};
+
+/// The hint for a file that shares no key with a replica, if nothing proves that the replica reads that file.
+const OTHER_KEYS_HINT: &str = "Check that --metrics and --config belong to the same cluster, and that this command has the \
+     replicas' REPLINK_CLUSTER_* variables. If the file is a stale copy from before a rotation, take its key settings \
+     and key files from a running replica. If a key file was overwritten, restore it before any replica reloads or \
+     restarts.";
+
+/// Fails if `replica` cannot have loaded `file`, which was matched to it.
+pub(super) fn check_own_file(replica: &Replica, file: &ConfigFile) -> Result<(), Blocker> {
+    let (id, path) = (replica.id, file.path.display());
+    if file.stage() == Stage::New && !replica.has_key(file.new) {
+        return Err(Blocker::new(
+            format!(
+                "{path} has only the new key, but replica {id} is running with another one; the new key has \
+                 probably overwritten the key in use, which now exists only in memory"
+            ),
+            "Do not restart any replica. Restore the old key from a backup or another machine, and write \
+             the new key to a separate file.",
+        ));
+    }
+    if !replica.has_only_other_keys(file) || is_late_copy(file, replica) {
+        return Ok(());
+    }
+    let hint = if replica.path_to(file).is_some() {
+        "Run this command with the same REPLINK_CLUSTER_* variables as the replica, because the key IDs \
+         depend on them. If the file or a key has changed since the replica loaded it, restore it."
+    } else {
+        OTHER_KEYS_HINT
+    };
+    Err(Blocker::new(format!("replica {id} uses none of the keys in {path}"), hint))
+}
+
+/// Fails unless the keys tie at least one of the `files` to the `replicas`. The other files name the same cluster, so they count as its copies.
+pub(super) fn check_keys_are_in_use(files: &[ConfigFile], replicas: &[Replica]) -> Result<(), Blocker> {
+    let is_tied = |file| {
+        replicas.iter().any(|replica| !replica.has_only_other_keys(file))
+            || replicas.iter().all(|replica| is_late_copy(file, replica))
+    };
+    if files.iter().any(is_tied) {
+        return Ok(());
+    }
+    let paths: Vec<_> = files.iter().map(|file| file.path.display().to_string()).collect();
+    let problem = format!("no replica at --metrics uses any of the keys in {}", paths.join(", "));
+    Err(Blocker::new(problem, OTHER_KEYS_HINT))
+}
+
+/// Returns a warning for each replica that reports another cluster than the `files`.
+pub(super) fn other_names(files: &[ConfigFile], replicas: &[Replica]) -> Vec<String> {
+    let warning = |replica: &Replica| {
+        let file = files.iter().find(|file| replica.is_in_cluster_of(file) == Some(false))?;
+        Some(format!(
+            "replica {} at {} reports another cluster than {}; unless it overrides cluster.name, check \
+             --metrics",
+            replica.id,
+            replica.url,
+            file.path.display()
+        ))
+    };
+    replicas.iter().filter_map(warning).collect()
+}
+
+/// Returns whether `file` is a copy of the configuration that has missed the replica's rotation to the new key.
+fn is_late_copy(file: &ConfigFile, replica: &Replica) -> bool {
+    replica.is_in_cluster_of(file) == Some(true)
+        && replica.has_loaded(Stage::Both, file.new)
+        && replica.path_to(file).is_none()
+}

@@ -48,8 +48,8 @@ mutants *options:
 
 # Run tests with a 32-bit `usize`. Needs the target i686-unknown-linux-gnu and gcc-multilib.
 narrow:
-    cargo test --target i686-unknown-linux-gnu -p replink-frame -p replink-handshake -p replink-transport --lib --test config
-    cargo test --target i686-unknown-linux-gnu -p replink-tests --test codecs --test handshake
+    cargo test --target i686-unknown-linux-gnu -p replink-frame -p replink-handshake -p replink-transport --lib --test config --test handshake
+    cargo test --target i686-unknown-linux-gnu -p replink-tests --test codecs
 
 # Simulate clusters on a virtual network: just simulate 20000, or just simulate 500..700
 simulate seeds="5000":

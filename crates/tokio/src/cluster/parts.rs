@@ -1,4 +1,8 @@
 //! [`PartReader`] and [`PartWriter`]: the two ends of any stream, as parts or as bytes.
+//!
+//! A stream's time limit runs only while the application waits for a read or a write. A wait is *tracked* if it has a future of ours, whose drop
+//! tells the layer that the application has given up. A caller of `AsyncRead`, `AsyncWrite` or `Stream` can stop polling without any notice, so its wait is
+//! *untracked*. At the time limit the layer wakes that caller, and fails the stream only if it is then polled again promptly.
 
 use std::future::poll_fn;
 use std::io;
@@ -36,6 +40,7 @@ impl PartReader {
         let shared = Arc::clone(&self.conversation.shared);
         let wait = CancelWaitOnDrop { shared: &shared, stream: self.conversation.token };
         let part = poll_fn(|context| self.poll_tracked(context)).await;
+        // The read has ended, so there is no wait to cancel. The guard owns nothing that could leak.
         std::mem::forget(wait);
         part
     }
@@ -120,6 +125,7 @@ impl PartWriter {
         let wait = CancelWaitOnDrop { shared, stream: *token };
         let written =
             shared.enqueue(|layer, waiter| layer.poll_write(*token, part, waiter, shared.clock.now())).await;
+        // The write has ended, so a drop during the yield below must not count as giving up.
         std::mem::forget(wait);
         yield_on_error(written).await
     }

@@ -14,7 +14,7 @@ use super::{Outbound, SendCause};
 #[derive(Debug, Default)]
 pub struct WaitingSends {
     /// Sorted by `place`.
-    sends: VecDeque<WaitingSend>,
+    sends: VecDeque<SendInLine>,
     next_place: u64,
 }
 
@@ -23,7 +23,7 @@ pub struct WaitingSends {
 pub struct Place(u64);
 
 #[derive(Debug)]
-struct WaitingSend {
+struct SendInLine {
     place: Place,
     /// The size of its frame.
     size: u64,
@@ -53,8 +53,8 @@ impl WaitingSends {
         outbound.check(header, body_len)?;
         let earlier = self.sends.iter().take_while(|send| place.is_none_or(|place| send.place < place));
         let mut sizes = earlier.map(|send| send.size).chain([u64::from(header.size.get())]);
-        let mut room = Room::of(outbound);
-        if sizes.all(|size| room.reserve(size)) {
+        let mut projected = ProjectedQueue::of(outbound);
+        if sizes.all(|size| projected.reserve(size)) {
             Ok(())
         } else {
             Err(SendCause::Backpressure { frames: outbound.queued_frames(), bytes: outbound.queued_bytes() })
@@ -69,7 +69,7 @@ impl WaitingSends {
         }
         let place = Place(self.next_place);
         self.next_place += 1;
-        self.sends.push_back(WaitingSend {
+        self.sends.push_back(SendInLine {
             place,
             size: header.size.get().into(),
             waker: Some(waker.clone()),
@@ -86,8 +86,8 @@ impl WaitingSends {
 
     /// Wakes the sends for which `outbound` has room now.
     pub fn wake_fitting(&mut self, outbound: &Outbound) {
-        let mut room = Room::of(outbound);
-        let fitting = self.sends.iter_mut().take_while(|send| room.reserve(send.size));
+        let mut projected = ProjectedQueue::of(outbound);
+        let fitting = self.sends.iter_mut().take_while(|send| projected.reserve(send.size));
         fitting.filter_map(|send| send.waker.take()).for_each(Waker::wake);
     }
 
@@ -102,13 +102,13 @@ impl WaitingSends {
 }
 
 /// What a queue would hold with the frames that have been counted so far.
-struct Room<'a> {
+struct ProjectedQueue<'a> {
     outbound: &'a Outbound,
     frames: usize,
     bytes: u64,
 }
 
-impl<'a> Room<'a> {
+impl<'a> ProjectedQueue<'a> {
     fn of(outbound: &'a Outbound) -> Self {
         Self { outbound, frames: outbound.queued_frames(), bytes: outbound.queued_bytes() }
     }

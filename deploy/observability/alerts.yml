@@ -1,5 +1,5 @@
 # Prometheus alerts for the metrics of `replink serve --metrics`. docs/reference.md explains the metrics, and
-# docs/operating.md how to find a cause. Test the rules with `promtool test rules alerts_test.yml`.
+# docs/troubleshooting.md how to find a cause. Test the rules with `promtool test rules alerts_test.yml`.
 #
 # The rules suit a scrape interval of up to a minute. One sample then stands for a minute, so a shorter `for`
 # would fire on a single scrape that falls into a restart.

@@ -37,18 +37,32 @@ pub(super) fn check_own_file(replica: &Replica, file: &ConfigFile) -> Result<(),
     Err(Blocker::new(format!("replica {id} uses none of the keys in {path}"), hint))
 }
 
-/// Fails unless the keys tie at least one of the `files` to the `replicas`. The other files name the same cluster, so they count as its copies.
-pub(super) fn check_keys_are_in_use(files: &[ConfigFile], replicas: &[Replica]) -> Result<(), Blocker> {
-    let is_tied = |file| {
-        replicas.iter().any(|replica| !replica.has_only_other_keys(file))
-            || replicas.iter().all(|replica| is_late_copy(file, replica))
-    };
-    if files.iter().any(is_tied) {
-        return Ok(());
+/// Returns the indexes of the `files` that share no key with any replica. Fails unless something shows that each is only a stale copy.
+pub(super) fn stale_copies(files: &[ConfigFile], replicas: &[Replica]) -> Result<Vec<usize>, Blocker> {
+    let is_current = |file: &ConfigFile| replicas.iter().any(|replica| !replica.has_only_other_keys(file));
+    let current: Vec<_> = files.iter().filter(|file| is_current(file)).collect();
+    let mut copies = Vec::new();
+    for (index, file) in files.iter().enumerate().filter(|(_, file)| !is_current(file)) {
+        let is_copy = if current.is_empty() {
+            replicas.iter().all(|replica| is_late_copy(file, replica))
+        } else {
+            current.iter().any(|current| may_share_replicas(file, current))
+        };
+        if !is_copy {
+            let problem = format!("no replica at --metrics uses any of the keys in {}", file.path.display());
+            return Err(Blocker::new(problem, OTHER_KEYS_HINT));
+        }
+        copies.push(index);
     }
-    let paths: Vec<_> = files.iter().map(|file| file.path.display().to_string()).collect();
-    let problem = format!("no replica at --metrics uses any of the keys in {}", paths.join(", "));
-    Err(Blocker::new(problem, OTHER_KEYS_HINT))
+    Ok(copies)
+}
+
+/// Returns whether two files list a common address, or one of them has no roster.
+fn may_share_replicas(first: &ConfigFile, second: &ConfigFile) -> bool {
+    let (first, second) = (&first.config.nodes, &second.config.nodes);
+    first.is_empty()
+        || second.is_empty()
+        || first.iter().any(|node| second.iter().any(|other| node.address == other.address))
 }
 
 /// Returns a warning for each replica that reports another cluster than the `files`.

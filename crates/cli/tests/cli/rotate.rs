@@ -733,9 +733,17 @@ fn a_stale_copy_is_updated_alone_or_beside_the_replicas_file() {
         if !is_alone {
             command.arg("--config").arg(cluster.config());
         }
-        assert_code(&finish(&mut command), 0, "done");
+        let rotated = finish(&mut command);
+        assert_code(&rotated, 0, "updated as a stale copy");
+        assert!(!rotated.stdout.contains("delete"), "the replicas may use the name of the copy's key");
         assert!(!fs::read_to_string(&copy).unwrap().contains("cluster.key"));
     }
+
+    // The file of a cluster with the same name and other addresses is no copy.
+    fs::write(&copy, Cluster::of(free_addresses(1)).toml("orders", OLD, LINK)).unwrap();
+    let mut command = rotation(&copy, &cluster.path("new.key"), &metrics);
+    assert_code(&finish(command.arg("--config").arg(cluster.config())), 4, "uses any of the keys in");
+    assert!(!fs::read_to_string(&copy).unwrap().contains("new.key"));
 }
 
 #[test]

@@ -5,6 +5,9 @@
 
 use replink_handshake::SECRET_LEN_MIN;
 
+/// The longest part of a name such as `db01-use1-2027q1`, or of a UUID.
+const SHORT_PART_MAX: usize = 12;
+
 /// Returns whether `text` looks like the content of a key file or a pair file, and not like its path.
 pub(super) fn is_misplaced_secret(text: &str) -> bool {
     if text.len() < SECRET_LEN_MIN {
@@ -16,15 +19,13 @@ pub(super) fn is_misplaced_secret(text: &str) -> bool {
     if text.contains('\n') || is_hex || (is_base64 && text.ends_with('=')) {
         return true;
     }
-    if text.contains('/') {
-        // Base64 has slashes too. But it has capitals, and hardly ever a directory such as `etc`.
-        let is_word = |part: &str| part.len() >= 3 && part.chars().all(|char| char.is_ascii_lowercase());
-        return is_base64
-            && text.contains(char::is_uppercase)
-            && !text.split('/').any(is_word)
-            && is_scrambled(text);
-    }
-    !text.contains('.') && is_scrambled(text)
+    // Base64 has these separators too, but they hardly ever enclose a word, or leave only short parts.
+    let parts = || text.split(['/', '-', '_']);
+    let is_word = |part: &str| part.len() >= 3 && part.chars().all(|char| char.is_ascii_lowercase());
+    let is_name =
+        text.contains('.') || parts().any(is_word) || parts().all(|part| part.len() <= SHORT_PART_MAX);
+    let is_in_directory = text.contains('/') && !(is_base64 && text.contains(char::is_uppercase));
+    !is_name && !is_in_directory && is_scrambled(text)
 }
 
 /// Returns whether `text` switches to a capital, or between letters and digits, at every fourth character or more often. Random text does so at almost
@@ -65,6 +66,9 @@ mod tests {
     fn paths_are_no_secrets() {
         for path in [
             "cafe",
+            "replink-key-3f8a1c52-7d94-4b06-a2e1-c95d08b7f643",
+            "k8s-ec2-use1-az2-db01-s3cr3t-2027q1",
+            &format!("key-{HEX}"),
             "orders-production-cluster-2027-q1-secret",
             "OrdersProductionClusterSharedSecret2027",
             "/Users/Shared/Orders2/ClusterSecretKey",

@@ -71,7 +71,7 @@ use super::{Config, ConfigErrors};
 /// keys, which could be secrets under a misspelled name. This type wipes its strings on drop, but the
 /// deserializer's copies are out of its reach, so prefer `shared_secret_file`.
 ///
-/// A generated secret in place of a path is hidden too, but a passphrase there looks like a file's name. If a key file has a random name and no
+/// A secret in place of a path is hidden too if it is hexadecimal, as from `replink keygen`, or padded Base64. Other random letters and digits usually are. A passphrase, or a password with punctuation, can pass for a file's name. If a key file has a random name and no
 /// extension, begin its path with `./`.
 ///
 /// **figment and config-rs quote the line of a syntax error,** with any secret on it. Remove that line before you print their errors.

@@ -71,10 +71,10 @@ pub(crate) struct Options {
     /// The most rounds that include the distance workload
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u16).range(1..))]
     distance_rounds: u16,
-    /// The measured time of a contender in one round on loopback, which is divided into turns. Busy lanes and light traffic get ten times as long
+    /// The measured time of a contender in one round on loopback, which is divided into turns. Busy lanes get 24 times as long, and light traffic ten times
     #[arg(short, long, default_value = "125ms", value_parser = parse_duration)]
     pub(crate) window: Duration,
-    /// How long a contender runs on loopback before the next one does
+    /// How long a contender runs on loopback before the next one does. Busy lanes get a second
     #[arg(long, default_value = "25ms", value_parser = parse_duration)]
     pub(crate) turn: Duration,
     /// The length of a window of the bulk workload. Distance windows are twice as long

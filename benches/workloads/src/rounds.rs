@@ -21,6 +21,13 @@ const WARM_UP_MAX: Duration = Duration::from_millis(200);
 /// Light traffic gets this many times the usual window, so that it counts enough commits.
 const LIGHT_WINDOWS: u32 = 10;
 
+/// The turn of busy lanes. A busy link pings once a second (C-2), and all those pings fall due while its process is stopped. So each turn begins with
+/// the pings of a whole second, and must last that long to pay for them at their true rate.
+const BUSY_TURN: Duration = Duration::from_secs(1);
+
+/// Busy lanes get this many times the usual window, which by default makes three turns.
+const BUSY_WINDOWS: u32 = 24;
+
 /// The values of [`Job::tasks`] on a shared lane.
 const SENDING_TASKS: [u8; 4] = [0, 1, 2, 64];
 
@@ -162,8 +169,8 @@ fn plan_plaintext(options: &Options) -> Vec<Series> {
 
 /// Returns an empty series for each contender on `workload`.
 fn plan(options: &Options, workload: Workload) -> Vec<Series> {
-    // Busy lanes commit in bursts of one entry each, so a turn needs that many times as long to count enough bursts.
-    let lanes = u32::from(workload.shape().lanes);
+    let has_busy_lanes = workload.shape().lanes > 1;
+    let windows = if has_busy_lanes { BUSY_WINDOWS } else { 1 };
     let (warm_up, length) = match workload {
         _ if workload.shape().is_light => (options.window, options.window * LIGHT_WINDOWS),
         Workload::Stream { .. }
@@ -171,7 +178,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         | Workload::Quorum { .. }
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
-        | Workload::Handshake => (WARM_UP_MAX.min(options.window / 5), options.window * lanes),
+        | Workload::Handshake => (WARM_UP_MAX.min(options.window / 5), options.window * windows),
         // Congestion control needs longer to settle on a shaped link.
         Workload::Bulk { .. } => (options.shaped_window / 2, options.shaped_window),
         // By default, the warm-up lasts 16 round trips, in which the congestion and flow-control windows grow.
@@ -181,7 +188,13 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         Workload::Idle => (Duration::ZERO, options.idle),
     };
     // Light traffic has one turn, so that its CPU time and its rate count the same commits.
-    let turn = if workload.shape().is_light { length } else { length.min(options.turn * lanes) };
+    let turn = if workload.shape().is_light {
+        length
+    } else if has_busy_lanes {
+        length.min(BUSY_TURN)
+    } else {
+        length.min(options.turn)
+    };
     // A shaped link would drain while its process is stopped.
     let turn = workload.is_cpu_bound().then_some(turn);
     let tuning = options.tuning();

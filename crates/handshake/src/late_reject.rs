@@ -41,8 +41,8 @@ impl fmt::Display for PeerReject {
         match (self.status, self.authenticated) {
             (Status::POLICY_MISMATCH, true) => f.write_str(
                 "it requires a feature that this end does not offer; compare cluster.link.sealed, \
-                 cluster.link.forward_secrecy, cluster.link.post_quantum and cluster.link.lanes on both ends; if they \
-                 agree, it sent an introduction, which this end answers only after follow_log",
+                 cluster.link.forward_secrecy, cluster.link.post_quantum and cluster.link.lanes on both \
+                 ends; if they agree, it sent an introduction, which this end answers only after follow_log",
             )?,
             // An acceptor with authentication disabled has no key for a MAC (H-12).
             (Status::POLICY_MISMATCH, false) => {

@@ -90,7 +90,8 @@ impl Router {
                 Some(Err(refusal)) => try_reply(responder, &refusal.reply()),
             },
             Received::Join(request) => match self.roster_task() {
-                Some(task) => drop(task.joins.try_send(request)), // If the queue is full, the joiner retries.
+                // If the queue is full, the joiner retries.
+                Some(task) => drop(task.joins.try_send(request)),
                 None => return Some(Received::Join(request)),
             },
             Received::Removed(_) if self.roster_task().is_some() => {

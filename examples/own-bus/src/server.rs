@@ -94,7 +94,8 @@ impl Connector {
 
     fn pass_on(&self, link: Result<Option<DetachedLink>, Failure>) {
         match link {
-            Ok(Some(link)) => drop(self.to_worker.send(link)), // This fails only once the worker has stopped.
+            // This fails only once the worker has stopped.
+            Ok(Some(link)) => drop(self.to_worker.send(link)),
             Ok(None) => {}
             // The metrics have the cause. Anyone can make a handshake fail, so a line for each could flood the log.
             Err(failure) => tracing::debug!(replica = %self.replica, "no link: {failure}"),

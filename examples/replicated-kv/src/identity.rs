@@ -67,9 +67,9 @@ impl Identity {
                 let can_wait = !settings.may_found && file.listen.as_ref().is_some_and(Address::is_dialable);
                 if file.nodes.is_empty() && stored.log_id().is_none() && !can_wait {
                     return Err(format!(
-                        "{path} has no cluster.nodes and the log is empty; list the founding replicas for the first \
-                         start, or pass --join; if replica {replica} has lost its disk, keep its ID and add --join \
-                         MEMBER --advertise ITS_ADDRESS"
+                        "{path} has no cluster.nodes and the log is empty; list the founding replicas for \
+                         the first start, or pass --join; if replica {replica} has lost its disk, keep its \
+                         ID and add --join MEMBER --advertise ITS_ADDRESS"
                     )
                     .into());
                 }
@@ -85,8 +85,8 @@ impl Identity {
         warn_of_ignored_address(arguments, &file, replica, &stored);
         let roster = Roster::new(replica, &file, &stored).ok_or_else(|| {
             format!(
-                "{path} does not list replica {replica} and has no cluster.listen; set cluster.listen on a replica \
-                 that is joining the cluster"
+                "{path} does not list replica {replica} and has no cluster.listen; set cluster.listen on a \
+                 replica that is joining the cluster"
             )
         })?;
         let rosters =
@@ -119,8 +119,9 @@ fn warn_of_ignored_address(
     };
     if !is_same_address(logged, &given.to_string()) {
         tracing::warn!(
-            "replica {replica} is a member at {logged}, so it ignores {given} from {source}, and its peers still dial \
-             {logged}; to move one replica, remove it and join with an empty directory; to move all, restore a backup"
+            "replica {replica} is a member at {logged}, so it ignores {given} from {source}, and its peers \
+             still dial {logged}; to move one replica, remove it and join with an empty directory; to move \
+             all, restore a backup"
         );
     }
 }

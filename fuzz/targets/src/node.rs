@@ -349,7 +349,8 @@ impl Knobs {
         let sender = frame[wire::REPLICA];
         let is_link = !self.is_introduction(frame);
         let refused = [
-            (!v2 && !self.v1() && !anonymous, 6), // H-12: an unauthenticated Hello gets auth_required instead
+            // H-12: an unauthenticated Hello gets auth_required instead
+            (!v2 && !self.v1() && !anonymous, 6),
             (frame[wire::CLUSTER] != *CLUSTER, 2),
             (is_link && sender >= self.replica, 3),
             (is_link && !self.on_roster(sender), 8),

@@ -166,8 +166,8 @@ fn forward_secrecy_warning(links: &[Link]) -> Option<String> {
     let who =
         peers_where(links, |link| link.is_sealed == Some(true) && link.is_forward_secret == Some(false))?;
     Some(format!(
-        "links to {who} are sealed, but not forward-secret: anyone who obtains the secret can decrypt recorded \
-         traffic (set cluster.link.forward_secrecy on both ends)"
+        "links to {who} are sealed, but not forward-secret: anyone who obtains the secret can decrypt \
+         recorded traffic (set cluster.link.forward_secrecy on both ends)"
     ))
 }
 
@@ -202,8 +202,8 @@ fn peers_where(links: &[Link], is_selected: impl Fn(&Link) -> bool) -> Option<St
 }
 
 fn reload_warning(metrics: &ReplicaMetrics) -> Option<String> {
-    let warning = "the last reload FAILED, so the replica runs with its previous configuration, and may not restart; \
-                   its log has the reason";
+    let warning = "the last reload FAILED, so the replica runs with its previous configuration, and may not \
+                   restart; its log has the reason";
     (metrics.last_reload_successful == Some(false)).then(|| warning.to_owned())
 }
 
@@ -256,8 +256,8 @@ fn failing_links(links: &[Link]) -> impl Iterator<Item = String> {
         let (count, reason) = link.recent_losses.as_ref()?;
         let lane = which_lane(link, lanes, keeps_failing);
         Some(format!(
-            "the link to replica {}{lane} keeps failing: it was lost {count} times in the last 5 minutes, most recently \
-             as {}",
+            "the link to replica {}{lane} keeps failing: it was lost {count} times in the last 5 minutes, \
+             most recently as {}",
             link.peer,
             explain(reason)
         ))
@@ -271,7 +271,8 @@ fn silent_links(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
         let heard = ago(metrics.silence(link)?);
         let lane = which_lane(link, lanes, |link| metrics.silence(link).is_some());
         Some(format!(
-            "the link to replica {}{lane} is up, but silent: the peer was last heard {heard} ({SILENCE_CAUSES})",
+            "the link to replica {}{lane} is up, but silent: the peer was last heard {heard} \
+             ({SILENCE_CAUSES})",
             link.peer
         ))
     })
@@ -288,8 +289,8 @@ fn waiting_frames(links: &[Link]) -> impl Iterator<Item = String> {
         let ready = ago(long_frame_wait(link)?);
         let lane = which_lane(link, lanes, |link| long_frame_wait(link).is_some());
         Some(format!(
-            "this replica's server TAKES NO FRAMES from replica {}{lane}: one was ready {ready} (it has paused the lane, or \
-             takes no events; check its disk)",
+            "this replica's server TAKES NO FRAMES from replica {}{lane}: one was ready {ready} (it has \
+             paused the lane, or takes no events; check its disk)",
             link.peer
         ))
     })
@@ -418,7 +419,8 @@ fn problem(metrics: &ReplicaMetrics, link: &Link) -> String {
         };
         let advice = advice(&refused.reason).map(|advice| format!(" ({advice})")).unwrap_or_default();
         let keys = if Status::UNKNOWN_KEY.name() == Some(&refused.reason) {
-            "; compare \"key offered\" in the status of both ends, because a replica keeps its key until a reload or a restart"
+            "; compare \"key offered\" in the status of both ends, because a replica keeps its key until a \
+             reload or a restart"
         } else {
             ""
         };
@@ -433,8 +435,8 @@ fn problem(metrics: &ReplicaMetrics, link: &Link) -> String {
         parts.join("; ")
     } else if may_have_dialed {
         format!(
-            "no attempt is known to be from it; connections from anywhere that have failed or were turned away: {}; \
-             see its status, and this replica's log",
+            "no attempt is known to be from it; connections from anywhere that have failed or were turned \
+             away: {}; see its status, and this replica's log",
             metrics.failed_connections
         )
     } else {
@@ -447,8 +449,8 @@ fn unfinished_advice(reason: &str) -> Option<&'static str> {
     match reason {
         "unfinished" => Some("it has not answered this replica's challenge; see its status"),
         "kem_unfinished" => Some(
-            "in the ML-KEM exchange; one end is overloaded, or the path's MTU is below 1,280 bytes and the network \
-             drops larger packets",
+            "in the ML-KEM exchange; one end is overloaded, or the path's MTU is below 1,280 bytes and the \
+             network drops larger packets",
         ),
         _ => None,
     }

@@ -154,12 +154,12 @@ impl fmt::Display for Deprecation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Encryption => {
-                "cluster.link.encryption = \"off\" is deprecated and does not turn encryption off: every sealed \
-                 link is encrypted, and cluster.link.sealed controls that; remove the key"
+                "cluster.link.encryption = \"off\" is deprecated and does not turn encryption off: every \
+                 sealed link is encrypted, and cluster.link.sealed controls that; remove the key"
             }
             Self::RenewAfter => {
-                "cluster.link.renew_after is deprecated and has no effect: sealed links renew their keys every \
-                 1024 records; remove the key"
+                "cluster.link.renew_after is deprecated and has no effect: sealed links renew their keys \
+                 every 1024 records; remove the key"
             }
             Self::DailyHeartbeat => {
                 "cluster.link.heartbeat_interval = \"24h\" is deprecated and runs as \"12h\", because the \
@@ -266,22 +266,23 @@ impl fmt::Display for SecretRemark {
                 };
                 write!(
                     f,
-                    "INSECURE: the secret of {source} looks like {kind}, and that text itself is used as the \
-                     secret, so anyone who sees or guesses it can impersonate a replica; {remedy}"
+                    "INSECURE: the secret of {source} looks like {kind}, and that text itself is used as \
+                     the secret, so anyone who sees or guesses it can impersonate a replica; {remedy}"
                 )
             }
             Self::Flawed { source, flaw } => write!(
                 f,
-                "the secret of {source} {flaw}, which changes the key; correct it, unless it is the same on all \
-                 replicas"
+                "the secret of {source} {flaw}, which changes the key; correct it, unless it is the same on \
+                 all replicas"
             ),
             Self::LoosePermissions { file, mode, read_only_mount } => {
                 let (file, access) = (path_text(file), access_text(*mode));
                 write!(f, "{file} holds a secret and is {access} (mode {mode:04o}); ")?;
                 if *read_only_mount {
                     f.write_str(
-                        "the mount is read-only, so run chmod g-w,o= on the source file, or set mode 0400 or \
-                         0440 where the mount is defined (defaultMode in Kubernetes, mode in Docker Swarm)",
+                        "the mount is read-only, so run chmod g-w,o= on the source file, or set mode 0400 \
+                         or 0440 where the mount is defined (defaultMode in Kubernetes, mode in Docker \
+                         Swarm)",
                     )
                 } else {
                     write!(f, "run chmod g-w,o= {file}")
@@ -289,8 +290,8 @@ impl fmt::Display for SecretRemark {
             }
             Self::ForeignOwner { file, owner } => write!(
                 f,
-                "{file} holds a secret and belongs to user {owner}, who can read and replace it; unless that is \
-                 intended, give it to root or to the user that runs the replica: chown USER {file}",
+                "{file} holds a secret and belongs to user {owner}, who can read and replace it; unless \
+                 that is intended, give it to root or to the user that runs the replica: chown USER {file}",
                 file = path_text(file)
             ),
         }

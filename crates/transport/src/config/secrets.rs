@@ -412,8 +412,8 @@ impl KeyLoader<'_> {
                 "remove the space or invisible character at the start or end of the path".to_owned()
             }
             SecretFileError::Unreadable(_) if credential_name(written).is_some() => {
-                "must name a credential that the unit passes with LoadCredential=; a file from a directory is \
-                 named ID_FILE, and systemd loads a new file only at a restart"
+                "must name a credential that the unit passes with LoadCredential=; a file from a directory \
+                 is named ID_FILE, and systemd loads a new file only at a restart"
                     .to_owned()
             }
             SecretFileError::Unreadable(_) if written.starts_with(['~', '%']) || written.contains('$') => {

@@ -179,9 +179,9 @@ impl fmt::Display for SecurityWarning {
                  cluster.auth.enabled = true",
             ),
             Self::Migrating => f.write_str(
-                "this replica is migrating: it accepts peers without a key, so anyone who can reach the port \
-                 can impersonate a replica that has no authenticated link; remove cluster.auth.migrating once \
-                 all replicas have a key",
+                "this replica is migrating: it accepts peers without a key, so anyone who can reach the \
+                 port can impersonate a replica that has no authenticated link; remove \
+                 cluster.auth.migrating once all replicas have a key",
             ),
             Self::Version1Accepted => f.write_str(
                 "version 1 peers are accepted: only their ids and nonces are authenticated; set \
@@ -193,14 +193,13 @@ impl fmt::Display for SecurityWarning {
             ),
             Self::PublicUnsealed { address } => write!(
                 f,
-                "{address} is a public address, and sealing is not required: an attacker on the network path \
-                 can read and modify the frames of an unsealed link; set cluster.link.sealed = \"required\", or \
-                 use an encrypted tunnel"
+                "{address} is a public address, and sealing is not required: an attacker on the network \
+                 path can read and modify the frames of an unsealed link; set cluster.link.sealed = \
+                 \"required\", or use an encrypted tunnel"
             ),
             Self::SealedNotForwardSecret => f.write_str(
                 "sealed links have no forward secrecy: anyone who has the secret, or obtains it later, can \
-                 decrypt recorded traffic; set \
-                 cluster.link.forward_secrecy = \"optional\"",
+                 decrypt recorded traffic; set cluster.link.forward_secrecy = \"optional\"",
             ),
             Self::OwnReleaseNotTaken { release } => write!(
                 f,
@@ -208,8 +207,8 @@ impl fmt::Display for SecurityWarning {
                  configuration reject each other; add it to the range"
             ),
             Self::ReleasesUnchecked => f.write_str(
-                "cluster.releases is not enforced for version 1 peers or unauthenticated peers, which send no \
-                 release; require authentication and version 2 to enforce it",
+                "cluster.releases is not enforced for version 1 peers or unauthenticated peers, which send \
+                 no release; require authentication and version 2 to enforce it",
             ),
             Self::SourceOfAnotherFamily { source, replica } => write!(
                 f,
@@ -244,13 +243,14 @@ impl fmt::Display for SecurityWarning {
             ),
             Self::FlawedName { key, flaw } => write!(
                 f,
-                "{key} {flaw}, and replicas connect only if it matches byte for byte; correct it, unless it is \
-                 the same on all replicas"
+                "{key} {flaw}, and replicas connect only if it matches byte for byte; correct it, unless it \
+                 is the same on all replicas"
             ),
             Self::HostNameMismatch { host_name, replica, address } => write!(
                 f,
-                "the host name {host_name:?} makes this replica {replica}, whose address {address} seems to be \
-                 another machine's; number cluster.nodes like the hosts, or set cluster.replica_id to a number"
+                "the host name {host_name:?} makes this replica {replica}, whose address {address} seems to \
+                 be another machine's; number cluster.nodes like the hosts, or set cluster.replica_id to a \
+                 number"
             ),
             Self::Deprecated(deprecation) => deprecation.fmt(f),
             Self::Ignored(warning) => warning.fmt(f),
@@ -264,8 +264,8 @@ impl fmt::Display for SecurityWarning {
                 let were = if *links == 1 { "link was" } else { "links were" };
                 write!(
                     f,
-                    "{links} {were} made with key {key}, which is not the offered one; removing the \
-                     key renews the links that use it, and each old link ends once its frames have arrived"
+                    "{links} {were} made with key {key}, which is not the offered one; removing the key \
+                     renews the links that use it, and each old link ends once its frames have arrived"
                 )
             }
         }

@@ -80,7 +80,8 @@ fn dialed(scenario: &Scenario, state: &State) -> bool {
     scenario.links_of_dialers(state).all(|(index, dialing, answer)| {
         let both = scenario.acceptors.iter().zip(&state.acceptors);
         both.filter(|(acceptor, _)| scenario.is_intended(index, acceptor.replica)).any(|(_, accepting)| {
-            matches!(accepting, Accepting::Answered(hello, challenge, _) if (*hello, *challenge) == (dialing.hello, answer))
+            let Accepting::Answered(hello, challenge, _) = accepting else { return false };
+            (*hello, *challenge) == (dialing.hello, answer)
         })
     })
 }
@@ -89,7 +90,10 @@ fn refused(scenario: &Scenario, state: &State, version: u8) -> bool {
     let of_dialers = state.dialers.iter().enumerate().all(|(index, dialing)| {
         let Outcome::RejectReceived(_, received) = dialing.outcome else { return true };
         let sent_it = |accepting: &Accepting| {
-            matches!(accepting, Accepting::Answered(hello, _, Outcome::RejectSent(_, reject)) if (*hello, *reject) == (dialing.hello, received))
+            let Accepting::Answered(hello, _, Outcome::RejectSent(_, reject)) = accepting else {
+                return false;
+            };
+            (*hello, *reject) == (dialing.hello, received)
         };
         let is_claimed = dialing.hello.version == version && scenario.is_honest(scenario.dialers[index].to);
         !is_claimed || state.acceptors.iter().any(sent_it)

@@ -188,7 +188,8 @@ impl Worker {
                         ledger.check_disruption(format_args!("{at:?} got PeerDown({peer})"))?;
                     }
                 }
-                Received::Drained(_) if self.is_leaving => {} // A hand-off lowers the capacity of the queues.
+                // A hand-off lowers the capacity of the queues.
+                Received::Drained(_) if self.is_leaving => {}
                 other => return Err(format!("no queue was full, but {at:?} got {other:?}")),
             }
         }

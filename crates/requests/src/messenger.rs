@@ -59,12 +59,15 @@ const CATCH_UP_BATCHES: u32 = 64;
 /// number of shards, at each end. The messenger receives on all its lanes, and a reply uses the lane of its request. It
 /// sends all other items, of every class, on one *main lane*: the shard's [default lane](Shard::lane).
 ///
-/// | Setup | Result |
-/// |---|---|
-/// | As many lanes as shards, or more | Shard *i* sends on lane *i*, to shard *i* modulo the peer's number of shards. A shard that thereby receives from several shards of a peer gets each one's items in order. |
-/// | Several lanes, but more shards | A shard whose index is `lanes` or higher owns no link, and reaches no peer. |
-/// | One lane and several shards | [`Placement`](replink_transport::node::Placement) gives each peer to one shard, and only that shard reaches it. |
-/// | A move or a placement function has put the default lane on another shard | The main lane is the lowest lane that this shard owns, for as long as that link stays. Items arrive at the peer's shard that owns that lane. |
+/// - **As many lanes as shards, or more:** Shard *i* sends on lane *i*, to shard *i* modulo the peer's number
+///   of shards. A shard that thereby receives from several shards of a peer gets each one's items in order.
+/// - **Several lanes, but more shards:** A shard whose index is `lanes` or higher owns no link, and reaches
+///   no peer.
+/// - **One lane and several shards:** [`Placement`](replink_transport::node::Placement) gives each peer to
+///   one shard, and only that shard reaches it.
+/// - **A move or a placement function has put the default lane on another shard:** The main lane is the
+///   lowest lane that this shard owns, for as long as that link stays. Items arrive at the peer's shard that
+///   owns that lane.
 ///
 /// A peer is up while it has a main lane. If another shard owns the link instead, sending fails with `PeerDown`, and the
 /// error names that shard and `lanes`. A link that moves between shards counts as a reconnect at both ends.

@@ -328,12 +328,13 @@ impl Activity {
     ///
     /// The most generous allowance applies:
     ///
-    /// | Situation | Allowance |
-    /// |---|---|
-    /// | The link has moved | Time to answer a ping, from its adoption |
-    /// | The timeout has passed during a long absence of the owner, or while the machine may have been suspended | Time to answer a ping, from now |
-    /// | It has passed during a short absence | [`CONFIRMATION_WAIT`], in which the owner checks its sockets |
-    /// | The owner has seen it pass, and has been busy since | None, but only the observed silence is reported |
+    /// - **The link has moved:** Time to answer a ping, from its adoption.
+    /// - **The timeout has passed during a long absence of the owner, or while the machine may have been
+    ///   suspended:** Time to answer a ping, from now.
+    /// - **It has passed during a short absence:** [`CONFIRMATION_WAIT`], in which the owner checks its
+    ///   sockets.
+    /// - **The owner has seen it pass, and has been busy since:** None, but only the observed silence is
+    ///   reported.
     pub(super) fn assess_silence(
         &self,
         clocks: &[ShardClock],

@@ -1,11 +1,13 @@
 //! [`Summary`]: the facts by which the commands compare the data of replicas.
 //!
-//! | Word | Meaning |
-//! |---|---|
-//! | [history](crate::history) | The identity of one log. Every `restore` begins a new one. |
-//! | source | The backup or data directory from which `restore` has taken its data. |
-//! | move | A `restore --require-majority`, which takes a store to new addresses and must keep every acknowledged write. |
-//! | result | A data directory that `restore` has written. That of a move records its source in an [`Origin`]. |
+//! They use these words:
+//!
+//! - **[history](crate::history):** The identity of one log. Every `restore` begins a new one.
+//! - **source:** The backup or data directory from which `restore` has taken its data.
+//! - **move:** A `restore --require-majority`, which takes a store to new addresses and must keep every
+//!   acknowledged write.
+//! - **result:** A data directory that `restore` has written. That of a move records its source in an
+//!   [`Origin`].
 //!
 //! A move that stops halfway leaves some disks with the old history, and some with a result. The two methods of [`Summary`] let a second
 //! try compare those disks without losing a write.

@@ -29,13 +29,14 @@ use crate::internals::{Exact, cbor};
 ///
 /// A value arrives unchanged at a replica with the same types, or fails to encode. These fail:
 ///
-/// | Value | Remedy |
-/// |---|---|
-/// | `Some(None)`, `Some(())` and any other `Some` of a value that CBOR writes as `null` | Use an enum or a `bool`. |
-/// | In an internally tagged, untagged or flattened type: an `i128`, a `u128`, or a type with a separate text form, such as `IpAddr` | Use serde's default form of enums, or a string. |
-/// | An untagged variant whose data also fits an earlier variant | Reorder the variants, or tag them. |
-/// | An omitted field that has no default, or a field that `skip_deserializing` would reset | Add `#[serde(default)]`, or use `#[serde(skip)]`. |
-/// | Nesting deeper than 256 levels | Use a list. |
+/// - `Some(None)`, `Some(())` and any other `Some` of a value that CBOR writes as `null`. Use an enum or a
+///   `bool`.
+/// - In an internally tagged, untagged or flattened type: an `i128`, a `u128`, or a type with a separate text
+///   form, such as `IpAddr`. Use serde's default form of enums, or a string.
+/// - An untagged variant whose data also fits an earlier variant. Reorder the variants, or tag them.
+/// - An omitted field that has no default, or a field that `skip_deserializing` would reset. Add
+///   `#[serde(default)]`, or use `#[serde(skip)]`.
+/// - Nesting deeper than 256 levels. Use a list.
 ///
 /// The sender finds them by decoding its own payload, and logs a warning. It decodes when the value, or an element of one of its
 /// lists or maps, has a new combination of variants, fields and options. It decodes every value that has an internally tagged,

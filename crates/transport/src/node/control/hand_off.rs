@@ -11,11 +11,12 @@
 //!                v
 //! ```
 //!
-//! | Phase | The mesh | It ends when |
-//! |---|---|---|
-//! | `AwaitingHandshakes` | runs as usual | no peer may consider a link up whose handshake is unfinished here, or after a short time. The lanes of those that remain count as lost. |
-//! | `AwaitingLeftovers` | has had its links exported, and closes the *leftovers*, which cannot move | the last of those has finished or failed |
-//! | `Exporting` | has no link that matters to the successor | each shard has given up its links |
+//! - In `AwaitingHandshakes`, the mesh runs as usual. The phase ends when no peer may consider a link up
+//!   whose handshake is unfinished here, or after a short time. The lanes of those that remain count as lost.
+//! - In `AwaitingLeftovers`, the mesh has had its links exported, and closes the *leftovers*, which cannot
+//!   move. The phase ends when the last of those has finished or failed.
+//! - In `Exporting`, the mesh has no link that matters to the successor. The phase ends when each shard has
+//!   given up its links.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

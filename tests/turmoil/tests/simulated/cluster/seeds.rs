@@ -8,13 +8,14 @@
 //! answer late and abandon requests. The seed also chooses one or two lanes, renewals, and cuts. The default of 8 seeds covers each
 //! combination of those three. A failure names the seed and one of the rules in `tests/simulation/src/rules.rs`:
 //!
-//! | Rule | Check |
-//! |---|---|
-//! | 21 | Items arrive at most once and unchanged. Messages and requests arrive in the order of their first polls, even if the next poll is late. |
-//! | 22, 23 | The sender of a lost message gets `PeerDown`, and the receiver gets one at the gap. A run without cuts has none. |
-//! | 24, 25 | A request gets its own reply, every error has a cause in the run, and an incomplete stream ends with an error. No item arrives after an error whose `may_have_arrived` is false. |
-//! | 27 | Every call and every request handler ends. |
-//! | 26, 29 | At rest, all queues are empty. A shutdown then ends, with nothing undelivered. |
+//! - **Rule 21:** Items arrive at most once and unchanged. Messages and requests arrive in the order of their
+//!   first polls, even if the next poll is late.
+//! - **Rules 22, 23:** The sender of a lost message gets `PeerDown`, and the receiver gets one at the gap. A
+//!   run without cuts has none.
+//! - **Rules 24, 25:** A request gets its own reply, every error has a cause in the run, and an incomplete
+//!   stream ends with an error. No item arrives after an error whose `may_have_arrived` is false.
+//! - **Rule 27:** Every call and every request handler ends.
+//! - **Rules 26, 29:** At rest, all queues are empty. A shutdown then ends, with nothing undelivered.
 //!
 //! These runs have one thread, and no crashes, hand-offs or roster changes.
 

@@ -1,4 +1,5 @@
-//! Runs more tests at once than the machine has cores, because they mostly wait. `--test-threads` overrides this.
+//! Runs more tests at once than the machine has cores, because they mostly wait. `--test-threads` overrides
+//! this.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -1,5 +1,5 @@
-//! One of two replicas, which holds its link in the given way and returns each frame. `tests/compat/test_ways.py` links it with
-//! a released replica.
+//! One of two replicas, which holds its link in the given way and returns each frame.
+//! `tests/compat/test_ways.py` links it with a released replica.
 //!
 //! ```text
 //! compat-way CONFIG REPLICA_ID WAY

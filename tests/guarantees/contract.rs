@@ -3,7 +3,8 @@
 use crate::support::stage::Needs;
 use crate::ways::Way;
 
-/// One promise. Among the exemptions, `compio` stands for all of its three ways, and `node` for both `link_sender` and `queue_async`.
+/// One promise. Among the exemptions, `compio` stands for all of its three ways, and `node` for both
+/// `link_sender` and `queue_async`.
 pub(crate) struct Promise {
     /// The name of its scenario.
     pub(crate) name: &'static str,

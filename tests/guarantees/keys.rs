@@ -1,4 +1,5 @@
-//! Checks that each way applies every key of `[cluster.auth]` and `[cluster.link]`, or warns of it, unless it is for nodes only.
+//! Checks that each way applies every key of `[cluster.auth]` and `[cluster.link]`, or warns of it, unless it
+//! is for nodes only.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -36,21 +37,23 @@ const APPLIED: &[(&str, &str)] = &[
     ("link.heartbeat_timeout", "a_silent_peer_ends_the_link_and_a_waiting_send"),
 ];
 
-/// The limits of the send queue. `keep_alive` stays within any, because it holds one frame at a time, and an empty queue
-/// accepts any frame.
+/// The limits of the send queue. `keep_alive` stays within any, because it holds one frame at a time, and an
+/// empty queue accepts any frame.
 const QUEUE_LIMITS: [&str; 2] = ["link.send_queue_frames", "link.send_queue_bytes"];
 
-/// The keys that a node applies, and that the other ways warn of, each with the scenario that shows the warning.
+/// The keys that a node applies, and that the other ways warn of, each with the scenario that shows the
+/// warning.
 const WARNED_OF: &[(&str, &str)] = &[
     ("link.lanes", "a_lane_beyond_lanes_links_and_causes_one_warning"),
     ("link.link_max_age", "a_link_that_reaches_its_age_stays_up_and_causes_one_warning"),
 ];
 
-/// The keys about things that only a node has: shards, a loop that redials, and the cluster kit. The node's own tests cover them.
+/// The keys about things that only a node has: shards, a loop that redials, and the cluster kit. The node's
+/// own tests cover them.
 const FOR_NODES_ONLY: &[&str] = &["link.driver", "link.busy_poll", "link.reconnect_min", "link.bulk_rate"];
 
-/// It limits the pause between a node's dials. On compio, it is the least age at which a link is renewed, and sets how long a
-/// lane counts as down. The other ways have no use for it.
+/// It limits the pause between a node's dials. On compio, it is the least age at which a link is renewed, and
+/// sets how long a lane counts as down. The other ways have no use for it.
 const RECONNECT_MAX: &str = "link.reconnect_max";
 
 /// What one way does with the keys. A key comes with its scenario, if the contract has one for that way.

@@ -2,7 +2,8 @@
 //!
 //! - `contract.rs` lists the promises, and says which of them do not apply to a way, and why. Start there.
 //! - `scenarios/` has one function for each promise.
-//! - `ways/` has the traits that a scenario sees, and implements them for each way. A new runtime adds one file there.
+//! - `ways/` has the traits that a scenario sees, and implements them for each way. A new runtime adds one
+//!   file there.
 //! - `renewal/` has the promises that take two links to one peer.
 //! - `shapes/` rotates the key of a node whose server is slow in some way, on each runtime.
 //! - `pairings.rs` links each way with each other, and `compat_way.rs` links each with a release.

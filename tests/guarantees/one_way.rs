@@ -18,7 +18,8 @@ use crate::support::frames::{BULK, assert_same, frames};
 use crate::support::settings::{PATIENT, TIGHT};
 use crate::ways::compio::runtime;
 
-/// Such a link has no thread that writes by itself, so the server can make the sender and the duplicate take turns.
+/// Such a link has no thread that writes by itself, so the server can make the sender and the duplicate take
+/// turns.
 #[test]
 fn a_duplicate_writes_between_the_frames_of_an_unsealed_link_from_open() {
     with_watchdog(|| {

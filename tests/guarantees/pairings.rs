@@ -1,4 +1,5 @@
-//! Each way links with each other way. The scenarios of the contract all have the same peer, on blocking threads.
+//! Each way links with each other way. The scenarios of the contract all have the same peer, on blocking
+//! threads.
 
 use futures_lite::future::zip;
 use replink_tests::nodes::ClusterFixture;
@@ -59,7 +60,8 @@ fn link_up(ways: [Way; 2]) {
                 };
                 zip(sending, receiving).await.0.unwrap();
 
-                // This end may still have frames in its queue, so it keeps running until the peer has them all.
+                // This end may still have frames in its queue, so it keeps running until the peer has them
+                // all.
                 drop(is_done);
                 let _ = after_peer.await;
             });

@@ -82,7 +82,8 @@ fn config_rs_layers_the_environment_over_a_file() {
     }
 }
 
-/// Returns the settings that figment makes of `variables`, and those of config-rs with and without type guessing.
+/// Returns the settings that figment makes of `variables`, and those of config-rs with and without type
+/// guessing.
 fn from_variables(variables: &[(String, String)]) -> [ClusterSettings; 3] {
     // This is how figment's `Env` treats each variable.
     let figment = variables.iter().fold(Figment::new(), |figment, (name, value)| {

@@ -1,4 +1,5 @@
-//! Runs a test in a process of its own, so that it can change or count limits, threads, descriptors or the network.
+//! Runs a test in a process of its own, so that it can change or count limits, threads, descriptors or the
+//! network.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};

@@ -15,7 +15,8 @@ use std::time::Duration;
 /// The default time limit of a child. Some children are whole builds.
 pub const CHILD_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// The methods of [`Command`] that start a process, each in a group of its own. They fail as the originals do.
+/// The methods of [`Command`] that start a process, each in a group of its own. They fail as the originals
+/// do.
 #[allow(clippy::missing_errors_doc, reason = "the errors are those of `Command`")]
 pub trait Guard {
     /// Like [`Command::spawn`], with the time limit [`CHILD_TIME_MAX`].

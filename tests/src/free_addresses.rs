@@ -1,8 +1,8 @@
 //! Finds free listen addresses for processes that a test is about to start.
 //!
-//! All addresses are on 127.0.0.1, the only IPv4 loopback address of macOS, so concurrent test processes must divide its
-//! ports. A process claims a block of TCP ports by binding the UDP port with the block's first number. That lock works
-//! between users, and the kernel releases it however the process ends.
+//! All addresses are on 127.0.0.1, the only IPv4 loopback address of macOS, so concurrent test processes must
+//! divide its ports. A process claims a block of TCP ports by binding the UDP port with the block's first
+//! number. That lock works between users, and the kernel releases it however the process ends.
 
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::ops::Range;
@@ -18,7 +18,8 @@ const BLOCK_LEN: u16 = 100;
 
 /// Returns `count` addresses that are free and will stay free until the caller uses them.
 ///
-/// No address is given out again while this process lives, because its caller may be restarting a process on it.
+/// No address is given out again while this process lives, because its caller may be restarting a process on
+/// it.
 ///
 /// # Panics
 ///
@@ -57,7 +58,8 @@ impl ClaimedPorts {
 
     fn claim_block(&mut self) {
         let mut first_ports: Vec<_> = PORTS.step_by(BLOCK_LEN.into()).collect();
-        // Vary the first choice, because the children of a killed test process outlive its locks for a moment.
+        // Vary the first choice, because the children of a killed test process outlive its locks for a
+        // moment.
         let first_choice = process::id() as usize % first_ports.len();
         first_ports.rotate_left(first_choice);
         for first in first_ports {
@@ -73,7 +75,8 @@ impl ClaimedPorts {
 
 /// Frees the port of `listener` at once.
 ///
-/// Closing it is not enough: a child that another thread is starting holds a copy of each descriptor until its `exec`.
+/// Closing it is not enough: a child that another thread is starting holds a copy of each descriptor until
+/// its `exec`.
 fn release(listener: TcpListener) {
     // macOS refuses to shut down a listener.
     let _ = TcpStream::from(OwnedFd::from(listener)).shutdown(Shutdown::Both);

@@ -1,4 +1,5 @@
-//! Process statistics from `/proc`, which are `None` without `/proc`, and the signals that a process may meet.
+//! Process statistics from `/proc`, which are `None` without `/proc`, and the signals that a process may
+//! meet.
 
 use std::process::Command;
 use std::sync::mpsc::channel;
@@ -9,8 +10,8 @@ use replink_transport::internals::start_thread;
 use crate::children::Guard;
 use crate::shard_threads::wait_until;
 
-/// Runs `work` while this process is stopped and continued again and again, as by `cpulimit`. On Linux, that interrupts
-/// each socket call that has a timeout. Call it inside [`alone`](crate::alone::alone).
+/// Runs `work` while this process is stopped and continued again and again, as by `cpulimit`. On Linux, that
+/// interrupts each socket call that has a timeout. Call it inside [`alone`](crate::alone::alone).
 ///
 /// # Panics
 ///

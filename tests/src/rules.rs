@@ -21,7 +21,8 @@ pub fn defined() -> impl Iterator<Item = &'static str> {
     names.filter(|name| prefix(name).is_some())
 }
 
-/// Returns the byte offset and the name of each rule that `text` cites, whether or not a rule has that number.
+/// Returns the byte offset and the name of each rule that `text` cites, whether or not a rule has that
+/// number.
 pub fn cited(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let names = words(text).filter(|word| prefix(word).is_some_and(|prefix| PREFIXES.contains(prefix)));
     names.map(|name| (name.as_ptr().addr() - text.as_ptr().addr(), name))

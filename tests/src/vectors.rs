@@ -132,7 +132,8 @@ pub fn v2() -> Vec<VectorV2> {
     serde_json::from_str(include_str!("../vectors/handshake_v2.json")).unwrap()
 }
 
-/// Returns the messages and keys of a handshake with ML-KEM (K-6), by name. Its inputs are those of [`crate::fixtures`].
+/// Returns the messages and keys of a handshake with ML-KEM (K-6), by name. Its inputs are those of
+/// [`crate::fixtures`].
 pub fn hybrid() -> BTreeMap<&'static str, Vec<u8>> {
     let values: BTreeMap<&str, &str> =
         serde_json::from_str(include_str!("../vectors/handshake_hybrid.json")).unwrap();

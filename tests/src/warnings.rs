@@ -13,8 +13,9 @@ pub struct Warnings(Arc<Mutex<Vec<String>>>);
 
 impl Default for Warnings {
     fn default() -> Self {
-        // While only one subscriber exists, `tracing` asks the current thread's subscriber whether a call site is
-        // enabled and caches the answer. Another test's thread could then disable a warning for this test.
+        // While only one subscriber exists, `tracing` asks the current thread's subscriber whether a call
+        // site is enabled and caches the answer. Another test's thread could then disable a warning
+        // for this test.
         static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Warnings(Arc::default())));
         LazyLock::force(&SECOND);
         Self(Arc::default())

@@ -241,7 +241,8 @@ fn pair_with_many_links(driver: &str, heartbeat_interval: &str) -> [Replica; 2] 
     replicas
 }
 
-/// Sends a few frames on each of many links. Once they are idle, returns the most bytes that both nodes hold during several heartbeats.
+/// Sends a few frames on each of many links. Once they are idle, returns the most bytes that both nodes hold
+/// during several heartbeats.
 fn peak_memory_of_idle_links(driver: &str) -> isize {
     let before = HELD.get();
     let mut replicas = pair_with_many_links(driver, "50ms");
@@ -510,7 +511,8 @@ fn large_bodies_are_sent_without_copying() {
 #[test]
 #[ignore = "slow: .ci/run full runs it"]
 fn nodes_that_send_and_receive_allocate_nothing_per_frame() {
-    /// The allocations of one ping: for its timer, for its buffer, and for the frames that queue up behind it.
+    /// The allocations of one ping: for its timer, for its buffer, and for the frames that queue up behind
+    /// it.
     const PER_PING_MAX: usize = 16;
 
     for (shards, body_len) in [(1, 0), (1, 700), (2, 700), (1, 60_000), (1, 255 * 1024), (1, 1_000_000)] {
@@ -548,11 +550,11 @@ fn nodes_that_send_and_receive_allocate_nothing_per_frame() {
         let before: Vec<_> = handles.iter().map(|handle| handle.stats().links[0]).collect();
         let start = Instant::now();
         let counted = counted(|| (0..rounds).for_each(|_| round(50)));
-        // Each node pings at most every 900 ms, because it may send a ping slightly before it is due. Two more cover the
-        // rounding, and a ping that was already in flight when the count began.
+        // Each node pings at most every 900 ms, because it may send a ping slightly before it is due. Two
+        // more cover the rounding, and a ping that was already in flight when the count began.
         let pings_max = handles.len() * (usize::try_from(start.elapsed().as_millis() / 900).unwrap() + 2);
-        // While the socket is slow, queued headers accumulate and occasionally need another chunk. The bodies need
-        // no allocation.
+        // While the socket is slow, queued headers accumulate and occasionally need another chunk. The bodies
+        // need no allocation.
         let chunks_max = if body_len <= 60_000 { 0 } else { rounds / 2 };
         assert!(
             counted.largest <= 64 * 1024 && counted.allocations <= pings_max * PER_PING_MAX + chunks_max,

@@ -100,7 +100,8 @@ fn nothing_is_left_of_ephemeral_secrets() {
     });
 }
 
-/// `ss` lives only within one call, so no scan can see it in use. The session key shows that the oracle has the right one.
+/// `ss` lives only within one call, so no scan can see it in use. The session key shows that the oracle has
+/// the right one.
 #[test]
 fn nothing_is_left_of_ml_kem() {
     alone(None, || {

@@ -17,7 +17,8 @@ pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(50);
 /// 1 Gbit/s.
 const NANOS_PER_BYTE: u64 = 8;
 
-/// The bottleneck drops a packet that would wait longer than this. Its queue holds one bandwidth-delay product.
+/// The bottleneck drops a packet that would wait longer than this. Its queue holds one bandwidth-delay
+/// product.
 const QUEUE_TIME_MAX: Duration = ROUND_TRIP;
 
 /// The largest IP packet, with the header that describes its offloads.

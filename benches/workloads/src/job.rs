@@ -18,7 +18,8 @@ pub(crate) struct Job {
     /// The length of each [turn](crate::turns), or `None` if the window runs without a pause.
     pub(crate) turn: Option<Duration>,
     pub(crate) tuning: Tuning,
-    /// The tasks that await `queue_async` in a [`Workload::SharedLane`]. With none, the shard's own task calls `queue`.
+    /// The tasks that await `queue_async` in a [`Workload::SharedLane`]. With none, the shard's own task
+    /// calls `queue`.
     #[serde(default)]
     pub(crate) tasks: u8,
 }
@@ -39,7 +40,8 @@ impl Job {
         }
     }
 
-    /// Returns whether both jobs have the same workload and, unless it is idle, the same base for their ratios.
+    /// Returns whether both jobs have the same workload and, unless it is idle, the same base for their
+    /// ratios.
     pub(crate) fn is_compared_with(&self, other: &Self) -> bool {
         self.workload == other.workload && (self.base() == other.base() || self.workload == Workload::Idle)
     }
@@ -76,13 +78,14 @@ impl Provider {
     }
 }
 
-/// The traffic of a window. Sizes count payload bytes. Each message also carries 8 bytes for its sequence number,
-/// or a frame's header.
+/// The traffic of a window. Sizes count payload bytes. Each message also carries 8 bytes for its sequence
+/// number, or a frame's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Workload {
     /// One end sends messages to the other as fast as possible.
     Stream { size: usize },
-    /// The same from [several tasks](Job::tasks) on one lane of a node. They begin before the link is up, so they all have to wait at first.
+    /// The same from [several tasks](Job::tasks) on one lane of a node. They begin before the link is up, so
+    /// they all have to wait at first.
     SharedLane { size: usize },
     /// A leader replicates entries to its followers, with at most `in_flight` of them uncommitted.
     Quorum {
@@ -99,9 +102,11 @@ pub(crate) enum Workload {
     Handshake,
     /// One end makes a small request every millisecond, while its bulk transfers saturate a shaped link.
     Bulk { lanes: u16 },
-    /// An endless reply in parts of `size` crosses the delay line. tokio-rustls sends a stream of such messages.
+    /// An endless reply in parts of `size` crosses the delay line. tokio-rustls sends a stream of such
+    /// messages.
     DistantReply { size: usize },
-    /// [`Bulk`](Self::Bulk) across the delay line. replink has one lane, and tokio-rustls has two connections.
+    /// [`Bulk`](Self::Bulk) across the delay line. replink has one lane, and tokio-rustls has two
+    /// connections.
     DistantBulk,
     /// Two replicas keep [`IDLE_LINKS`] links up, and send only heartbeats.
     Idle,
@@ -117,7 +122,8 @@ impl Workload {
         )
     }
 
-    /// Returns the figure by which contenders are compared. Light traffic has a fixed rate, so it counts the commits per second of CPU time.
+    /// Returns the figure by which contenders are compared. Light traffic has a fixed rate, so it counts the
+    /// commits per second of CPU time.
     pub(crate) fn merit(self) -> fn(&Outcome) -> f64 {
         if self.shape().is_light { |outcome| outcome.rate / outcome.cores } else { |outcome| outcome.rate }
     }
@@ -174,15 +180,19 @@ impl Workload {
 #[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
 pub(crate) struct Shape {
     pub(crate) followers: u8,
-    /// The links to each follower. Each lane commits entries of its own, as one of many consensus groups would.
+    /// The links to each follower. Each lane commits entries of its own, as one of many consensus groups
+    /// would.
     pub(crate) lanes: u16,
-    /// Whether each replica passes the frames that it receives to a second task, which does all of its sending.
+    /// Whether each replica passes the frames that it receives to a second task, which does all of its
+    /// sending.
     pub(crate) has_second_task: bool,
     /// Whether a follower syncs each entry to a disk before it answers.
     pub(crate) syncs: bool,
-    /// Whether the leader shares the core of its followers. The time that another core needs to wake up then hides no cost.
+    /// Whether the leader shares the core of its followers. The time that another core needs to wake up then
+    /// hides no cost.
     pub(crate) is_on_one_core: bool,
-    /// Whether the leader waits for all acknowledgements, and then for [`LIGHT_PAUSE`], before it proposes again.
+    /// Whether the leader waits for all acknowledgements, and then for [`LIGHT_PAUSE`], before it proposes
+    /// again.
     pub(crate) is_light: bool,
 }
 
@@ -261,7 +271,8 @@ pub(crate) enum Contender {
     FramedLink,
     /// The tuned tokio-rustls, with the same frames as `framed-link`
     TokioTls,
-    /// The same rustls with direct writes. The faster of the two is the base of `tokio-shard` and `framed-link`
+    /// The same rustls with direct writes. The faster of the two is the base of `tokio-shard` and
+    /// `framed-link`
     TokioTlsDirect,
     /// Unencrypted TCP on tokio, with the same frames and direct writes
     TokioTcp,

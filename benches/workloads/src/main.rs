@@ -2,10 +2,12 @@
 //!
 //! A *window* is one measurement of one contender on one workload. Each window runs in a child process of its
 //! own, so that no contender inherits another's heap, threads or sockets. A *round* runs every window once.
-//! On loopback, the windows that a ratio compares take short `turns`, so a slowdown of the machine affects both sides.
+//! On loopback, the windows that a ratio compares take short `turns`, so a slowdown of the machine affects
+//! both sides.
 //!
 //! The parent process runs `rounds`. It passes a [`job::Job`] to each child, which runs `window` and prints a
-//! [`job::Outcome`]. The parent then prints the `report`, and can write it to `pages`, draw a `chart` and save the `results`.
+//! [`job::Outcome`]. The parent then prints the `report`, and can write it to `pages`, draw a `chart` and
+//! save the `results`.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
 #![allow(clippy::cast_precision_loss, reason = "measurements are approximate")]

@@ -17,8 +17,8 @@ pub(crate) static METER: Meter = Meter {
     latencies: Mutex::new(Vec::new()),
 };
 
-/// With several commits or requests in flight, one in this many is timed, which keeps the cost of timing low. It is
-/// prime so that the samples do not follow a batch size.
+/// With several commits or requests in flight, one in this many is timed, which keeps the cost of timing low.
+/// It is prime so that the samples do not follow a batch size.
 const SAMPLE_INTERVAL: u64 = 7;
 
 /// Returns whether to time the commit or request with the number `sequence`.
@@ -49,7 +49,8 @@ impl Meter {
         self.progress.0.load(Relaxed)
     }
 
-    /// Adds one to the progress. Only one thread at a time may call this, which saves an atomic read-modify-write.
+    /// Adds one to the progress. Only one thread at a time may call this, which saves an atomic
+    /// read-modify-write.
     #[inline]
     pub(crate) fn advance(&self) {
         self.progress.0.store(self.progress() + 1, Relaxed);
@@ -80,7 +81,8 @@ impl Meter {
         self.resumed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a commit or a reply. While recording, also records the time since `start`, unless that includes a pause.
+    /// Counts a commit or a reply. While recording, also records the time since `start`, unless that includes
+    /// a pause.
     #[inline]
     pub(crate) fn complete(&self, start: Option<Instant>) {
         // On a multi-thread runtime, several callers complete requests at the same time.

@@ -25,8 +25,8 @@ pub(crate) enum End {
 /// The token bucket on each end's device.
 const SHAPER: &str = "tbf rate 1000mbit burst 128kb latency 5ms";
 
-/// Both constructors leave the calling thread in the receiver's namespace. Without root, the process must have only
-/// one thread.
+/// Both constructors leave the calling thread in the receiver's namespace. Without root, the process must
+/// have only one thread.
 pub(crate) struct ShapedLink {
     /// Indexed by [`End`].
     namespaces: [File; 2],

@@ -8,7 +8,8 @@ use clap::{ArgAction, Parser, ValueEnum, value_parser};
 use crate::headlines::PLAINTEXT;
 use crate::job::{BUSY_LANES, Contender, Driver, Provider, Shape, Tuning, Workload};
 
-/// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their size.
+/// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their
+/// size.
 const SIZE_MAX: usize = 1 << 20;
 
 /// The options that concern only a run that measures.
@@ -49,10 +50,12 @@ pub(crate) struct Options {
                          async-threads,rustls-threads,tonic,tonic-stream,quinn,tcp"
     )]
     pub(crate) contenders: Vec<Contender>,
-    /// The libraries that encrypt for rustls. tonic, quinn and the workloads on a shaped link use only the first
+    /// The libraries that encrypt for rustls. tonic, quinn and the workloads on a shaped link use only the
+    /// first
     #[arg(long, value_delimiter = ',', default_values_t = Provider::BUILT.to_vec(), value_enum)]
     pub(crate) providers: Vec<Provider>,
-    /// Message sizes [default: 0,64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 128 for shapes and one-core, 4KiB,64KiB for distance]
+    /// Message sizes [default: 0,64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 128 for shapes and
+    /// one-core, 4KiB,64KiB for distance]
     #[arg(short, long, value_delimiter = ',', value_parser = parse_size)]
     sizes: Vec<usize>,
     /// Uncommitted entries in the quorum and shapes workloads, and unanswered requests or round trips.
@@ -71,7 +74,8 @@ pub(crate) struct Options {
     /// The most rounds that include the distance workload
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u16).range(1..))]
     distance_rounds: u16,
-    /// The measured time of a contender in one round on loopback, which is divided into turns. Busy lanes get 24 times as long, and light traffic ten times
+    /// The measured time of a contender in one round on loopback, which is divided into turns. Busy lanes
+    /// get 24 times as long, and light traffic ten times
     #[arg(short, long, default_value = "125ms", value_parser = parse_duration)]
     pub(crate) window: Duration,
     /// How long a contender runs on loopback before the next one does. Busy lanes get a second
@@ -89,7 +93,8 @@ pub(crate) struct Options {
     /// Sets replink's `driver`. The async API cannot use `io_uring`
     #[arg(long)]
     driver: Option<Driver>,
-    /// Sets replink's `busy_poll`, for example to 200us. It has no effect on compio or a multi-thread runtime
+    /// Sets replink's `busy_poll`, for example to 200us. It has no effect on compio or a multi-thread
+    /// runtime
     #[arg(long, value_parser = parse_duration)]
     busy_poll: Option<Duration>,
     /// Leaves ML-KEM out of the handshake workload, for replink and for TLS
@@ -113,7 +118,8 @@ pub(crate) struct Options {
     /// Reports a saved run, after measuring the selected cells again with that run's settings
     #[arg(long, value_name = "FILE", conflicts_with = "load", conflicts_with_all = SETTINGS)]
     pub(crate) rerun: Option<PathBuf>,
-    /// Lists the ratios of the README's table, and others on loopback, that differ by more than 10 % between two saved runs
+    /// Lists the ratios of the README's table, and others on loopback, that differ by more than 10 % between
+    /// two saved runs
     #[arg(long, value_names = ["FILE", "FILE"], num_args = 2, action = ArgAction::Set, exclusive = true)]
     pub(crate) compare: Vec<PathBuf>,
     /// Runs one window. The parent process passes this to its children
@@ -130,10 +136,11 @@ enum Kind {
     Stream,
     /// Quorum commits over loopback
     Quorum,
-    /// Commits of frames with more followers, with a second task that sends, on ten busy lanes of one core, and under light traffic.
-    /// Also streams from several tasks on one lane
+    /// Commits of frames with more followers, with a second task that sends, on ten busy lanes of one core,
+    /// and under light traffic. Also streams from several tasks on one lane
     Shapes,
-    /// Single commits of frames with all replicas on one core, also with followers that sync a file in `TMPDIR`
+    /// Single commits of frames with all replicas on one core, also with followers that sync a file in
+    /// `TMPDIR`
     OneCore,
     /// Two streams and two kinds of commit, of fixed sizes, on links without encryption and against raw TCP
     Plaintext,

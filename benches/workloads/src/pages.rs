@@ -1,6 +1,7 @@
 //! Writes sections of the report into Markdown pages.
 //!
-//! A page marks the place of a section with the lines `<!-- workloads: NAME -->` and `<!-- workloads: end -->`.
+//! A page marks the place of a section with the lines `<!-- workloads: NAME -->` and `<!-- workloads: end
+//! -->`.
 
 use std::fs;
 use std::path::Path;
@@ -12,8 +13,8 @@ use crate::report::Section;
 const START: &str = "<!-- workloads: ";
 const END: &str = "<!-- workloads: end -->";
 
-/// Replaces every marked section of the page at `path`. Changes nothing if one of them was not measured, so that a page
-/// never mixes two runs.
+/// Replaces every marked section of the page at `path`. Changes nothing if one of them was not measured, so
+/// that a page never mixes two runs.
 pub(crate) fn update(path: &Path, sections: &[Section]) -> Result<()> {
     let update = || -> Result<()> { Ok(fs::write(path, fill(&fs::read_to_string(path)?, sections)?)?) };
     update().with_context(|| format!("cannot update {}", path.display()))

@@ -59,7 +59,8 @@ impl Quorum {
         self.votes.is_empty()
     }
 
-    /// Returns the number of entries that `follower` has acknowledged, which is the next one's sequence number.
+    /// Returns the number of entries that `follower` has acknowledged, which is the next one's sequence
+    /// number.
     #[inline]
     pub(crate) fn acknowledged(&self, follower: usize) -> u64 {
         self.acknowledged[follower]

@@ -1,4 +1,5 @@
-//! Compares each contender with its *base*, which is usually the fastest rustls of its workload and kind of runtime.
+//! Compares each contender with its *base*, which is usually the fastest rustls of its workload and kind of
+//! runtime.
 
 use std::{iter, ptr};
 
@@ -7,7 +8,8 @@ use replink_benches::Spread;
 use crate::job::{Contender, Job, Outcome, Provider, Workload};
 use crate::results::Series;
 
-/// Returns whether `series` can be the base of ratios. The untuned tokio-rustls can only if the tuned one was not measured.
+/// Returns whether `series` can be the base of ratios. The untuned tokio-rustls can only if the tuned one was
+/// not measured.
 fn is_base(series: &Series, all: &[Series]) -> bool {
     match series.job.contender {
         contender if series.job.tuning.is_plaintext => contender.has_raw_frames(),
@@ -48,10 +50,11 @@ pub(crate) fn of_rate(contender: Contender, workload: Workload, all: &[Series]) 
     of(series, all, |outcome| outcome.rate)
 }
 
-/// Compares `series` with the base that has the highest median merit. Returns `None` for that base itself, and if no base
-/// was measured.
+/// Compares `series` with the base that has the highest median merit. Returns `None` for that base itself,
+/// and if no base was measured.
 ///
-/// Each ratio pairs two windows of one round. The ratio of two medians could pair a fast spell of the machine with a slow one.
+/// Each ratio pairs two windows of one round. The ratio of two medians could pair a fast spell of the machine
+/// with a slow one.
 pub(crate) fn of(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<Spread> {
     let merit = |series: &Series| series.median(series.job.workload.merit());
     let bases = all.iter().filter(|other| other.job.is_compared_with(&series.job) && is_base(other, all));

@@ -22,8 +22,8 @@ pub(crate) struct Section {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rows {
     All,
-    /// One row has the fastest setup of rustls in each column, and only a base has a rate. A ratio is a median over the rounds, so it
-    /// need not match the quotient of two median rates.
+    /// One row has the fastest setup of rustls in each column, and only a base has a rate. A ratio is a
+    /// median over the rounds, so it need not match the quotient of two median rates.
     Published,
 }
 

@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::{Job, Outcome, Tuning};
 
-/// Keeps glibc from returning freed memory to the kernel. rustls frees its records after each batch, and would take page faults for
-/// the next. Setting the first threshold stops the second from adapting, so that gets its maximum.
+/// Keeps glibc from returning freed memory to the kernel. rustls frees its records after each batch, and
+/// would take page faults for the next. Setting the first threshold stops the second from adapting, so that
+/// gets its maximum.
 const NO_TRIMMING: &str = "glibc.malloc.trim_threshold=268435456:glibc.malloc.mmap_threshold=33554432";
 
-/// Keeps glibc's `memcpy` from using `rep movsb`. On AMD Zen 3, that instruction is so slow for the copies in rustls that
-/// the ratios of streams would favor replink by up to 1.8 times.
+/// Keeps glibc's `memcpy` from using `rep movsb`. On AMD Zen 3, that instruction is so slow for the copies in
+/// rustls that the ratios of streams would favor replink by up to 1.8 times.
 const AMD_TUNABLES: &str = "glibc.cpu.x86_rep_movsb_threshold=100000000";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,7 +63,8 @@ impl Series {
 pub(crate) struct Machine {
     /// Names the CPU, the number of cores and the kernel.
     pub(crate) description: String,
-    /// The value of `GLIBC_TUNABLES` for every window that measures speed. The caller's own value takes precedence.
+    /// The value of `GLIBC_TUNABLES` for every window that measures speed. The caller's own value takes
+    /// precedence.
     pub(crate) glibc_tunables: Option<String>,
 }
 

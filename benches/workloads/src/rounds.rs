@@ -21,8 +21,9 @@ const WARM_UP_MAX: Duration = Duration::from_millis(200);
 /// Light traffic gets this many times the usual window, so that it counts enough commits.
 const LIGHT_WINDOWS: u32 = 10;
 
-/// The turn of busy lanes. A busy link pings once a second (C-2), and all those pings fall due while its process is stopped. So each turn begins with
-/// the pings of a whole second, and must last that long to pay for them at their true rate.
+/// The turn of busy lanes. A busy link pings once a second (C-2), and all those pings fall due while its
+/// process is stopped. So each turn begins with the pings of a whole second, and must last that long to pay
+/// for them at their true rate.
 const BUSY_TURN: Duration = Duration::from_secs(1);
 
 /// Busy lanes get this many times the usual window, which by default makes three turns.
@@ -124,7 +125,8 @@ impl<'a> Group<'a> {
         let run = if self.workload() == Workload::Idle { turns::overlap } else { turns::alternate };
         let mut best = run(&self.series, machine)?;
         for _ in 0..retries {
-            // Only loopback windows can be judged: the kernel's work for a shaped link is not charged to its process.
+            // Only loopback windows can be judged: the kernel's work for a shaped link is not charged to its
+            // process.
             if !self.workload().is_cpu_bound() || interference(&best) <= INTERFERENCE_MAX {
                 break;
             }
@@ -142,13 +144,15 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Returns the mean share of one core that other processes took. The kernel's ticks are too coarse to judge one window.
+/// Returns the mean share of one core that other processes took. The kernel's ticks are too coarse to judge
+/// one window.
 pub(crate) fn interference(outcomes: &[Outcome]) -> f64 {
     let sum: f64 = outcomes.iter().map(|outcome| outcome.interference).sum();
     (sum / outcomes.len() as f64).max(0.0)
 }
 
-/// Checks that a window can create the delay line. A child process tries it, because that changes its namespaces.
+/// Checks that a window can create the delay line. A child process tries it, because that changes its
+/// namespaces.
 fn probe_delay_line() -> Result<()> {
     let mut command = Command::new(env::current_exe().context("cannot find this program")?);
     let output = command.arg("--probe-delay-line").env("RUST_LIB_BACKTRACE", "0").output()?;
@@ -181,7 +185,8 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         | Workload::Handshake => (WARM_UP_MAX.min(options.window / 5), options.window * windows),
         // Congestion control needs longer to settle on a shaped link.
         Workload::Bulk { .. } => (options.shaped_window / 2, options.shaped_window),
-        // By default, the warm-up lasts 16 round trips, in which the congestion and flow-control windows grow.
+        // By default, the warm-up lasts 16 round trips, in which the congestion and flow-control windows
+        // grow.
         Workload::DistantReply { .. } | Workload::DistantBulk => {
             (options.shaped_window * 2, options.shaped_window * 2)
         }

@@ -19,8 +19,8 @@ const CALLING_THREAD: Pid = Pid::from_raw(0);
 /// The worker threads of each multi-thread runtime.
 const WORKERS: usize = 2;
 
-/// Gives each end a core, and an address on loopback or on a shaped link. Multi-thread runtimes are not pinned: they
-/// share all cores.
+/// Gives each end a core, and an address on loopback or on a shaped link. Multi-thread runtimes are not
+/// pinned: they share all cores.
 #[derive(Clone)]
 pub(crate) struct Testbed {
     /// Indexed by [`End`].
@@ -30,8 +30,8 @@ pub(crate) struct Testbed {
 }
 
 impl Testbed {
-    /// Uses the first two cores that the process may run on. The ends share the first if there is no second, or if
-    /// `job` asks for that.
+    /// Uses the first two cores that the process may run on. The ends share the first if there is no second,
+    /// or if `job` asks for that.
     pub(crate) fn new(link: Option<ShapedLink>, job: Job) -> Result<Self> {
         let allowed = sched_getaffinity(CALLING_THREAD)?;
         let cores: Vec<_> = (0..CpuSet::count()).filter(|&core| allowed.is_set(core) == Ok(true)).collect();
@@ -63,8 +63,8 @@ impl Testbed {
         thread::spawn(move || exit_on_error(testbed.enter(end).and_then(|()| work())));
     }
 
-    /// Like [`spawn`](Self::spawn), as a task on a new tokio runtime. A task is cheaper to wake than the future of
-    /// `block_on`.
+    /// Like [`spawn`](Self::spawn), as a task on a new tokio runtime. A task is cheaper to wake than the
+    /// future of `block_on`.
     pub(crate) fn spawn_async(&self, end: End, work: impl Future<Output = Result<()>> + Send + 'static) {
         let mut builder =
             if self.is_multi_thread { Builder::new_multi_thread() } else { Builder::new_current_thread() };

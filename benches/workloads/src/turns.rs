@@ -1,8 +1,8 @@
 //! Runs windows in child processes, of which only one runs at a time.
 //!
-//! A child stops itself with `SIGSTOP` before each turn, and the parent continues the children one after another. A
-//! slowdown of the machine that outlasts a few turns therefore affects all of them alike. A child that takes no turns
-//! simply runs to its end.
+//! A child stops itself with `SIGSTOP` before each turn, and the parent continues the children one after
+//! another. A slowdown of the machine that outlasts a few turns therefore affects all of them alike. A child
+//! that takes no turns simply runs to its end.
 
 use std::env;
 use std::os::unix::process::parent_id;

@@ -64,7 +64,8 @@ pub struct Comparison {
     pub ratio: Ratio,
     /// The sealed link's value relative to the unsealed link's. `None` in results for the unsealed link.
     pub to_unsealed: Option<Ratio>,
-    /// CPU seconds per 10⁹ bytes for both ends together, relative to raw TCP. Set only in throughput results.
+    /// CPU seconds per 10⁹ bytes for both ends together, relative to raw TCP. Set only in throughput
+    /// results.
     pub cpu_seconds_per_gigabyte: Option<Ratio>,
 }
 

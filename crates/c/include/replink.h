@@ -578,20 +578,19 @@ enum ReplinkStatus replink_node_address(const struct ReplinkNode *node, char *te
  * Starts the node with `count` shards, and writes them to the array `shards`. The caller owns the shards,
  * and must poll each one, always from the same thread. This consumes `node`, even on failure.
  *
- * Returns `INVALID_ARGUMENT` unless `count` is 1 to 65535, and `SYSTEM` if the process lacks the memory or the
- * file descriptors for that many shards.
+ * Returns `INVALID_ARGUMENT` unless `count` is 1 to 65535, and `SYSTEM` if the process lacks the memory or
+ * the file descriptors for that many shards.
  *
- * The node starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not polled. A
- * daemon must therefore fork before this call. A child that is forked later must not use or free the node,
- * whose links belong to the parent, and must end with `exec` or `_exit`.
+ * The node starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not
+ * polled. A daemon must therefore fork before this call. A child that is forked later must not use or free
+ * the node, whose links belong to the parent, and must end with `exec` or `_exit`.
  *
  * Unless that child calls `exec` at once, it must first close the descriptors that it has inherited, with
- * `close_range(3, ~0U, 0)` or with ranges around those that it needs. The node has its own descriptors for the port and the
- * links. A child that keeps them holds the port after the server has crashed, so the server cannot restart.
+ * `close_range(3, ~0U, 0)` or with ranges around those that it needs. The node has its own descriptors for
+ * the port and the links. A child that keeps them holds the port after the server has crashed, so the server
+ * cannot restart.
  */
-enum ReplinkStatus replink_node_start(struct ReplinkNode *node,
-                                      size_t count,
-                                      struct ReplinkShard **shards);
+enum ReplinkStatus replink_node_start(struct ReplinkNode *node, size_t count, struct ReplinkShard **shards);
 
 /**
  * Frees a node that was not started, and closes its port. Does nothing if `node` is null.
@@ -608,9 +607,10 @@ void replink_node_free(struct ReplinkNode *node);
 int32_t replink_shard_fd(const struct ReplinkShard *shard);
 
 /**
- * Returns how many milliseconds the caller may wait on the shard's descriptor, as a timeout for `epoll_wait`.
- * Call it from the polling thread, before every wait. It is never negative, because even an idle shard must be
- * polled now and then. Returns 0 if the shard has failed, so that the next poll reports the error.
+ * Returns how many milliseconds the caller may wait on the shard's descriptor, as a timeout for
+ * `epoll_wait`. Call it from the polling thread, before every wait. It is never negative, because even an
+ * idle shard must be polled now and then. Returns 0 if the shard has failed, so that the next poll reports
+ * the error.
  */
 int32_t replink_shard_timeout(const struct ReplinkShard *shard);
 
@@ -690,8 +690,8 @@ enum ReplinkStatus replink_header_init(const struct ReplinkHandle *handle,
                                        size_t body_len);
 
 /**
- * Queues a frame for `peer` on `lane`. Queued frames are written together, by the time the link's shard is next
- * polled. This is the usual way to send, and much faster than `replink_send` for many small frames.
+ * Queues a frame for `peer` on `lane`. Queued frames are written together, by the time the link's shard is
+ * next polled. This is the usual way to send, and much faster than `replink_send` for many small frames.
  *
  * If another thread polls that shard, it is woken. If the calling thread does, it is not; it learns of the
  * frame from `replink_shard_timeout`. If your loop has already computed its timeout when you queue outside a
@@ -772,11 +772,10 @@ enum ReplinkStatus replink_links(const struct ReplinkHandle *handle,
                                  void *user);
 
 /**
- * Returns whether the keys of the link with the id `link` also come from ML-KEM, so that its forward secrecy holds against a
- * quantum computer. Returns false if that link is not up, or if `handle` is null.
+ * Returns whether the keys of the link with the id `link` also come from ML-KEM, so that its forward secrecy
+ * holds against a quantum computer. Returns false if that link is not up, or if `handle` is null.
  */
-bool replink_link_is_post_quantum(const struct ReplinkHandle *handle,
-                                  uint64_t link);
+bool replink_link_is_post_quantum(const struct ReplinkHandle *handle, uint64_t link);
 
 /**
  * Sends log messages up to `level`, a `ReplinkLogLevel` value, to `callback` with `user`. If `callback` is

@@ -64,8 +64,8 @@ impl Body<'_> {
     ///
     /// # Safety
     ///
-    /// `memory` must be null or point to `len` bytes. They must stay unchanged while this value exists and, if
-    /// there is a `release`, until that is called. `release` must be callable from any thread.
+    /// `memory` must be null or point to `len` bytes. They must stay unchanged while this value exists and,
+    /// if there is a `release`, until that is called. `release` must be callable from any thread.
     pub(crate) unsafe fn new(
         memory: *const u8,
         len: usize,

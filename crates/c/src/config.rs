@@ -11,7 +11,8 @@ use replink_transport::mesh::{CommandPolicy, Role};
 use crate::pointers;
 use crate::status::{Failure, ReplinkStatus, guarded};
 
-/// The longest accepted path, in bytes: Linux's `PATH_MAX`. Every configuration error holds a copy of the path.
+/// The longest accepted path, in bytes: Linux's `PATH_MAX`. Every configuration error holds a copy of the
+/// path.
 const PATH_LEN_MAX: usize = 4096;
 
 /// A validated configuration, including its secrets.

@@ -131,8 +131,8 @@ pub unsafe extern "C" fn replink_header_init(
     })
 }
 
-/// Queues a frame for `peer` on `lane`. Queued frames are written together, by the time the link's shard is next
-/// polled. This is the usual way to send, and much faster than `replink_send` for many small frames.
+/// Queues a frame for `peer` on `lane`. Queued frames are written together, by the time the link's shard is
+/// next polled. This is the usual way to send, and much faster than `replink_send` for many small frames.
 ///
 /// If another thread polls that shard, it is woken. If the calling thread does, it is not; it learns of the
 /// frame from `replink_shard_timeout`. If your loop has already computed its timeout when you queue outside a

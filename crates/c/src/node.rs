@@ -143,16 +143,17 @@ pub unsafe extern "C" fn replink_node_address(
 /// Starts the node with `count` shards, and writes them to the array `shards`. The caller owns the shards,
 /// and must poll each one, always from the same thread. This consumes `node`, even on failure.
 ///
-/// Returns `INVALID_ARGUMENT` unless `count` is 1 to 65535, and `SYSTEM` if the process lacks the memory or the
-/// file descriptors for that many shards.
+/// Returns `INVALID_ARGUMENT` unless `count` is 1 to 65535, and `SYSTEM` if the process lacks the memory or
+/// the file descriptors for that many shards.
 ///
-/// The node starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not polled. A
-/// daemon must therefore fork before this call. A child that is forked later must not use or free the node,
-/// whose links belong to the parent, and must end with `exec` or `_exit`.
+/// The node starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not
+/// polled. A daemon must therefore fork before this call. A child that is forked later must not use or free
+/// the node, whose links belong to the parent, and must end with `exec` or `_exit`.
 ///
 /// Unless that child calls `exec` at once, it must first close the descriptors that it has inherited, with
-/// `close_range(3, ~0U, 0)` or with ranges around those that it needs. The node has its own descriptors for the port and the
-/// links. A child that keeps them holds the port after the server has crashed, so the server cannot restart.
+/// `close_range(3, ~0U, 0)` or with ranges around those that it needs. The node has its own descriptors for
+/// the port and the links. A child that keeps them holds the port after the server has crashed, so the server
+/// cannot restart.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_node_start(
     node: *mut ReplinkNode,

@@ -110,9 +110,10 @@ pub unsafe extern "C" fn replink_shard_fd(shard: *const ReplinkShard) -> i32 {
     })
 }
 
-/// Returns how many milliseconds the caller may wait on the shard's descriptor, as a timeout for `epoll_wait`.
-/// Call it from the polling thread, before every wait. It is never negative, because even an idle shard must be
-/// polled now and then. Returns 0 if the shard has failed, so that the next poll reports the error.
+/// Returns how many milliseconds the caller may wait on the shard's descriptor, as a timeout for
+/// `epoll_wait`. Call it from the polling thread, before every wait. It is never negative, because even an
+/// idle shard must be polled now and then. Returns 0 if the shard has failed, so that the next poll reports
+/// the error.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_shard_timeout(shard: *const ReplinkShard) -> i32 {
     guarded_or(0, || {

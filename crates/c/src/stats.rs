@@ -145,8 +145,8 @@ pub unsafe extern "C" fn replink_links(
     })
 }
 
-/// Returns whether the keys of the link with the id `link` also come from ML-KEM, so that its forward secrecy holds against a
-/// quantum computer. Returns false if that link is not up, or if `handle` is null.
+/// Returns whether the keys of the link with the id `link` also come from ML-KEM, so that its forward secrecy
+/// holds against a quantum computer. Returns false if that link is not up, or if `handle` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_link_is_post_quantum(handle: *const ReplinkHandle, link: u64) -> bool {
     let mut has_flag = false;

@@ -42,8 +42,8 @@ pub(crate) enum LogError {
 /// Installs the global subscriber and the panic hook. `REPLINK_LOG` or `RUST_LOG` overrides the `default`
 /// level.
 ///
-/// If the log's reader already sees the events of `serve` (`shows_events`), the lines that repeat an event are omitted,
-/// unless a variable sets the level.
+/// If the log's reader already sees the events of `serve` (`shows_events`), the lines that repeat an event
+/// are omitted, unless a variable sets the level.
 pub(crate) fn start(format: LogFormat, default: LevelFilter, shows_events: bool) -> Result<(), LogError> {
     let (filter, ignored) = match filter_from_environment(default) {
         Err(error @ LogError::Level { variable: RUST_LOG, .. }) => (None, Some(error)),

@@ -7,7 +7,8 @@ use replink_transport::frame::ReplicaId;
 
 use crate::arguments::OwnFile;
 
-/// Validates the values of `--node`. The loader would find the same mistakes, but report them as errors in the file.
+/// Validates the values of `--node`. The loader would find the same mistakes, but report them as errors in
+/// the file.
 pub(crate) fn check(nodes: &[NodeConfig]) -> Result<(), String> {
     for (index, NodeConfig { id, address, .. }) in nodes.iter().enumerate() {
         if !address.is_dialable() {

@@ -12,8 +12,9 @@ use signal_hook::{flag, iterator};
 /// Whether the handlers of [`emulate_default_actions`] are in effect.
 static IS_DEFAULT_ACTION: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
 
-/// Makes SIGINT and SIGTERM end this process, even if its parent had blocked them, or if it is process 1, as a container's
-/// entry point is. The kernel does not apply default signal actions to process 1, so it would ignore both.
+/// Makes SIGINT and SIGTERM end this process, even if its parent had blocked them, or if it is process 1, as
+/// a container's entry point is. The kernel does not apply default signal actions to process 1, so it would
+/// ignore both.
 pub(crate) fn emulate_default_actions() -> io::Result<()> {
     if std::process::id() == 1 {
         for signal in [SIGINT, SIGTERM] {

@@ -32,11 +32,13 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T>>>;
 /// | A `TcpStream`, a `UnixStream`, a pair of a reader and a writer, or another [`Splittable`] | `From`, which the calls of [`LinkEndpoint`](crate::LinkEndpoint) apply themselves |
 /// | A TLS session, such as compio's `TlsStream` or that of `futures-rustls` | [`Duplex::polled`] |
 ///
-/// A link always has a read in flight. So do not use `compio::io::util::Split`, whose reader locks out its writer.
+/// A link always has a read in flight. So do not use `compio::io::util::Split`, whose reader locks out its
+/// writer.
 ///
-/// Only a `TcpStream` counts as a socket. It alone can [move to another thread](crate::AsyncLink::detach). For a layer
-/// over a socket, use the calls that end in `_over`. They apply the limits of `[cluster.auth]` and the socket options, and notice a
-/// vanished host. For that, such a link keeps a second descriptor of the socket.
+/// Only a `TcpStream` counts as a socket. It alone can [move to another thread](crate::AsyncLink::detach).
+/// For a layer over a socket, use the calls that end in `_over`. They apply the limits of `[cluster.auth]`
+/// and the socket options, and notice a vanished host. For that, such a link keeps a second descriptor of the
+/// socket.
 pub struct Duplex {
     io: Rc<dyn Io>,
     socket: Option<TcpStream>,
@@ -56,7 +58,8 @@ trait Io {
 }
 
 impl Duplex {
-    /// Wraps a stream that has the traits of `futures-io`. TLS sessions cannot be split, but have those traits.
+    /// Wraps a stream that has the traits of `futures-io`. TLS sessions cannot be split, but have those
+    /// traits.
     pub fn polled(stream: impl futures_io::AsyncRead + futures_io::AsyncWrite + Unpin + 'static) -> Self {
         Self {
             io: Rc::new(Polled(RefCell::new(stream))),
@@ -66,8 +69,8 @@ impl Duplex {
         }
     }
 
-    /// Binds the handshake to the stream's TLS session, so that a proxy which terminates TLS is detected. Both ends must
-    /// do the same. Such a link is sealed only if `cluster.link.sealed` is `"required"`.
+    /// Binds the handshake to the stream's TLS session, so that a proxy which terminates TLS is detected.
+    /// Both ends must do the same. Such a link is sealed only if `cluster.link.sealed` is `"required"`.
     pub fn with_binding(self, binding: ChannelBinding) -> Self {
         Self { binding, ..self }
     }
@@ -139,8 +142,8 @@ impl fmt::Debug for Duplex {
     }
 }
 
-/// The two halves of a compio stream. Each operation owns its half while it runs. Dropping an operation loses the count of
-/// the bytes that it has transferred, so its half is never used again.
+/// The two halves of a compio stream. Each operation owns its half while it runs. Dropping an operation loses
+/// the count of the bytes that it has transferred, so its half is never used again.
 struct Halves<R, W> {
     reader: Cell<Option<R>>,
     writer: Cell<Option<W>>,
@@ -195,7 +198,8 @@ impl<S: futures_io::AsyncRead + futures_io::AsyncWrite + Unpin + 'static> Io for
             let reading =
                 poll_fn(|context| Pin::new(&mut *self.0.borrow_mut()).poll_read(context, room.space()));
             match reading.await {
-                // rustls reports a close without `close_notify` this way. The link has its own goodbye for that.
+                // rustls reports a close without `close_notify` this way. The link has its own goodbye for
+                // that.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => BufResult(Ok(0), room),
                 result => BufResult(result, room),
             }
@@ -231,8 +235,8 @@ fn not_connected() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }
 
-/// Gives a socket the mode that the current runtime needs. Before compio 0.19.2, `from_std` does not do that, and the first
-/// wait of the polling driver then blocks the thread.
+/// Gives a socket the mode that the current runtime needs. Before compio 0.19.2, `from_std` does not do that,
+/// and the first wait of the polling driver then blocks the thread.
 pub(crate) fn fit_to_driver(socket: std::net::TcpStream) -> io::Result<std::net::TcpStream> {
     if Runtime::with_current(|runtime| runtime.driver_type().is_polling()) {
         socket.set_nonblocking(true)?;

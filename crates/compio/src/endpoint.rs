@@ -34,12 +34,13 @@ use crate::{AsyncLink, Duplex};
 /// Create one for the process, and give each thread a clone. All clones share the configuration, the count of
 /// connections that have not authenticated yet, and the [statistics](Self::handle).
 ///
-/// The server decides which links exist. The replica with the lower id dials ([H-1](crate::transport::protocol#h-1)),
-/// and dials again when [a link is needed](Self::link_needed). So a second link can arrive from the same
-/// [replica and lane](AsyncLink::peer). [`with_renewal`](Self::with_renewal) says what to do with the two.
+/// The server decides which links exist. The replica with the lower id dials
+/// ([H-1](crate::transport::protocol#h-1)), and dials again when [a link is needed](Self::link_needed). So a
+/// second link can arrive from the same [replica and lane](AsyncLink::peer).
+/// [`with_renewal`](Self::with_renewal) says what to do with the two.
 ///
-/// `cluster.auth.handshake_timeout` bounds each call. Dropping a call closes its connection. The calls panic outside a
-/// compio runtime.
+/// `cluster.auth.handshake_timeout` bounds each call. Dropping a call closes its connection. The calls panic
+/// outside a compio runtime.
 #[derive(Clone)]
 pub struct LinkEndpoint {
     settings: Current,
@@ -78,39 +79,40 @@ impl LinkEndpoint {
         Self { memory: Some(memory), ..self }
     }
 
-    /// Makes the links of this value survive a retired key and `cluster.link.link_max_age`, with every frame in order
-    /// ([D-13](crate::transport::protocol#d-13)). Call it before you clone the endpoint.
+    /// Makes the links of this value survive a retired key and `cluster.link.link_max_age`, with every frame
+    /// in order ([D-13](crate::transport::protocol#d-13)). Call it before you clone the endpoint.
     ///
-    /// Such a link stays up until its replacement is, or for a few seconds if its key is retired and none comes. The server
-    /// has three duties:
+    /// Such a link stays up until its replacement is, or for a few seconds if its key is retired and none
+    /// comes. The server has three duties:
     ///
     /// 1. Dial whenever [`link_needed`](Self::link_needed) returns.
-    /// 2. Send on the newest link. The older one refuses frames from the moment at which the newer is up, and returns them in
-    ///    its errors. Send those on the newer one.
-    /// 3. If the newer link [is a renewal](AsyncLink::is_renewal), keep receiving the older one until it ends. The newer one
-    ///    delivers nothing before that, even if it is on another thread. If the older one is dead, it ends after
-    ///    `heartbeat_timeout`.
+    /// 2. Send on the newest link. The older one refuses frames from the moment at which the newer is up, and
+    ///    returns them in its errors. Send those on the newer one.
+    /// 3. If the newer link [is a renewal](AsyncLink::is_renewal), keep receiving the older one until it
+    ///    ends. The newer one delivers nothing before that, even if it is on another thread. If the older one
+    ///    is dead, it ends after `heartbeat_timeout`.
     ///
-    /// The older link drains for as long as it makes progress. If it loses frames, the newer one fails too, at both ends
-    /// ([R-3](crate::transport::protocol#r-3)). Only the dialer's `link_max_age` counts.
+    /// The older link drains for as long as it makes progress. If it loses frames, the newer one fails too,
+    /// at both ends ([R-3](crate::transport::protocol#r-3)). Only the dialer's `link_max_age` counts.
     ///
     /// Links of version 1, and those without a key, have no goodbye and are not renewed.
     ///
-    /// Without this call, a link on a retired key simply closes. A peer may still renew its link. So if a newer link has the same
-    /// `incarnation`, keep sending and receiving on the older one until it ends, and only then use the newer. The peer takes
-    /// nothing from the newer link before that, so a send on it could wait forever.
+    /// Without this call, a link on a retired key simply closes. A peer may still renew its link. So if a
+    /// newer link has the same `incarnation`, keep sending and receiving on the older one until it ends,
+    /// and only then use the newer. The peer takes nothing from the newer link before that, so a send on
+    /// it could wait forever.
     pub fn with_renewal(self) -> Self {
         Self { renews: true, ..self }
     }
 
-    /// Returns a handle that shows this endpoint's links, handshakes, keys and security findings, on any thread.
-    /// `replink-ops` serves it as metrics.
+    /// Returns a handle that shows this endpoint's links, handshakes, keys and security findings, on any
+    /// thread. `replink-ops` serves it as metrics.
     pub fn handle(&self) -> EndpointHandle {
         handle_of(Arc::clone(&self.registry))
     }
 
-    /// Waits until `peer` should be dialed: no link to it on that lane accepts frames, or the newest is due for
-    /// [renewal](Self::with_renewal). That link may be on any thread. The future may be dropped.
+    /// Waits until `peer` should be dialed: no link to it on that lane accepts frames, or the newest is due
+    /// for [renewal](Self::with_renewal). That link may be on any thread. The future may be dropped.
     ///
     /// This returns at once after a failed dial, so pause between two attempts.
     pub async fn link_needed(&self, peer: impl Into<DialTarget>) {
@@ -122,11 +124,11 @@ impl LinkEndpoint {
     /// Each link that the new configuration would not accept closes gracefully
     /// ([C-4](crate::transport::protocol#c-4)): with `key_retired` if its key is gone and it is not
     /// [renewed](Self::with_renewal), and with `operator` if its peer
-    /// is. The other links take over the new heartbeat. Limits and socket options apply only to new links. A handshake in
-    /// progress fails if the new configuration would not accept its link.
+    /// is. The other links take over the new heartbeat. Limits and socket options apply only to new links. A
+    /// handshake in progress fails if the new configuration would not accept its link.
     ///
-    /// A reload that drops the key of every link, removes most voters or changes this replica's own address is applied, and logs
-    /// a warning.
+    /// A reload that drops the key of every link, removes most voters or changes this replica's own address
+    /// is applied, and logs a warning.
     ///
     /// # Errors
     ///
@@ -146,13 +148,14 @@ impl LinkEndpoint {
         Ok(())
     }
 
-    /// Runs the acceptor's side of the handshake. Give each connection a task, so that a silent client delays no other.
+    /// Runs the acceptor's side of the handshake. Give each connection a task, so that a silent client delays
+    /// no other.
     ///
     /// Returns `None` after it has answered a probe, such as that of `replink probe`.
     ///
-    /// A `TcpStream` is closed unread if it is outside `cluster.auth.allow`, or beyond the limits on unauthenticated
-    /// connections. Other streams have no address. If the configuration sets one of those limits, the first such stream
-    /// causes a warning.
+    /// A `TcpStream` is closed unread if it is outside `cluster.auth.allow`, or beyond the limits on
+    /// unauthenticated connections. Other streams have no address. If the configuration sets one of those
+    /// limits, the first such stream causes a warning.
     ///
     /// # Errors
     ///
@@ -188,8 +191,8 @@ impl LinkEndpoint {
 
     /// Connects to each of `addresses` in turn, until one authenticates as `peer`.
     ///
-    /// Each address gets an equal share of the time. If the peer does not know the offered key, the next key is tried on
-    /// a new connection ([K-2](crate::transport::protocol#k-2)).
+    /// Each address gets an equal share of the time. If the peer does not know the offered key, the next key
+    /// is tried on a new connection ([K-2](crate::transport::protocol#k-2)).
     ///
     /// # Errors
     ///
@@ -244,8 +247,9 @@ impl LinkEndpoint {
 
     /// Runs the dialer's side of the handshake on a stream that is already connected to `peer`.
     ///
-    /// One connection can offer only one key. If the peer refuses it, connect and call again, on any clone of this endpoint.
-    /// That call [falls back](Dialing::on) as [`dial`](Self::dial) would have, unless a reload comes between.
+    /// One connection can offer only one key. If the peer refuses it, connect and call again, on any clone of
+    /// this endpoint. That call [falls back](Dialing::on) as [`dial`](Self::dial) would have, unless a
+    /// reload comes between.
     ///
     /// # Errors
     ///

@@ -12,7 +12,8 @@ use replink_transport::memory::ReceiveMemory;
 use crate::Duplex;
 use crate::sys::{Batch, Room};
 
-/// The most bytes in one read. A handshake frame needs 256; the rest speeds up discarding a rejected peer's input.
+/// The most bytes in one read. A handshake frame needs 256; the rest speeds up discarding a rejected peer's
+/// input.
 const READ_MAX: usize = 512;
 
 /// Performs the I/O that `exchange` asks for, until it finishes or needs a connection or an answer.

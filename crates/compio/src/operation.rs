@@ -39,8 +39,8 @@ impl<T> Drop for Operation<'_, T> {
 
 /// Makes room for a cancellation in the runtime's submission queue.
 ///
-/// compio drops a cancellation if that queue is full. The operation would then last until its peer acts, and keep the socket
-/// open.
+/// compio drops a cancellation if that queue is full. The operation would then last until its peer acts, and
+/// keep the socket open.
 #[cold]
 pub(crate) fn prepare_cancellation() {
     if let Some(runtime) = Runtime::try_current()

@@ -54,7 +54,8 @@ impl HandshakeFrameError {
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// [F-1](crate::protocol#f-1): `size` below 256 or above the frame limit; checked before a body byte is read.
+    /// [F-1](crate::protocol#f-1): `size` below 256 or above the frame limit; checked before a body byte is
+    /// read.
     #[error("frame announces {found} bytes; it must have at least 256 and at most {limit}")]
     Size {
         /// The `size` field, in bytes.

@@ -59,7 +59,6 @@ mod version;
 /// [H-11]: #h-11
 /// [H-12]: #h-12
 /// [K-3]: #k-3
-///
 #[doc = include_str!("protocol.md")]
 ///
 #[doc = include_str!("cluster-protocol.md")]

@@ -7,7 +7,8 @@ use core::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[expect(clippy::exhaustive_enums, reason = "callers must handle every version, including any added later")]
 pub enum Version {
-    /// The interoperability profile: no flags, no session key, no control frames ([H-13](crate::protocol#h-13)).
+    /// The interoperability profile: no flags, no session key, no control frames
+    /// ([H-13](crate::protocol#h-13)).
     V1,
     /// The whole transcript is authenticated ([H-5](crate::protocol#h-5)).
     V2,

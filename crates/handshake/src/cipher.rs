@@ -1,15 +1,16 @@
 //! The cipher of one record: AEGIS-128X2 (S-2).
 //!
 //! A computed tag never leaves this module as a value. It is written into the outgoing record, or the cipher
-//! compares it with the received one in constant time. So no caller has a tag that it could compare with `==`.
+//! compares it with the received one in constant time. So no caller has a tag that it could compare with
+//! `==`.
 
 use aegis::aegis128x2::Aegis128X2;
 
 /// The size of an authentication tag.
 pub(crate) const TAG_LEN: usize = 16;
 
-/// The longest record that is copied and then processed in place, with one call. The incremental interface needs no
-/// copy, but it moves its 448-byte state several times and then wipes it byte by byte.
+/// The longest record that is copied and then processed in place, with one call. The incremental interface
+/// needs no copy, but it moves its 448-byte state several times and then wipes it byte by byte.
 const IN_PLACE_MAX: usize = 2048;
 
 /// The key and the nonce of one record.
@@ -45,7 +46,8 @@ impl Cipher {
         }
     }
 
-    /// Decrypts `ciphertext` into `plaintext`, which must be equally long. Zeroes it if `tag` does not verify.
+    /// Decrypts `ciphertext` into `plaintext`, which must be equally long. Zeroes it if `tag` does not
+    /// verify.
     #[inline]
     pub(crate) fn open(
         &self,

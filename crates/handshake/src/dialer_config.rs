@@ -83,14 +83,16 @@ impl DialTarget {
         Self { key_index, ..self }
     }
 
-    /// Offers to continue the `newest` link of the lane. The caller must then follow [R-2](crate::protocol#r-2) and
-    /// [R-3](crate::protocol#r-3). A node and `replink-compio` call this themselves.
+    /// Offers to continue the `newest` link of the lane. The caller must then follow
+    /// [R-2](crate::protocol#r-2) and [R-3](crate::protocol#r-3). A node and `replink-compio` call this
+    /// themselves.
     pub fn renewing(self, newest: NewestLink) -> Self {
         Self { newest: Some(newest), ..self }
     }
 
-    /// Lets the dialer offer [`POST_QUANTUM`](replink_frame::Flags::POST_QUANTUM). The caller must then answer the Challenge
-    /// with [`AwaitChallenge::advance`](crate::AwaitChallenge::advance). `replink-transport` calls this itself.
+    /// Lets the dialer offer [`POST_QUANTUM`](replink_frame::Flags::POST_QUANTUM). The caller must then
+    /// answer the Challenge with [`AwaitChallenge::advance`](crate::AwaitChallenge::advance).
+    /// `replink-transport` calls this itself.
     pub fn hybrid(self) -> Self {
         Self { is_hybrid: true, ..self }
     }

@@ -18,8 +18,8 @@ use crate::{
     Sending, Session,
 };
 
-/// Runs the dialer's side on `link`, without authentication. The link is up as soon as the Hello is sent. A refusal
-/// arrives as a late reject ([H-9](crate::protocol#h-9)).
+/// Runs the dialer's side on `link`, without authentication. The link is up as soon as the Hello is sent. A
+/// refusal arrives as a late reject ([H-9](crate::protocol#h-9)).
 ///
 /// # Errors
 ///

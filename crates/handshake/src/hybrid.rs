@@ -1,7 +1,8 @@
 //! The two KEM records that follow the Finish if `POST_QUANTUM` is selected (K-6).
 //!
-//! The acceptor sends an ML-KEM key and the dialer a ciphertext, so the dialer still writes last and has its link first.
-//! Both ends are authenticated by then. Neither gets a [`Session`] before the shared secret is part of its key.
+//! The acceptor sends an ML-KEM key and the dialer a ciphertext, so the dialer still writes last and has its
+//! link first. Both ends are authenticated by then. Neither gets a [`Session`] before the shared secret is
+//! part of its key.
 //!
 //! ```text
 //! dialer:    AwaitChallenge ──Finish──► AwaitKemKey ──ciphertext──► Authenticated
@@ -71,7 +72,8 @@ impl<L> AwaitKemKey<L> {
         &mut self.link
     }
 
-    /// Runs X25519 now instead of in [`Self::receive`]. Call this once the Finish is sent, so that both ends compute at the same time.
+    /// Runs X25519 now instead of in [`Self::receive`]. Call this once the Finish is sent, so that both ends
+    /// compute at the same time.
     pub fn prepare(&mut self) {
         self.first = Some(self.take_first());
     }
@@ -81,18 +83,20 @@ impl<L> AwaitKemKey<L> {
         first.expect("only version 2 has flags")
     }
 
-    /// Returns whether `received` holds the acceptor's whole answer: a KEM record, or a late reject, which begins with four zeros
-    /// ([H-9](crate::protocol#h-9)).
+    /// Returns whether `received` holds the acceptor's whole answer: a KEM record, or a late reject, which
+    /// begins with four zeros ([H-9](crate::protocol#h-9)).
     pub fn is_complete(received: &[u8]) -> bool {
         let is_reject = received.starts_with(&[0; RECORD_HEAD_LEN]);
         received.len() >= if is_reject { HEADER_SIZE } else { KEM_KEY_RECORD_LEN }
     }
 
-    /// Processes the acceptor's answer. Returns the link and the record that the caller must send before any frame.
+    /// Processes the acceptor's answer. Returns the link and the record that the caller must send before any
+    /// frame.
     ///
     /// # Errors
     ///
-    /// Returns [`DialError::Rejected`] for a late reject, and [`DialError::KemRecord`] for any other invalid answer.
+    /// Returns [`DialError::Rejected`] for a late reject, and [`DialError::KemRecord`] for any other invalid
+    /// answer.
     pub fn receive(
         mut self,
         answer: &[u8],

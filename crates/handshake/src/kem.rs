@@ -21,7 +21,8 @@ pub(crate) const CIPHERTEXT_LEN: usize = 1088;
 pub struct KemSeed(Box<Zeroizing<[u8; 64]>>);
 
 impl KemSeed {
-    /// Copies 64 random bytes. They must be independent of the X25519 private key, which a quantum computer can recover.
+    /// Copies 64 random bytes. They must be independent of the X25519 private key, which a quantum computer
+    /// can recover.
     pub fn new(bytes: &[u8; 64]) -> Self {
         let mut seed = Box::new(Zeroizing::new([0; 64]));
         seed.copy_from_slice(bytes);
@@ -35,7 +36,8 @@ impl KemSeed {
         (PrivateKey(private), public)
     }
 
-    /// Returns a shared secret and its ciphertext, or `None` if `key` fails the check of FIPS 203, section 7.2.
+    /// Returns a shared secret and its ciphertext, or `None` if `key` fails the check of FIPS 203, section
+    /// 7.2.
     pub(crate) fn encapsulate(self, key: &[u8; KEY_LEN]) -> Option<(KeyBytes, [u8; CIPHERTEXT_LEN])> {
         let key = EncapsulationKey::<MlKem768>::new(key.into()).ok()?;
         let message: &[u8; 32] = self.0.first_chunk().expect("a seed has 64 bytes");

@@ -1,6 +1,7 @@
 //! The MACs and key derivations of the handshake (H-4, H-5, H-7, K-4) and of tickets.
 //!
-//! These functions leave copies of keys on the stack. Call them inside [`with_stack_wipe`](crate::key_bytes::with_stack_wipe).
+//! These functions leave copies of keys on the stack. Call them inside
+//! [`with_stack_wipe`](crate::key_bytes::with_stack_wipe).
 
 use blake3::Hasher;
 use replink_frame::{Challenge, ClusterId, Finish, Hello, ReplicaId};

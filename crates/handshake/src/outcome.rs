@@ -35,7 +35,8 @@ impl<L> Authenticated<L> {
         Self { predecessor, ..self }
     }
 
-    /// Returns the link that both ends have named, if this one is a named renewal ([R-2](crate::protocol#r-2)).
+    /// Returns the link that both ends have named, if this one is a named renewal
+    /// ([R-2](crate::protocol#r-2)).
     pub fn predecessor(&self) -> Option<LinkName> {
         self.predecessor
     }

@@ -60,7 +60,8 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Creates a peer on lane 0 with no features, for tests. Real values come from [`Authenticated::peer`](crate::Authenticated::peer).
+    /// Creates a peer on lane 0 with no features, for tests. Real values come from
+    /// [`Authenticated::peer`](crate::Authenticated::peer).
     pub fn new(replica: ReplicaId, side: Side, version: Version, authentication: Authentication) -> Self {
         let flags = Flags::NONE;
         Self { replica, side, version, authentication, flags, release: 0, incarnation: 0, lane: 0 }

@@ -9,8 +9,8 @@ use crate::key_bytes::with_stack_wipe;
 use crate::mac::Direction;
 use crate::{App, Key};
 
-/// Identifies a version 2 link ([R-1](crate::protocol#r-1)). Only the two ends of one session have the same name, so two
-/// replicas with a man in the middle have different ones.
+/// Identifies a version 2 link ([R-1](crate::protocol#r-1)). Only the two ends of one session have the same
+/// name, so two replicas with a man in the middle have different ones.
 ///
 /// A name is no key: it is useless without the secret of the handshake that uses it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,8 @@ pub enum NewestLink {
     None,
     /// The new link continues this one, if the peer names it too.
     Named(LinkName),
-    /// The same, for a dialed link that is open and has received nothing. The acceptor may not have read its Finish yet.
+    /// The same, for a dialed link that is open and has received nothing. The acceptor may not have read its
+    /// Finish yet.
     Unconfirmed {
         /// The link's name.
         name: LinkName,

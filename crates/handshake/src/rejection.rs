@@ -90,8 +90,8 @@ pub struct Rejection {
 }
 
 impl Rejection {
-    /// Returns whether the peer asked for an [introduction](crate::protocol#i-1), which this end does not answer. Any id
-    /// may ask for one, so the status then says nothing about the peer's id or address.
+    /// Returns whether the peer asked for an [introduction](crate::protocol#i-1), which this end does not
+    /// answer. Any id may ask for one, so the status then says nothing about the peer's id or address.
     pub fn is_declined_introduction(&self) -> bool {
         self.is_introduction && matches!(self.status, Status::DIRECTIONAL_RULE | Status::NOT_ALLOWED)
     }

@@ -21,8 +21,8 @@ pub const MIN_SECRET_LEN: usize = SECRET_LEN_MIN;
 
 /// A pre-shared secret: the exact bytes of the configured string ([K-1](crate::protocol#k-1)).
 ///
-/// The newline at the end of a key file is not part of the secret. If you read such a file yourself, remove one trailing `\n` or `\r\n`, as a node
-/// does. Do not decode the digits.
+/// The newline at the end of a key file is not part of the secret. If you read such a file yourself, remove
+/// one trailing `\n` or `\r\n`, as a node does. Do not decode the digits.
 ///
 /// A secret is wiped on drop, and cannot be cloned, compared, printed or serialized. Drop it as soon as the
 /// [`crate::Key`] is derived.
@@ -108,8 +108,8 @@ impl Secret {
         Zeroizing::new(*with_stack_wipe(derive))
     }
 
-    /// Runs `check` on the secret's bytes, so that `replink-transport` can detect a placeholder. `check` must not
-    /// copy or print them. This is not part of the stable API.
+    /// Runs `check` on the secret's bytes, so that `replink-transport` can detect a placeholder. `check` must
+    /// not copy or print them. This is not part of the stable API.
     #[doc(hidden)]
     pub fn inspect<T>(&self, check: fn(&[u8]) -> T) -> T {
         check(&self.bytes)

@@ -19,7 +19,6 @@ use crate::{ExportedKey, LinkName, Local, PeerReject, RecordOpener, RecordSealer
 /// half. Keys are wiped on drop and redacted in `Debug`.
 ///
 /// The halves can also seal and open records without a codec:
-///
 #[doc = include_str!("session/example.md")]
 pub struct Session {
     cluster: ClusterId,

@@ -17,7 +17,8 @@ pub(crate) fn append_response<C: RaftTypeConfig>(last: AppendResult<C>) -> Appen
 /// `enable_leader_restore` needs no warning, because a restored leader campaigns in a higher term.
 pub(crate) fn check_config(_: &Router, _: &Config) {}
 
-/// A `RaftTypeConfig` with openraft's own `Membership` and `MembershipEdit`, which `declare_raft_types!` chooses by default.
+/// A `RaftTypeConfig` with openraft's own `Membership` and `MembershipEdit`, which `declare_raft_types!`
+/// chooses by default.
 ///
 /// Only [`Group::drive_roster`](crate::Group::drive_roster) needs it. Every such type implements it.
 pub trait StandardMembership:
@@ -36,20 +37,22 @@ impl<C> StandardMembership for C where
 {
 }
 
-/// A request for a vote, as it is on the wire. The other adapters know the first three fields, and ignore the last.
+/// A request for a vote, as it is on the wire. The other adapters know the first three fields, and ignore the
+/// last.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct WireVoteRequest<C: RaftTypeConfig> {
     pub(crate) vote: VoteOf<C>,
     last_log_id: Option<LogIdOf<C>>,
-    /// Lets a voter on the prerelease ignore its leader's lease. This version needs to know which leader has allowed that: a
-    /// delayed transfer from an earlier one must not end the lease of its successor.
+    /// Lets a voter on the prerelease ignore its leader's lease. This version needs to know which leader has
+    /// allowed that: a delayed transfer from an earlier one must not end the lease of its successor.
     leadership_transfer: bool,
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "none_if_absent")]
     leadership_transfer_from: Option<VoteOf<C>>,
 }
 
-/// postcard reports a missing last field as an error. Without the field, the election is an ordinary one, which is always safe.
+/// postcard reports a missing last field as an error. Without the field, the election is an ordinary one,
+/// which is always safe.
 #[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
 fn none_if_absent<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
     Ok(Option::deserialize(from).unwrap_or(None))

@@ -27,9 +27,11 @@ type IdOf<C> = <C as RaftTypeConfig>::NodeId;
 type RpcError<C, E = openraft::error::Infallible> =
     RPCError<IdOf<C>, <C as RaftTypeConfig>::Node, RaftError<IdOf<C>, E>>;
 
-/// openraft's client for one node of a [`Group`](crate::Group). It holds no connection of its own, so any call can be dropped.
+/// openraft's client for one node of a [`Group`](crate::Group). It holds no connection of its own, so any
+/// call can be dropped.
 ///
-/// If you wrap it in a `RaftNetwork` of your own, keep it between calls, and forward `full_snapshot` and `backoff` too.
+/// If you wrap it in a `RaftNetwork` of your own, keep it between calls, and forward `full_snapshot` and
+/// `backoff` too.
 pub struct Client<C: RaftTypeConfig, S> {
     sender: Sender<C::NodeId>,
     /// Never contended. openraft requires `Sync`, and the future of a reply is not.
@@ -39,7 +41,8 @@ pub struct Client<C: RaftTypeConfig, S> {
     snapshot_backoff: Option<Backoff>,
 }
 
-/// A request for a vote, as it is on the wire. A peer on 0.10 cannot decode postcard that lacks the last field.
+/// A request for a vote, as it is on the wire. A peer on 0.10 cannot decode postcard that lacks the last
+/// field.
 #[derive(Serialize)]
 #[serde(bound = "")]
 struct WireVoteRequest<Id: NodeId> {
@@ -135,7 +138,8 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> RaftNetwork<C> for Cl
             if result.is_ok() {
                 self.snapshot_backoff = None;
             } else {
-                // openraft starts a new backoff for each snapshot, so it would load one from the state machine every 20 ms.
+                // openraft starts a new backoff for each snapshot, so it would load one from the state
+                // machine every 20 ms.
                 let backoff = self.snapshot_backoff.get_or_insert_with(|| Backoff::new(&self.sender.target));
                 tokio::time::sleep(backoff.next_delay()).await;
             }

@@ -20,11 +20,13 @@ use crate::version::Version;
 replink_openraft_core::define_group!(InStore);
 
 impl<D, S> Group<D, S> {
-    /// Spawns the task that passes the peers' RPCs for this group to `raft`. Until then they are refused. The task ends
-    /// when `raft` shuts down, the cluster stops, or another `Raft` is served under this group's ID.
+    /// Spawns the task that passes the peers' RPCs for this group to `raft`. Until then they are refused. The
+    /// task ends when `raft` shuts down, the cluster stops, or another `Raft` is served under this
+    /// group's ID.
     ///
-    /// The log must report a flush only after it has happened. A leader on openraft 0.9 keeps its term through a restart,
-    /// so it would give new entries the IDs of those that it has lost, and the replicas would diverge.
+    /// The log must report a flush only after it has happened. A leader on openraft 0.9 keeps its term
+    /// through a restart, so it would give new entries the IDs of those that it has lost, and the
+    /// replicas would diverge.
     pub fn serve<C: RaftTypeConfig>(&self, raft: &Raft<C>)
     where
         S: SnapshotBytes<C::SnapshotData>,
@@ -36,13 +38,16 @@ impl<D, S> Group<D, S> {
     /// Spawns the task that makes the cluster's links follow this group's membership. Call it directly after
     /// [`serve`](Self::serve), on one group that contains every replica.
     ///
-    /// - The cluster links with every voter and learner. While the log is empty, it keeps its configured links.
-    /// - The leader adds the replicas that [ask to join](crate::join_as) as learners. The application promotes and removes nodes.
+    /// - The cluster links with every voter and learner. While the log is empty, it keeps its configured
+    ///   links.
+    /// - The leader adds the replicas that [ask to join](crate::join_as) as learners. The application
+    ///   promotes and removes nodes.
     /// - The cluster shuts down when this replica learns of its removal.
-    /// - While a voter that began with an empty log catches up, its elections are off and `Cluster::may_serve` fails.
+    /// - While a voter that began with an empty log catches up, its elections are off and
+    ///   `Cluster::may_serve` fails.
     ///
-    /// The task ends when `raft` shuts down, the cluster stops, or another group takes over. openraft 0.9 can change a
-    /// membership only with its default `Responder`.
+    /// The task ends when `raft` shuts down, the cluster stops, or another group takes over. openraft 0.9 can
+    /// change a membership only with its default `Responder`.
     pub fn drive_roster<C>(&self, raft: &Raft<C>)
     where
         C: RaftTypeConfig<Responder = OneshotResponder<C>>,
@@ -52,13 +57,15 @@ impl<D, S> Group<D, S> {
         drop(C::AsyncRuntime::spawn(task.run()));
     }
 
-    /// Checks that an entry with `data` can be replicated. Call it before `Raft::client_write`, because an entry that cannot
-    /// be sent blocks every later one. It costs about as much as sending the entry to two followers.
+    /// Checks that an entry with `data` can be replicated. Call it before `Raft::client_write`, because an
+    /// entry that cannot be sent blocks every later one. It costs about as much as sending the entry to
+    /// two followers.
     ///
     /// # Errors
     ///
-    /// Fails if a follower would not decode the same `data` in the network's [`Encoding`](crate::Encoding), or if the
-    /// entry exceeds this replica's `max_frame_size`. A simulated cluster checks only the encoding.
+    /// Fails if a follower would not decode the same `data` in the network's [`Encoding`](crate::Encoding),
+    /// or if the entry exceeds this replica's `max_frame_size`. A simulated cluster checks only the
+    /// encoding.
     pub fn check_entry<C: RaftTypeConfig>(&self, raft: &Raft<C>, data: &C::D) -> Result<(), EntryError> {
         let id = node_id(raft);
         let vote = Vote::new_committed(0, id.clone());

@@ -84,8 +84,9 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>, D: Directory<C>> LocalR
     }
 
     async fn state(&mut self) -> Option<RaftState<C::NodeId>> {
-        // No metric has the committed membership, so openraft's task must be asked. The metrics are read there too, so that
-        // they are neither newer than the memberships, nor from before openraft has read the log.
+        // No metric has the committed membership, so openraft's task must be asked. The metrics are read
+        // there too, so that they are neither newer than the memberships, nor from before openraft
+        // has read the log.
         let mut server = self.server.clone();
         let data = self.data.clone();
         let asked = self.raft.with_raft_state(move |state| {
@@ -105,8 +106,8 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>, D: Directory<C>> LocalR
     }
 
     async fn changed(&mut self, with_entries: bool) {
-        // The commit of a membership shows only as an applied entry. The other data metrics include a time that each
-        // call of `state` renews, so waiting for any change would spin.
+        // The commit of a membership shows only as an applied entry. The other data metrics include a time
+        // that each call of `state` renews, so waiting for any change would spin.
         let moved = self.data.wait_for(|data| Positions::of(data) != self.seen);
         tokio::select! {
             biased;
@@ -125,8 +126,9 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>, D: Directory<C>> LocalR
         directory.locate(id, &record).map(|replica| (record, replica))
     }
 
-    /// openraft 0.9 has no conditional change, but refuses one while another is pending. So only a change that begins and
-    /// commits between these two calls can take the slot too. One of the two nodes then gets no link, and a warning says so.
+    /// openraft 0.9 has no conditional change, but refuses one while another is pending. So only a change
+    /// that begins and commits between these two calls can take the slot too. One of the two nodes then
+    /// gets no link, and a warning says so.
     fn add_learner(&self, id: C::NodeId, record: C::Node, version: u64) -> BoxFuture<'static, bool> {
         let raft = self.raft.clone();
         Box::pin(async move {
@@ -163,8 +165,9 @@ pub(crate) async fn answer_empty_log<C: RaftTypeConfig>(raft: &Raft<C>, id: &C::
 
 /// Returns whether this node leads, once a majority has acknowledged its whole log to this process.
 ///
-/// A leader that has restarted keeps its term, but forgets the acknowledgements. An entry that it has committed may then
-/// be on only its own disk and the lost one, although a majority confirms it as the leader.
+/// A leader that has restarted keeps its term, but forgets the acknowledgements. An entry that it has
+/// committed may then be on only its own disk and the lost one, although a majority confirms it as the
+/// leader.
 async fn confirm_log<C: RaftTypeConfig>(raft: &Raft<C>) -> bool {
     let last = raft.data_metrics().borrow().last_log.clone();
     if raft.ensure_linearizable().await.is_err() {

@@ -33,9 +33,11 @@ impl<C: RaftTypeConfig, S> RaftService<C, S> {
         Self { id: node_id(&raft), raft, router, snapshots, partial: Mutex::new(None) }
     }
 
-    /// Returns whether this node's log is empty, although the candidate's shows that the cluster has had a leader.
+    /// Returns whether this node's log is empty, although the candidate's shows that the cluster has had a
+    /// leader.
     ///
-    /// The node may have lost entries that the candidate lacks. This protects a server that skips `check_empty_log`.
+    /// The node may have lost entries that the candidate lacks. This protects a server that skips
+    /// `check_empty_log`.
     async fn must_abstain(&self, request: &VoteRequest<C::NodeId>) -> Option<bool> {
         let is_empty = self
             .raft
@@ -122,7 +124,8 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> Service for RaftServi
         self.raft.vote(request).await.ok()
     }
 
-    /// Predicts the result of `vote`. Without an answer, a node on 0.10 that has the longest log could never be elected.
+    /// Predicts the result of `vote`. Without an answer, a node on 0.10 that has the longest log could never
+    /// be elected.
     async fn pre_vote(&self, request: Self::VoteRequest) -> Option<Self::VoteResponse> {
         let lease = Duration::from_millis(self.raft.config().election_timeout_max);
         let state = self.raft.with_raft_state(move |state| {
@@ -148,8 +151,9 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> Service for RaftServi
         meta.last_log_id.clone()
     }
 
-    /// Some state machines ignore the data that `install_snapshot` gets, and read the file that they have opened in
-    /// `begin_receiving_snapshot`. So the bytes must go there, and two transfers must never write at once.
+    /// Some state machines ignore the data that `install_snapshot` gets, and read the file that they have
+    /// opened in `begin_receiving_snapshot`. So the bytes must go there, and two transfers must never
+    /// write at once.
     async fn receive_snapshot(&self, body: &mut Body) -> io::Result<Self::Snapshot> {
         let mut partial = self.partial.lock().await;
         if let Some(replaced) = partial.as_mut() {

@@ -8,8 +8,9 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, AsyncWriteExt};
 
 /// Turns the application's `SnapshotData` into bytes at the leader, and back at the follower.
 ///
-/// Implement it if you use openraft's `generic-snapshot-data` with a type that [`InStore`] cannot read and write. A
-/// future is dropped if the transfer is cancelled or replaced. After an error, openraft sends the snapshot again.
+/// Implement it if you use openraft's `generic-snapshot-data` with a type that [`InStore`] cannot read and
+/// write. A future is dropped if the transfer is cancelled or replaced. After an error, openraft sends the
+/// snapshot again.
 pub trait SnapshotBytes<Data>: Send + Sync + 'static {
     /// Writes the whole snapshot. Do not shut `to` down: the adapter ends the transfer if this succeeds.
     fn send(
@@ -18,16 +19,17 @@ pub trait SnapshotBytes<Data>: Send + Sync + 'static {
         to: &mut (impl AsyncWrite + Unpin + Send),
     ) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Reads the whole snapshot into the value from the state machine's `begin_receiving_snapshot`. If the transfer breaks
-    /// off, `from` fails instead of ending.
+    /// Reads the whole snapshot into the value from the state machine's `begin_receiving_snapshot`. If the
+    /// transfer breaks off, `from` fails instead of ending.
     fn receive(
         &self,
         from: &mut (impl AsyncRead + Unpin + Send),
         into: &mut Data,
     ) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Waits for any write that an unfinished [`receive`](Self::receive) has left running. The adapter calls this before the
-    /// next `begin_receiving_snapshot`, which may open the same file. The default does nothing.
+    /// Waits for any write that an unfinished [`receive`](Self::receive) has left running. The adapter calls
+    /// this before the next `begin_receiving_snapshot`, which may open the same file. The default does
+    /// nothing.
     fn abandon(&self, _partial: &mut Data) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -35,8 +37,9 @@ pub trait SnapshotBytes<Data>: Send + Sync + 'static {
 
 /// The [`SnapshotBytes`] for a `SnapshotData` that acts like a file, as openraft requires by default.
 ///
-/// The state machine sees what it sees with openraft's own transfer: the value from `begin_receiving_snapshot` is written,
-/// shut down, and passed to `install_snapshot` without being rewound. The size has no limit; [`InMemory`] has one.
+/// The state machine sees what it sees with openraft's own transfer: the value from
+/// `begin_receiving_snapshot` is written, shut down, and passed to `install_snapshot` without being rewound.
+/// The size has no limit; [`InMemory`] has one.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct InStore;
 

@@ -1,14 +1,15 @@
 //! [`Appender`]: sends one batch at a time, for a caller that gives up early and asks again.
 //!
-//! openraft 0.9 drops an append after `heartbeat_interval`, and repeats it at once. If each attempt sent the entries, a
-//! batch that takes longer would never be acknowledged, and its copies would fill the link. So the batch outlives the call,
-//! and the next call for the same entries waits for its reply.
+//! openraft 0.9 drops an append after `heartbeat_interval`, and repeats it at once. If each attempt sent the
+//! entries, a batch that takes longer would never be acknowledged, and its copies would fill the link. So the
+//! batch outlives the call, and the next call for the same entries waits for its reply.
 //!
-//! openraft takes a response as proof that the follower has accepted the leader *since the call began*, and leases rest
-//! on that. A reply to an earlier call proves less. So a heartbeat follows it, and the caller gets that response.
+//! openraft takes a response as proof that the follower has accepted the leader *since the call began*, and
+//! leases rest on that. A reply to an earlier call proves less. So a heartbeat follows it, and the caller
+//! gets that response.
 //!
-//! openraft's own task starts each repetition, which shows that the leader is alive. So the follower gets one of the
-//! [`ExtraHeartbeats`] in place of the copy.
+//! openraft's own task starts each repetition, which shows that the leader is alive. So the follower gets one
+//! of the [`ExtraHeartbeats`] in place of the copy.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -42,7 +43,8 @@ pub struct Appender<T: Types> {
 /// The result of a call that has not failed.
 pub enum Outcome<T: Types> {
     Response(Appended<T>),
-    /// The batch is on its way. The caller must repeat the call for its response, and read at most this many entries for it.
+    /// The batch is on its way. The caller must repeat the call for its response, and read at most this many
+    /// entries for it.
     ReadAtMost(u64),
 }
 
@@ -96,7 +98,8 @@ impl<T: Types> Appender<T> {
                 None => Unreported::new(send(sender, Kind::Append, rpc, suggested).await, rpc),
             };
             let unreported = self.unreported.insert(unreported);
-            // The follower's `Raft` hears nothing of a call that sends no batch, or whose batch it cannot decode.
+            // The follower's `Raft` hears nothing of a call that sends no batch, or whose batch it cannot
+            // decode.
             let is_silent = (is_repeated && unreported.state == State::InFlight) || sender.is_refused();
             if is_silent && !sender.withholds_heartbeat(rpc) {
                 self.heartbeats.send(&sender.target, &rpc.vote, suggested);
@@ -121,7 +124,8 @@ impl<T: Types> Appender<T> {
         let response = result?;
         match &response {
             Ok(matching) => self.acknowledged.clone_from(matching),
-            // A heartbeat follows the last entry that the node has acknowledged, perhaps to an earlier client.
+            // A heartbeat follows the last entry that the node has acknowledged, perhaps to an earlier
+            // client.
             Err(Rejection::Conflict(lost))
                 if rpc.entries.is_empty() || Some(lost) <= self.acknowledged.as_ref() =>
             {
@@ -134,8 +138,8 @@ impl<T: Types> Appender<T> {
 
     /// Returns the pauses after a call that has not reached the follower.
     ///
-    /// openraft pauses after every call until one succeeds. A call that merely has no response yet gets the shortest pause,
-    /// because the next heartbeat waits for it.
+    /// openraft pauses after every call until one succeeds. A call that merely has no response yet gets the
+    /// shortest pause, because the next heartbeat waits for it.
     pub fn backoff(&self, sender: &Sender<T::NodeId>) -> impl Iterator<Item = Duration> + Send + use<T> {
         let late_calls = Arc::clone(&self.late_calls);
         let mut backoff = Backoff::new(&sender.target);
@@ -150,7 +154,8 @@ impl<T: Types> Unreported<T> {
         Self { was_whole: batch.count == rpc.entries.len(), batch, state: State::InFlight }
     }
 
-    /// Compares the batch with the entries of `rpc`, if openraft has read them from the log of a served `Raft`.
+    /// Compares the batch with the entries of `rpc`, if openraft has read them from the log of a served
+    /// `Raft`.
     fn offer(&self, sender: &Sender<T::NodeId>, rpc: &Append<T>) -> Option<Offer> {
         if self.batch.has_failed() {
             return None;
@@ -191,10 +196,12 @@ impl<T: Types> Unreported<T> {
             entries: Vec::new(),
             leader_commit: rpc.leader_commit.clone(),
         };
-        // With the caller's short limit, a late heartbeat would fail this call, and the batch would be sent again.
+        // With the caller's short limit, a late heartbeat would fail this call, and the batch would be sent
+        // again.
         let timeout = sender.time_limit(suggested);
         match heartbeat(sender, &question, timeout).await? {
-            // The follower has lost the batch since. The caller would take this for a conflict at its own `prev_log_id`.
+            // The follower has lost the batch since. The caller would take this for a conflict at its own
+            // `prev_log_id`.
             Err(Rejection::Conflict(_)) if is_accepted => Err(CallError::Mismatch),
             response => Ok(response),
         }
@@ -207,7 +214,8 @@ async fn heartbeat<T: Types>(
     timeout: Duration,
 ) -> Result<Appended<T>, CallError> {
     let mut batch = send(sender, Kind::Heartbeat, rpc, timeout).await;
-    // This bypasses `Sender::poll_batch`, because a heartbeat's timeout says nothing about the time that entries need.
+    // This bypasses `Sender::poll_batch`, because a heartbeat's timeout says nothing about the time that
+    // entries need.
     let reply = poll_fn(|context| batch.poll_reply(context)).await?;
     batch.check(sender.target.decode(Ok(reply))?)
 }

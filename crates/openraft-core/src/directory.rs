@@ -1,6 +1,7 @@
 //! `Directory`: where a Raft node is in the cluster.
 
-/// Defines an adapter's `Directory` and its ready implementations, given openraft's `RaftTypeConfig` and `BasicNode` in scope.
+/// Defines an adapter's `Directory` and its ready implementations, given openraft's `RaftTypeConfig` and
+/// `BasicNode` in scope.
 ///
 /// The trait's parameter is bound by a trait of openraft, so each version needs its own.
 #[doc(hidden)]
@@ -13,24 +14,26 @@ macro_rules! define_directory {
 
         /// Finds a node's slot and address in openraft's record of it.
         ///
-        /// A node ID must never be reused. A slot, which is a [`ReplicaId`], may pass to a new node once the removal of the
-        /// old one has committed. All replicas must give the same answers.
+        /// A node ID must never be reused. A slot, which is a [`ReplicaId`], may pass to a new node once the
+        /// removal of the old one has committed. All replicas must give the same answers.
         ///
-        /// Implement it if your server has its own way to find nodes. It must answer without waiting. Unless a group drives
-        /// the roster, also give the cluster a link to each node, with `Cluster::set_members`.
+        /// Implement it if your server has its own way to find nodes. It must answer without waiting. Unless
+        /// a group drives the roster, also give the cluster a link to each node, with `Cluster::set_members`.
         pub trait Directory<C: RaftTypeConfig>: Send + Sync + 'static {
             /// Returns where the node is. With `None`, the node gets no link and counts as unreachable, and
             /// the adapter asks again for each RPC. openraft's clients keep the first slot that they get.
             fn locate(&self, id: &C::NodeId, node: &C::Node) -> Option<Replica>;
 
-            /// Creates the record of a node that asks to join, or refuses the node with `None`, as the default does.
-            /// The record must keep the address and `joined` of `replica`. It may have another free slot.
+            /// Creates the record of a node that asks to join, or refuses the node with `None`, as the
+            /// default does. The record must keep the address and `joined` of `replica`. It may have
+            /// another free slot.
             fn record(&self, _id: &C::NodeId, _replica: Replica) -> Option<C::Node> {
                 None
             }
         }
 
-        /// The [`Directory`] for `Node = Replica`, with node IDs of any type. It admits every node that asks to join.
+        /// The [`Directory`] for `Node = Replica`, with node IDs of any type. It admits every node that asks
+        /// to join.
         #[derive(Clone, Copy, Default, Debug)]
         pub struct InRecord;
 

@@ -32,7 +32,8 @@ pub enum EntryError {
     },
 }
 
-/// Checks that the node `leader` could send an entry with `data`. `to_entry` gives the entry the highest index.
+/// Checks that the node `leader` could send an entry with `data`. `to_entry` gives the entry the highest
+/// index.
 pub fn check_entry<T: Types, D: Value>(
     router: &Router,
     leader: &T::NodeId,

@@ -30,8 +30,8 @@ pub enum CallError {
 
 /// The kind of error that openraft gets.
 ///
-/// openraft retries at once after `Timeout` or `Network`, which suits a request that was lost on its way. Every
-/// other error would only recur, so it becomes `Unreachable`, after which openraft backs off.
+/// openraft retries at once after `Timeout` or `Network`, which suits a request that was lost on its way.
+/// Every other error would only recur, so it becomes `Unreachable`, after which openraft backs off.
 pub enum Failure {
     Timeout,
     Network(String),

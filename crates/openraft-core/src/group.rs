@@ -1,7 +1,8 @@
 //! `Group`: the network of one Raft group.
 
-/// Defines an adapter's `Group`, with `$snapshots` as its default `SnapshotBytes`. The adapter adds the methods that take a
-/// `Raft`, and implements openraft's `RaftNetworkFactory`, which it may do only for a type of its own.
+/// Defines an adapter's `Group`, with `$snapshots` as its default `SnapshotBytes`. The adapter adds the
+/// methods that take a `Raft`, and implements openraft's `RaftNetworkFactory`, which it may do only for a
+/// type of its own.
 ///
 /// `Arc`, `Directory`, `InRecord` and `RaftTypeConfig` must be in scope.
 #[doc(hidden)]
@@ -15,8 +16,8 @@ macro_rules! define_group {
         use $crate::internals::{Check, Router, SharedDirectory, Slot, Target};
         use $crate::{Discovery, EmptyLogError, InConfig, SlotError};
 
-        /// The network of one Raft group, from [`Network::group`](crate::Network::group). Pass a clone to `Raft::new`, and then call
-        /// [`serve`](Self::serve).
+        /// The network of one Raft group, from [`Network::group`](crate::Network::group). Pass a clone to
+        /// `Raft::new`, and then call [`serve`](Self::serve).
         pub struct Group<D = InRecord, S = $snapshots> {
             router: Router,
             id: u64,
@@ -52,8 +53,8 @@ macro_rules! define_group {
                 }
             }
 
-            /// Finds out whether the node `id`, whose log is empty, may start. It may have lost its disk, and would then found
-            /// a second cluster or help to elect a leader that lacks a committed entry.
+            /// Finds out whether the node `id`, whose log is empty, may start. It may have lost its disk, and
+            /// would then found a second cluster or help to elect a leader that lacks a committed entry.
             ///
             /// Call this while the network is being [served](crate::Network::serve), and before `Raft::new`:
             ///
@@ -64,12 +65,13 @@ macro_rules! define_group {
             /// | has an empty log, and joined at an earlier start | Yes. Its cluster must have `ClusterOptions::joined_in`. |
             /// | has an empty log, and never joined | Yes |
             ///
-            /// Each group that is checked must run on every replica. Only the group that [drives the roster](Self::drive_roster)
-            /// is kept out of elections while it catches up.
+            /// Each group that is checked must run on every replica. Only the group that [drives the
+            /// roster](Self::drive_roster) is kept out of elections while it catches up.
             ///
-            /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise it waits for a
-            /// majority of the founders, and for at least `listen`. That gives members outside the configuration the time to
-            /// announce themselves, so pass twice the cluster's `reconnect_max` or more. It logs what it is waiting for.
+            /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise
+            /// it waits for a majority of the founders, and for at least `listen`. That gives members
+            /// outside the configuration the time to announce themselves, so pass twice the cluster's
+            /// `reconnect_max` or more. It logs what it is waiting for.
             ///
             /// # Errors
             ///
@@ -99,19 +101,19 @@ macro_rules! define_group {
         }
 
         impl<Id: Ord + fmt::Display, S> Group<InConfig<Id>, S> {
-            /// Replaces the table of this group and its clones while it runs, and links the cluster with the nodes of the
-            /// table's configuration. Call it for each group, on each replica. Later reloads keep those links, but the next
-            /// start needs the new table too.
+            /// Replaces the table of this group and its clones while it runs, and links the cluster with the
+            /// nodes of the table's configuration. Call it for each group, on each replica. Later reloads
+            /// keep those links, but the next start needs the new table too.
             ///
-            /// Add a node to the table before `Raft::add_learner`, and take it out once every group has committed its removal.
-            /// While a group [drives the roster](Self::drive_roster), the links follow that group's membership, at the addresses
-            /// in its table.
+            /// Add a node to the table before `Raft::add_learner`, and take it out once every group has
+            /// committed its removal. While a group [drives the roster](Self::drive_roster), the links
+            /// follow that group's membership, at the addresses in its table.
             ///
             /// # Errors
             ///
-            /// Fails if a node has another slot than before, or if the cluster refuses the nodes, for example because they
-            /// lack this replica. The group that drives the roster must also keep this replica's node ID in its table. After a
-            /// failure, the table and the links stay as they are.
+            /// Fails if a node has another slot than before, or if the cluster refuses the nodes, for example
+            /// because they lack this replica. The group that drives the roster must also keep this
+            /// replica's node ID in its table. After a failure, the table and the links stay as they are.
             pub fn set_table(&self, table: InConfig<Id>) -> Result<(), SlotError> {
                 self.directory.set_table(&self.router, self.id, table)
             }

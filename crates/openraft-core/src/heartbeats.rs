@@ -1,12 +1,13 @@
-//! The rule for heartbeats: they never wait for a follower's reply, batch or snapshot, and they stop when the leader stalls.
-//! [`crate::undecodable`] has the one other reason to stop them.
+//! The rule for heartbeats: they never wait for a follower's reply, batch or snapshot, and they stop when the
+//! leader stalls. [`crate::undecodable`] has the one other reason to stop them.
 //!
 //! openraft 0.9 sends a follower no heartbeat while a batch or a snapshot is on its way, so the adapter sends
-//! [`ExtraHeartbeats`]. Each one needs a fresh sign of life from the leader's `Raft`, whose task waits for its disk. It names no
-//! entry and no commit, and nobody reads its reply. So it can neither confirm a position in the log nor extend the leader's lease.
+//! [`ExtraHeartbeats`]. Each one needs a fresh sign of life from the leader's `Raft`, whose task waits for
+//! its disk. It names no entry and no commit, and nobody reads its reply. So it can neither confirm a
+//! position in the log nor extend the leader's lease.
 //!
-//! On any version, a follower may take heartbeats but answer them only after a flush or an installation. [`Unanswered`] keeps
-//! those from filling the group's queue, which would then refuse the next.
+//! On any version, a follower may take heartbeats but answer them only after a flush or an installation.
+//! [`Unanswered`] keeps those from filling the group's queue, which would then refuse the next.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -23,7 +24,8 @@ use crate::target::Target;
 use crate::types::Value;
 use crate::wire::Kind;
 
-/// The number of later heartbeats after which a follower may give up on answering one. The group's queue holds four times as many.
+/// The number of later heartbeats after which a follower may give up on answering one. The group's queue
+/// holds four times as many.
 const UNANSWERED_MAX: usize = 64;
 
 /// How often a snapshot's sender looks for its group's `Raft`, which may send before it is served.
@@ -37,7 +39,8 @@ pub struct ExtraHeartbeats {
 }
 
 impl ExtraHeartbeats {
-    /// Queues a heartbeat from the owner of `vote`. The append or the snapshot meets any fault too, and reports it.
+    /// Queues a heartbeat from the owner of `vote`. The append or the snapshot meets any fault too, and
+    /// reports it.
     pub(crate) fn send(
         &mut self,
         target: &Target<impl Value + Display>,
@@ -78,7 +81,8 @@ impl ExtraHeartbeats {
 pub(crate) struct Unanswered(VecDeque<oneshot::Sender<Infallible>>);
 
 impl Unanswered {
-    /// Notes a new heartbeat. The future completes once so many have followed it that its sender no longer waits.
+    /// Notes a new heartbeat. The future completes once so many have followed it that its sender no longer
+    /// waits.
     pub(crate) fn push(&mut self) -> impl Future<Output = ()> + Send + use<> {
         if self.0.len() == UNANSWERED_MAX {
             self.0.pop_front();

@@ -1,8 +1,9 @@
 //! [`History`]: the history that a node's requests name, which a replayed entry must not move back.
 //!
-//! The application names a history when it applies the entry that has it. A log may hold several such entries. A node
-//! that replays it would adopt the first, refuse its own leader, and never get the last. So during a replay, a history
-//! that is not the leader's is *held*: it takes effect only if a peer's request names it later.
+//! The application names a history when it applies the entry that has it. A log may hold several such
+//! entries. A node that replays it would adopt the first, refuse its own leader, and never get the last. So
+//! during a replay, a history that is not the leader's is *held*: it takes effect only if a peer's request
+//! names it later.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -21,9 +22,11 @@ pub(crate) struct History {
 
 #[derive(Default)]
 struct Replay {
-    /// Whether the state machine has yet to apply an entry of the present term, or the log to reach this node's join.
+    /// Whether the state machine has yet to apply an entry of the present term, or the log to reach this
+    /// node's join.
     is_running: bool,
-    /// The header of the last accepted request from a leader. An append has only a hash of its sender's history.
+    /// The header of the last accepted request from a leader. An append has only a hash of its sender's
+    /// history.
     from_leader: Option<Header>,
     held: Option<HistoryId>,
 }
@@ -54,7 +57,8 @@ impl History {
     /// Returns this node's history if the request names another.
     pub(crate) fn admit(&self, header: Header) -> Result<(), HistoryId> {
         let mut replay = self.replay();
-        // The replay has ended on the held history, so it was a new one that this node has applied before its leader.
+        // The replay has ended on the held history, so it was a new one that this node has applied before its
+        // leader.
         if !replay.is_running && replay.held.is_some() && replay.held == header.history() {
             self.adopt(replay.held.take());
         }

@@ -9,12 +9,12 @@ use thiserror::Error;
 
 use crate::replica::Replica;
 
-/// The `Directory` for an existing log. It takes slots and addresses from the configuration, and ignores openraft's
-/// records, so they keep their type and their old addresses. Node IDs may have any type and size.
+/// The `Directory` for an existing log. It takes slots and addresses from the configuration, and ignores
+/// openraft's records, so they keep their type and their old addresses. Node IDs may have any type and size.
 ///
-/// Give all replicas the same table. A node that it lacks is unreachable, so pass a table with the new node to
-/// `Group::set_table` on each replica before `Raft::add_learner`. A reload of the configuration does not change the table.
-/// It refuses nodes that ask to join. Never give a removed node's slot to another.
+/// Give all replicas the same table. A node that it lacks is unreachable, so pass a table with the new node
+/// to `Group::set_table` on each replica before `Raft::add_learner`. A reload of the configuration does not
+/// change the table. It refuses nodes that ask to join. Never give a removed node's slot to another.
 #[derive(Clone, Debug)]
 pub struct InConfig<Id> {
     replicas: BTreeMap<Id, Replica>,
@@ -63,7 +63,8 @@ impl<Id: Ord + Display> InConfig<Id> {
         self.replicas.values().any(|replica| replica.slot == slot)
     }
 
-    /// Checks that `next` moves no node to another slot. openraft's clients for that node would keep the old one.
+    /// Checks that `next` moves no node to another slot. openraft's clients for that node would keep the old
+    /// one.
     pub(crate) fn check_successor(&self, next: &Self) -> Result<(), SlotError> {
         for (id, Replica { slot, .. }) in &self.replicas {
             if let Some(Replica { slot: new, .. }) = next.get(id).filter(|new| new.slot != *slot) {

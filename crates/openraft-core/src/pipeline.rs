@@ -1,7 +1,8 @@
 //! [`Pipeline`]: the sending side of one `stream_append` call.
 //!
-//! Each batch is an ordinary request. The link delivers requests in order, and the pipeline takes their replies in the
-//! same order. It ends at the first failure, so openraft never sees the reply to a batch that followed a lost one.
+//! Each batch is an ordinary request. The link delivers requests in order, and the pipeline takes their
+//! replies in the same order. It ends at the first failure, so openraft never sees the reply to a batch that
+//! followed a lost one.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
@@ -33,7 +34,8 @@ pub struct Pipeline<'a, T: Types, I> {
     history: Option<HistoryId>,
     /// `None` once it has ended, or a batch has failed.
     input: Option<I>,
-    /// The last request from `input` if it has unsent entries, and the number of its entries that have been sent.
+    /// The last request from `input` if it has unsent entries, and the number of its entries that have been
+    /// sent.
     unsent: Option<(Append<T>, usize)>,
     in_flight: VecDeque<Batch<T>>,
     in_flight_bytes: usize,
@@ -44,7 +46,8 @@ pub struct Pipeline<'a, T: Types, I> {
 impl<'a, T: Types, I: Stream<Item = Append<T>> + Unpin> Pipeline<'a, T, I> {
     /// Creates the pipeline for requests of `kind`, for which openraft has `suggested` a time limit.
     pub fn new(sender: &'a mut Sender<T::NodeId>, kind: Kind, suggested: Duration, input: I) -> Self {
-        // The batches behind an undecodable one would still reach the follower's `Raft`, and act as heartbeats there.
+        // The batches behind an undecodable one would still reach the follower's `Raft`, and act as
+        // heartbeats there.
         let requests_max = if sender.is_refused() { 1 } else { IN_FLIGHT_REQUESTS_MAX };
         Self {
             requests_max,
@@ -92,8 +95,8 @@ impl<'a, T: Types, I: Stream<Item = Append<T>> + Unpin> Pipeline<'a, T, I> {
         if self.unsent.is_some() {
             return self.unsent.take();
         }
-        // The peer would take a batch with another history for a new stream, which could overtake this one. So this one
-        // ends, and openraft opens the next when it has all responses.
+        // The peer would take a batch with another history for a new stream, which could overtake this one.
+        // So this one ends, and openraft opens the next when it has all responses.
         if self.history != self.sender.target.history() {
             self.input = None;
         }

@@ -9,11 +9,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::wire::{Encoding, Header, IN_FLIGHT_BYTES_MAX, Kind, Refusal};
 
-/// The bytes of appends that one group may leave unanswered. It holds several streams, because a leader may abandon
-/// one. A single append takes at most half, so that any size is accepted behind a full pipeline.
+/// The bytes of appends that one group may leave unanswered. It holds several streams, because a leader may
+/// abandon one. A single append takes at most half, so that any size is accepted behind a full pipeline.
 const APPEND_BYTES_MAX: usize = 4 * IN_FLIGHT_BYTES_MAX;
 
-/// The same limit for all other requests. They have their own, so that a backlog of appends refuses no heartbeat.
+/// The same limit for all other requests. They have their own, so that a backlog of appends refuses no
+/// heartbeat.
 const OTHER_BYTES_MAX: usize = 256 * REQUEST_COST_MIN;
 
 /// The least that a request counts towards a limit, which bounds their number.

@@ -1,11 +1,13 @@
 //! [`ReadLimit`]: keeps openraft 0.9 from reading many more entries than the next batch holds.
 //!
-//! openraft calls the adapter with all entries that a follower lacks, up to `max_payload_entries`. The adapter sends one batch of
-//! them, and openraft reads the rest from its log again for the next call. So the reads would grow with the square of the backlog.
+//! openraft calls the adapter with all entries that a follower lacks, up to `max_payload_entries`. The
+//! adapter sends one batch of them, and openraft reads the rest from its log again for the next call. So the
+//! reads would grow with the square of the backlog.
 //!
-//! The adapter can fail a call with the error `PayloadTooLarge`, which names a number of entries. openraft then repeats the call,
-//! and reads at most that many entries for each of its next ten calls. This file decides when to set such a *limit*. Each one costs
-//! a repeated call and an error in openraft's log, so it sets as few as it can.
+//! The adapter can fail a call with the error `PayloadTooLarge`, which names a number of entries. openraft
+//! then repeats the call, and reads at most that many entries for each of its next ten calls. This file
+//! decides when to set such a *limit*. Each one costs a repeated call and an error in openraft's log, so it
+//! sets as few as it can.
 
 /// The number of calls for which openraft keeps a limit, heartbeats included.
 const CALLS_PER_LIMIT: u32 = 10;
@@ -35,7 +37,8 @@ pub(crate) struct Offer {
     pub(crate) sent: usize,
     /// Whether the batch could have been twice as large.
     pub(crate) has_room: bool,
-    /// Whether the batch holds all entries of the call that sent it. A later call may offer entries that have arrived since.
+    /// Whether the batch holds all entries of the call that sent it. A later call may offer entries that
+    /// have arrived since.
     pub(crate) was_whole: bool,
 }
 
@@ -62,7 +65,8 @@ impl ReadLimit {
         Some(self.entries)
     }
 
-    /// Returns the new limit with which the call must fail, if any. `limit` is the result of [`begin_call`](Self::begin_call).
+    /// Returns the new limit with which the call must fail, if any. `limit` is the result of
+    /// [`begin_call`](Self::begin_call).
     pub(crate) fn revise(&mut self, limit: Option<usize>, offer: Offer) -> Option<usize> {
         self.backlog_end = self.backlog_end.max(offer.last_index);
         self.entries = self.choose(limit, offer)?;
@@ -72,22 +76,25 @@ impl ReadLimit {
 
     fn choose(&self, limit: Option<usize>, offer: Offer) -> Option<usize> {
         if limit.is_some_and(|limit| offer.offered > limit) {
-            // openraft obeys a limit, so this call comes from the application's own code. That would repeat the same call after
-            // each new limit, and never get a response.
+            // openraft obeys a limit, so this call comes from the application's own code. That would repeat
+            // the same call after each new limit, and never get a response.
             return None;
         }
         if offer.exceeds_two_batches() {
-            // Lower the limit to one batch, unless the length of this batch says nothing about that of the next.
+            // Lower the limit to one batch, unless the length of this batch says nothing about that of the
+            // next.
             return (!offer.has_emptied_log()).then_some(offer.sent);
         }
         if limit != Some(offer.offered) {
             return None; // No limit has held this read back, so there is none to raise or to renew.
         }
         if offer.is_too_small() {
-            // The entries have become smaller. A larger step would read too many if large and small ones alternate.
+            // The entries have become smaller. A larger step would read too many if large and small ones
+            // alternate.
             return Some(2 * offer.sent);
         }
-        // The limit suits the batches. If it expired during a backlog, openraft's next call would read all of that backlog again.
+        // The limit suits the batches. If it expired during a backlog, openraft's next call would read all of
+        // that backlog again.
         let expires_soon = self.calls_left <= RENEWAL_MARGIN;
         let has_backlog = offer.last_index < self.backlog_end;
         (expires_soon && has_backlog).then_some(offer.offered)

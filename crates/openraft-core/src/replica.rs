@@ -16,8 +16,8 @@ pub struct Replica {
     pub slot: ReplicaId,
     /// The address that peers dial.
     pub address: Address,
-    /// Sets the node apart from earlier holders of its slot. It is 0 for a founder, and otherwise one more than the
-    /// version of the roster to which the node was added.
+    /// Sets the node apart from earlier holders of its slot. It is 0 for a founder, and otherwise one more
+    /// than the version of the roster to which the node was added.
     pub joined: u64,
 }
 
@@ -28,7 +28,8 @@ impl Replica {
     }
 }
 
-/// The record of a node that has no place, and gets no link. openraft 0.9 makes one for a node that it knows only by ID.
+/// The record of a node that has no place, and gets no link. openraft 0.9 makes one for a node that it knows
+/// only by ID.
 impl Default for Replica {
     fn default() -> Self {
         Self::new(ReplicaId(0), SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), 0)

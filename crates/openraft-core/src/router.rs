@@ -2,10 +2,10 @@
 //!
 //! Two terms recur:
 //!
-//! - A *history* is one log, from a founding or a restore on. Each request names its sender's history, and the router refuses
-//!   those of another. [`History`] holds this node's.
-//! - At most one group *drives the roster*: that group's *roster task* links the cluster with the group's Raft members
-//!   and answers requests to join.
+//! - A *history* is one log, from a founding or a restore on. Each request names its sender's history, and
+//!   the router refuses those of another. [`History`] holds this node's.
+//! - At most one group *drives the roster*: that group's *roster task* links the cluster with the group's
+//!   Raft members and answers requests to join.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -49,7 +49,8 @@ struct Shared {
     new_table: Notify,
     streams: AtomicU64,
     history: History,
-    /// The groups whose leader has admitted this node with an empty log, and which do not drive the roster yet.
+    /// The groups whose leader has admitted this node with an empty log, and which do not drive the roster
+    /// yet.
     refilling: Mutex<BTreeSet<u64>>,
     undecodable: Undecodable,
     warnings: Warnings,
@@ -119,8 +120,8 @@ impl Router {
 
     fn check_history(&self, header: Header, peer: ReplicaId) -> Result<(), Refusal> {
         let Err(own) = self.shared.history.admit(header) else { return Ok(()) };
-        // An append carries only a hash of its history, so a warning could not name it. The operator still gets one, because
-        // that leader also sends heartbeats, which carry the history itself.
+        // An append carries only a hash of its history, so a warning could not name it. The operator still
+        // gets one, because that leader also sends heartbeats, which carry the history itself.
         if let Some(other) = header.history() {
             let message = format!(
                 "refused the Raft traffic of replica {peer}: it belongs to history {other}, and this replica to {own}; \
@@ -147,7 +148,8 @@ impl Router {
         self.shared.history.get()
     }
 
-    /// Returns the state behind [`history`](Self::history), which the roster task watches and tells about replays.
+    /// Returns the state behind [`history`](Self::history), which the roster task watches and tells about
+    /// replays.
     pub(crate) fn history_state(&self) -> &History {
         &self.shared.history
     }
@@ -215,7 +217,8 @@ impl Router {
         self.cluster.follow_log(LogRosters::new(empty.clone(), empty)).map(drop)
     }
 
-    /// Links the cluster with the `nodes` of a new table. While a group drives the roster, its roster task chooses the links instead.
+    /// Links the cluster with the `nodes` of a new table. While a group drives the roster, its roster task
+    /// chooses the links instead.
     pub(crate) fn set_members(&self, nodes: &[NodeConfig]) -> Result<(), ReconfigureError> {
         let task = lock(&self.shared.roster_task);
         if task.as_ref().is_some_and(RosterTaskHandle::is_running) {

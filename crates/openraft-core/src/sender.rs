@@ -130,7 +130,8 @@ impl<Id: Value + Display> Sender<Id> {
         Poll::Ready(batch.check(response?))
     }
 
-    /// Records whether the node could not decode `batch`. Any other outcome ends that state, so that it cannot outlive its cause.
+    /// Records whether the node could not decode `batch`. Any other outcome ends that state, so that it
+    /// cannot outlive its cause.
     fn record_decoding<T: Types>(&self, batch: &Batch<T>, response: &Result<Appended<T>, CallError>) {
         // Every node can decode a request without entries.
         let Some(last) = batch.last.as_ref().filter(|_| batch.count > 0) else { return };
@@ -149,7 +150,8 @@ impl<Id: Value + Display> Sender<Id> {
         self.target.follower().is_some_and(|follower| self.target.router.undecodable().contains(follower))
     }
 
-    /// Returns whether the node must get no heartbeat from the sender of `rpc`. [`crate::undecodable`] has the rule.
+    /// Returns whether the node must get no heartbeat from the sender of `rpc`. [`crate::undecodable`] has
+    /// the rule.
     pub(crate) fn withholds_heartbeat<T: Types>(&self, rpc: &Append<T>) -> bool {
         let undecodable = self.target.router.undecodable();
         self.target.follower().is_some_and(|follower| undecodable.withholds_heartbeat(follower, rpc))
@@ -192,8 +194,8 @@ impl<Id: Value + Display> Sender<Id> {
         }
     }
 
-    /// Encodes as many entries after the first `sent` as fit in a batch, and at least one. Returns the request and their
-    /// number.
+    /// Encodes as many entries after the first `sent` as fit in a batch, and at least one. Returns the
+    /// request and their number.
     fn encode<T: Types>(
         &self,
         envelope: Envelope,

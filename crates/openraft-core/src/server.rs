@@ -52,8 +52,8 @@ impl<S: Service> Rpc<S> {
         Ok((target, rpc))
     }
 
-    /// Returns whether a leader could have sent this to `target`. openraft assumes so, and would otherwise panic or
-    /// store a log with gaps.
+    /// Returns whether a leader could have sent this to `target`. openraft assumes so, and would otherwise
+    /// panic or store a log with gaps.
     fn is_consistent(&self, target: &IdOf<S>) -> bool {
         let (vote, mut last, entries) = match self {
             Self::Append(rpc) | Self::Heartbeat(rpc) => (&rpc.vote, rpc.prev_log_id.clone(), &*rpc.entries),
@@ -184,8 +184,8 @@ impl<S: Service> Server<S> {
         Box::pin(async move {
             let give_up = async {
                 outdated.await;
-                // Until the `Raft` has taken the heartbeat, it keeps its place in the group's queue. Otherwise a stalled `Raft`
-                // would collect them without bound.
+                // Until the `Raft` has taken the heartbeat, it keeps its place in the group's queue.
+                // Otherwise a stalled `Raft` would collect them without bound.
                 service.is_leader().await;
             };
             let mut responses = pin!(service.append(stream::iter([rpc])));
@@ -264,8 +264,8 @@ impl<S: Service> Server<S> {
         job.map(drop).boxed()
     }
 
-    /// Returns a vote that has deposed the owner of `vote`. openraft would reject that owner's snapshot only after the
-    /// transfer, which would have ended the transfer of its successor.
+    /// Returns a vote that has deposed the owner of `vote`. openraft would reject that owner's snapshot only
+    /// after the transfer, which would have ended the transfer of its successor.
     fn higher_vote(&self, vote: &VoteOf<S>) -> Option<VoteOf<S>> {
         let own = self.service.own_vote();
         let latest = self.snapshot_job.as_ref().map(|(vote, _)| vote.clone());
@@ -289,7 +289,8 @@ fn answer<T: Serialize + 'static>(
     call.then(|response| reply.send_response(response)).boxed()
 }
 
-/// Reads the snapshot, and checks that the transfer was complete even if the application has not noticed an error.
+/// Reads the snapshot, and checks that the transfer was complete even if the application has not noticed an
+/// error.
 async fn read_snapshot<S: Service>(service: &S, mut body: Body) -> io::Result<S::Snapshot> {
     let snapshot = service.receive_snapshot(&mut body).await?;
     match body.read(&mut [0]).await? {

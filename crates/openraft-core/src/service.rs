@@ -26,11 +26,13 @@ pub struct Timing {
 pub trait ServedRaft: Send + Sync + 'static {
     fn timing(&self) -> Timing;
 
-    /// Asks openraft's task whether this node leads. That task takes its messages in order, and none while it waits for its disk.
+    /// Asks openraft's task whether this node leads. That task takes its messages in order, and none while it
+    /// waits for its disk.
     fn is_leader(&self) -> BoxFuture<'_, bool>;
 }
 
-/// A `Raft`, and the application's way to receive snapshots. A result of `None` means that the `Raft` has stopped.
+/// A `Raft`, and the application's way to receive snapshots. A result of `None` means that the `Raft` has
+/// stopped.
 pub trait Service: ServedRaft {
     type Types: Types;
     type VoteRequest: Value;

@@ -26,7 +26,8 @@ impl<Id: Ord + Display> SharedDirectory<InConfig<Id>> {
         // The lock keeps two calls from leaving the links of one with the table of the other.
         let mut current = self.0.write().unwrap_or_else(PoisonError::into_inner);
         current.check_successor(&table)?;
-        // While a group drives the roster, the cluster does not see the table's nodes, and so cannot refuse them.
+        // While a group drives the roster, the cluster does not see the table's nodes, and so cannot refuse
+        // them.
         if let Some(driving) = router.driving_group() {
             let replica = router.cluster.replica();
             // The roster task builds the roster from the node IDs that its group's table has.

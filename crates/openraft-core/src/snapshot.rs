@@ -12,8 +12,8 @@ const FILE_BUFFER_SIZE: usize = 256 * 1024;
 
 /// Turns a snapshot into bytes at the leader, and back at the follower.
 ///
-/// Either future is dropped if the transfer is cancelled or replaced by a newer one. After an error, openraft backs
-/// off and sends the snapshot again.
+/// Either future is dropped if the transfer is cancelled or replaced by a newer one. After an error, openraft
+/// backs off and sends the snapshot again.
 pub trait SnapshotBytes: Send + Sync + 'static {
     /// The state machine's `SnapshotData`.
     type Data: Send + 'static;
@@ -70,8 +70,9 @@ impl SnapshotBytes for InMemory {
 
 /// The [`SnapshotBytes`] for `SnapshotData = tokio::fs::File`.
 ///
-/// It sends a file from its start. It receives into a file without a name, so neither a broken transfer nor a crash
-/// leaves anything behind. The state machine gets that file rewound, and must copy what it wants to keep.
+/// It sends a file from its start. It receives into a file without a name, so neither a broken transfer nor a
+/// crash leaves anything behind. The state machine gets that file rewound, and must copy what it wants to
+/// keep.
 #[derive(Clone, Debug)]
 pub struct InFile {
     directory: PathBuf,

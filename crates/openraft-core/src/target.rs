@@ -103,7 +103,8 @@ impl<Id: Serialize + Display> Target<Id> {
         error.failure(action, &self.id)
     }
 
-    /// Logs that the cluster's roster lacks the node, unless this group drives that roster and is about to add it.
+    /// Logs that the cluster's roster lacks the node, unless this group drives that roster and is about to
+    /// add it.
     fn report_missing_link(&self) {
         let Self { group, id, .. } = self;
         let message = match self.router.driving_group() {
@@ -120,8 +121,8 @@ impl<Id: Serialize + Display> Target<Id> {
         self.warn(Topic::NotInRoster(*group), &message);
     }
 
-    /// Logs that the node lacks the entry `lost`, which it has acknowledged. openraft would stop replicating to it in
-    /// silence.
+    /// Logs that the node lacks the entry `lost`, which it has acknowledged. openraft would stop replicating
+    /// to it in silence.
     pub(crate) fn report_log_reversion(&self, lost: &impl Display) {
         let Self { group, id, .. } = self;
         let message = format!(

@@ -6,15 +6,17 @@ use crate::error::CallError;
 
 /// The least time that an append may take, or a snapshot may make no progress.
 ///
-/// openraft suggests 37 ms and 150 ms by default. A slow disk or a rate limit exceeds that, and sending the data again
-/// would then slow them further. A dead link does not wait for this limit, because it fails its requests itself.
+/// openraft suggests 37 ms and 150 ms by default. A slow disk or a rate limit exceeds that, and sending the
+/// data again would then slow them further. A dead link does not wait for this limit, because it fails its
+/// requests itself.
 const TRANSFER_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
-/// The most by which timeouts multiply the limit. openraft purges no entry while it waits for that entry's append.
+/// The most by which timeouts multiply the limit. openraft purges no entry while it waits for that entry's
+/// append.
 const FACTOR_MAX: u32 = 32;
 
-/// The time limit of one client's transfers. It doubles after each timeout, because a transfer that is merely slow
-/// would otherwise be repeated forever.
+/// The time limit of one client's transfers. It doubles after each timeout, because a transfer that is merely
+/// slow would otherwise be repeated forever.
 pub(crate) struct TimeLimit {
     factor: u32,
 }

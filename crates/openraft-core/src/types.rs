@@ -1,4 +1,5 @@
-//! [`Types`]: what this crate knows of one openraft version's votes and log, and the append that is built from them.
+//! [`Types`]: what this crate knows of one openraft version's votes and log, and the append that is built
+//! from them.
 
 use std::fmt::Display;
 

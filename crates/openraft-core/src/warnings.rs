@@ -10,7 +10,8 @@ use tokio::time::Instant;
 /// The least time between two warnings about the same topic and replica.
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a fault must last for [`Topic::NotInRoster`]. Groups that remove a node one after another need no warning.
+/// How long a fault must last for [`Topic::NotInRoster`]. Groups that remove a node one after another need no
+/// warning.
 const NOT_IN_ROSTER_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,14 +5,15 @@
 //! reply:    0 | the response          or          the code of a Refusal: u8 | for `OtherHistory`, the receiver's history: u64
 //! ```
 //!
-//! The header's integers are little-endian. The values after it, and the response, have the request's encoding. An
-//! append is its vote, `prev_log_id` and `leader_commit`, and then entries up to the end of the request. Replicas of
-//! different releases must agree on all of this, so codes may be added but never changed. In CBOR, an entry may hold
-//! a list of `u8` as a typed array, which [`cbor`] describes.
+//! The header's integers are little-endian. The values after it, and the response, have the request's
+//! encoding. An append is its vote, `prev_log_id` and `leader_commit`, and then entries up to the end of the
+//! request. Replicas of different releases must agree on all of this, so codes may be added but never
+//! changed. In CBOR, an entry may hold a list of `u8` as a typed array, which [`cbor`] describes.
 //!
-//! `stream` also carries the sender's history, because a replica that knows nothing of histories only compares that field
-//! between appends. Any request but an append has the history itself there, or 0. An append has the number of its
-//! stream, which is below 2^63 if the sender names no history. Otherwise the field is:
+//! `stream` also carries the sender's history, because a replica that knows nothing of histories only
+//! compares that field between appends. Any request but an append has the history itself there, or 0. An
+//! append has the number of its stream, which is below 2^63 if the sender names no history. Otherwise the
+//! field is:
 //!
 //! ```text
 //! bit 63: 1 | bits 62 to 16: a hash of the history | bits 15 to 0: the number of the stream
@@ -24,7 +25,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-/// Sets the adapter's requests apart from the application's. No text, CBOR value or small postcard enum starts so.
+/// Sets the adapter's requests apart from the application's. No text, CBOR value or small postcard enum
+/// starts so.
 const MAGIC: &[u8; 4] = b"\xffRft";
 
 /// The first byte of a reply that has a response.
@@ -33,7 +35,8 @@ const ACCEPTED: u8 = 0;
 /// Set in the `stream` field of an append that carries the hash of a history.
 const HAS_HISTORY: u64 = 1 << 63;
 
-/// The bits of that field that remain for the stream's number. It only has to differ from that of the previous stream.
+/// The bits of that field that remain for the stream's number. It only has to differ from that of the
+/// previous stream.
 const STREAM_NUMBER: u64 = 0xffff;
 
 /// The code of [`Refusal::OtherHistory`].
@@ -52,13 +55,13 @@ const POSTCARD: &str = "postcard";
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Encoding {
-    /// CBOR works with types that gain fields between releases. It cannot carry a few values, such as `Some(None)`,
-    /// which `Group::check_entry` finds.
+    /// CBOR works with types that gain fields between releases. It cannot carry a few values, such as
+    /// `Some(None)`, which `Group::check_entry` finds.
     #[default]
     Cbor = 0,
-    /// postcard is smaller, and faster unless entries hold a long `Vec<u8>`. It identifies fields by position, so all
-    /// replicas need identical types. It cannot handle `flatten`, `untagged` or `skip_serializing_if`, and does not limit
-    /// the depth of recursive types.
+    /// postcard is smaller, and faster unless entries hold a long `Vec<u8>`. It identifies fields by
+    /// position, so all replicas need identical types. It cannot handle `flatten`, `untagged` or
+    /// `skip_serializing_if`, and does not limit the depth of recursive types.
     Postcard = 1,
 }
 
@@ -117,7 +120,8 @@ impl Encoding {
         check_round_trip(value, POSTCARD, || self.read_all(&buffer)).map_err(CodecError::new)
     }
 
-    /// Reads a value that must fill `bytes`. A follower would take any leftover for the start of the next entry.
+    /// Reads a value that must fill `bytes`. A follower would take any leftover for the start of the next
+    /// entry.
     fn read_all<T: DeserializeOwned>(self, mut bytes: &[u8]) -> Result<T, CodecError> {
         let value = self.read(&mut bytes)?;
         if !bytes.is_empty() {
@@ -165,8 +169,8 @@ impl Encoding {
     }
 }
 
-/// ciborium fails if a type asks for a `str` or a byte slice that exceeds its buffer. Few do, so only a second attempt
-/// allocates a buffer that suffices.
+/// ciborium fails if a type asks for a `str` or a byte slice that exceeds its buffer. Few do, so only a
+/// second attempt allocates a buffer that suffices.
 fn read_cbor<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, CodecError> {
     let all = *bytes;
     let mut read = ciborium::from_reader(&mut *bytes);
@@ -187,8 +191,8 @@ pub enum Kind {
     TransferLeader = 5,
     /// The RPC is the leader's vote and the snapshot's metadata. The snapshot is the request's pushed body.
     Snapshot = 6,
-    /// The question of a node with an empty log. It has the sender's node ID in place of the target's, and no RPC. The
-    /// response is an [`Answer`](crate::membership::Answer).
+    /// The question of a node with an empty log. It has the sender's node ID in place of the target's, and no
+    /// RPC. The response is an [`Answer`](crate::membership::Answer).
     EmptyLog = 7,
 }
 
@@ -200,7 +204,8 @@ impl Kind {
             .find(|&kind| kind as u8 == code)
     }
 
-    /// Returns the `stream` field for a request from a replica of `history`. Only an append uses the stream's `number`.
+    /// Returns the `stream` field for a request from a replica of `history`. Only an append uses the stream's
+    /// `number`.
     pub(crate) fn stream_field(self, history: Option<HistoryId>, number: u64) -> u64 {
         match (self, history) {
             (Self::Append, None) => number,
@@ -221,7 +226,8 @@ pub(crate) struct Header {
     pub(crate) encoding: Encoding,
     pub(crate) kind: Kind,
     pub(crate) group: u64,
-    /// Identifies the `stream_append` call of an append, and the sender's history. See [`Kind::stream_field`].
+    /// Identifies the `stream_append` call of an append, and the sender's history. See
+    /// [`Kind::stream_field`].
     pub(crate) stream: u64,
 }
 

@@ -6,8 +6,9 @@ use tokio::sync::watch;
 replink_openraft_core::define_010_group! {
     RaftTypeConfig,
     ///
-    /// This logs a warning if `raft` leaves `enable_leader_restore` at its unsafe default. Set it to `Some(false)`.
-    /// `Some(true)` is safe only after an orderly stop that has flushed the log, as in a hot upgrade.
+    /// This logs a warning if `raft` leaves `enable_leader_restore` at its unsafe default. Set it to
+    /// `Some(false)`. `Some(true)` is safe only after an orderly stop that has flushed the log, as in a hot
+    /// upgrade.
 }
 
 impl<D, S> Group<D, S> {

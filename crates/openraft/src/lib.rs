@@ -6,7 +6,8 @@
 //! Raft ──► Client ──► Cluster ══ link ══ Incoming ──► Network::handle ──► the group's task ──► Raft
 //! ```
 //!
-//! [`Network::handle`] only puts a request into its group's bounded queue, so a stalled group delays no other.
+//! [`Network::handle`] only puts a request into its group's bounded queue, so a stalled group delays no
+//! other.
 
 mod client {
     replink_openraft_core::define_010_client!();

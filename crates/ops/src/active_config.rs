@@ -22,7 +22,8 @@ pub(crate) struct ActiveConfig {
     pub(crate) heartbeat_interval: Duration,
     /// The number of successful and of failed reloads.
     pub(crate) reloads: (u64, u64),
-    /// Whether the last reload failed. The file then differs from this configuration, and a restart would fail.
+    /// Whether the last reload failed. The file then differs from this configuration, and a restart would
+    /// fail.
     pub(crate) has_failed_reload: bool,
     /// When the configuration was loaded, as the time since the Unix epoch.
     pub(crate) since: Duration,
@@ -40,7 +41,8 @@ pub(crate) struct ReloaderInfo {
     pub(crate) invites_sighup: bool,
 }
 
-/// Returns the name of the cluster in the metrics. Their port is open, and the ID itself is all that guards a cluster without a key.
+/// Returns the name of the cluster in the metrics. Their port is open, and the ID itself is all that guards a
+/// cluster without a key.
 ///
 /// `replink rotate` of other releases computes this too, so it must not change.
 pub fn cluster_hash(config: &Config) -> String {

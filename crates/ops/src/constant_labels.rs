@@ -1,6 +1,7 @@
 //! Takes over the constant labels of a server's registry.
 //!
-//! A registry adds them to every series, even to one that has a label of the same name. Prometheus then drops the whole page.
+//! A registry adds them to every series, even to one that has a label of the same name. Prometheus then drops
+//! the whole page.
 
 use std::mem;
 use std::str::Chars;
@@ -12,8 +13,8 @@ use prometheus_client::registry::Registry;
 /// A label's name and its value, which is not escaped.
 pub(crate) type Label = (String, String);
 
-/// Returns a part of `registry` that adds no labels, and the labels that the rest adds. Returns `None` if the registry has
-/// no labels, or has a prefix.
+/// Returns a part of `registry` that adds no labels, and the labels that the rest adds. Returns `None` if the
+/// registry has no labels, or has a prefix.
 pub(crate) fn split_off(registry: &mut Registry) -> Option<(&mut Registry, Vec<Label>)> {
     let part = registry.sub_registry_with_labels(std::iter::empty());
     // A registry reveals its labels only on its page. Taking the part leaves one without labels in its place.

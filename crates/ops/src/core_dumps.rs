@@ -7,8 +7,8 @@ use std::io;
 /// Set to `allow` to permit core dumps and debuggers.
 const VARIABLE: &str = "REPLINK_CORE_DUMPS";
 
-/// Disables core dumps, which contain keys, unless `REPLINK_CORE_DUMPS` is `allow`. On Linux and FreeBSD this also stops
-/// other processes of the same user from attaching to this one. Call it before you load a key.
+/// Disables core dumps, which contain keys, unless `REPLINK_CORE_DUMPS` is `allow`. On Linux and FreeBSD this
+/// also stops other processes of the same user from attaching to this one. Call it before you load a key.
 ///
 /// # Errors
 ///

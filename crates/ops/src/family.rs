@@ -12,7 +12,8 @@ pub struct Family {
     pub help: &'static str,
     /// The metric's type.
     pub kind: Kind,
-    /// One sample per set of labels. A series that is absent, such as that of a link that is down, has ended.
+    /// One sample per set of labels. A series that is absent, such as that of a link that is down, has
+    /// ended.
     pub samples: Vec<Sample>,
 }
 

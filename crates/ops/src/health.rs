@@ -25,7 +25,8 @@ pub struct Unhealthy {
     pub stalled_for: Duration,
 }
 
-/// The error of [`ready`]: the node has stopped, a shard is stalled, too few voters are reachable, or the replica may not serve.
+/// The error of [`ready`]: the node has stopped, a shard is stalled, too few voters are reachable, or the
+/// replica may not serve.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct NotReady {
@@ -59,18 +60,20 @@ impl fmt::Display for NotReady {
 ///
 /// # Errors
 ///
-/// Fails if a shard is stalled, which includes a paused `Cluster`. Such a shard delivers nothing, although it keeps its
-/// links for up to `NodeOptions::busy_max`. A shard that has stopped in an orderly way is not stalled.
+/// Fails if a shard is stalled, which includes a paused `Cluster`. Such a shard delivers nothing, although it
+/// keeps its links for up to `NodeOptions::busy_max`. A shard that has stopped in an orderly way is not
+/// stalled.
 pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
     Criteria::new(&handle.config(), handle.replica()).healthy(&handle.stats())
 }
 
-/// Checks that the node is [`healthy`], and that the linked voters, plus this replica if it votes, are a majority of all voters.
+/// Checks that the node is [`healthy`], and that the linked voters, plus this replica if it votes, are a
+/// majority of all voters.
 ///
 /// # Errors
 ///
-/// Fails if either does not hold, if the node has stopped, or if [`Handle::may_serve`] fails: the replica is catching up, contested or
-/// removed.
+/// Fails if either does not hold, if the node has stopped, or if [`Handle::may_serve`] fails: the replica is
+/// catching up, contested or removed.
 pub fn ready(handle: &Handle) -> Result<(), NotReady> {
     let criteria =
         Criteria { is_stopped: handle.is_stopped(), ..Criteria::new(&handle.config(), handle.replica()) };

@@ -25,8 +25,8 @@ type ReadinessFn = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 /// Describes a running reloader.
 pub(crate) type ReloaderFn = dyn Fn() -> ReloaderInfo + Send + Sync;
 
-/// The metrics of one node or endpoint, under the names that `replink status`, `replink rotate` and the shipped alert
-/// rules expect.
+/// The metrics of one node or endpoint, under the names that `replink status`, `replink rotate` and the
+/// shipped alert rules expect.
 ///
 /// A monitor reads the node's counters only when it is scraped. Clones share their state, but call the
 /// `with_*` methods before cloning.
@@ -83,8 +83,9 @@ impl Monitor {
 
     /// Creates a monitor for a server that has links of its own, and no node.
     ///
-    /// It needs no events to say why a link is missing. It omits the metrics of shards, and `/healthz` then always
-    /// succeeds, because only the server knows whether its threads are stalled. Reload with `Reloader::start_for_endpoint`.
+    /// It needs no events to say why a link is missing. It omits the metrics of shards, and `/healthz` then
+    /// always succeeds, because only the server knows whether its threads are stalled. Reload with
+    /// `Reloader::start_for_endpoint`.
     pub fn for_endpoint(endpoint: EndpointHandle) -> Self {
         Self::of(Source::Endpoint(endpoint))
     }
@@ -135,8 +136,8 @@ impl Monitor {
     /// Adds the server's own condition to `/readyz` and `replink_ready`, which then need both `check` and
     /// [`ready`](crate::ready) to pass. An error appears in the body of the 503 response.
     ///
-    /// `check` runs on the thread that answers the probe, so it must not wait for the server or its disk. It has no effect
-    /// on `/healthz` or on systemd. A second call replaces the first check.
+    /// `check` runs on the thread that answers the probe, so it must not wait for the server or its disk. It
+    /// has no effect on `/healthz` or on systemd. A second call replaces the first check.
     pub fn with_readiness<E: fmt::Display>(
         self,
         check: impl Fn() -> Result<(), E> + Send + Sync + 'static,
@@ -164,8 +165,8 @@ impl Monitor {
         self.observer.observe(event);
     }
 
-    /// Counts a reload in `replink_reloads_total`, and sets `replink_last_reload_successful`. A `Reloader` calls this
-    /// itself.
+    /// Counts a reload in `replink_reloads_total`, and sets `replink_last_reload_successful`. A `Reloader`
+    /// calls this itself.
     pub fn count_reload(&self, has_succeeded: bool) {
         let mut reloads = self.reloads();
         reloads.has_last_failed = !has_succeeded;
@@ -179,16 +180,16 @@ impl Monitor {
 
     /// Takes a snapshot and calls `visitor` with each metric family, including those without samples.
     ///
-    /// Your library must drop each series that a visit no longer has. Otherwise it keeps showing a retired key, and
-    /// `replink rotate` never sees its last step succeed.
+    /// Your library must drop each series that a visit no longer has. Otherwise it keeps showing a retired
+    /// key, and `replink rotate` never sees its last step succeed.
     pub fn visit(&self, visitor: impl FnMut(&Family)) {
         self.families().iter().for_each(visitor);
     }
 
     /// Adds all metrics to `registry`, which then reads them at each scrape.
     ///
-    /// The registry must have no prefix, or the CLI and the alert rules will not find them. Each of its constant labels is added
-    /// to the series that have no label of that name.
+    /// The registry must have no prefix, or the CLI and the alert rules will not find them. Each of its
+    /// constant labels is added to the series that have no label of that name.
     #[cfg(feature = "prometheus")]
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
         match crate::constant_labels::split_off(registry) {

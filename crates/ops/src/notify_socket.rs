@@ -1,7 +1,7 @@
 //! Delivers notifications to the service manager in order, without blocking their senders.
 //!
-//! The manager's socket holds only a few datagrams, and all services share it. While it is full, notifications
-//! wait in a backlog, which a temporary thread sends.
+//! The manager's socket holds only a few datagrams, and all services share it. While it is full,
+//! notifications wait in a backlog, which a temporary thread sends.
 
 use std::collections::VecDeque;
 use std::io;
@@ -95,8 +95,8 @@ impl NotifySocket {
 }
 
 impl Backlog {
-    /// Appends `new`. A full backlog drops its oldest notification that sets the same variables, so the manager
-    /// still ends up with the latest value of each.
+    /// Appends `new`. A full backlog drops its oldest notification that sets the same variables, so the
+    /// manager still ends up with the latest value of each.
     fn push(&mut self, new: String) {
         if self.notifications.len() >= BACKLOG_MAX
             && let Some(index) = self.notifications.iter().position(|old| variables(old).eq(variables(&new)))

@@ -28,7 +28,8 @@ struct State {
 }
 
 impl Observer {
-    /// Records an event of any shard. Only the ends of links and reloads take a lock; a frame costs one comparison.
+    /// Records an event of any shard. Only the ends of links and reloads take a lock; a frame costs one
+    /// comparison.
     #[inline]
     pub fn observe(&self, event: &Event<'_>) {
         match event {

@@ -10,22 +10,26 @@ use std::{
 
 use crate::family::{Page, single};
 
-/// The name of the thread that reloads on SIGHUP. Other processes look for it in /proc, so it must not change.
+/// The name of the thread that reloads on SIGHUP. Other processes look for it in /proc, so it must not
+/// change.
 #[cfg(any(target_os = "linux", feature = "reload"))]
 pub(crate) const SIGHUP_THREAD: &str = "replink-sighup";
 
-/// Returns whether process `pid` on this machine has `identity` and reloads replink's configuration on SIGHUP.
+/// Returns whether process `pid` on this machine has `identity` and reloads replink's configuration on
+/// SIGHUP.
 ///
 /// This is for tools such as `replink rotate`, which take both values from a metrics page
-/// (`replink_reload_info` and `replink_process_info`). On another machine or in a container, the same ID is an
-/// unrelated process. SIGHUP kills most programs, so a forged page must not be able to choose who receives it.
+/// (`replink_reload_info` and `replink_process_info`). On another machine or in a container, the same ID is
+/// an unrelated process. SIGHUP kills most programs, so a forged page must not be able to choose who receives
+/// it.
 #[cfg(target_os = "linux")]
 pub fn reloads_on_sighup_by_identity(pid: i32, identity: &str) -> bool {
     let Ok(process) = procfs::process::Process::new(pid) else { return false };
     identity_of(&process).is_some_and(|found| found == identity) && has_sighup_thread(&process)
 }
 
-/// For `replink rotate`: returns whether process `pid` on this machine has `identity`. It may change in any release.
+/// For `replink rotate`: returns whether process `pid` on this machine has `identity`. It may change in any
+/// release.
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub fn has_identity(pid: i32, identity: &str) -> bool {
@@ -51,7 +55,8 @@ fn has_sighup_thread(process: &procfs::process::Process) -> bool {
     threads.any(|thread| thread.comm == SIGHUP_THREAD)
 }
 
-/// Recognizes the builds of 0.1.0 that have neither that thread nor an identity. Many other programs also have a command `serve`.
+/// Recognizes the builds of 0.1.0 that have neither that thread nor an identity. Many other programs also
+/// have a command `serve`.
 #[cfg(target_os = "linux")]
 fn is_replink_serve(process: &procfs::process::Process) -> bool {
     /// The bit of SIGHUP in the mask of the signals that have a handler.
@@ -64,7 +69,8 @@ fn is_replink_serve(process: &procfs::process::Process) -> bool {
             .is_ok_and(|stat| stat.comm.starts_with("replink") && stat.sigcatch & SIGHUP_BIT != 0)
 }
 
-/// Returns a name for `process` that no process on another machine, in another container or at another time has.
+/// Returns a name for `process` that no process on another machine, in another container or at another time
+/// has.
 ///
 /// None of its inputs depends on the wall clock. Other releases compute it too, so it must not change.
 #[cfg(target_os = "linux")]

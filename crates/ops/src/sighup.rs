@@ -1,7 +1,8 @@
 //! [`Sighup`], which tells whether the server has a use of its own for that signal.
 //!
-//! `signal-hook` installs one handler, once. That handler calls the one that it has replaced, and then the action of each
-//! library that has registered through the crate. Those actions cannot be listed, so they are assumed to be harmless.
+//! `signal-hook` installs one handler, once. That handler calls the one that it has replaced, and then the
+//! action of each library that has registered through the crate. Those actions cannot be listed, so they are
+//! assumed to be harmless.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -14,8 +15,8 @@ use signal_hook::SigId;
 use signal_hook::consts::SIGHUP;
 use signal_hook::low_level::{pipe, unregister};
 
-/// How often the main thread must be seen to block the signal. Any thread blocks it for a moment while it runs the handler,
-/// or starts another thread.
+/// How often the main thread must be seen to block the signal. Any thread blocks it for a moment while it
+/// runs the handler, or starts another thread.
 const BLOCKED_CHECKS: u32 = 20;
 
 const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -44,14 +45,16 @@ impl Sighup {
         HAS_EARLIER_HANDLER.fetch_or(before.is_some() && before != after, Ordering::Relaxed);
         Ok(Self {
             id,
-            // `signal-hook` does not reveal its handler's address, but it always asks for the signal's details.
+            // `signal-hook` does not reveal its handler's address, but it always asks for the signal's
+            // details.
             handler: after.filter(|handler| handler.takes_info),
             was_blocked: is_blocked_in("/proc/thread-self/status"),
             has_conflict: AtomicBool::new(false),
         })
     }
 
-    /// Returns whether the signal only reloads, as far as can be seen. Logs a warning when that ceases to hold.
+    /// Returns whether the signal only reloads, as far as can be seen. Logs a warning when that ceases to
+    /// hold.
     pub(crate) fn check(&self) -> bool {
         let conflict = self.conflict();
         let had_conflict = self.has_conflict.swap(conflict.is_some(), Ordering::Relaxed);
@@ -95,7 +98,8 @@ impl Drop for Sighup {
     }
 }
 
-/// Returns whether the thread with this status file blocks SIGHUP. Without /proc, `replink rotate` sends no signal anyway.
+/// Returns whether the thread with this status file blocks SIGHUP. Without /proc, `replink rotate` sends no
+/// signal anyway.
 fn is_blocked_in(status_file: &str) -> bool {
     let status = fs::read_to_string(status_file).unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigBlk:"));

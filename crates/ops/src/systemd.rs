@@ -21,7 +21,8 @@ use crate::text::printable_line;
 /// How often a successor feeds the watchdog if its environment does not give the timeout.
 const SUCCESSOR_WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long to wait for a busy manager to take `MAINPID=`. Without it, the unit ends when the predecessor exits.
+/// How long to wait for a busy manager to take `MAINPID=`. Without it, the unit ends when the predecessor
+/// exits.
 const MAIN_PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a busy manager may delay a shutdown.
@@ -86,8 +87,8 @@ impl Systemd {
         self.flush(MAIN_PROCESS_TIMEOUT);
     }
 
-    /// Reports that a reload has begun. Follow it with [`Self::ready`] or [`Self::not_reloaded`]. A `Reloader`
-    /// calls all three itself.
+    /// Reports that a reload has begun. Follow it with [`Self::ready`] or [`Self::not_reloaded`]. A
+    /// `Reloader` calls all three itself.
     pub fn reloading(&self) {
         // `Type=notify-reload` requires the timestamp.
         let now = clock_gettime(ClockId::Monotonic);

@@ -1,5 +1,4 @@
 //! Messages, requests and broadcasts over replica links, for servers that run their own event loop.
-//!
 #![cfg_attr(feature = "node", doc = "Start with [`Messenger`].")]
 //!
 #![doc = include_str!("../README.md")]
@@ -35,7 +34,8 @@ pub use tables::{
     UnansweredCause, Unmatched, Unsent,
 };
 
-// The names of 0.1.0. The enums are re-exports rather than type aliases, so that imports of their variants keep compiling.
+// The names of 0.1.0. The enums are re-exports rather than type aliases, so that imports of their variants
+// keep compiling.
 #[doc(hidden)]
 pub use tables::{RequestFrame as Asked, Unmatched as Stray};
 

@@ -16,21 +16,23 @@ use crate::internals::{
 };
 use crate::{PeerError, RequestId};
 
-/// The bytes after which [`Messenger::handle_events`] lets the application run. The application then takes the payloads
-/// while they are in the cache, and the allocator reuses their memory.
+/// The bytes after which [`Messenger::handle_events`] lets the application run. The application then takes
+/// the payloads while they are in the cache, and the allocator reuses their memory.
 const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
 
-/// The most full batches in a row that delay a request's timeout, because its reply may be in the input behind them.
+/// The most full batches in a row that delay a request's timeout, because its reply may be in the input
+/// behind them.
 const CATCH_UP_BATCHES: u32 = 64;
 
-/// Messages, requests and broadcasts with flow control, for a thread-per-core server. It speaks the same wire as
-/// `replink_tokio::Cluster`, and gives the same promise: an accepted message arrives once and in its order, or both
-/// ends get [`Received::PeerDown`].
+/// Messages, requests and broadcasts with flow control, for a thread-per-core server. It speaks the same wire
+/// as `replink_tokio::Cluster`, and gives the same promise: an accepted message arrives once and in its
+/// order, or both ends get [`Received::PeerDown`].
 ///
-/// Create one for each shard that has links. It serves the links that its shard owns, and takes no lock of its own.
+/// Create one for each shard that has links. It serves the links that its shard owns, and takes no lock of
+/// its own.
 ///
-/// It has no streams. A caller that asks for a streamed reply gets one part, and a request with a streamed body fails
-/// with `BadRequest`.
+/// It has no streams. A caller that asks for a streamed reply gets one part, and a request with a streamed
+/// body fails with `BadRequest`.
 ///
 /// ```no_run
 /// use replink_requests::{Messenger, Received};
@@ -53,11 +55,13 @@ const CATCH_UP_BATCHES: u32 = 64;
 ///
 /// # Lanes and shards
 ///
-/// Set `cluster.link.lanes` to at least the largest number of shards that any replica has. Every shard then reaches every peer.
+/// Set `cluster.link.lanes` to at least the largest number of shards that any replica has. Every shard then
+/// reaches every peer.
 ///
-/// A messenger owns the lanes whose links are on its shard. With several lanes, lane *i* is on shard *i* modulo the
-/// number of shards, at each end. The messenger receives on all its lanes, and a reply uses the lane of its request. It
-/// sends all other items, of every class, on one *main lane*: the shard's [default lane](Shard::lane).
+/// A messenger owns the lanes whose links are on its shard. With several lanes, lane *i* is on shard *i*
+/// modulo the number of shards, at each end. The messenger receives on all its lanes, and a reply uses the
+/// lane of its request. It sends all other items, of every class, on one *main lane*: the shard's [default
+/// lane](Shard::lane).
 ///
 /// - **As many lanes as shards, or more:** Shard *i* sends on lane *i*, to shard *i* modulo the peer's number
 ///   of shards. A shard that thereby receives from several shards of a peer gets each one's items in order.
@@ -69,37 +73,39 @@ const CATCH_UP_BATCHES: u32 = 64;
 ///   lowest lane that this shard owns, for as long as that link stays. Items arrive at the peer's shard that
 ///   owns that lane.
 ///
-/// A peer is up while it has a main lane. If another shard owns the link instead, sending fails with `PeerDown`, and the
-/// error names that shard and `lanes`. A link that moves between shards counts as a reconnect at both ends.
+/// A peer is up while it has a main lane. If another shard owns the link instead, sending fails with
+/// `PeerDown`, and the error names that shard and `lanes`. A link that moves between shards counts as a
+/// reconnect at both ends.
 ///
-/// Ordered and urgent items arrive only while their sender is up. If they come on another lane while the main lane is down,
-/// they wait for it for 250 ms, and then get a `PeerUp` and a `PeerDown` of their own.
+/// Ordered and urgent items arrive only while their sender is up. If they come on another lane while the main
+/// lane is down, they wait for it for 250 ms, and then get a `PeerUp` and a `PeerDown` of their own.
 ///
 /// # Another event loop
 ///
-/// Call [`flush`](Self::flush) and then [`Shard::timeout`], and wait for the shard's descriptor for at most the shorter
-/// of the two times. Other tasks may use the messenger meanwhile. A call that leaves work for `flush` makes the
-/// descriptor readable.
+/// Call [`flush`](Self::flush) and then [`Shard::timeout`], and wait for the shard's descriptor for at most
+/// the shorter of the two times. Other tasks may use the messenger meanwhile. A call that leaves work for
+/// `flush` makes the descriptor readable.
 ///
 /// # Backpressure
 ///
 /// [`send`](Self::send) and [`request`](Self::request) fail with `QueueFull` while a queue is full.
-/// [`reply`](Self::reply) never does. Instead, [`recv`](Self::recv) holds back a peer's requests while that peer is slow
-/// to read the replies.
+/// [`reply`](Self::reply) never does. Instead, [`recv`](Self::recv) holds back a peer's requests while that
+/// peer is slow to read the replies.
 ///
 /// # Hot upgrade
 ///
-/// Call `Handle::hand_over` on another thread, and keep running each loop until its shard has stopped. Once the
-/// successor has connected, each messenger finishes the work that has begun, for at most half of the time until the
-/// deadline. It empties its queues up to three times. If the application keeps a slow link saturated, choose a deadline
-/// that leaves time for that, or send less during the hand-off.
+/// Call `Handle::hand_over` on another thread, and keep running each loop until its shard has stopped. Once
+/// the successor has connected, each messenger finishes the work that has begun, for at most half of the time
+/// until the deadline. It empties its queues up to three times. If the application keeps a slow link
+/// saturated, choose a deadline that leaves time for that, or send less during the hand-off.
 ///
-/// Urgent items keep flowing until the last round trips. Near the end, bulk fails with `QueueFull`, and then new requests and
-/// messages fail with `Stopped`. What arrives afterwards goes to the successor, and the peers notice nothing.
+/// Urgent items keep flowing until the last round trips. Near the end, bulk fails with `QueueFull`, and then
+/// new requests and messages fail with `Stopped`. What arrives afterwards goes to the successor, and the
+/// peers notice nothing.
 ///
-/// Items that [`recv`](Self::recv) still yields belong to this process, so take them before you pass on your state. A
-/// peer that is too slow for the drain may see a reconnect, and `HandedOver::undelivered` counts its items. If the
-/// hand-off fails and the node keeps running, the messengers continue.
+/// Items that [`recv`](Self::recv) still yields belong to this process, so take them before you pass on your
+/// state. A peer that is too slow for the drain may see a reconnect, and `HandedOver::undelivered` counts its
+/// items. If the hand-off fails and the node keeps running, the messengers continue.
 pub struct Messenger {
     layer: Layer,
     shard: Box<dyn ShardHost>,
@@ -117,14 +123,15 @@ pub struct Messenger {
     is_batch_full: bool,
     /// The number of flushes since `last_flush`.
     full_batches: u32,
-    /// The next small messages of the inbox, which `recv` yields without calling the layer for each. An event, a flush or a
-    /// shutdown may put another item first, so each of them ends the run.
+    /// The next small messages of the inbox, which `recv` yields without calling the layer for each. An
+    /// event, a flush or a shutdown may put another item first, so each of them ends the run.
     run: Option<Run>,
 }
 
 /// An item from [`Messenger::recv`].
 ///
-/// Payloads of up to 4 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for long.
+/// Payloads of up to 4 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for
+/// long.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Received {
@@ -174,10 +181,11 @@ impl Messenger {
         }
     }
 
-    /// Handles the events of one poll, and passes to `on_event` those that [`Messenger::handle_event`] returns.
+    /// Handles the events of one poll, and passes to `on_event` those that [`Messenger::handle_event`]
+    /// returns.
     ///
-    /// It stops after 64 KiB of frames, so that [`Messenger::recv`] yields the payloads while they are in the cache.
-    /// The next poll returns the other events without waiting.
+    /// It stops after 64 KiB of frames, so that [`Messenger::recv`] yields the payloads while they are in the
+    /// cache. The next poll returns the other events without waiting.
     #[inline]
     pub fn handle_events<D: Driver>(
         &mut self,
@@ -197,11 +205,11 @@ impl Messenger {
         self.is_batch_full = true;
     }
 
-    /// Handles one event of the shard. The messenger must get every event, in order. [`Messenger::handle_events`] is
-    /// faster under load.
+    /// Handles one event of the shard. The messenger must get every event, in order.
+    /// [`Messenger::handle_events`] is faster under load.
     ///
-    /// Returns the event, unless it is a frame with the command `REQUEST`, `REPLY` or 247. Other commands remain
-    /// free for your own frames.
+    /// Returns the event, unless it is a frame with the command `REQUEST`, `REPLY` or 247. Other commands
+    /// remain free for your own frames.
     #[inline]
     pub fn handle_event<'a>(&mut self, event: Event<'a>) -> Option<Event<'a>> {
         self.end_run();
@@ -212,8 +220,9 @@ impl Messenger {
 
     /// Takes the next item. A peer can send about one window more than has been taken, and then waits.
     ///
-    /// Once 8 MiB of replies to one class of a peer's requests are unsent, its next request of that class is held back,
-    /// with the later items of that class, until half of those replies have been sent. The other classes continue.
+    /// Once 8 MiB of replies to one class of a peer's requests are unsent, its next request of that class is
+    /// held back, with the later items of that class, until half of those replies have been sent. The
+    /// other classes continue.
     pub fn recv(&mut self) -> Option<Received> {
         if let Some(run) = &mut self.run
             && run.has_message()
@@ -331,8 +340,8 @@ impl Messenger {
         self.layer.end_hand_off(now);
     }
 
-    /// Makes sure that the shard does not wait while the layer has work for a flush. The caller may be another task
-    /// than the one that polls the shard.
+    /// Makes sure that the shard does not wait while the layer has work for a flush. The caller may be
+    /// another task than the one that polls the shard.
     #[inline]
     fn request_flush(&mut self) {
         if !self.has_requested_flush && self.layer.needs_flush() {
@@ -341,7 +350,8 @@ impl Messenger {
         }
     }
 
-    /// Tells the layer that the polls since `last_flush` have read what had arrived by then, unless input is left over.
+    /// Tells the layer that the polls since `last_flush` have read what had arrived by then, unless input is
+    /// left over.
     fn record_input_read(&mut self, now: Instant) {
         if std::mem::take(&mut self.is_batch_full) && self.full_batches < CATCH_UP_BATCHES {
             self.full_batches += 1;
@@ -355,8 +365,8 @@ impl Messenger {
     ///
     /// # Errors
     ///
-    /// Fails if the peer is down or not in the roster, or if the message cannot be sent at all. If 8 MiB of its
-    /// class already wait for the peer, it fails with `QueueFull`, and [`Received::Drained`] or
+    /// Fails if the peer is down or not in the roster, or if the message cannot be sent at all. If 8 MiB of
+    /// its class already wait for the peer, it fails with `QueueFull`, and [`Received::Drained`] or
     /// [`Received::PeerDown`] follows.
     #[inline]
     pub fn send(&mut self, peer: ReplicaId, class: Class, mut message: Bytes) -> Result<(), PeerError> {
@@ -380,7 +390,8 @@ impl Messenger {
     ///
     /// # Errors
     ///
-    /// The same as [`Messenger::send`]. The queue is also full while 4,096 requests to the peer are in flight.
+    /// The same as [`Messenger::send`]. The queue is also full while 4,096 requests to the peer are in
+    /// flight.
     #[inline]
     pub fn request(
         &mut self,
@@ -400,8 +411,8 @@ impl Messenger {
     ///
     /// # Errors
     ///
-    /// Fails if the link has gone down since the request arrived, or if the reply cannot be sent at all. The caller
-    /// then gets an error.
+    /// Fails if the link has gone down since the request arrived, or if the reply cannot be sent at all. The
+    /// caller then gets an error.
     #[inline]
     #[expect(clippy::needless_pass_by_value, reason = "a request is answered only once")]
     pub fn reply(&mut self, request: OpenRequest, reply: Bytes) -> Result<(), PeerError> {
@@ -418,7 +429,8 @@ impl Messenger {
         self.request_flush();
     }
 
-    /// Delivers what the messengers of all shards have accepted, for at most `grace`, and then shuts the node down.
+    /// Delivers what the messengers of all shards have accepted, for at most `grace`, and then shuts the node
+    /// down.
     ///
     /// One call on any shard is enough. Keep running each loop until its shard has stopped. Links do not move
     /// between shards meanwhile.

@@ -27,8 +27,8 @@ pub enum ErrorKind {
     /// The destination is not in the roster, or is this replica.
     #[error("it is not a peer in the roster")]
     UnknownPeer,
-    /// There is no link to the peer, or the link failed before the reply arrived. For a `Messenger`, only the links of
-    /// its own shard count.
+    /// There is no link to the peer, or the link failed before the reply arrived. For a `Messenger`, only the
+    /// links of its own shard count.
     #[error("the link is down")]
     PeerDown,
     /// The peer is not keeping up. Only the methods that do not wait return this.

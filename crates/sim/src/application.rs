@@ -12,8 +12,8 @@ use crate::{Handle, Random, SimSocket};
 
 /// The code that runs on one simulated node.
 ///
-/// Calls take no simulated time. For a run to repeat, the application must take time and randomness only from its
-/// [`Context`]. It must not block, start threads, or depend on the iteration order of a `HashMap`.
+/// Calls take no simulated time. For a run to repeat, the application must take time and randomness only from
+/// its [`Context`]. It must not block, start threads, or depend on the iteration order of a `HashMap`.
 ///
 /// One application serves all shards of its node. It should keep each shard's state apart, and select it with
 /// [`Context::shard`]. The methods correspond to the parts of a shard's loop in production:
@@ -27,8 +27,8 @@ use crate::{Handle, Random, SimSocket};
 /// }
 /// ```
 pub trait Application {
-    /// Prepares for one shard of a node that starts or restarts. It is called for each shard in the order of their
-    /// indices, before any is polled.
+    /// Prepares for one shard of a node that starts or restarts. It is called for each shard in the order of
+    /// their indices, before any is polled.
     ///
     /// This is the place to call `Messenger::new(shard)`. Do not poll the shard.
     fn on_start(&mut self, shard: &mut Shard<impl Driver<Socket = SimSocket>>, cx: &mut Context<'_>)
@@ -41,11 +41,12 @@ pub trait Application {
     /// Handles an event of the shard [`Context::shard`].
     fn on_event(&mut self, event: Event<'_>, cx: &mut Context<'_>);
 
-    /// Runs after the events of each poll, even if there were none. Returns the longest time that may pass until the
-    /// shard's next poll, or `None` for no limit.
+    /// Runs after the events of each poll, even if there were none. Returns the longest time that may pass
+    /// until the shard's next poll, or `None` for no limit.
     ///
-    /// This is the place to take the items of a `Messenger`, and to return its `flush()`. A poll follows each tick
-    /// and each [call](crate::Simulation::call_on) at the same instant, so their messages are flushed too.
+    /// This is the place to take the items of a `Messenger`, and to return its `flush()`. A poll follows each
+    /// tick and each [call](crate::Simulation::call_on) at the same instant, so their messages are
+    /// flushed too.
     fn after_poll(&mut self, cx: &mut Context<'_>) -> Option<Duration> {
         let _ = cx;
         None

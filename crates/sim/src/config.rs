@@ -10,7 +10,8 @@ use crate::internals::network::{HostId, address_of};
 
 /// Returns a configuration for replicas `0..replicas`, with the default settings and a fixed secret.
 ///
-/// The secret is public, so the configuration is only fit for tests. Change its fields to test other settings.
+/// The secret is public, so the configuration is only fit for tests. Change its fields to test other
+/// settings.
 ///
 /// # Panics
 ///
@@ -28,7 +29,8 @@ pub fn address(replica: ReplicaId) -> SocketAddr {
     address_of(HostId(replica.0))
 }
 
-/// Moves the roster to the simulated network, and clears the settings that describe a real machine or network.
+/// Moves the roster to the simulated network, and clears the settings that describe a real machine or
+/// network.
 pub(crate) fn relocate(mut config: Config) -> Config {
     for node in &mut config.nodes {
         node.address = address(node.id).into();

@@ -18,6 +18,6 @@ pub use simulation::{Simulation, TimedOut};
 
 /// The handle of a simulated node.
 ///
-/// Code that takes a `replink_transport::Handle<S>` for any [`Socket`](replink_transport::driver::Socket) runs both
-/// in production and in a simulation.
+/// Code that takes a `replink_transport::Handle<S>` for any [`Socket`](replink_transport::driver::Socket)
+/// runs both in production and in a simulation.
 pub type Handle = replink_transport::Handle<SimSocket>;

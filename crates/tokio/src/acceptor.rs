@@ -98,8 +98,8 @@ impl Acceptor {
     }
 
     /// Replaces the endpoint, limits and roster for future connections. A handshake in progress keeps the old
-    /// settings, but fails at its end if the new endpoint refuses its peer. Established links stay up, so call
-    /// [`FramedLink::reload`] on each.
+    /// settings, but fails at its end if the new endpoint refuses its peer. Established links stay up, so
+    /// call [`FramedLink::reload`] on each.
     pub fn replace(&self, endpoint: StreamEndpoint, terms: Terms, roster: impl IntoIterator<Item = IpAddr>) {
         let mut state = self.0.lock();
         state.endpoint = Arc::new(endpoint);

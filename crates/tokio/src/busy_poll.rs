@@ -1,7 +1,8 @@
-//! [`Spinner`]: keeps a runtime awake for a while after a shard has had work, as `cluster.link.busy_poll` asks.
+//! [`Spinner`]: keeps a runtime awake for a while after a shard has had work, as `cluster.link.busy_poll`
+//! asks.
 //!
-//! Waking a thread takes longer than everything else in a small round trip. A task that yields makes the runtime check its
-//! sockets without sleeping, after every other task has run.
+//! Waking a thread takes longer than everything else in a small round trip. A task that yields makes the
+//! runtime check its sockets without sleeping, after every other task has run.
 
 use std::pin::pin;
 use std::task::Context;
@@ -12,11 +13,12 @@ use replink_transport::internals::BusyPoll;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::yield_now;
 
-/// After another thread has kept the core, the shard does not spin for this many times as long. Such threads then cost a
-/// spinning shard at most a twentieth of its time.
+/// After another thread has kept the core, the shard does not spin for this many times as long. Such threads
+/// then cost a spinning shard at most a twentieth of its time.
 const PAUSE_FACTOR: u32 = 20;
 
-/// The longest such pause. A stopped process or a paused virtual machine looks like a thread that has kept the core.
+/// The longest such pause. A stopped process or a paused virtual machine looks like a thread that has kept
+/// the core.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +79,8 @@ impl Spinner {
         let since = match self.state {
             State::Working => now,
             State::Spinning(since) => since,
-            // The task has woken without input. It has most likely just written a request, whose reply is worth a spin.
+            // The task has woken without input. It has most likely just written a request, whose reply is
+            // worth a spin.
             State::Sleeping(_) => {
                 self.budget.adapt(None);
                 now
@@ -89,8 +92,8 @@ impl Spinner {
         may_spin
     }
 
-    /// Pauses the spinning if the thread was away from its core for longer than a whole spin. A sleeping thread would have
-    /// got the core back as soon as its data arrived.
+    /// Pauses the spinning if the thread was away from its core for longer than a whole spin. A sleeping
+    /// thread would have got the core back as soon as its data arrived.
     fn handle_yield(&mut self, began: Instant, ended: Instant) {
         let away = ended - began;
         if away > self.budget.limit() {

@@ -10,7 +10,6 @@ use replink_transport::gate::Terms;
 use replink_transport::{DURATION_MAX, Endpoint, Heartbeat};
 
 /// The local replica's identity, keys and timeouts for links over streams.
-///
 #[cfg_attr(feature = "config", doc = "```")]
 #[cfg_attr(not(feature = "config"), doc = "```ignore")]
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {

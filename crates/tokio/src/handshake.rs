@@ -21,8 +21,8 @@ use crate::{FramedLink, StreamEndpoint};
 /// Runs the handshake as the dialer over `stream`, which is connected to `peer`. The replica with the lower
 /// id dials ([H-1](crate::transport::protocol#h-1)). The handshake timeout bounds the whole call.
 ///
-/// One connection can offer only one key. If the peer refuses it, connect and call again with the same `endpoint`: that
-/// call [falls back](Dialing::on) as [`dial`] would have.
+/// One connection can offer only one key. If the peer refuses it, connect and call again with the same
+/// `endpoint`: that call [falls back](Dialing::on) as [`dial`] would have.
 ///
 /// # Errors
 ///
@@ -183,8 +183,8 @@ where
 /// peer is sent the reason before this returns.
 ///
 /// A stream has no address, so this applies neither `cluster.auth.allow` nor the limits on unauthenticated
-/// connections. It logs a warning if the configuration sets one of them. For connections from an untrusted network,
-/// use an [`Acceptor`](crate::Acceptor).
+/// connections. It logs a warning if the configuration sets one of them. For connections from an untrusted
+/// network, use an [`Acceptor`](crate::Acceptor).
 ///
 /// The caller decides which lanes are valid. A link on lane 65535
 /// ([`PROBE_LANE`](replink_transport::mesh::PROBE_LANE)) is a probe: it only expects a reply to its ping, and

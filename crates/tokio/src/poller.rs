@@ -178,7 +178,8 @@ impl Poller for RuntimePoller {
 impl Socket {
     /// Takes the socket's readiness and re-arms its waker.
     fn take_readiness(&mut self) -> io::Result<Option<Readiness>> {
-        // The runtime gets the waker only below, under its own lock, so its next notification sees this store.
+        // The runtime gets the waker only below, under its own lock, so its next notification sees this
+        // store.
         self.notifier.queued.store(false, Ordering::Release);
         let mut context = Context::from_waker(&self.waker);
         let readable = self.reading.take_readiness(|| {
@@ -264,7 +265,8 @@ impl ReadyQueue {
         }
     }
 
-    /// Returns whether there are tokens. A task that then waits must have called [`ReadyQueue::register_task`] first.
+    /// Returns whether there are tokens. A task that then waits must have called
+    /// [`ReadyQueue::register_task`] first.
     #[inline]
     pub(crate) fn has_tokens(&self) -> bool {
         self.has_tokens.load(Ordering::Acquire)

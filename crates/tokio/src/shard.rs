@@ -27,8 +27,8 @@ pub type RuntimeDriver = PollDriver<RuntimePoller>;
 
 /// Starts `node` with `shards` shards, at least one. Each must then be polled, in any runtime.
 ///
-/// With `cluster.link.busy_poll`, a shard keeps a current-thread runtime awake after its last work, while other tasks still
-/// run. The setting has no effect in a multi-thread runtime.
+/// With `cluster.link.busy_poll`, a shard keeps a current-thread runtime awake after its last work, while
+/// other tasks still run. The setting has no effect in a multi-thread runtime.
 ///
 /// # Errors
 ///
@@ -60,17 +60,17 @@ pub fn into_shards(node: Node, shards: usize) -> io::Result<Vec<AsyncShard>> {
 /// It works with `tokio::spawn`, `spawn_local` and `block_on`, in a single-threaded or multi-threaded
 /// runtime. Every shard of a node must be polled. With one thread and runtime per shard, links on one shard
 /// never wait for those on another. Other tasks send through the [`Handle`], which works on any thread and in
-/// any runtime. Do not await [`Handle::queue_async`] in the task that polls a shard, because that shard would write nothing.
-/// `docs/embedding.md` in the repository has the rules for sending, resending and polling.
+/// any runtime. Do not await [`Handle::queue_async`] in the task that polls a shard, because that shard would
+/// write nothing. `docs/embedding.md` in the repository has the rules for sending, resending and polling.
 ///
 /// The shard's sockets are registered with the runtime that polls it first. That runtime must keep running
 /// for as long as the shard is polled, even from elsewhere.
 ///
 /// # Paused time
 ///
-/// A node on real sockets measures its timeouts with the real clock, even if tokio's is paused. Its links work,
-/// but the shard never sleeps: each of its timers makes the runtime's clock jump ahead, which also expires the
-/// timeouts of other tasks. For tests in virtual time, use the `turmoil` feature.
+/// A node on real sockets measures its timeouts with the real clock, even if tokio's is paused. Its links
+/// work, but the shard never sleeps: each of its timers makes the runtime's clock jump ahead, which also
+/// expires the timeouts of other tasks. For tests in virtual time, use the `turmoil` feature.
 pub struct AsyncShard<D: Driver = RuntimeDriver> {
     shard: Shard<D>,
     ready_queue: Arc<ReadyQueue>,
@@ -176,7 +176,8 @@ impl<D: Driver> AsyncShard<D> {
         self.alarm.poll(deadline, Instant::now() + timeout, context)
     }
 
-    /// Lets a busy shard continue, but yields every [`POLLS_BEFORE_YIELD`] polls, because it may never be idle.
+    /// Lets a busy shard continue, but yields every [`POLLS_BEFORE_YIELD`] polls, because it may never be
+    /// idle.
     fn continue_or_yield(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.consecutive_polls += 1;
         if self.consecutive_polls <= POLLS_BEFORE_YIELD {

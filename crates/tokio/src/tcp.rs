@@ -9,8 +9,8 @@ use tokio::net::{TcpSocket, TcpStream};
 #[cfg(feature = "tcp")]
 use crate::StreamEndpoint;
 
-/// Opens a TCP connection to `address` for [`dial`](crate::dial), as a node would. It sets `TCP_NODELAY`, keepalive and
-/// the [socket options](replink_transport::SocketOptions), and binds the configured
+/// Opens a TCP connection to `address` for [`dial`](crate::dial), as a node would. It sets `TCP_NODELAY`,
+/// keepalive and the [socket options](replink_transport::SocketOptions), and binds the configured
 /// [source address](replink_transport::Endpoint::source), which may be the only one that the peer allows.
 ///
 /// # Errors

@@ -18,7 +18,8 @@ pub use crate::proto::codec::inbound::copied_bytes;
 // For `replink-compio`.
 pub use crate::proto::codec::waiting_sends::{Place, WaitingSends};
 
-/// For `replink-compio`: [`Outbound::push`] without moving `body`, which stays with the caller unless it is shared.
+/// For `replink-compio`: [`Outbound::push`] without moving `body`, which stays with the caller unless it is
+/// shared.
 ///
 /// # Errors
 ///
@@ -76,10 +77,12 @@ pub use crate::sys::unblock_signals;
 #[cfg(feature = "node")]
 pub use crate::config::mounts::is_mount_point;
 
-/// For `replink serve`, which prints an event for each log line with this `tracing` name. On a terminal it omits those lines.
+/// For `replink serve`, which prints an event for each log line with this `tracing` name. On a terminal it
+/// omits those lines.
 pub const LOGGED_EVENT: &str = crate::LOGGED_EVENT;
 
-/// For `replink probe`: the written bytes that the peer's host has not acknowledged, or 0 if the system cannot tell.
+/// For `replink probe`: the written bytes that the peer's host has not acknowledged, or 0 if the system
+/// cannot tell.
 #[cfg(feature = "node")]
 pub fn unacknowledged_bytes(link: &crate::os::link::Link) -> u64 {
     crate::sys::unacknowledged_bytes(link)

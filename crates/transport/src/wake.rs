@@ -1,7 +1,7 @@
 //! Wakes tasks from code that may run during a panic, which is all that a destructor can reach.
 //!
-//! compio aborts the process if a thread that unwinds wakes a task of another thread. Such a thread therefore leaves the wake-up to a
-//! new one.
+//! compio aborts the process if a thread that unwinds wakes a task of another thread. Such a thread therefore
+//! leaves the wake-up to a new one.
 
 use std::task::Waker;
 use std::thread;

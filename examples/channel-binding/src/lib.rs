@@ -6,8 +6,8 @@
 //! exporter value ([`binding`]) to the handshake. A relay has two sessions with different values,
 //! so the MACs that the two ends compute do not match.
 //!
-//! The ends pass that value to [`replink_tokio::initiate_bound`] and [`replink_tokio::accept_bound`]. The link that those
-//! return sends and answers pings, and says goodbye. [`tls`] only sets up rustls.
+//! The ends pass that value to [`replink_tokio::initiate_bound`] and [`replink_tokio::accept_bound`]. The
+//! link that those return sends and answers pings, and says goodbye. [`tls`] only sets up rustls.
 
 pub mod tls;
 
@@ -25,8 +25,8 @@ pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// The exporter label of RFC 9266's `tls-exporter` channel binding. The context is empty.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
-/// Returns the channel binding for the replink handshake: the exporter value of the session in `stream`. Only the
-/// session's two ends know it, and it must stay secret.
+/// Returns the channel binding for the replink handshake: the exporter value of the session in `stream`. Only
+/// the session's two ends know it, and it must stay secret.
 ///
 /// # Errors
 ///

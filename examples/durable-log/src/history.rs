@@ -1,10 +1,12 @@
 //! [`History`]: keeps out a process that is left over from before a restore or a new founding.
 //!
-//! Such a leftover has the cluster's name and key, but another log. If it has seen more elections, Raft lets it overwrite
-//! this one. So each log gets a random identity, its *history*, and the adapter refuses the RPCs of any other.
+//! Such a leftover has the cluster's name and key, but another log. If it has seen more elections, Raft lets
+//! it overwrite this one. So each log gets a random identity, its *history*, and the adapter refuses the RPCs
+//! of any other.
 //!
-//! The history is the first line of the list that starts with `/history `. It therefore travels in entries, snapshots and
-//! backups as any line does. No client can append such a line, because it would be a command. A restore replaces it.
+//! The history is the first line of the list that starts with `/history `. It therefore travels in entries,
+//! snapshots and backups as any line does. No client can append such a line, because it would be a command. A
+//! restore replaces it.
 
 use std::time::Duration;
 
@@ -38,7 +40,8 @@ impl History {
 
     /// Looks for the history in lines that the state machine has loaded or applied.
     pub(crate) fn find_in(&self, lines: &[String]) {
-        // Two leaders may each have proposed one. Only the first counts, so that the nodes never change theirs.
+        // Two leaders may each have proposed one. Only the first counts, so that the nodes never change
+        // theirs.
         if self.get().is_none()
             && let Some(history) = lines.iter().find_map(|line| parse(line))
         {

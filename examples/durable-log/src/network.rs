@@ -43,7 +43,8 @@ pub(crate) async fn start(id: u64, config: Config, files: Files, first_start: Fi
 
     let network = Network::new(cluster.clone());
     let group = network.group(0);
-    // A joiner takes the history from the leader's answer. The state machine sets it when it loads or applies it.
+    // A joiner takes the history from the leader's answer. The state machine sets it when it loads or applies
+    // it.
     network.set_history(joined.and_then(|joined| joined.roster.history()));
     let history = History::new(network.clone());
     // The adapter keeps openraft's traffic, and passes everything else to the closure, which must not block.
@@ -74,7 +75,8 @@ pub(crate) async fn start(id: u64, config: Config, files: Files, first_start: Fi
     Ok(node)
 }
 
-/// Proposes the first membership. Every founder that finds no cluster does, so that they can start in any order.
+/// Proposes the first membership. Every founder that finds no cluster does, so that they can start in any
+/// order.
 async fn initialize(raft: &Raft, config: &Config) -> Result {
     let founders = config.nodes.iter().map(|node| (u64::from(node.id.0), Replica::from(node)));
     match raft.initialize(founders.collect::<BTreeMap<_, _>>()).await {
@@ -103,8 +105,8 @@ pub(crate) fn load_config(path: impl AsRef<Path>) -> Result<Config> {
     Ok(config)
 }
 
-/// Lowers `reconnect_max` if it is not below the election timeout, as with its default. A follower whose link keeps
-/// failing would otherwise campaign while it waits for the next dial.
+/// Lowers `reconnect_max` if it is not below the election timeout, as with its default. A follower whose link
+/// keeps failing would otherwise campaign while it waits for the next dial.
 fn limit_reconnect_delay(link: &mut LinkConfig) {
     let election_timeout = Duration::from_millis(settings().election_timeout_min);
     if link.reconnect_max >= election_timeout {

@@ -107,7 +107,8 @@ impl RaftLogStorage<Types> for Log {
     ) -> Result {
         self.update(|data| data.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry))))
             .await?;
-        // Only now. A leader that restarts keeps its term, and would reuse the IDs of any entries that it has lost.
+        // Only now. A leader that restarts keeps its term, and would reuse the IDs of any entries that it has
+        // lost.
         flushed.log_io_completed(Ok(()));
         Ok(())
     }
@@ -152,7 +153,8 @@ impl State {
     }
 }
 
-/// The state machine. A write appends a line, and returns its position. A clone builds the snapshot of its moment.
+/// The state machine. A write appends a line, and returns its position. A clone builds the snapshot of its
+/// moment.
 #[derive(Clone)]
 pub(crate) struct Machine {
     files: Files,
@@ -197,7 +199,8 @@ impl RaftStateMachine<Types> for Machine {
                 }
             }
         }
-        // `Raft::new` applies the committed entries on the disk, so their history is set before the first RPC.
+        // `Raft::new` applies the committed entries on the disk, so their history is set before the first
+        // RPC.
         self.history.find_in(&lines[printed..]);
         self.state.print_from(printed);
         Ok(positions)

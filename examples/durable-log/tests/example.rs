@@ -66,7 +66,8 @@ impl Nodes {
         latest["node_id"].as_u64().unwrap()
     }
 
-    /// Replaces the node's directory with one that has only `lines`, as of the entry `last`, and the configured members.
+    /// Replaces the node's directory with one that has only `lines`, as of the entry `last`, and the
+    /// configured members.
     fn write_directory(&self, id: u64, lines: &[String], last: &Value) {
         let founders = self.config().nodes;
         let ids: Vec<_> = founders.iter().map(|node| node.id.0).collect();
@@ -88,7 +89,8 @@ impl Nodes {
         fs::write(directory.join("log.json"), log.to_string()).unwrap();
     }
 
-    /// Follows steps 3 to 5 of "Restore a Raft cluster" in the manual, from the log of a node that has no snapshot.
+    /// Follows steps 3 to 5 of "Restore a Raft cluster" in the manual, from the log of a node that has no
+    /// snapshot.
     fn restore(&self, ids: &[u64], backup: &Value) {
         let mut entries: Vec<_> = backup["entries"].as_object().unwrap().values().collect();
         entries.sort_by_key(|entry| entry["log_id"]["index"].as_u64());

@@ -1,8 +1,8 @@
 //! Code shared by the example replicas in `src/bin`: their command line and their toy protocol.
 //!
-//! Unless its own file says otherwise, each replica answers every Prepare with a `PrepareOk` for the same view.
-//! Given a number on the command line, it also sends that many Prepares to every peer, waits for all answers,
-//! prints their count and exits.
+//! Unless its own file says otherwise, each replica answers every Prepare with a `PrepareOk` for the same
+//! view. Given a number on the command line, it also sends that many Prepares to every peer, waits for all
+//! answers, prints their count and exits.
 
 pub mod monoio_shard;
 pub mod protocol;

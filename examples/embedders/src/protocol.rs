@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use replink_transport::frame::{ClusterId, Command, GenericHeader, ReplicaId};
 
-/// The most Prepares that a [`Window`] lets wait for their answers. Without a limit, both ends of a link could
-/// wait for space in their send queues, and neither would read.
+/// The most Prepares that a [`Window`] lets wait for their answers. Without a limit, both ends of a link
+/// could wait for space in their send queues, and neither would read.
 const IN_FLIGHT_MAX: u32 = 100;
 
 /// A frame that has not been queued yet.

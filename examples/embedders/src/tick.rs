@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use replink_transport::{Event, Shard};
 
-/// Handles events until no input is left, or until `deadline`. The next call goes on where this one has stopped.
+/// Handles events until no input is left, or until `deadline`. The next call goes on where this one has
+/// stopped.
 ///
 /// # Errors
 ///

@@ -94,7 +94,8 @@ fn a_replica_with_full_inboxes_still_dials_and_sends() {
     assert!(stalled.stored(0, 1).is_empty());
 }
 
-/// The first two peers get a shard each, and flood thread 0. So the third shares its shard with a paused lane.
+/// The first two peers get a shard each, and flood thread 0. So the third shares its shard with a paused
+/// lane.
 #[test]
 fn a_stalled_inbox_holds_back_only_the_peers_that_feed_it() {
     const SERVER: ReplicaId = ReplicaId(3);

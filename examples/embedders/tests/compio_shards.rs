@@ -11,7 +11,8 @@ use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::shard_threads::wait_until;
 
-/// Only the messenger of shard 1 has an application, so every answer has used a link that shard 0 passed to it.
+/// Only the messenger of shard 1 has an application, so every answer has used a link that shard 0 passed to
+/// it.
 #[test]
 fn requests_replies_and_a_broadcast_use_the_links_of_shard_1() {
     for driver in ["auto", "poll"] {

@@ -27,7 +27,8 @@ fn flood(mut shard: Shard) {
     }
 }
 
-/// Returns the most frames that a flooded shard handles between two ticks of a timer. A slow machine handles fewer.
+/// Returns the most frames that a flooded shard handles between two ticks of a timer. A slow machine handles
+/// fewer.
 async fn most_frames_between_ticks() -> u32 {
     let fixture = ClusterFixture::new(2, "");
     let [peer, shard] = [0, 1].map(|id| {

@@ -19,7 +19,8 @@ use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::node::{Event, Node, NodeOptions};
 use tempfile::TempDir;
 
-/// For each program: the document that shows it if any does, its name, its executable, and a line that it prints on success.
+/// For each program: the document that shows it if any does, its name, its executable, and a line that it
+/// prints on success.
 const PROGRAMS: [(Option<&str>, &str, &str, &str); 6] = [
     (Some("README.md"), "page-compio", env!("CARGO_BIN_EXE_page-compio"), "replica 1 sent b\"ok\" on lane 0"),
     (

@@ -1,4 +1,5 @@
-//! Puts a secret into each setting that takes a secret or a path, and onto lines with syntax errors. No output may then contain it.
+//! Puts a secret into each setting that takes a secret or a path, and onto lines with syntax errors. No
+//! output may then contain it.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 

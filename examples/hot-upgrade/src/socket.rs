@@ -38,7 +38,8 @@ pub(crate) fn accept(listener: &UnixListener) -> UnixStream {
     }
 }
 
-/// Reads from a stream until a deadline. With only a read timeout, `read_exact` would begin its wait again after each signal.
+/// Reads from a stream until a deadline. With only a read timeout, `read_exact` would begin its wait again
+/// after each signal.
 pub(crate) struct TimedReader {
     pub(crate) stream: UnixStream,
     pub(crate) deadline: Instant,

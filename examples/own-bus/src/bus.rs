@@ -1,5 +1,5 @@
-//! All that the server has to say about links: it accepts, dials, renews, sends, receives and closes them, and lets an
-//! operator see and reload them.
+//! All that the server has to say about links: it accepts, dials, renews, sends, receives and closes them,
+//! and lets an operator see and reload them.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -74,7 +74,8 @@ impl Bus {
         handle.config().nodes.iter().map(|node| node.id).filter(|&id| id != handle.replica()).collect()
     }
 
-    /// Starts a task for each peer that the roster has or gains, and cancels it when a reload removes that peer.
+    /// Starts a task for each peer that the roster has or gains, and cancels it when a reload removes that
+    /// peer.
     pub(crate) async fn for_each_peer(self, start: impl Fn(ReplicaId) -> JoinHandle<()>) {
         let mut tasks = HashMap::new();
         loop {
@@ -115,7 +116,8 @@ impl Bus {
     }
 }
 
-/// The newest link to each peer, with the task that receives it and owns those of older links. All are on one thread.
+/// The newest link to each peer, with the task that receives it and owns those of older links. All are on one
+/// thread.
 #[derive(Default)]
 pub(crate) struct Links(RefCell<HashMap<ReplicaId, (AsyncSender, JoinHandle<()>)>>);
 
@@ -124,7 +126,8 @@ impl Links {
     pub(crate) fn adopt(&self, link: AsyncLink, receives: impl AsyncFnOnce(AsyncLink) + 'static) {
         let peer = link.peer().replica;
         let sender = link.sender();
-        // A renewal holds its frames back until the older task has taken its own. Dropping that task closes its link.
+        // A renewal holds its frames back until the older task has taken its own. Dropping that task closes
+        // its link.
         let older = self.0.borrow_mut().remove(&peer).filter(|_| link.is_renewal()).map(|(_, task)| task);
         let task = spawn(async move {
             receives(link).await;

@@ -9,7 +9,8 @@ pub(crate) const COMMIT: u8 = 9;
 
 const PAGE_SIZE: usize = 4096;
 
-/// The first 256 bytes of every message. The fields up to `reserved_frame` are those that the protocol prescribes.
+/// The first 256 bytes of every message. The fields up to `reserved_frame` are those that the protocol
+/// prescribes.
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable)]
 #[repr(C)]
 pub(crate) struct Header {

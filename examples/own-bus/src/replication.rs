@@ -1,7 +1,8 @@
-//! A stand-in for a replication protocol. Each replica streams numbered entries to each peer, which checks their order.
+//! A stand-in for a replication protocol. Each replica streams numbered entries to each peer, which checks
+//! their order.
 //!
-//! A replica that stops sends the number of its last entry, and waits until its peers have acknowledged that and have stopped
-//! too. A real protocol would also resend the entries that a failed link has lost.
+//! A replica that stops sends the number of its last entry, and waits until its peers have acknowledged that
+//! and have stopped too. A real protocol would also resend the entries that a failed link has lost.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! One replica's two threads. The first accepts and dials, and passes each link to the second, which replicates.
+//! One replica's two threads. The first accepts and dials, and passes each link to the second, which
+//! replicates.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -19,7 +20,8 @@ use crate::bus::Bus;
 use crate::replication::Replication;
 use crate::{Failure, settings};
 
-/// The wake-ups from other threads that a runtime can hold. It must exceed the number of tasks that other threads may wake.
+/// The wake-ups from other threads that a runtime can hold. It must exceed the number of tasks that other
+/// threads may wake.
 const SYNC_QUEUE_SIZE: usize = 1024;
 
 /// The pause after each dial, and after a failed `accept`.
@@ -27,8 +29,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs `replica` until `is_stopping` is set, or it has sent all of its entries.
 pub(crate) fn run(file: PathBuf, replica: ReplicaId, is_stopping: Arc<AtomicBool>) -> Result<(), Failure> {
-    // This comes first, so that it notices a change during startup. Leave out `on_sighup` if your server has another use
-    // for that signal.
+    // This comes first, so that it notices a change during startup. Leave out `on_sighup` if your server has
+    // another use for that signal.
     let reloader = Reloader::new().on_file_change().on_sighup()?;
     let settings = settings::load(&file)?;
     let own = settings.nodes.iter().find(|node| node.id() == replica).ok_or("the file lacks this replica")?;
@@ -97,7 +99,8 @@ impl Connector {
             // This fails only once the worker has stopped.
             Ok(Some(link)) => drop(self.to_worker.send(link)),
             Ok(None) => {}
-            // The metrics have the cause. Anyone can make a handshake fail, so a line for each could flood the log.
+            // The metrics have the cause. Anyone can make a handshake fail, so a line for each could flood
+            // the log.
             Err(failure) => tracing::debug!(replica = %self.replica, "no link: {failure}"),
         }
     }

@@ -1,7 +1,7 @@
 //! A link with `sealed = "off"`, on which each thread writes to its own duplicate of the socket.
 //!
-//! The link comes from `blocking::open`, which starts no thread. So this code makes every write, and one lock orders them.
-//! `sender.link().stream().try_clone()` returns a duplicate.
+//! The link comes from `blocking::open`, which starts no thread. So this code makes every write, and one lock
+//! orders them. `sender.link().stream().try_clone()` returns a duplicate.
 
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, TcpStream};
@@ -15,7 +15,8 @@ use replink_transport::handshake::ControlMessage;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes a header and its body to `duplicate`. Pings and pongs take the same lock, so they cannot land inside the frame.
+/// Writes a header and its body to `duplicate`. Pings and pongs take the same lock, so they cannot land
+/// inside the frame.
 pub fn write_frame(sender: &Mutex<Sender>, mut duplicate: &TcpStream, mut frame: &[u8]) -> io::Result<()> {
     let _turn = sender.lock().map_err(|_| io::Error::other("a writer has panicked"))?;
     while !frame.is_empty() {
@@ -32,7 +33,8 @@ pub fn write_frame(sender: &Mutex<Sender>, mut duplicate: &TcpStream, mut frame:
     Ok(())
 }
 
-/// Gives each frame to `handle`, and keeps the link alive. Returns the peer's goodbye, which the caller must answer.
+/// Gives each frame to `handle`, and keeps the link alive. Returns the peer's goodbye, which the caller must
+/// answer.
 pub fn receive_all(
     receiver: &mut Receiver,
     sender: &Mutex<Sender>,
@@ -48,7 +50,8 @@ pub fn receive_all(
             Some(Received::Control(ControlMessage::Goodbye(reason))) => return Ok(reason),
             Some(Received::Control(ControlMessage::Pong { .. })) | None => {}
         }
-        // Waiting for the lock would stop the reads. While a duplicate writes, the peer hears that, and needs no ping.
+        // Waiting for the lock would stop the reads. While a duplicate writes, the peer hears that, and needs
+        // no ping.
         let Ok(mut sender) = sender.try_lock() else { continue };
         if let Some(echo) = echo {
             sender.pong(echo)?;

@@ -61,7 +61,8 @@ pub(crate) async fn start(id: u64, mut config: Config, join: Option<Join>) -> Re
     Ok(node)
 }
 
-/// Waits for the list's first line, and has `network` refuse the RPCs of other histories. The first leader writes `fresh`.
+/// Waits for the list's first line, and has `network` refuse the RPCs of other histories. The first leader
+/// writes `fresh`.
 ///
 /// A node with a stored log must instead set its history before `Raft::new`.
 async fn establish_history(node: Node, network: Network, fresh: HistoryId) {
@@ -112,8 +113,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_runs_with_a_reconnect_delay_below_the_election_timeout() {
         let (slot, too_long) = (ReplicaId(0), Duration::from_secs(5));
-        // The roster needs an address with a port. Nothing connects to port 7400, because the node has no peers and listens
-        // on a port that the OS chooses.
+        // The roster needs an address with a port. Nothing connects to port 7400, because the node has no
+        // peers and listens on a port that the OS chooses.
         let alone = || {
             Config::builder("lines")
                 .node(slot, SocketAddr::from((Ipv4Addr::LOCALHOST, 7400)))

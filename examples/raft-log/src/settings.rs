@@ -16,8 +16,8 @@ pub(crate) fn settings() -> openraft::Config {
     }
 }
 
-/// Lowers `reconnect_max` if it is not below the election timeout, as with its default. A follower whose link keeps
-/// failing would otherwise campaign while it waits for the next dial.
+/// Lowers `reconnect_max` if it is not below the election timeout, as with its default. A follower whose link
+/// keeps failing would otherwise campaign while it waits for the next dial.
 pub(crate) fn limit_reconnect_delay(link: &mut LinkConfig) {
     let election_timeout = Duration::from_millis(settings().election_timeout_min);
     if link.reconnect_max >= election_timeout {

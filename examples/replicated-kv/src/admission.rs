@@ -1,7 +1,8 @@
 //! [`Admission`]: how the members answer a replica that asks to join.
 //!
-//! `replink-openraft` admits a joiner that brings a new node ID, and `JoinRequest::screen` refuses every voter. The store's
-//! released requests differ from both: the leader chooses the ID, and a member may ask again. So the store answers them itself.
+//! `replink-openraft` admits a joiner that brings a new node ID, and `JoinRequest::screen` refuses every
+//! voter. The store's released requests differ from both: the leader chooses the ID, and a member may ask
+//! again. So the store answers them itself.
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::Precondition;

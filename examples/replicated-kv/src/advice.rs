@@ -1,14 +1,15 @@
 //! What `replace` and `confirm` advise when a replica cannot get its part of the result of `restore`.
 //!
-//! Neither command sees the other replicas, and without the result, neither can tell a restore from a move. The advice must
-//! therefore be safe in the worst case: a restore whose new store has already acknowledged writes. Beginning that again would
-//! go back to the backup a second time.
+//! Neither command sees the other replicas, and without the result, neither can tell a restore from a move.
+//! The advice must therefore be safe in the worst case: a restore whose new store has already acknowledged
+//! writes. Beginning that again would go back to the backup a second time.
 
 use std::path::Path;
 
 use crate::storage::record;
 
-/// For a replica that lacks the new [history](crate::history). A history without a majority has acknowledged no write.
+/// For a replica that lacks the new [history](crate::history). A history without a majority has acknowledged
+/// no write.
 pub(crate) const CATCH_UP: &str = "finish the steps on the other replicas, and replace this disk once they are ready with the \
     history of step 2; a second restore discards every write since the first, so only if no majority can get that history, \
     stop all replicas, and begin again at step 1 in RECOVERY.md";

@@ -25,8 +25,8 @@ pub struct BackupArguments {
 ///
 /// # Errors
 ///
-/// Fails if the source is in use, damaged or on probation. Also fails if the target exists, lies inside a data directory
-/// or a backup, or cannot be written.
+/// Fails if the source is in use, damaged or on probation. Also fails if the target exists, lies inside a
+/// data directory or a backup, or cannot be written.
 pub fn backup(arguments: &BackupArguments) -> Result<(), Box<dyn Error + Send + Sync>> {
     let BackupArguments { from, to } = arguments;
     let staging = Staging::new(to)?;

@@ -1,7 +1,7 @@
 //! The `confirm` command: checks that a restore has taken effect on a running replica.
 //!
-//! Readiness does not show that. If `replace` was given the wrong directory, the replicas become ready on their old data, or
-//! found an empty store.
+//! Readiness does not show that. If `replace` was given the wrong directory, the replicas become ready on
+//! their old data, or found an empty store.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -26,8 +26,8 @@ pub struct ConfirmArguments {
 ///
 /// # Errors
 ///
-/// Fails unless the directory has that history, and a replica has it open. The data may have come from `replace`, or the
-/// replica may have caught up by itself.
+/// Fails unless the directory has that history, and a replica has it open. The data may have come from
+/// `replace`, or the replica may have caught up by itself.
 pub fn confirm(arguments: &ConfirmArguments) -> Result<(), Box<dyn Error + Send + Sync>> {
     let ConfirmArguments { dir, with } = arguments;
     let shown = dir.display();
@@ -47,7 +47,8 @@ pub fn confirm(arguments: &ConfirmArguments) -> Result<(), Box<dyn Error + Send 
     Ok(print_line(&format!("{shown} is in use, and has the data of {name}"))?)
 }
 
-/// Returns the error for a data directory that lacks the `expected` record of `with`, or for a `with` that has none.
+/// Returns the error for a data directory that lacks the `expected` record of `with`, or for a `with` that
+/// has none.
 fn explain_other_data(dir: &Path, with: &Path, expected: Option<&str>) -> String {
     if storage::holds_data(with) {
         let problem = format!(

@@ -1,7 +1,7 @@
 //! Gives the log an identity, so that two stores with the same name and key never mix their data.
 //!
-//! The leader draws a [`HistoryId`] and commits it. Each replica then puts it into its roster and its requests, and
-//! refuses the requests of another history. A replica that has none yet works with any peer.
+//! The leader draws a [`HistoryId`] and commits it. Each replica then puts it into its roster and its
+//! requests, and refuses the requests of another history. A replica that has none yet works with any peer.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -83,8 +83,9 @@ pub(crate) async fn establish(store: Store, started_empty: bool) {
 
 /// Commits the history if a member lacks it. Returns whether every member had it already.
 ///
-/// An earlier release applies the entry without recording it. After an upgrade, any replica may therefore lack a history
-/// that the others have, even the leader. So the leader draws one only if it is sure that there is none.
+/// An earlier release applies the entry without recording it. After an upgrade, any replica may therefore
+/// lack a history that the others have, even the leader. So the leader draws one only if it is sure that
+/// there is none.
 async fn spread(store: &Store, started_empty: bool) -> Result<bool, Box<dyn Error + Send + Sync>> {
     // An earlier attempt, or an earlier leader, may have left the entry in the log.
     let last_index = store.raft.metrics().borrow_watched().last_log_index;

@@ -79,8 +79,9 @@ impl Identity {
                 (replica, ClusterOptions::new(replica))
             }
         };
-        // Only a leader can tell a new replica from one that has lost its log. The state machine proves nothing: it may
-        // have outlived that log, and it holds neither votes nor the entries that were only acknowledged.
+        // Only a leader can tell a new replica from one that has lost its log. The state machine proves
+        // nothing: it may have outlived that log, and it holds neither votes nor the entries that
+        // were only acknowledged.
         is_on_probation |= log.is_pristine() && !is_new;
         warn_of_ignored_address(arguments, &file, replica, &stored);
         let roster = Roster::new(replica, &file, &stored).ok_or_else(|| {
@@ -96,7 +97,8 @@ impl Identity {
     }
 }
 
-/// Empties a log that has only entry 0. Version 0.1.2 writes that entry from its file before it knows whether it founds.
+/// Empties a log that has only entry 0. Version 0.1.2 writes that entry from its file before it knows whether
+/// it founds.
 async fn discard_lone_first_entry(log: &mut LogStore) -> io::Result<()> {
     if log.get_log_state().await?.last_log_id.is_some_and(|last| last.index == 0) {
         log.truncate_after(None).await?;
@@ -104,7 +106,8 @@ async fn discard_lone_first_entry(log: &mut LogStore) -> io::Result<()> {
     Ok(())
 }
 
-/// Warns if `--advertise`, or else the file, gives `replica` another address than its log does. The log decides.
+/// Warns if `--advertise`, or else the file, gives `replica` another address than its log does. The log
+/// decides.
 fn warn_of_ignored_address(
     arguments: &ServeArguments,
     file: &Config,

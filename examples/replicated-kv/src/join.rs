@@ -1,8 +1,8 @@
 //! `serve --join`: a new replica asks any member to add it.
 //!
-//! The leader adds the joiner as a learner, and replink then tells the joiner its ID. Once the joiner has caught up, it
-//! asks to become a voter. The joiner drives both steps and may repeat either, so no crash leaves a join stuck. Until
-//! it votes, it may also repeat the first step with a corrected address.
+//! The leader adds the joiner as a learner, and replink then tells the joiner its ID. Once the joiner has
+//! caught up, it asks to become a voter. The joiner drives both steps and may repeat either, so no crash
+//! leaves a join stuck. Until it votes, it may also repeat the first step with a corrected address.
 //!
 //! This is the joiner's side. `admission` is that of the members.
 
@@ -29,7 +29,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct JoinData {
     pub(crate) joiner: Joiner,
-    /// Whether the joiner's data directory is already claimed for its ID. No other process can then be that replica.
+    /// Whether the joiner's data directory is already claimed for its ID. No other process can then be that
+    /// replica.
     ///
     /// This field comes last, because earlier releases do not send it and ignore it.
     pub(crate) owns_id: bool,
@@ -50,7 +51,8 @@ pub(crate) struct Admitted {
     pub(crate) is_new: bool,
 }
 
-/// Asks the replica at `member` to add this one, which its peers reach at `advertised` or else at `cluster.listen`.
+/// Asks the replica at `member` to add this one, which its peers reach at `advertised` or else at
+/// `cluster.listen`.
 pub(crate) async fn join(
     config: &Config,
     member: &Address,
@@ -79,9 +81,10 @@ pub(crate) async fn join(
         Ok(joined) => return Ok(Admitted { joined, is_new: !data.joiner.has_log }),
         Err(error) => error,
     };
-    // This replica may be a member that has lost its log, which the leader refuses as a new replica. So ask again with
-    // `has_log`, which also stands for "will stay on probation until it has its log again". `is_new: false` keeps that
-    // promise. The second request adds nobody: the leader accepts it only from a member with this ID and address.
+    // This replica may be a member that has lost its log, which the leader refuses as a new replica. So ask
+    // again with `has_log`, which also stands for "will stay on probation until it has its log again".
+    // `is_new: false` keeps that promise. The second request adds nobody: the leader accepts it only from
+    // a member with this ID and address.
     if matches!(error, JoinError::Refused(_)) && data.joiner.id.is_some() && !data.joiner.has_log {
         match ask(JoinData { joiner: Joiner { has_log: true, ..data.joiner }, owns_id: false }).await {
             Ok(joined) => return Ok(Admitted { joined, is_new: false }),

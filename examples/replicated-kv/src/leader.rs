@@ -174,8 +174,8 @@ impl Leader {
 
     /// Makes the joiner at `address` a learner, unless it is a member already.
     ///
-    /// A joiner never gets an ID that was used before. Its earlier holder may still be running, and would count as
-    /// the same voter.
+    /// A joiner never gets an ID that was used before. Its earlier holder may still be running, and would
+    /// count as the same voter.
     pub(crate) async fn admit(
         &self,
         address: String,

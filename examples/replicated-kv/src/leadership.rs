@@ -1,6 +1,7 @@
 //! Decides whether the leader that openraft names still leads.
 //!
-//! openraft names a leader until it hears of a later term. With pre-vote, a replica that has no majority never begins one.
+//! openraft names a leader until it hears of a later term. With pre-vote, a replica that has no majority
+//! never begins one.
 
 use std::time::Duration;
 
@@ -31,10 +32,12 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Spawns a task that watches `raft` until it stops. The metrics do not say when the leader was last heard.
+    /// Spawns a task that watches `raft` until it stops. The metrics do not say when the leader was last
+    /// heard.
     pub(crate) fn watch(raft: Raft) -> Self {
         let (sender, expired) = watch::channel(None);
-        // A follower waits for the leader's lease and then for its election timeout. Neither exceeds the maximum.
+        // A follower waits for the leader's lease and then for its election timeout. Neither exceeds the
+        // maximum.
         let silence_max = 2 * Duration::from_millis(raft.config().election_timeout_max);
         tokio::spawn(async move {
             while let Ok((vote, renewed_at)) =
@@ -48,7 +51,8 @@ impl Leadership {
         Self { expired }
     }
 
-    /// Returns the leader in `metrics`, unless it is this replica and has lost its majority, or is a silent peer.
+    /// Returns the leader in `metrics`, unless it is this replica and has lost its majority, or is a silent
+    /// peer.
     pub(crate) fn leader(&self, metrics: &RaftMetrics) -> Option<u64> {
         // In term 0, the vote only names the nominal sender of the first entry.
         let leader = metrics.current_leader.filter(|_| metrics.current_term > 0)?;

@@ -1,10 +1,12 @@
-//! Decides whether this replica may serve clients. `/readyz` and the `/kv` routes both ask [`Readiness::may_serve`].
+//! Decides whether this replica may serve clients. `/readyz` and the `/kv` routes both ask
+//! [`Readiness::may_serve`].
 //!
-//! Once a replica is ready, an operator backs it up or takes down the next one. So it is not ready until it has the data
-//! and votes, although it could forward requests before that.
+//! Once a replica is ready, an operator backs it up or takes down the next one. So it is not ready until it
+//! has the data and votes, although it could forward requests before that.
 //!
-//! Only the leader knows how much data there is. The replica keeps asking it for a *read index*, which covers every write
-//! that was acknowledged before the question. The replica has the data while it has applied a recent one.
+//! Only the leader knows how much data there is. The replica keeps asking it for a *read index*, which covers
+//! every write that was acknowledged before the question. The replica has the data while it has applied a
+//! recent one.
 
 use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -25,7 +27,8 @@ use crate::types::{Raft, RaftMetrics, TypeConfig};
 /// How long one read, write or sync may take before the disk counts as stalled.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How long a read index counts after its request. An election must not take every replica out of a load balancer.
+/// How long a read index counts after its request. An election must not take every replica out of a load
+/// balancer.
 const READ_INDEX_LIFETIME: Duration = Duration::from_secs(10);
 
 /// How often the replica requests a read index.
@@ -124,7 +127,8 @@ impl Readiness {
         }
     }
 
-    /// During a change, Raft needs a majority of both the old and the new voters. Only a member of both helps with each.
+    /// During a change, Raft needs a majority of both the old and the new voters. Only a member of both helps
+    /// with each.
     fn is_voter(&self) -> bool {
         let metrics = self.metrics.borrow_watched();
         let voter_sets = metrics.membership_config.membership().get_joint_config();
@@ -142,7 +146,8 @@ impl Unavailable {
     }
 }
 
-/// The recent read indexes, oldest first. Under heavy writes, a healthy follower may never have applied the newest.
+/// The recent read indexes, oldest first. Under heavy writes, a healthy follower may never have applied the
+/// newest.
 #[derive(Default)]
 struct ReadIndexes(Vec<ReadIndex>);
 

@@ -1,4 +1,5 @@
-//! The `replace` command: empties the data directory of a stopped replica, or fills it with a result of `restore`.
+//! The `replace` command: empties the data directory of a stopped replica, or fills it with a result of
+//! `restore`.
 
 use std::error::Error;
 use std::fs;
@@ -20,7 +21,8 @@ pub struct ReplaceArguments {
     /// The data directory of a stopped replica. It is created if it is missing.
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// This replica's directory in the result of restore. Its data is moved. Without this flag, the replica gets no data.
+    /// This replica's directory in the result of restore. Its data is moved. Without this flag, the replica
+    /// gets no data.
     #[arg(long, value_name = "DIR")]
     pub with: Option<PathBuf>,
     /// An existing directory. The old files are kept in a new directory inside it.
@@ -32,8 +34,8 @@ pub struct ReplaceArguments {
 ///
 /// # Errors
 ///
-/// Fails if the replica is running, if the new data is damaged or no result of `restore`, or if a file cannot be copied.
-/// Fails if the old data has later entries of the new history.
+/// Fails if the replica is running, if the new data is damaged or no result of `restore`, or if a file cannot
+/// be copied. Fails if the old data has later entries of the new history.
 /// The result of a move also fails if the old data is later than its source, or unreadable.
 pub fn replace(arguments: &ReplaceArguments) -> Result<(), Box<dyn Error + Send + Sync>> {
     let ReplaceArguments { dir, with, keep_in } = arguments;
@@ -124,8 +126,8 @@ fn refuse_used(new: &NewData) -> Result<(), String> {
     ))
 }
 
-/// Fails if `old` continues the new data, which ends at `new`. The records do not show this if the new data is meant for another
-/// replica, or if a crash has left the directory without a snapshot.
+/// Fails if `old` continues the new data, which ends at `new`. The records do not show this if the new data
+/// is meant for another replica, or if a crash has left the directory without a snapshot.
 fn refuse_later_entries(directory: &Path, old: &OldData, new: Position) -> Result<(), String> {
     match old {
         OldData::Intact(old) if old.position.history == new.history && old.position.last > new.last => {
@@ -138,10 +140,12 @@ fn refuse_later_entries(directory: &Path, old: &OldData, new: Position) -> Resul
     }
 }
 
-/// Fails if the result of the move `origin` may lack acknowledged writes of `old`, which is the data in `directory`.
+/// Fails if the result of the move `origin` may lack acknowledged writes of `old`, which is the data in
+/// `directory`.
 fn refuse_loss(directory: &Path, old: OldData, origin: &Origin) -> Result<(), String> {
     const BEGIN_AGAIN: &str = "stop all replicas, and begin again at step 1 of the move in RECOVERY.md";
-    // The others become ready only if a majority has accepted the move, which shows that this disk has no write that it lacks.
+    // The others become ready only if a majority has accepted the move, which shows that this disk has no
+    // write that it lacks.
     const GO_ON: &str = "finish the move on the other replicas, and replace this disk once they are ready; if they do not become ready";
     let directory = directory.display();
     let source = origin.source;
@@ -166,13 +170,15 @@ fn refuse_loss(directory: &Path, old: OldData, origin: &Origin) -> Result<(), St
     }
 }
 
-/// Returns the first part of the advice if `old` may be left from trying out the new machines. Every further try of the move
-/// would be refused too, or would move that store. Only the operator knows whether its keys matter.
+/// Returns the first part of the advice if `old` may be left from trying out the new machines. Every further
+/// try of the move would be refused too, or would move that store. Only the operator knows whether its keys
+/// matter.
 fn advice_for_trial(old: &Summary, source: Position) -> Option<String> {
     if old.effective_position().history == source.history || old.position.history == source.history {
         return None;
     }
-    // A rehearsal looks just like an earlier try that has served clients, so the operator must read more first.
+    // A rehearsal looks just like an earlier try that has served clients, so the operator must read more
+    // first.
     if old.origin.is_some() {
         return Some(
             "if it is from a rehearsal that no client has used, see the table under the move; otherwise "

@@ -1,7 +1,7 @@
 //! The `restore` command: makes the data directories of a new cluster from a backup of one replica.
 //!
-//! The new cluster has the backup's keys and values, the members in a configuration file, and a new history. No process
-//! that is left over from the old cluster can therefore join it or overwrite it.
+//! The new cluster has the backup's keys and values, the members in a configuration file, and a new history.
+//! No process that is left over from the old cluster can therefore join it or overwrite it.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -35,8 +35,8 @@ pub struct RestoreArguments {
     /// The directory to create. It gets a data directory named replica-ID for each member.
     #[arg(long, value_name = "DIR")]
     pub to: PathBuf,
-    /// Keep every acknowledged write, as a move must. This takes the history that the disks of a majority of the old voters
-    /// have, or fails. replace then refuses to put the result over later data.
+    /// Keep every acknowledged write, as a move must. This takes the history that the disks of a majority of
+    /// the old voters have, or fails. replace then refuses to put the result over later data.
     #[arg(long)]
     pub require_majority: bool,
 }
@@ -45,8 +45,9 @@ pub struct RestoreArguments {
 ///
 /// # Errors
 ///
-/// Fails if the file lists no replicas, a source is in use or damaged, or the target exists or cannot be written. With
-/// `require_majority`, fails unless exactly one history has a majority. Without it, fails if there are several histories.
+/// Fails if the file lists no replicas, a source is in use or damaged, or the target exists or cannot be
+/// written. With `require_majority`, fails unless exactly one history has a majority. Without it, fails if
+/// there are several histories.
 pub fn restore(arguments: &RestoreArguments) -> Result<(), Failure> {
     Builder::new_current_thread().build()?.block_on(run(arguments))
 }
@@ -56,7 +57,8 @@ async fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     // An outline needs no key. Under systemd, the key's path exists only inside the unit.
     let file =
         Config::loader().environment_overrides().outline(config).map_err(|errors| errors.to_string())?;
-    // `Staging` would advise deleting the target. That is safe in a move, whose second result cannot overwrite later writes.
+    // `Staging` would advise deleting the target. That is safe in a move, whose second result cannot
+    // overwrite later writes.
     if !require_majority && to.exists() {
         return Err(format!(
             "{} exists; if it is the result of this restore, go on with step 3 in RECOVERY.md, because a second restore \
@@ -87,7 +89,8 @@ async fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         tracing::warn!("leaving out {}, because a majority has another history", other.path.display());
     }
     if !require_majority {
-        // Even the sources of a majority prove nothing, because a backup may be older than its replica's last write.
+        // Even the sources of a majority prove nothing, because a backup may be older than its replica's last
+        // write.
         let problem =
             choice.missing_majority().unwrap_or_else(|| "a backup or a copy may be out of date".into());
         tracing::warn!("{problem}; the result lacks any acknowledged write that is in none of the sources");
@@ -112,7 +115,8 @@ async fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     Ok(print_line(&summaries)?)
 }
 
-/// Reads each source. Also returns a copy of the one with the greatest last entry, which is nearly always the one to restore.
+/// Reads each source. Also returns a copy of the one with the greatest last entry, which is nearly always the
+/// one to restore.
 async fn read_sources(
     first: &Path,
     others: &[PathBuf],
@@ -153,7 +157,8 @@ fn superseded_by(chosen: &Source, sources: &[&Source]) -> Vec<Position> {
     positions.filter(|position| position.history != history).collect()
 }
 
-/// Fails if a directory inside `source` is newer than `chosen`. Running `cp -a DATA SOURCE` twice has that result.
+/// Fails if a directory inside `source` is newer than `chosen`. Running `cp -a DATA SOURCE` twice has that
+/// result.
 async fn refuse_newer_nested_copy(
     source: &Path,
     chosen: &WorkingCopy,

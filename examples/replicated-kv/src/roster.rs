@@ -1,8 +1,8 @@
 //! Adds the replicas of `cluster.toml` to the membership in the Raft log.
 //!
-//! `replink-openraft` makes the links follow the log. The store needs its file as well, for two released features: a
-//! replica that is added by hand has no roster from a join, and peers that answer no introductions have to be
-//! [searched for](crate::compat).
+//! `replink-openraft` makes the links follow the log. The store needs its file as well, for two released
+//! features: a replica that is added by hand has no roster from a join, and peers that answer no
+//! introductions have to be [searched for](crate::compat).
 
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ impl Roster {
         Some(Self { own: NodeConfig::new(replica, address.clone(), Role::Voter), listed: file.nodes.clone() })
     }
 
-    /// Returns `file` with the members of `stored` added. They keep their links through a hot upgrade, and the file's
-    /// other nodes are where replink looks for the cluster.
+    /// Returns `file` with the members of `stored` added. They keep their links through a hot upgrade, and
+    /// the file's other nodes are where replink looks for the cluster.
     pub(crate) fn configuration(&self, file: Config, stored: &StoredMembership) -> Result<Config, String> {
         // This replica comes first, so that it keeps the address that it has started with.
         let all = [vec![self.own.clone()], roster(stored).nodes(), file.nodes.clone()];

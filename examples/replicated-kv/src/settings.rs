@@ -1,4 +1,5 @@
-//! The store's own settings. They come from the command line, or else from `[store]` in the configuration file.
+//! The store's own settings. They come from the command line, or else from `[store]` in the configuration
+//! file.
 
 use std::io::Read;
 use std::net::SocketAddr;
@@ -49,7 +50,8 @@ pub struct ServeArguments {
     /// Reload when the configuration file or a key file changes, as well as on SIGHUP.
     #[arg(long)]
     pub watch: bool,
-    /// Never found a cluster: with an empty directory, wait for the existing one. Recommended after the first start.
+    /// Never found a cluster: with an empty directory, wait for the existing one. Recommended after the
+    /// first start.
     #[arg(long)]
     pub no_founding: bool,
     /// Take over the data and links of the process that is running this replica (hot upgrade, Linux only).
@@ -60,7 +62,8 @@ pub struct ServeArguments {
     pub until_stdin_ends: bool,
 }
 
-/// The options of [`serve`](crate::serve::serve). [`ServeArguments`] has more, and can leave settings to the file.
+/// The options of [`serve`](crate::serve::serve). [`ServeArguments`] has more, and can leave settings to the
+/// file.
 #[derive(Clone, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "mirrors the command line")]
 pub struct ServeOptions {
@@ -76,7 +79,8 @@ pub struct ServeOptions {
     pub take_over: bool,
     /// The number of log entries between snapshots.
     pub snapshot_entries: u64,
-    /// Whether to stop when standard input is closed, which tells a child process that its parent has exited.
+    /// Whether to stop when standard input is closed, which tells a child process that its parent has
+    /// exited.
     pub until_stdin_ends: bool,
 }
 
@@ -148,7 +152,8 @@ impl StoreTable {
     /// Reads the table. The file may hold a secret, so an error has only a line number and a fixed hint.
     fn read(path: &Path) -> Result<Self, String> {
         // The text is wiped on drop, and the tree borrows from it. The parser makes unwiped copies only of
-        // strings that need decoding, and of a file with a syntax error, which `[cluster]`'s loader refuses first.
+        // strings that need decoding, and of a file with a syntax error, which `[cluster]`'s loader refuses
+        // first.
         let mut text = Zeroizing::new(String::new());
         open_file(path)
             .and_then(|mut file| file.read_to_string(&mut text))

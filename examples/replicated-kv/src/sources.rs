@@ -60,8 +60,8 @@ impl<'a> Choice<'a> {
 
     /// Chooses the newest source of the one history that has the disks of a majority of its voters.
     ///
-    /// After a move has failed halfway, the disks have several histories. One that lacks a majority cannot have acknowledged
-    /// a write of its own.
+    /// After a move has failed halfway, the disks have several histories. One that lacks a majority cannot
+    /// have acknowledged a write of its own.
     pub(crate) fn of_majority(sources: &[&'a Source]) -> Result<Self, String> {
         let (majorities, minorities): (Vec<_>, Vec<_>) = Self::each(sources).partition(Self::is_majority);
         // A restored directory without later entries counts for two histories, so both can have a majority.
@@ -128,7 +128,8 @@ mod tests {
     use super::*;
     use crate::storage::examples::{disk, moved, position};
 
-    /// Returns the chosen replica and those that are left out, given the disks of the replicas 0, 1 and so on.
+    /// Returns the chosen replica and those that are left out, given the disks of the replicas 0, 1 and so
+    /// on.
     fn choose(disks: &[&Summary]) -> Result<(u64, Vec<u64>), String> {
         let source = |(id, &summary): (u64, &&Summary)| Source {
             path: id.to_string().into(),

@@ -9,7 +9,8 @@ use tempfile::TempDir;
 
 use crate::storage::holds_data;
 
-/// How the name of the temporary directory begins. The dot keeps the remains of a killed command out of a shell's `*`.
+/// How the name of the temporary directory begins. The dot keeps the remains of a killed command out of a
+/// shell's `*`.
 const PREFIX: &str = ".partial-";
 
 /// A temporary directory beside the target. Dropping it deletes whatever has not been published.
@@ -62,7 +63,8 @@ impl Staging {
         tempfile::tempdir_in(&self.temporary).map(TempDir::keep)
     }
 
-    /// Renames the result to the target. That fails if another command has put its own result there meanwhile.
+    /// Renames the result to the target. That fails if another command has put its own result there
+    /// meanwhile.
     pub(crate) fn publish(self) -> io::Result<()> {
         File::open(self.output())?.sync_all()?;
         fs::rename(self.output(), &self.target)
@@ -71,8 +73,8 @@ impl Staging {
     }
 }
 
-/// Names the temporary directories of other commands. It deletes none, because another machine may share `parent` and still
-/// be writing one.
+/// Names the temporary directories of other commands. It deletes none, because another machine may share
+/// `parent` and still be writing one.
 fn warn_of_remains(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()) {

@@ -35,8 +35,8 @@ pub(crate) struct ClusterStatus {
 struct ReplicaView {
     id: u64,
     address: String,
-    /// `leader`, `follower`, `candidate`, `learner` or `stopped`; `isolated` for a leader that has lost its majority;
-    /// `unreachable` if the replica did not respond.
+    /// `leader`, `follower`, `candidate`, `learner` or `stopped`; `isolated` for a leader that has lost its
+    /// majority; `unreachable` if the replica did not respond.
     state: String,
     /// Why there is no link to an unreachable replica, if that is known.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -194,8 +194,8 @@ fn unreachable_view(id: u64, address: String, cause: Option<Cause>) -> ReplicaVi
     }
 }
 
-/// Shows a follower as a learner until its promotion is complete. While the membership is joint, the cluster still needs a
-/// majority of the old voters, so an operator must not count on the new one.
+/// Shows a follower as a learner until its promotion is complete. While the membership is joint, the cluster
+/// still needs a majority of the old voters, so an operator must not count on the new one.
 fn shown_state(state: ServerState, id: u64, voter_sets: &[BTreeSet<u64>]) -> ServerState {
     let is_new = voter_sets.first().is_some_and(|old| !old.contains(&id));
     if state == ServerState::Follower && is_new { ServerState::Learner } else { state }

@@ -87,7 +87,8 @@ impl Leader {
     /// Records what a follower has, and keeps its request until there is something to send.
     async fn handle_fetch(&mut self, fetch: Fetch, responder: Responder<Protocol>) {
         let peer = responder.peer();
-        // A follower of this log starts with no entries. Any other got its entries before the leader restarted.
+        // A follower of this log starts with no entries. Any other got its entries before the leader
+        // restarted.
         let follows_this_log = fetch.stored == 0 || self.followers.contains_key(&peer);
         if follows_this_log {
             let follower = Follower { stored: fetch.stored, responder: Some(responder) };

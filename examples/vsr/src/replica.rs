@@ -1,9 +1,10 @@
 //! One replica of one group: the protocol of "Viewstamped Replication Revisited" (Liskov and Cowling, 2012).
 //!
-//! It is as small as an example allows. A group has exactly three replicas, so a replica and any one peer are a
-//! quorum. The log is in memory and is sent whole, and there is no client table and no checkpoint.
+//! It is as small as an example allows. A group has exactly three replicas, so a replica and any one peer are
+//! a quorum. The log is in memory and is sent whole, and there is no client table and no checkpoint.
 //!
-//! Any message may be lost. No message is kept for a retry, because each tick sends the replica's state again.
+//! Any message may be lost. No message is kept for a retry, because each tick sends the replica's state
+//! again.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -169,7 +170,8 @@ impl Replica {
 
     fn handle_prepare(&mut self, prepare: &Message) {
         let is_next = self.log.len() + prepare.operations.len() == prepare.op as usize;
-        // After a gap, the next heartbeat starts the repair. So a backup asks for the log at most once per tick.
+        // After a gap, the next heartbeat starts the repair. So a backup asks for the log at most once per
+        // tick.
         if self.is_normal() && is_next {
             self.log.extend(&prepare.operations);
             self.acknowledge(prepare.commit);
@@ -220,8 +222,8 @@ impl Replica {
 
     /// Ends the recovery once both peers have answered, and one of them as the primary of the latest view.
     ///
-    /// A peer cannot act on a `DoViewChange` of the previous process after it has answered: replink delivers the
-    /// frames of an old link before those of its successor.
+    /// A peer cannot act on a `DoViewChange` of the previous process after it has answered: replink delivers
+    /// the frames of an old link before those of its successor.
     fn handle_while_recovering(&mut self, from: ReplicaId, message: Message) {
         let Status::Recovering { nonce, responses } = &mut self.status else { return };
         if message.kind != Kind::RecoveryResponse || message.nonce != *nonce {

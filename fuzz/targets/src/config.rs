@@ -301,7 +301,8 @@ fn check_keys(config: &Config, path: &Path, sources: &Fake, reached: &mut Reache
     }
 }
 
-/// Checks that another table is ignored unless it misspells `[cluster]`, and that the secret must have exactly one source.
+/// Checks that another table is ignored unless it misspells `[cluster]`, and that the secret must have
+/// exactly one source.
 fn check_strictness(config: &Config, text: &str, path: &Path, sources: &Fake) {
     match Config::parse(&format!("{text}\n[surprise]\n"), path, sources) {
         Ok(with_table) => assert!(config.changed(&with_table).is_empty()),

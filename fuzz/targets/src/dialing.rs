@@ -93,8 +93,8 @@ pub struct Dialing {
 pub type Up = (End, Frame);
 
 impl Dialing {
-    /// Starts a handshake and checks the Hello. Returns `None` if the protocol forbids the node `knobs` to dial
-    /// `target`.
+    /// Starts a handshake and checks the Hello. Returns `None` if the protocol forbids the node `knobs` to
+    /// dial `target`.
     pub fn begin(knobs: &Knobs, dialer: &Dialer, target: Target, randomness: Randomness) -> Option<Self> {
         let key_index = usize::from(target.key_index);
         let key = knobs.serving(target.peer).nth(key_index);

@@ -1,7 +1,7 @@
 //! Fuzzes what follows the handshake of an introduction (I-3, I-4).
 //!
-//! There are two modes. One parses the input as a request and as a reply. The other completes a `Caller`'s handshake,
-//! and answers with a frame that may be invalid, tampered with, cut short or not sealed at all.
+//! There are two modes. One parses the input as a request and as a reply. The other completes a `Caller`'s
+//! handshake, and answers with a frame that may be invalid, tampered with, cut short or not sealed at all.
 
 mod reference;
 
@@ -182,13 +182,14 @@ impl<'a> Expected<'a> {
     }
 }
 
-/// Answers a caller. The input is: switches, the sizes of reads and of records, a position, changes to the header, and
-/// the body.
+/// Answers a caller. The input is: switches, the sizes of reads and of records, a position, changes to the
+/// header, and the body.
 fn call(mut input: Unstructured<'_>, reached: &mut Reached) {
     let mut call = Call::begin();
     let [switches, piece, record] = [(); 3].map(|()| usize::from(byte(&mut input)));
     let position = usize::from(input.arbitrary::<u16>().unwrap_or(0));
-    // The header needs the length of the body, which follows the changes. So skip them first, and apply them afterwards.
+    // The header needs the length of the body, which follows the changes. So skip them first, and apply them
+    // afterwards.
     let mut changes = Unstructured::new(input.take_rest());
     let all = changes.peek_bytes(changes.len()).expect("its own length");
     change(&mut changes, &mut [0; 256], &[call.late_reject]);

@@ -149,8 +149,8 @@ impl Knobs {
         self.supported | self.required
     }
 
-    /// Returns the flags that this node supports on `lane`. A probe continues no link. [`Randomness::fresh`] has no seed
-    /// for ML-KEM, which the `exchange` target covers.
+    /// Returns the flags that this node supports on `lane`. A probe continues no link.
+    /// [`Randomness::fresh`] has no seed for ML-KEM, which the `exchange` target covers.
     fn offered_on(&self, lane: u16) -> u16 {
         self.offered() & !wire::POST_QUANTUM & !if lane == wire::PROBE_LANE { wire::RENEWAL } else { 0 }
     }
@@ -190,8 +190,8 @@ impl Knobs {
         hello[wire::VERSION] == 2 && has_flag && self.introduces(wire::u16_at(hello, wire::LANE))
     }
 
-    /// Returns the flags in this node's Hello. Inside TLS it offers sealing only if it requires it (S-6), as an
-    /// introduction does (I-1).
+    /// Returns the flags in this node's Hello. Inside TLS it offers sealing only if it requires it (S-6), as
+    /// an introduction does (I-1).
     pub fn asked_for(&self, lane: u16) -> u16 {
         let declined = if self.switch(2) { wire::SEALED & !self.required } else { 0 };
         let offered = self.offered_on(lane);

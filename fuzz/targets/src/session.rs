@@ -6,7 +6,8 @@
 //! - the layer's own invariants hold, its memory is bounded, and it comes to rest after every step;
 //! - `Up` and `Down` alternate, and the items of the main lane arrive only between them;
 //! - every request ends exactly once and by its deadline, and its waiter is woken;
-//! - every frame that the layer sends is well-formed and fits its link, and every status counts the frames before it.
+//! - every frame that the layer sends is well-formed and fits its link, and every status counts the frames
+//!   before it.
 
 mod application;
 mod frames;
@@ -109,8 +110,8 @@ impl Action {
 /// The arguments of an action.
 #[derive(Clone, Copy)]
 struct Step {
-    /// From the lowest bit: the lane (1 bit), the peer (1), the logarithm of the repetitions (3), the class (2), and
-    /// a flag that selects the action's unusual form.
+    /// From the lowest bit: the lane (1 bit), the peer (1), the logarithm of the repetitions (3), the class
+    /// (2), and a flag that selects the action's unusual form.
     route: u8,
     /// The action defines these.
     arguments: [u8; 3],
@@ -352,7 +353,8 @@ impl World {
         let (usage, item) = (self.layer.usage(peer), PAYLOAD_MAX as u64 + frames::ITEM_COST);
         let lanes = &self.lanes[2 * index..][..2];
         let windows: u64 = lanes.iter().map(|lane| lane.classes.len() as u64).sum();
-        // The window, the initial credit, the item that crosses the limit, and a pack of empty messages beyond it.
+        // The window, the initial credit, the item that crosses the limit, and a pack of empty messages
+        // beyond it.
         assert!(usage.inbox <= windows * (self.options.window_max + MIB + item + MIB), "{usage:?}");
         // Each lane has six queues. Senders that wait may add a little to what the others have filled.
         assert!(usage.outbox <= 2 * 6 * 9 * MIB, "{usage:?}");

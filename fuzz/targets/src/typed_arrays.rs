@@ -34,7 +34,8 @@ pub fn run(data: &[u8]) -> Reached {
     Reached { compared: 1, ..Reached::default() }
 }
 
-/// Reads all values of `cbor`, and writes them again with lists for typed arrays. Unlike values, bytes compare a NaN as equal.
+/// Reads all values of `cbor`, and writes them again with lists for typed arrays. Unlike values, bytes
+/// compare a NaN as equal.
 fn canonical(mut cbor: &[u8]) -> Option<Vec<u8>> {
     let mut written = Vec::new();
     while !cbor.is_empty() {

@@ -63,8 +63,8 @@ impl Waiting {
         }
     }
 
-    /// Checks that the acceptor refuses the attacker's `frame` as a Finish. Returns the acceptor's late reject,
-    /// or `None` if `frame` is itself a reject.
+    /// Checks that the acceptor refuses the attacker's `frame` as a Finish. Returns the acceptor's late
+    /// reject, or `None` if `frame` is itself a reject.
     pub fn refuse(self, knobs: &Knobs, frame: &Frame) -> Option<Frame> {
         let Self { state, hello, challenge, key, randomness } = self;
         let failed = state.receive(frame).expect_err("the attacker authenticated without the key");

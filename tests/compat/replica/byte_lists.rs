@@ -7,7 +7,8 @@ use std::path::Path;
 use replink_tokio::{Cbor, Codec};
 use serde::{Deserialize, Serialize};
 
-/// `Cbor` writes a list of 16 or more bytes as a byte string with tag 64, and a shorter one as a list of numbers.
+/// `Cbor` writes a list of 16 or more bytes as a byte string with tag 64, and a shorter one as a list of
+/// numbers.
 #[derive(Serialize, Deserialize)]
 struct ByteLists {
     short: Vec<u8>,
@@ -17,7 +18,8 @@ struct ByteLists {
     nested: BTreeMap<String, Vec<Vec<u8>>>,
 }
 
-/// Loads the file `from`, and stores its value in the file `to`. The extension `json` selects JSON, and any other CBOR.
+/// Loads the file `from`, and stores its value in the file `to`. The extension `json` selects JSON, and any
+/// other CBOR.
 pub(crate) fn copy(from: &Path, to: &Path) {
     let is_json = |path: &Path| path.extension().unwrap() == "json";
     let input = fs::read(from).unwrap();

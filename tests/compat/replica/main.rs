@@ -1,12 +1,12 @@
-//! One of two replicas on a `Cluster`, driven by `test_cluster.py`. It may use only the API of commit 268c8e3b, or
-//! with the feature `extensions` that of bf38dc8a.
+//! One of two replicas on a `Cluster`, driven by `test_cluster.py`. It may use only the API of commit
+//! 268c8e3b, or with the feature `extensions` that of bf38dc8a.
 //!
 //! ```text
 //! compat-replica CONFIG REPLICA_ID [SOCKET]
 //! ```
 //!
-//! With `SOCKET`, it takes over from the process that connects there. [`Replica::execute`] has the commands, which run
-//! concurrently. The output reports what was sent and received.
+//! With `SOCKET`, it takes over from the process that connects there. [`Replica::execute`] has the commands,
+//! which run concurrently. The output reports what was sent and received.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -121,7 +121,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Sends an item given as `KIND:SIZE`, and returns its label. For a request, waits for the peer to echo it.
+    /// Sends an item given as `KIND:SIZE`, and returns its label. For a request, waits for the peer to echo
+    /// it.
     async fn send(&self, item: &str) -> Result<String, PeerError> {
         let (kind, size) = item.split_once(':').unwrap();
         let (cluster, peer, payload) = (&self.cluster, self.peer, numbered_payload(size));
@@ -191,8 +192,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Reads the body of a request, and replies at its end. If the body has `parts_max` parts, stops it there, and
-    /// replies only after the command `release`.
+    /// Reads the body of a request, and replies at its end. If the body has `parts_max` parts, stops it
+    /// there, and replies only after the command `release`.
     #[cfg(feature = "extensions")]
     async fn read_body(
         &self,
@@ -280,7 +281,8 @@ impl Replica {
     }
 }
 
-/// Returns a hook that reports new links, and the first frame of each type in the table of protocol section 8.
+/// Returns a hook that reports new links, and the first frame of each type in the table of protocol section
+/// 8.
 fn report_links_and_frames() -> impl FnMut(&Event<'_>) + Send {
     let mut seen = BTreeSet::new();
     move |event| match event {

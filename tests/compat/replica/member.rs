@@ -1,5 +1,6 @@
-//! A member or a joiner, driven by `test_cluster_joining.py`. It may use only the API of commit bf38dc8a, with
-//! the feature `histories` that of 12a4b97d, with `identities` that of 00e0870f, and with `byte-lists` that of b1f8b373.
+//! A member or a joiner, driven by `test_cluster_joining.py`. It may use only the API of commit bf38dc8a,
+//! with the feature `histories` that of 12a4b97d, with `identities` that of 00e0870f, and with `byte-lists`
+//! that of b1f8b373.
 //!
 //! ```text
 //! compat-member CONFIG
@@ -100,7 +101,8 @@ fn report_roster(event: &Event<'_>) {
 
 /// Loads a value from the file `from`, stores it in the file `to`, and returns it.
 ///
-/// The extension selects JSON, which depends on the names of the fields, or postcard, which depends on their order and types.
+/// The extension selects JSON, which depends on the names of the fields, or postcard, which depends on their
+/// order and types.
 #[cfg(feature = "histories")]
 fn copy_stored<T: serde::Serialize + serde::de::DeserializeOwned>(from: &str, to: &str) -> T {
     let is_json = |path: &str| std::path::Path::new(path).extension().unwrap() == "json";

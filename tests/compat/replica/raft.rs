@@ -1,11 +1,13 @@
-//! A Raft node on `replink-openraft`, driven by `test_cluster_raft.py`. It may use only the API of commit bf38dc8a.
+//! A Raft node on `replink-openraft`, driven by `test_cluster_raft.py`. It may use only the API of commit
+//! bf38dc8a.
 //!
 //! ```text
 //! compat-raft CONFIG NODE_ID cbor|postcard [OWN_ADDRESS MEMBER_ADDRESS]
 //! ```
 //!
-//! With the addresses, the node joins a running cluster. It starts an election only when a command tells it to, so a slow
-//! machine does not change the leader. It reports its list of lines as `lines COUNT HASH` whenever that changes.
+//! With the addresses, the node joins a running cluster. It starts an election only when a command tells it
+//! to, so a slow machine does not change the leader. It reports its list of lines as `lines COUNT HASH`
+//! whenever that changes.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -35,7 +37,8 @@ use tokio::time::sleep;
 use crate::script::FOREVER;
 use crate::storage::{Log, Machine};
 
-/// An entry of the log. From 0.1.4 on, the adapter's CBOR has a byte string for `hash`, where earlier releases have numbers.
+/// An entry of the log. From 0.1.4 on, the adapter's CBOR has a byte string for `hash`, where earlier
+/// releases have numbers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Line {
     text: String,
@@ -70,7 +73,8 @@ type Raft = openraft::Raft<Types, Machine>;
 /// Its bytes differ, so that a change of their order or number shows.
 const GROUP: u64 = 0x0102_0304_0506_0708;
 
-/// The pause before a change is proposed again. A leader refuses changes while no quorum has answered it recently.
+/// The pause before a change is proposed again. A leader refuses changes while no quorum has answered it
+/// recently.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 async fn execute(raft: &Raft, config: &Config, command: &str, arguments: &[&str]) {

@@ -1,14 +1,15 @@
 //! How a test drives a program.
 //!
-//! Each line of input is an ID and a command. Each command ends with the output `done ID RESULT`. The program exits when
-//! its input ends.
+//! Each line of input is an ID and a command. Each command ends with the output `done ID RESULT`. The program
+//! exits when its input ends.
 
 use std::time::Duration;
 use std::{io, panic, process, thread};
 
 use tokio::sync::mpsc;
 
-/// Every timeout and grace period. It outlasts the test's deadline, so a wait that only a timer ends fails the test.
+/// Every timeout and grace period. It outlasts the test's deadline, so a wait that only a timer ends fails
+/// the test.
 pub(crate) const FOREVER: Duration = Duration::from_secs(3600);
 
 /// The words of one line of input.

@@ -12,8 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// The allowance for a busy machine, and for compio, which looks at its settings once a second. Tests in virtual time check
-/// the exact limits.
+/// The allowance for a busy machine, and for compio, which looks at its settings once a second. Tests in
+/// virtual time check the exact limits.
 const SLACK: Duration = Duration::from_secs(5);
 
 /// Makes `replica` remove its peer, which keeps running.
@@ -49,8 +49,8 @@ pub(super) fn a_removed_peer_loses_its_draining_links(cast: Cast) {
 
 /// After a renewal, the older link keeps sending its backlog. A removal of the peer must cut that short.
 ///
-/// The sender reports the old link's end as soon as it is renewed, so the test cannot watch the link close. It checks
-/// instead that the receiver misses frames which were queued on it.
+/// The sender reports the old link's end as soon as it is renewed, so the test cannot watch the link close.
+/// It checks instead that the receiver misses frames which were queued on it.
 pub(super) fn a_removed_peer_is_not_sent_the_rest_of_a_draining_link(cast: Cast) {
     let pair = Pair::direct(cast, &Settings::defaults());
     let rotated = Settings::defaults().with_next_key();
@@ -72,8 +72,9 @@ pub(super) fn a_removed_peer_is_not_sent_the_rest_of_a_draining_link(cast: Cast)
 /// the victim accepts:   victim ◄─────────── relay ◄── impostor
 /// ```
 ///
-/// `path` is the relay between the two real replicas. A dialing victim knows only that address, so the test redirects it. The
-/// impostor's own `relay` refuses connections until the impostor is set to continue the real peer's frame numbers.
+/// `path` is the relay between the two real replicas. A dialing victim knows only that address, so the test
+/// redirects it. The impostor's own `relay` refuses connections until the impostor is set to continue the
+/// real peer's frame numbers.
 struct Impostor<'a> {
     victim: &'a Replica,
     /// The victim's link with it.
@@ -83,7 +84,8 @@ struct Impostor<'a> {
 }
 
 impl<'a> Impostor<'a> {
-    /// Links with `victim`, and sends it frames that keep it busy for minutes. `path` is the pair's, and must be cut.
+    /// Links with `victim`, and sends it frames that keep it busy for minutes. `path` is the pair's, and must
+    /// be cut.
     fn start(pair: &Pair, path: &Relay, victim: &'a Replica) -> Self {
         let listener = listen();
         let address = listener.local_addr().unwrap();
@@ -135,15 +137,17 @@ pub(super) fn an_impostor_loses_its_link_within_a_minute(cast: Cast) {
     assert_eq!(pair.receiver.links(), links);
 }
 
-/// An attacker with the first key has a link with each replica, and poses as the other. After the rotation it lets them reach
-/// each other, so each gets a real link on the next key. Neither may take that for the renewal of its link with the attacker,
-/// because a renewed link may drain for as long as its frames keep coming.
+/// An attacker with the first key has a link with each replica, and poses as the other. After the rotation it
+/// lets them reach each other, so each gets a real link on the next key. Neither may take that for the
+/// renewal of its link with the attacker, because a renewed link may drain for as long as its frames keep
+/// coming.
 pub(super) fn a_man_in_the_middle_loses_both_links_within_a_minute(cast: Cast) {
     let (pair, path) = separated(cast);
     let halves = pair.both().map(|victim| Impostor::start(&pair, &path, victim));
     for replica in pair.both() {
-        // Frames are numbered. This jump makes a gap between the forged frames and the real ones. A gap without a reported loss
-        // fails the test, so a replica that takes the real link for a renewal is caught.
+        // Frames are numbered. This jump makes a gap between the forged frames and the real ones. A gap
+        // without a reported loss fails the test, so a replica that takes the real link for a renewal
+        // is caught.
         replica.state().sent += 1_000_000;
     }
     let [_, acceptor] = pair.both();

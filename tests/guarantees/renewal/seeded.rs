@@ -1,6 +1,7 @@
 //! Renewals under random backlogs, with and without random faults.
 //!
-//! A seed fixes the steps and their pauses, but not the timing of the threads. `REPLINK_TEST_SEED` selects other seeds.
+//! A seed fixes the steps and their pauses, but not the timing of the threads. `REPLINK_TEST_SEED` selects
+//! other seeds.
 
 use std::time::Duration;
 
@@ -33,7 +34,8 @@ enum Fault {
 enum Order {
     Together,
     DialerFirst,
-    /// The acceptor asks for the replacement with its goodbye. The dialer's answer overtakes the last message of the handshake.
+    /// The acceptor asks for the replacement with its goodbye. The dialer's answer overtakes the last message
+    /// of the handshake.
     AcceptorFirst,
 }
 
@@ -115,8 +117,8 @@ impl Run {
         self.pair.reload(&self.settings[0]);
     }
 
-    /// Lets both replicas catch up, so that the report of a later fault excuses no gap of this round. Checks what they have reported
-    /// since the last call.
+    /// Lets both replicas catch up, so that the report of a later fault excuses no gap of this round. Checks
+    /// what they have reported since the last call.
     fn check_reports(&mut self) {
         let lost = self.pair.reported_losses();
         let [dialer, acceptor] = self.pair.both();

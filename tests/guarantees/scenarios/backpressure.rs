@@ -42,7 +42,8 @@ async fn fill(stage: &Stage, sender: &Rc<dyn Sender>) -> Vec<OwnedFrame> {
     }
 }
 
-/// Returns the numbers of the frames at `peer` that belong to no stream. Fails if the stream around them has a gap.
+/// Returns the numbers of the frames at `peer` that belong to no stream. Fails if the stream around them has
+/// a gap.
 fn singles_at(peer: &Peer) -> Vec<u32> {
     let (singles, stream): (Vec<_>, Vec<_>) =
         peer.seen().frames.iter().map(number).partition(|&number| number >= SINGLE);
@@ -89,7 +90,8 @@ pub(crate) async fn a_stalled_link_does_not_hold_up_another(stage: &Stage) {
     Inbox::start(stage, link.receiver).assert_link_works(stage, &link.sender, &peer).await;
 }
 
-/// The small frame waits for a place in the queue. The large one waits for more bytes than any one write frees.
+/// The small frame waits for a place in the queue. The large one waits for more bytes than any one write
+/// frees.
 pub(crate) async fn a_waiting_send_gets_its_turn_beside_a_stream(stage: &Stage) {
     let sockets = Settings::patient().and_link("send_buffer_size = '64KiB'\nreceive_buffer_size = '64KiB'");
     let limits =
@@ -177,7 +179,8 @@ pub(crate) async fn a_send_that_is_no_longer_polled_holds_up_no_other(stage: &St
     expect_at(stage, &peer, &expected).await;
 }
 
-/// There are more such sends than the queue has places. Some are dropped before the queue has room for them, and some after.
+/// There are more such sends than the queue has places. Some are dropped before the queue has room for them,
+/// and some after.
 pub(crate) async fn a_dropped_send_has_queued_nothing_and_frees_its_room(stage: &Stage) {
     let (link, peer) = stage.link(&Settings::patient().and_link(TIGHT), Habits::STALLED).await;
     let _inbox = Inbox::start(stage, link.receiver);

@@ -42,7 +42,8 @@ fn assert_heard(stage: &Stage, peer: &Peer) {
     }
 }
 
-/// Stands for a timer of the server's protocol. Runs until `progress` reaches `total`, and checks how far it gets between turns.
+/// Stands for a timer of the server's protocol. Runs until `progress` reaches `total`, and checks how far it
+/// gets between turns.
 async fn tick(stage: &Stage, total: u32, progress: impl Fn() -> u32 + 'static) {
     let runtime = stage.runtime();
     let mut before = progress();
@@ -101,8 +102,8 @@ pub(crate) async fn a_receiver_that_takes_long_for_each_frame_keeps_its_link(sta
     assert_heard(stage, &peer);
 }
 
-/// A task computes in every turn of the runtime, and meanwhile more of one frame arrives. So whenever the runtime finds the socket
-/// writable, it is readable too.
+/// A task computes in every turn of the runtime, and meanwhile more of one frame arrives. So whenever the
+/// runtime finds the socket writable, it is readable too.
 pub(crate) async fn input_that_arrives_in_every_turn_does_not_hold_up_a_write(stage: &Stage) {
     const FRAMES: u32 = 16;
     const TURNS_MAX: u32 = 8 * FRAMES;
@@ -181,7 +182,8 @@ pub(crate) async fn a_loop_that_races_a_receive_against_a_send_lets_the_threads_
     racing.await;
 }
 
-/// A task retries until another task of its thread has made a new link, or until a timeout around the loop expires.
+/// A task retries until another task of its thread has made a new link, or until a timeout around the loop
+/// expires.
 pub(crate) async fn retrying_a_send_on_an_ended_link_lets_the_threads_timers_run(stage: &Stage) {
     let (link, peer) = stage.link(&Settings::patient(), Habits::HEALTHY).await;
     let inbox = Inbox::start(stage, link.receiver);

@@ -82,7 +82,8 @@ pub(crate) async fn a_write_to_a_closed_connection_raises_no_signal(stage: &Stag
     Stream::start(stage, &link.sender, 0, BULK, Duration::from_millis(5)).refused().await;
 }
 
-/// A server that blocks a signal in its own threads, to read it from a `signalfd`, would otherwise be killed by it.
+/// A server that blocks a signal in its own threads, to read it from a `signalfd`, would otherwise be killed
+/// by it.
 pub(crate) async fn the_threads_of_a_link_take_no_signals(stage: &Stage) {
     let Ok(own) = std::fs::read_to_string("/proc/thread-self/comm") else {
         return replink_tests::skip::skipped("needs /proc");

@@ -15,7 +15,8 @@ use crate::support::stage::Stage;
 use crate::support::threads::on_thread;
 use crate::support::traffic::Inbox;
 
-/// Checks that a server with the settings `own` and a peer with `other` get a working link. Returns the server's view of it.
+/// Checks that a server with the settings `own` and a peer with `other` get a working link. Returns the
+/// server's view of it.
 async fn linked(stage: &Stage, own: &Settings, other: &Settings) -> handshake::Peer {
     let (link, peer) = stage.site(own).link(other, Habits::HEALTHY).await;
     Inbox::start(stage, link.receiver).assert_link_works(stage, &link.sender, &peer).await;

@@ -20,7 +20,8 @@ fn settings(stage: &Stage) -> Settings {
     stage.heartbeats(100, 5000).and_link(TIGHT)
 }
 
-/// Reloads while a send waits, and checks that the link closes with `reason` and loses no frame in either direction.
+/// Reloads while a send waits, and checks that the link closes with `reason` and loses no frame in either
+/// direction.
 ///
 /// A node first waits for a replacement of a retired link, for up to seven seconds.
 async fn check_close(stage: &Stage, old: &Settings, new: &Settings, reason: GoodbyeReason) {

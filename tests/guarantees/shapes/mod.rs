@@ -1,6 +1,8 @@
-//! A node rotates its key under a backlog, whatever the shape of its server's loop and whichever runtime runs it.
+//! A node rotates its key under a backlog, whatever the shape of its server's loop and whichever runtime runs
+//! it.
 //!
-//! The peer is a prompt node that keeps every lane full of numbered frames. Queues and socket buffers have their default sizes.
+//! The peer is a prompt node that keeps every lane full of numbered frames. Queues and socket buffers have
+//! their default sizes.
 
 mod runtimes;
 mod server;
@@ -37,8 +39,8 @@ const TICK: Shape = Shape { frame_time: millis(1), pause: millis(100), ..Shape::
 const BATCH_AFTERWARDS: Shape = Shape { frame_time: millis(1), store_time: millis(4), ..Shape::PROMPT };
 const FOUR_SHARDS: Shape = Shape { frame_time: millis(1), shards: 4, ..Shape::PROMPT };
 
-/// Runs the scenario with `shape` as the dialer and as the acceptor. Only the handshake's time limit grows with `scale`, and the time
-/// for a slow frame, which is what that limit must allow for.
+/// Runs the scenario with `shape` as the dialer and as the acceptor. Only the handshake's time limit grows
+/// with `scale`, and the time for a slow frame, which is what that limit must allow for.
 fn rotate_in_both_roles(runtime: Runtime, shape: Shape, scale: u32) {
     let shape =
         if shape == SLOW_FRAMES { Shape { frame_time: shape.frame_time * scale, ..shape } } else { shape };
@@ -111,8 +113,9 @@ fn wait_while_linked(both: [&Server; 2], what: &str, mut is_done: impl FnMut() -
     });
 }
 
-/// The end that sends the last message of a handshake has its link at once. If the other end's time limit expires before it reads that
-/// message, the link goes down. That counts as a timeout, and any other `Down` is final.
+/// The end that sends the last message of a handshake has its link at once. If the other end's time limit
+/// expires before it reads that message, the link goes down. That counts as a timeout, and any other `Down`
+/// is final.
 fn check_no_down(both: [&Server; 2]) {
     let Some(reason) = both.iter().find_map(|end| end.down_reason()) else { return };
     let noticed_at = Instant::now();
@@ -151,7 +154,8 @@ fn keep_lanes_full(sender: &Server, to: ReplicaId, stop: &Stop) {
     }
 }
 
-/// Checks that most frames have come in short polls. A single poll may be long, because a pause of the machine counts as staying away.
+/// Checks that most frames have come in short polls. A single poll may be long, because a pause of the
+/// machine counts as staying away.
 fn check_short_polls(polls: &[u32]) {
     let all: u32 = polls.iter().sum();
     let in_short_polls: u32 = polls.iter().filter(|&&frames| frames <= SHORT_POLL_FRAMES).sum();

@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 use replink_tests::nodes::prepare;
 use replink_transport::{Bytes, OwnedFrame};
 
-/// The body length of a frame of bulk traffic. A few of them fill the buffers of [`TIGHT`](super::settings::TIGHT).
+/// The body length of a frame of bulk traffic. A few of them fill the buffers of
+/// [`TIGHT`](super::settings::TIGHT).
 pub(crate) const BULK: usize = 64 << 10;
 
 /// Body lengths around the codecs' thresholds.

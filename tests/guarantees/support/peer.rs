@@ -1,7 +1,8 @@
-//! [`Peer`]: the other end of the link under test. It does what the scenario tells it to, and records what arrives.
+//! [`Peer`]: the other end of the link under test. It does what the scenario tells it to, and records what
+//! arrives.
 //!
-//! It has one thread for each direction, so it keeps going while the server's thread is busy. It uses the bare codecs, and
-//! so shares none of the decisions that are under test.
+//! It has one thread for each direction, so it keeps going while the server's thread is busy. It uses the
+//! bare codecs, and so shares none of the decisions that are under test.
 
 use std::io::Write;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};

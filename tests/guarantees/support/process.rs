@@ -34,7 +34,8 @@ impl Log {
     }
 }
 
-/// Returns a duplicate of the server's socket of the connection with `peer`. Not every way hands its socket out.
+/// Returns a duplicate of the server's socket of the connection with `peer`. Not every way hands its socket
+/// out.
 #[expect(unsafe_code, reason = "only a number identifies the descriptor")]
 pub(crate) fn server_socket(peer: &Peer) -> TcpStream {
     /// A scenario has far fewer descriptors.
@@ -44,8 +45,8 @@ pub(crate) fn server_socket(peer: &Peer) -> TcpStream {
         address.is_ok_and(|address| address.as_socket() == Some(expected))
     };
     let find = |number| {
-        // SAFETY: the calls below only ask for addresses, which fails if the descriptor is closed. The one that matches
-        // belongs to a link that is open.
+        // SAFETY: the calls below only ask for addresses, which fails if the descriptor is closed. The one
+        // that matches belongs to a link that is open.
         let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
         let socket = SockRef::from(&descriptor);
         let matches = is(socket.local_addr(), servers) && is(socket.peer_addr(), peers);

@@ -42,7 +42,8 @@ pub(crate) enum Role {
 pub(crate) enum Needs {
     /// It runs once in each role.
     Nothing,
-    /// A process of its own, because it looks at the threads, the descriptors or the log. It runs once in each role.
+    /// A process of its own, because it looks at the threads, the descriptors or the log. It runs once in
+    /// each role.
     OwnProcess,
     /// A server that accepts.
     Acceptor,
@@ -106,7 +107,8 @@ impl Needs {
     }
 }
 
-/// What a scenario starts with. Its times are in milliseconds, and grow when a busy machine makes the test repeat.
+/// What a scenario starts with. Its times are in milliseconds, and grow when a busy machine makes the test
+/// repeat.
 pub(crate) struct Stage {
     runtime: Rc<dyn Runtime>,
     role: Role,
@@ -152,7 +154,8 @@ impl Stage {
         self.runtime.sleep(time)
     }
 
-    /// Waits until `is_done` holds. `what` describes that, for the report of a scenario that runs out of time.
+    /// Waits until `is_done` holds. `what` describes that, for the report of a scenario that runs out of
+    /// time.
     pub(crate) async fn until(&self, what: &'static str, mut is_done: impl FnMut() -> bool) {
         AWAITED.set(what);
         while !is_done() {
@@ -165,7 +168,8 @@ impl Stage {
         self.delivery(self.until(what, is_done)).await;
     }
 
-    /// Runs `wait`, which ends once some frames have arrived. If they never do, the test fails and is not repeated.
+    /// Runs `wait`, which ends once some frames have arrived. If they never do, the test fails and is not
+    /// repeated.
     pub(crate) async fn delivery<T>(&self, wait: impl Future<Output = T>) -> T {
         self.deliveries.update(|count| count + 1);
         let result = wait.await;
@@ -173,8 +177,8 @@ impl Stage {
         result
     }
 
-    /// Waits for the frames that the scenario still expects. No later frame reveals the loss of the last one, so only its
-    /// arrival shows that it was merely late.
+    /// Waits for the frames that the scenario still expects. No later frame reveals the loss of the last one,
+    /// so only its arrival shows that it was merely late.
     async fn rule_out_loss(&self) {
         let deadline = Instant::now() + LATENESS_MAX;
         while self.deliveries.get() > 0 {
@@ -183,7 +187,8 @@ impl Stage {
         }
     }
 
-    /// Runs `work` as a task of the runtime. Awaiting the result passes on a panic, and dropping it leaves the task running.
+    /// Runs `work` as a task of the runtime. Awaiting the result passes on a panic, and dropping it leaves
+    /// the task running.
     pub(crate) fn spawn<T: 'static>(
         &self,
         work: impl Future<Output = T> + 'static,

@@ -65,7 +65,8 @@ impl Inbox {
         self.end.get().unwrap()
     }
 
-    /// Fails if the link has ended. A pause of the machine can make a healthy peer seem silent, so that counts as a timeout.
+    /// Fails if the link has ended. A pause of the machine can make a healthy peer seem silent, so that
+    /// counts as a timeout.
     #[track_caller]
     pub(crate) fn assert_open(&self) {
         match self.end.get() {
@@ -118,7 +119,8 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Starts a stream whose frames have the numbers from `first` on. It holds its thread for `work` before each.
+    /// Starts a stream whose frames have the numbers from `first` on. It holds its thread for `work` before
+    /// each.
     pub(crate) fn start(
         stage: &Stage,
         sender: &Rc<dyn Sender>,

@@ -34,7 +34,8 @@ pub(super) fn block_on(driver: DriverType, stream: Stream, work: impl AsyncFnOnc
     }
 }
 
-/// Returns a runtime on `driver`, or reports the test as skipped if that is `io_uring` and the machine lacks it.
+/// Returns a runtime on `driver`, or reports the test as skipped if that is `io_uring` and the machine lacks
+/// it.
 pub(crate) fn runtime(driver: DriverType, mut proactor: ProactorBuilder) -> Option<compio::runtime::Runtime> {
     proactor.driver_type(driver);
     match compio::runtime::Runtime::builder().with_proactor(proactor).build() {

@@ -115,7 +115,8 @@ impl Sender for Shared {
     fn try_send(&self, frame: OwnedFrame) -> Result<(), Refusal> {
         let mut link = self.link.borrow_mut();
         link.queue(&frame.header, frame.body)?;
-        // A queued frame waits for a flush, or for the next receive. The task that receives continues this flush.
+        // A queued frame waits for a flush, or for the next receive. The task that receives continues this
+        // flush.
         let _ = link.poll_flush_unpin(&mut std::task::Context::from_waker(std::task::Waker::noop()));
         Ok(())
     }

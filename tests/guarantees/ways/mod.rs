@@ -37,7 +37,8 @@ pub(crate) enum Way {
     FramedLink,
     CompioIoUring,
     CompioPolling,
-    /// `accept_over` and `dial_over`, with the layer that TLS needs. The link then has a stream that is no socket.
+    /// `accept_over` and `dial_over`, with the layer that TLS needs. The link then has a stream that is no
+    /// socket.
     CompioLayered,
 }
 
@@ -72,7 +73,8 @@ pub(crate) trait Runtime {
 
     fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;
 
-    /// Starts a server, which passes each new link to `links`. It dials until it has one, or accepts any number.
+    /// Starts a server, which passes each new link to `links`. It dials until it has one, or accepts any
+    /// number.
     fn serve(&self, config: &Config, place: Place, links: UnboundedSender<Link>) -> Box<dyn Server>;
 }
 

@@ -1,7 +1,8 @@
 //! Shares the process's file descriptors among the tests that run at the same time.
 //!
-//! The soft limit is often 1,024 or 256, which is too few for eight tests with sockets. So the first reservation
-//! raises it as far as the hard limit allows. If that is still too few, tests wait for each other.
+//! The soft limit is often 1,024 or 256, which is too few for eight tests with sockets. So the first
+//! reservation raises it as far as the hard limit allows. If that is still too few, tests wait for each
+//! other.
 
 use std::cell::Cell;
 use std::os::fd::AsFd;
@@ -28,11 +29,13 @@ static RESERVED: Mutex<u64> = Mutex::new(0);
 static RELEASED: Condvar = Condvar::new();
 
 thread_local! {
-    /// Whether this thread works for a test that has a reservation. A second one could wait for the first forever.
+    /// Whether this thread works for a test that has a reservation. A second one could wait for the first
+    /// forever.
     static IS_COVERED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a test that holds up to `count` descriptors at once, or reports it as skipped if the hard limit is too low.
+/// Runs a test that holds up to `count` descriptors at once, or reports it as skipped if the hard limit is
+/// too low.
 ///
 /// A test under [`with_watchdog`](crate::watchdog::with_watchdog) needs this only for more than 128.
 pub fn with_descriptors(count: usize, test: impl FnOnce()) {
@@ -44,7 +47,8 @@ pub fn with_descriptors(count: usize, test: impl FnOnce()) {
     test();
 }
 
-/// Returns whether an outer event loop would find `descriptor` readable now. An interrupted check finds nothing.
+/// Returns whether an outer event loop would find `descriptor` readable now. An interrupted check finds
+/// nothing.
 pub fn is_readable(descriptor: &impl AsFd) -> bool {
     let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
     poll(&mut [PollFd::new(descriptor, PollFlags::IN)], Some(&no_wait)) == Ok(1)

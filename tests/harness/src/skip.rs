@@ -41,8 +41,8 @@ pub fn has_other_loopback_addresses() -> bool {
     has_all
 }
 
-/// Returns `host` if 127.0.0.`host` is local, and otherwise 1. This is for a test that checks more with another source
-/// address, but need not be skipped without one.
+/// Returns `host` if 127.0.0.`host` is local, and otherwise 1. This is for a test that checks more with
+/// another source address, but need not be skipped without one.
 pub fn local_host_or_1(host: u8) -> u8 {
     if is_local(host) { host } else { 1 }
 }

@@ -1,7 +1,7 @@
 //! Tells a timeout from a wrong result, for tests that need a short, real timeout not to expire.
 //!
-//! A pause of the machine can make any such timeout expire, so the test runs again with longer times. A wrong result may
-//! come from a race that the next run would miss, so it fails the test at once.
+//! A pause of the machine can make any such timeout expire, so the test runs again with longer times. A wrong
+//! result may come from a race that the next run would miss, so it fails the test at once.
 
 use std::any::Any;
 use std::fmt::Display;
@@ -15,10 +15,11 @@ use crate::watchdog::with_watchdog;
 /// The start of the panic message of [`timed_out`].
 const MARK: &str = "[timeout] ";
 
-/// Runs `test`, which multiplies its timeouts and its waits by the argument. If it calls [`timed_out`], it runs again at
-/// the scale 4, and then at 16.
+/// Runs `test`, which multiplies its timeouts and its waits by the argument. If it calls [`timed_out`], it
+/// runs again at the scale 4, and then at 16.
 ///
-/// A defect in the handling of time fails at every scale. Prefer a gate or virtual time where one is possible.
+/// A defect in the handling of time fails at every scale. Prefer a gate or virtual time where one is
+/// possible.
 ///
 /// # Panics
 ///
@@ -28,7 +29,8 @@ pub fn with_growing_times(test: fn(u32)) {
     repeat_after_timeouts(test, &mut io::stderr());
 }
 
-/// Like [`with_growing_times`], but reports each repeat to `log`. The summary of `.ci/run` collects these lines.
+/// Like [`with_growing_times`], but reports each repeat to `log`. The summary of `.ci/run` collects these
+/// lines.
 pub fn repeat_after_timeouts(test: fn(u32), log: &mut impl Write) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("a test");
@@ -40,7 +42,8 @@ pub fn repeat_after_timeouts(test: fn(u32), log: &mut impl Write) {
     with_watchdog(move || test(16));
 }
 
-/// Fails the test because a time limit has expired. [`with_growing_times`] repeats a test only after this failure.
+/// Fails the test because a time limit has expired. [`with_growing_times`] repeats a test only after this
+/// failure.
 #[track_caller]
 pub fn timed_out(what: impl Display) -> ! {
     panic!("{MARK}{what}");
@@ -51,8 +54,8 @@ fn timeout_in(panic: &(dyn Any + Send)) -> Option<&str> {
     panic.downcast_ref::<String>()?.strip_prefix(MARK)?.lines().next()
 }
 
-/// Runs a short `step` that the other end may cut off from `deadline` on, without saying why. A failure after the deadline
-/// counts as a timeout, so keep the assertions that the test is about outside of `step`.
+/// Runs a short `step` that the other end may cut off from `deadline` on, without saying why. A failure after
+/// the deadline counts as a timeout, so keep the assertions that the test is about outside of `step`.
 #[track_caller]
 pub fn racing<T>(deadline: Instant, what: &str, step: impl FnOnce() -> T) -> T {
     match catch_unwind(AssertUnwindSafe(step)) {
@@ -62,8 +65,8 @@ pub fn racing<T>(deadline: Instant, what: &str, step: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Joins `threads` and passes on a panic, which [`thread::scope`] would replace with its own. A wrong result takes
-/// precedence over a timeout.
+/// Joins `threads` and passes on a panic, which [`thread::scope`] would replace with its own. A wrong result
+/// takes precedence over a timeout.
 pub fn join_all(threads: Vec<ScopedJoinHandle<'_, ()>>) {
     let panics = threads.into_iter().filter_map(|thread| thread.join().err());
     if let Some(panic) = panics.min_by_key(|panic| timeout_in(&**panic).is_some()) {

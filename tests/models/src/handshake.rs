@@ -1,8 +1,8 @@
-//! A model of concurrent handshakes of links and introductions (protocol sections 3 and 9), in which the attacker
-//! relays every frame.
+//! A model of concurrent handshakes of links and introductions (protocol sections 3 and 9), in which the
+//! attacker relays every frame.
 //!
-//! A transition delivers a frame that its receiver accepts. Frames that would be discarded change nothing and are not
-//! modelled.
+//! A transition delivers a frame that its receiver accepts. Frames that would be discarded change nothing and
+//! are not modelled.
 
 pub mod claims;
 
@@ -149,7 +149,8 @@ impl Scenario {
         }
     }
 
-    /// Whether `replica` is one that the dialer means to reach. With a shared key, any may answer an introduction (I-2).
+    /// Whether `replica` is one that the dialer means to reach. With a shared key, any may answer an
+    /// introduction (I-2).
     fn is_intended(&self, dialer: usize, replica: u8) -> bool {
         let dialer = self.dialers[dialer];
         replica == dialer.to || dialer.introduces() && !self.pair_secrets
@@ -302,9 +303,9 @@ impl Scenario {
         all
     }
 
-    /// Returns the acceptor's challenge for a Hello, and the reject to send instead if the Hello is reflected or
-    /// lacks a required flag. Returns `None` where the reject would have no MAC, since the attacker could forge that
-    /// anyway.
+    /// Returns the acceptor's challenge for a Hello, and the reject to send instead if the Hello is reflected
+    /// or lacks a required flag. Returns `None` where the reject would have no MAC, since the attacker
+    /// could forge that anyway.
     fn answer(&self, index: usize, hello: Frame) -> Option<(Frame, Option<Frame>)> {
         let acceptor = &self.acceptors[index];
         let is_introduction = acceptor.is_introduction(hello);
@@ -351,8 +352,8 @@ impl Scenario {
         self.owned != Some(replica)
     }
 
-    /// Iterates over the dialers' links and introductions whose challenge names an honest replica, including those that
-    /// a late reject ended.
+    /// Iterates over the dialers' links and introductions whose challenge names an honest replica, including
+    /// those that a late reject ended.
     fn links_of_dialers<'a>(
         &'a self,
         state: &'a State,

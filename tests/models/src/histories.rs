@@ -1,4 +1,5 @@
-//! A model of whom a replica believes (I-9, I-10), across wiped disks and a restore that leaves a process behind.
+//! A model of whom a replica believes (I-9, I-10), across wiped disks and a restore that leaves a process
+//! behind.
 //!
 //! Three voters have one roster, and may commit a successor. Voter 0 examines the hints that reach it.
 

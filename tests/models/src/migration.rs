@@ -86,8 +86,8 @@ pub struct State {
     pub link: Link,
     /// Whether the acceptor also has an authenticated link that is closing gracefully (C-3).
     pub closing: bool,
-    /// Whether the dialer's next connection omits the key, because it got a reject that suggests the acceptor
-    /// has none.
+    /// Whether the dialer's next connection omits the key, because it got a reject that suggests the
+    /// acceptor has none.
     pub omits_key: bool,
     /// Whether that reject was genuine, from an acceptor without a key.
     pub acceptor_had_no_key: bool,

@@ -10,8 +10,8 @@
 //! | 4 | 0, 1, 2 | |
 //! | 5 | 0, 1, 2 | the removal of a standby |
 //!
-//! A leader outside the model has all of it, and any replica may lose its disk at any time. A claim is judged in one step,
-//! because [`histories`](crate::histories) covers answers that arrive late.
+//! A leader outside the model has all of it, and any replica may lose its disk at any time. A claim is judged
+//! in one step, because [`histories`](crate::histories) covers answers that arrive late.
 
 use stateright::{Model, Property};
 
@@ -75,7 +75,8 @@ pub struct State {
     replicas: [Replica; REPLICAS],
     /// Whether the replicas call `set_roster`, whose arguments do not show the pending removal.
     hides_removal: bool,
-    /// Whether replica 0 runs alone, on a plain copy from the time of the restore. The leader is then a leftover.
+    /// Whether replica 0 runs alone, on a plain copy from the time of the restore. The leader is then a
+    /// leftover.
     is_plain_copy: bool,
 }
 

@@ -1,7 +1,7 @@
 //! An exact linearizability check for a list to which clients append distinct lines.
 //!
-//! The final list fixes the order of the writes, and a read's length fixes its place among them. No other order can
-//! explain the results, so the history is linearizable exactly if this one agrees with real time.
+//! The final list fixes the order of the writes, and a read's length fixes its place among them. No other
+//! order can explain the results, so the history is linearizable exactly if this one agrees with real time.
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operation {

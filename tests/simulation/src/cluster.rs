@@ -945,7 +945,8 @@ impl Cluster {
         if closes && !all_have {
             return;
         }
-        // Half of the migrations pause here for a key rotation, whose graceful closes an intruder tries to exploit.
+        // Half of the migrations pause here for a key rotation, whose graceful closes an intruder tries to
+        // exploit.
         if closes && mem::take(&mut migration.rotation_pending) {
             migration.intruder = Some(Intruder::default());
             return self.start_rotation(true);
@@ -1096,8 +1097,8 @@ impl Cluster {
     /// Starts a second process of `replica`: a new incarnation or, if `is_copy`, a clone. Returns whether it
     /// started.
     fn start_duplicate(&mut self, replica: ReplicaId, is_copy: bool) -> bool {
-        // During a migration, a duplicate cannot be distinguished from a replica that restarted with its first
-        // key.
+        // During a migration, a duplicate cannot be distinguished from a replica that restarted with its
+        // first key.
         if self.plan.auth == AuthMode::Migrating || self.replica(DUPLICATE).process.is_some() {
             return false;
         }

@@ -15,7 +15,8 @@ pub(super) type Lane = (ProcessId, ReplicaId, u16);
 pub(super) struct Gaps {
     /// The connection on which each lane has last accepted a frame.
     sending_on: BTreeMap<Lane, EndId>,
-    /// For each such connection, the one that accepted the frames before its own. It is removed when the first frame arrives.
+    /// For each such connection, the one that accepted the frames before its own. It is removed when the
+    /// first frame arrives.
     earlier: BTreeMap<EndId, EndId>,
     /// The lanes that have delivered a frame since their last `Down`.
     unbroken: BTreeSet<Lane>,
@@ -33,7 +34,8 @@ impl Gaps {
         }
     }
 
-    /// Checks a frame from `sender` that `lane` has delivered. `missing` counts the undelivered frames of an end.
+    /// Checks a frame from `sender` that `lane` has delivered. `missing` counts the undelivered frames of an
+    /// end.
     pub(super) fn delivered(
         &mut self,
         lane: Lane,
@@ -67,7 +69,8 @@ impl Gaps {
         self.renewed.retain(|_, lane| lane.0 != process);
     }
 
-    /// Checks that no sender still takes a link that has lost frames for renewed. Call it when the cluster has settled.
+    /// Checks that no sender still takes a link that has lost frames for renewed. Call it when the cluster
+    /// has settled.
     pub(super) fn check_senders(&self) -> Result<(), Broken> {
         match self.renewed.iter().find(|(end, _)| self.lost.contains(end)) {
             Some((end, lane)) => {

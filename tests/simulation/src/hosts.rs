@@ -7,8 +7,8 @@ use replink_sim::internals::network::{HostId, address_of};
 /// The number of replicas. Their hosts are numbered from zero.
 pub(super) const REPLICAS: u8 = 3;
 
-/// The host of a duplicate process of some replica. It follows the replicas' hosts, so that it is also an index in
-/// the cluster's list of replicas.
+/// The host of a duplicate process of some replica. It follows the replicas' hosts, so that it is also an
+/// index in the cluster's list of replicas.
 pub(super) const DUPLICATE: HostId = HostId(REPLICAS);
 
 /// The intruder's machine.

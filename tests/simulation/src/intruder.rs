@@ -1,8 +1,9 @@
-//! A client without a key that tries to become the successor of an authenticated link on a migrating replica (H-12).
+//! A client without a key that tries to become the successor of an authenticated link on a migrating replica
+//! (H-12).
 //!
-//! A graceful close lasts only a few round trips, so a Hello sent at a random time would almost never meet one. The
-//! intruder therefore keeps a connection to each replica ready, and sends its Hello as soon as that replica starts to
-//! close a link that has no successor yet.
+//! A graceful close lasts only a few round trips, so a Hello sent at a random time would almost never meet
+//! one. The intruder therefore keeps a connection to each replica ready, and sends its Hello as soon as that
+//! replica starts to close a link that has no successor yet.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -52,7 +53,8 @@ impl Intruder {
         }
     }
 
-    /// Sends `target` a Hello without a key in the name of `claimed`. Returns false if no connection was ready.
+    /// Sends `target` a Hello without a key in the name of `claimed`. Returns false if no connection was
+    /// ready.
     fn send_hello(&mut self, target: HostId, claimed: ReplicaId, state: &mut State) -> bool {
         let Some(&(end, _)) = self.ready.get(&target) else { return false };
         if state.connected(end).is_err() {

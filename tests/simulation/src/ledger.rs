@@ -123,7 +123,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records that a link came up without authentication. It must not be the successor of another link (H-12).
+    /// Records that a link came up without authentication. It must not be the successor of another link
+    /// (H-12).
     pub(super) fn mark_unauthenticated(&mut self, key: Key) -> Result<(), Broken> {
         self.unauthenticated.insert(key);
         self.check_succession(key)

@@ -5,10 +5,11 @@
 //! faults and the attacks. The same seed always gives the same run. [`run`] runs one seed, and [`Rule`] lists
 //! what is checked.
 //!
-//! [`Scenario`] lists the kinds of run, and the module of each describes it. The modules at this level make up the scenario of links.
-//! It runs three real nodes with one to three shards each. A seed chooses the cluster's shape and the faults: partitions, resets, crashes,
-//! hand-offs, key rotations, DNS failures, busy embedders and attackers. The run then stops the faults, waits for all links, observes a
-//! quiet period and shuts down.
+//! [`Scenario`] lists the kinds of run, and the module of each describes it. The modules at this level make
+//! up the scenario of links. It runs three real nodes with one to three shards each. A seed chooses the
+//! cluster's shape and the faults: partitions, resets, crashes, hand-offs, key rotations, DNS failures, busy
+//! embedders and attackers. The run then stops the faults, waits for all links, observes a quiet period and
+//! shuts down.
 // The simulated replicas use the hand-off, which exists only on Linux.
 #![cfg(target_os = "linux")]
 #![allow(clippy::missing_panics_doc, clippy::unwrap_used, reason = "a run that panics has failed")]
@@ -164,7 +165,8 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
     Err(Box::new(Failure { seed, rule, broken, tail: state.trace.tail() }))
 }
 
-/// Runs a cluster, and drops it only if it succeeds. Tearing it down could hide the cause or break another rule.
+/// Runs a cluster, and drops it only if it succeeds. Tearing it down could hide the cause or break another
+/// rule.
 fn leak_on_failure<T>(cluster: T, run: fn(&mut T) -> Result<(), Broken>) -> Result<(), Broken> {
     let mut cluster = ManuallyDrop::new(cluster);
     run(&mut cluster)?;

@@ -1,11 +1,11 @@
-//! The scenario of reconnects: two to five idle nodes with the default timeouts, which must recover from a minute of
-//! faults without dialing too often.
+//! The scenario of reconnects: two to five idle nodes with the default timeouts, which must recover from a
+//! minute of faults without dialing too often.
 //!
-//! A run has 60 resets, restarts and changes of the secret. The nodes must reconnect (rule 7), and dial each peer at most 20 times per lane
-//! in ten seconds (rule 9).
+//! A run has 60 resets, restarts and changes of the secret. The nodes must reconnect (rule 7), and dial each
+//! peer at most 20 times per lane in ten seconds (rule 9).
 //!
-//! Then one node at a time crashes or shuts down, and stays away for a while. It must have its links within 400 ms of its start (rule 7). The
-//! dials that it gets meanwhile have a limit of their own (rule 9).
+//! Then one node at a time crashes or shuts down, and stays away for a while. It must have its links within
+//! 400 ms of its start (rule 7). The dials that it gets meanwhile have a limit of their own (rule 9).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,8 +29,8 @@ use crate::faults::{cut, record};
 use crate::keys;
 use crate::rules::{Broken, broken};
 
-/// The most dials per peer and lane in [`DIAL_PERIOD`]. A link that stays up for two seconds resets the backoff, which
-/// allows about six short waits in a row.
+/// The most dials per peer and lane in [`DIAL_PERIOD`]. A link that stays up for two seconds resets the
+/// backoff, which allows about six short waits in a row.
 const DIALS_MAX: usize = 20;
 const DIAL_PERIOD: u64 = 10 * SECOND;
 
@@ -114,8 +114,8 @@ impl Script {
         }
         self.network.lock().conditions.connect_errors = 0;
 
-        // Allow for the silence timeout, the longest `retry_after`, a retired key, and refusals by a peer that has not
-        // yet noticed the silence.
+        // Allow for the silence timeout, the longest `retry_after`, a retired key, and refusals by a peer
+        // that has not yet noticed the silence.
         let link = self.config().link;
         self.wait(nanos(link.heartbeat_timeout + RETRY_AFTER_MAX + RETIRE_SPREAD + 3 * link.reconnect_max))?;
         self.check_connected()?;
@@ -167,7 +167,8 @@ impl Script {
         self.nodes.insert(index, node);
     }
 
-    /// Stops a node that others dial, starts it again after up to twelve seconds, and checks how soon it has its links.
+    /// Stops a node that others dial, starts it again after up to twelve seconds, and checks how soon it has
+    /// its links.
     fn restart_after_absence(&mut self, is_graceful: bool) -> Result<(), Broken> {
         let index = 1 + self.random.below(self.nodes.len() - 1);
         let handle = self.nodes[index].thread.shard.handle();

@@ -20,13 +20,15 @@ pub(super) struct Rotation {
     /// The order of the replicas in both rounds.
     order: Vec<HostId>,
     done: usize,
-    /// Whether acceptors drop the old key long before their dialers, so that it is the acceptor that closes each link.
+    /// Whether acceptors drop the old key long before their dialers, so that it is the acceptor that closes
+    /// each link.
     acceptors_first: bool,
     pub(super) next_at: u64,
 }
 
 impl Rotation {
-    /// Plans a rotation that starts at `now`. If `acceptors_first`, acceptors drop the old key before their dialers.
+    /// Plans a rotation that starts at `now`. If `acceptors_first`, acceptors drop the old key before their
+    /// dialers.
     pub(super) fn new(random: &mut Random, acceptors_first: bool, now: u64) -> Self {
         let mut order = two_rounds(random);
         if acceptors_first {

@@ -3,7 +3,8 @@
 use std::fmt;
 
 /// A property that every run is checked for. Those from [`Rule::Order`] on concern the message layer,
-/// those from [`Rule::Healing`] on the membership, those from [`Rule::Urgency`] on timing, and those from [`Rule::Pauses`] on flow control.
+/// those from [`Rule::Healing`] on the membership, those from [`Rule::Urgency`] on timing, and those from
+/// [`Rule::Pauses`] on flow control.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Rule {
     /// A link's peer is the replica and incarnation that it claims to be, and reports of duplicates are true.
@@ -42,7 +43,8 @@ pub enum Rule {
     Duplicates = 17,
     /// A sender that met backpressure gets `Drained`.
     Drained = 18,
-    /// Frames that were never sent are reported as undelivered. A gap in a lane's frames causes a `Down` at both ends.
+    /// Frames that were never sent are reported as undelivered. A gap in a lane's frames causes a `Down` at
+    /// both ends.
     Losses = 19,
     /// Counters never decrease.
     Counters = 20,
@@ -84,13 +86,15 @@ pub enum Rule {
     Learned = 38,
     /// A roster of another named history is never learned and never causes `Removed`. Both sides report it.
     Histories = 39,
-    /// A replica that reaches a settled majority of its voters keeps nothing of a leftover's roster, and reports it.
+    /// A replica that reaches a settled majority of its voters keeps nothing of a leftover's roster, and
+    /// reports it.
     Leftovers = 40,
     /// A hand-off keeps the links with members that the successor's file lacks.
     HandOffs = 41,
     /// With pair secrets, a replica never passes on a roster that it has only learned.
     Hearsay = 42,
-    /// No replica reports a roster of its own log as another history, even if it replays that log or learns of commits late.
+    /// No replica reports a roster of its own log as another history, even if it replays that log or learns
+    /// of commits late.
     Alarms = 43,
     /// A replica that replays entries from before a restore stays in the new history.
     Replays = 44,
@@ -98,21 +102,23 @@ pub enum Rule {
     Serving = 45,
     /// Between healthy peers, an urgent item arrives within 400 ms, whatever else is queued or draining.
     Urgency = 46,
-    /// Under steady load, a drain takes at most 500 ms plus twice the time for one answer and one full queue. With a
-    /// frozen peer, it takes at most 500 ms plus its grace period.
+    /// Under steady load, a drain takes at most 500 ms plus twice the time for one answer and one full queue.
+    /// With a frozen peer, it takes at most 500 ms plus its grace period.
     DrainTime = 47,
     /// Within the manual's limits, no pace of a server ends a link, loses a frame or prevents a renewal.
     Pace = 48,
     /// A paused lane delivers no frame, on any of its links. By itself, a pause ends no link.
     Pauses = 49,
-    /// If a server waits for room, answers and resends as the manual says, every frame arrives and is acknowledged in the end.
+    /// If a server waits for room, answers and resends as the manual says, every frame arrives and is
+    /// acknowledged in the end.
     Resends = 50,
-    /// A lane that has a link is connected. It stops being so once its link is lost, and only if a `Down` follows.
+    /// A lane that has a link is connected. It stops being so once its link is lost, and only if a `Down`
+    /// follows.
     IsConnected = 51,
     /// A server with a tick that needs at most half of its time for frames catches up after its last stall.
     CatchUp = 52,
-    /// While the callers of `queue` take less than a quarter of a link, it writes at most four full queues until a `Drained` comes. A waiting
-    /// send takes at most that for each task that waits on its lane.
+    /// While the callers of `queue` take less than a quarter of a link, it writes at most four full queues
+    /// until a `Drained` comes. A waiting send takes at most that for each task that waits on its lane.
     Room = 53,
 }
 

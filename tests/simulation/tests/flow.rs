@@ -1,8 +1,9 @@
 //! The flow control, the priorities and the drains of the message layer, in virtual time.
 //!
-//! The tests script the nodes of the scenario of messages, without faults. They show that a body of 1 GiB stays within the memory cap, that peers
-//! share `bulk_rate` equally, that an urgent request passes a full window, and that windows grow with the delay. They also run two layers
-//! without nodes on a path of 1 Gbit/s, where a request behind bulk must take at most 5 ms of virtual time.
+//! The tests script the nodes of the scenario of messages, without faults. They show that a body of 1 GiB
+//! stays within the memory cap, that peers share `bulk_rate` equally, that an urgent request passes a full
+//! window, and that windows grow with the delay. They also run two layers without nodes on a path of 1
+//! Gbit/s, where a request behind bulk must take at most 5 ms of virtual time.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -234,7 +235,8 @@ fn urgent_request_is_answered_next_while_the_ordinary_window_is_full() {
     assert!(testbed.layer(0).take_result(ordinary).is_none());
 }
 
-/// Sends bulk over a round trip of 50 ms for half a second. Returns the bytes that arrive in the last round trip.
+/// Sends bulk over a round trip of 50 ms for half a second. Returns the bytes that arrive in the last round
+/// trip.
 fn bulk_per_round_trip(options: Options) -> usize {
     let mut testbed = Testbed::new(2, FAR, 16 * MIB, options);
     let (payload, mut waiter) = (Bytes::from(vec![7; 64 * KIB]), Waiter::default());
@@ -280,7 +282,8 @@ fn window_of_a_stream_grows_with_the_delay() {
 fn abandoned_write_does_not_time_out_once_it_could_continue() {
     let mut testbed = Testbed::new(2, NEAR, MIB, Options::default());
     let mut push = Push::start(&mut testbed, MIB);
-    // The writer first waits for credit, and then for the queue. Each time, it gives up and stays away for long.
+    // The writer first waits for credit, and then for the queue. Each time, it gives up and stays away for
+    // long.
     for waits_for_credit in [true, false] {
         push.write(&mut testbed);
         assert_eq!(push.waiter.token().unwrap() == push.call, waits_for_credit);
@@ -304,7 +307,8 @@ fn abandoned_write_does_not_time_out_once_it_could_continue() {
 fn body_does_not_time_out_while_a_slow_reader_makes_progress() {
     let mut testbed = Testbed::new(2, FAR, 16 * MIB, Options::default());
     let mut push = Push::start(&mut testbed, 16 * MIB);
-    // A fast start grows the window, so that the slow reader needs longer than the time limit for a quarter of it.
+    // A fast start grows the window, so that the slow reader needs longer than the time limit for a quarter
+    // of it.
     assert!(testbed.run(TIMEOUT, |testbed| {
         push.write(testbed);
         push.read(testbed);
@@ -372,8 +376,8 @@ fn serve(layer: &mut Layer, reply: &Bytes) -> usize {
     received
 }
 
-/// Sends bulk from replica 0 without a break, and one small request after another. Returns the time that the slowest
-/// of those took, and the bytes of bulk per second.
+/// Sends bulk from replica 0 without a break, and one small request after another. Returns the time that the
+/// slowest of those took, and the bytes of bulk per second.
 fn requests_behind_bulk(pair: &mut Pair, count: usize) -> (Duration, u128) {
     let (bulk, start) = (Bytes::from(vec![7; 256 * KIB]), pair.now());
     let (mut slowest, mut received) = (Duration::ZERO, 0);
@@ -673,7 +677,8 @@ fn send_burst(layer: &mut Layer, class: Class, count: usize, len: usize) {
     (0..count).for_each(|_| layer.try_send(ReplicaId(1), class, payload.clone()).unwrap());
 }
 
-/// M-58: the ping is behind bytes that take longer than the patience, and the peer has no reason to send anything.
+/// M-58: the ping is behind bytes that take longer than the patience, and the peer has no reason to send
+/// anything.
 #[test]
 fn drain_waits_for_a_peer_that_is_taking_its_bytes() {
     type BeginDrain = fn(&mut Layer, Instant, Instant);
@@ -702,8 +707,8 @@ fn drain_waits_for_a_peer_that_is_taking_its_bytes() {
     }
 }
 
-/// M-58: a pair's links hide their progress, as a proxy with large buffers does. Only the peer's credit shows it, at long
-/// intervals. With two lanes, the ping of the idle one waits behind the other's bulk.
+/// M-58: a pair's links hide their progress, as a proxy with large buffers does. Only the peer's credit shows
+/// it, at long intervals. With two lanes, the ping of the idle one waits behind the other's bulk.
 #[test]
 fn pause_waits_for_a_peer_whose_progress_shows_only_now_and_then() {
     let setups = [(1, Class::Ordered, 2), (1, Class::Ordered, 8), (1, Class::Bulk, 8), (2, Class::Bulk, 8)];
@@ -759,7 +764,8 @@ fn hand_off_counts_the_items_in_the_link_to_a_slow_peer_that_has_fallen_silent()
     assert_eq!(pair.hand_off(0, Options::default()).undelivered().next(), Some((ReplicaId(1), 10)));
 }
 
-/// A payload that shared the buffer of its pack would keep its neighbours' memory for as long as the application keeps it.
+/// A payload that shared the buffer of its pack would keep its neighbours' memory for as long as the
+/// application keeps it.
 #[test]
 fn message_above_four_kibibytes_has_a_buffer_of_its_own() {
     let mut pair = connected(1, Options::default());
@@ -802,10 +808,11 @@ fn pause_on_a_saturated_link_accepts_only_what_it_can_pass_on() {
     assert_eq!(pair.layer(0).usage(ReplicaId(1)).outbox, 0);
 }
 
-/// Hands off while `senders` tasks send without a break to a peer that takes one message in each `read_time`. Returns the
-/// size of the accepted messages that are still queued at the end of the pause.
+/// Hands off while `senders` tasks send without a break to a peer that takes one message in each `read_time`.
+/// Returns the size of the accepted messages that are still queued at the end of the pause.
 ///
-/// The tasks run in reverse order if `is_reversed`. Their items are then accepted before those of earlier senders.
+/// The tasks run in reverse order if `is_reversed`. Their items are then accepted before those of earlier
+/// senders.
 fn queued_after_pause(class: Class, senders: usize, read_time: Duration, is_reversed: bool) -> u64 {
     let mut pair = connected(1, Options::default());
     inbox_text(pair.layer(1));
@@ -839,7 +846,8 @@ fn queued_after_pause(class: Class, senders: usize, read_time: Duration, is_reve
     pair.layer(0).usage(ReplicaId(1)).outbox
 }
 
-/// M-55: a waiting sender is admitted only against the credit that is left after the items before it have been sent.
+/// M-55: a waiting sender is admitted only against the credit that is left after the items before it have
+/// been sent.
 #[test]
 fn pause_admits_waiting_senders_only_within_the_credit_of_a_slow_reader() {
     let mut lossy = Vec::new();

@@ -68,7 +68,8 @@ const MEMBERSHIP_SHARE: u64 = 10;
 /// Like [`MEMBERSHIP_SHARE`], for the scenario of reconnects.
 const RECONNECTS_SHARE: u64 = 25;
 
-/// A run that starts at seed 0 and has at least this many seeds must produce every coverage label of its scenario.
+/// A run that starts at seed 0 and has at least this many seeds must produce every coverage label of its
+/// scenario.
 const COVERAGE_SEEDS: u64 = 2_000;
 
 /// Each deliberate defect must be detected within this many seeds.

@@ -1,4 +1,5 @@
-//! Tests of receiving frames into the embedder's own buffer type (`OwnMemory`), and of sending from one buffer.
+//! Tests of receiving frames into the embedder's own buffer type (`OwnMemory`), and of sending from one
+//! buffer.
 
 use std::sync::Arc;
 

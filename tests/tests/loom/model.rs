@@ -248,7 +248,8 @@ impl Model {
     }
 }
 
-/// Starts a loom thread that can run a handshake or sign a control frame. Both wipe more stack than such a thread has by default.
+/// Starts a loom thread that can run a handshake or sign a control frame. Both wipe more stack than such a
+/// thread has by default.
 fn spawn_with_large_stack<T: Send + 'static>(
     run: impl FnOnce() -> T + Send + 'static,
 ) -> thread::JoinHandle<T> {

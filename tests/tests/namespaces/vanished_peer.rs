@@ -1,4 +1,5 @@
-//! Tests that TCP timeouts detect a vanished host on a link from `blocking::open`. `tests/guarantees` covers the others.
+//! Tests that TCP timeouts detect a vanished host on a link from `blocking::open`. `tests/guarantees` covers
+//! the others.
 //!
 //! The test takes down the only interface of its own network namespace, and is skipped if it cannot create
 //! one.

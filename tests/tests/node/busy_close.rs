@@ -1,4 +1,5 @@
-//! Tests of a close that runs out of time while the link's shard is busy. That shard's input decides the reason (D-14).
+//! Tests of a close that runs out of time while the link's shard is busy. That shard's input decides the
+//! reason (D-14).
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ fn linked_pair() -> (ClusterFixture, Vec<Replica>) {
     (fixture, replicas)
 }
 
-/// Shuts replica `busy` down while its shard 1 is not polled, and its peer has sent `frames` to that shard. Returns the reason
-/// that this shard then reports.
+/// Shuts replica `busy` down while its shard 1 is not polled, and its peer has sent `frames` to that shard.
+/// Returns the reason that this shard then reports.
 fn reason_of_busy_shard(busy: u8, frames: u32) -> DownReason {
     let (_fixture, mut replicas) = linked_pair();
     let mut server = replicas.remove(busy.into());

@@ -48,7 +48,8 @@ fn work_on_a_frame(busy_max: Duration, scale: u32) -> [Vec<DownReason>; 2] {
         downs
     });
     let mut peer = [Replica::start(&fixture, fixture.config(AUTH, &link), NodeOptions::new(ReplicaId(0)), 1)];
-    // The dialer has each link first. The embedder pings only on the links whose handshake it has finished too.
+    // The dialer has each link first. The embedder pings only on the links whose handshake it has finished
+    // too.
     poll_until(&mut peer, "all lanes are up at both ends", |peer| {
         peer[0].links() == 4 && embedder.stats().links.len() == 4
     });

@@ -120,7 +120,8 @@ fn one_poll_delivers_several_large_frames_of_a_backlog() {
         let mut replicas = start_all(&fixture, AUTH, &format!("{FAST_RECONNECT}{NO_TIMERS}"), 1);
         let _outer = OuterLoop::new(&replicas);
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
-        // The first frames of a link are read together in any case, because it does not expect large ones yet.
+        // The first frames of a link are read together in any case, because it does not expect large ones
+        // yet.
         let mut most_in_a_poll = 0;
         for round in 1..=5 {
             most_in_a_poll = 0;

@@ -165,7 +165,8 @@ fn successor_may_be_configured_with_another_own_address() {
     });
 }
 
-/// Replica 2 has joined, so the successor's file lacks it. The roster comes with the options, or after the start.
+/// Replica 2 has joined, so the successor's file lacks it. The roster comes with the options, or after the
+/// start.
 #[test]
 fn successor_keeps_the_link_of_a_member_that_only_its_roster_has() {
     for is_known_at_start in [true, false] {
@@ -549,7 +550,8 @@ fn handshake_that_the_peer_has_finished_is_handed_off() {
     });
 }
 
-/// Hands off a node within `time`, while a peer that has the Challenge sends its Finish after `delay`, or never.
+/// Hands off a node within `time`, while a peer that has the Challenge sends its Finish after `delay`, or
+/// never.
 fn hand_off_during_a_handshake(delay: Option<Duration>, time: Duration) -> HandedOver {
     let fixture = ClusterFixture::new(2, "");
     let config = fixture.config(&format!("{AUTH}\nhandshake_timeout = \"10m\""), FAST_RECONNECT);

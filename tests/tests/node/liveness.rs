@@ -1,4 +1,5 @@
-//! Tests of liveness (C-1, C-2) where a node has two links with one peer. `tests/guarantees` covers a single link.
+//! Tests of liveness (C-1, C-2) where a node has two links with one peer. `tests/guarantees` covers a single
+//! link.
 
 use std::time::{Duration, Instant};
 

@@ -53,7 +53,8 @@ fn a_shard_receives_frames_in_place_and_sends_them_from_the_same_buffers() {
     });
 }
 
-/// The buffer is freed when it returns. If the kernel still had it, the peer's last bytes would be written there.
+/// The buffer is freed when it returns. If the kernel still had it, the peer's last bytes would be written
+/// there.
 #[test]
 fn a_link_that_ends_inside_a_frame_returns_the_buffer_zeroed() {
     with_watchdog(|| {

@@ -1,4 +1,5 @@
-//! Tests the setting `post_quantum` on nodes, and what may happen to a node between the two KEM records (K-6).
+//! Tests the setting `post_quantum` on nodes, and what may happen to a node between the two KEM records
+//! (K-6).
 
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};

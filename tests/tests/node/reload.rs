@@ -41,7 +41,8 @@ fn reload_with(fixture: &ClusterFixture, replicas: &mut [Replica], (auth, link):
     }
 }
 
-/// Fails if the frames from `peer` are not numbered from 0 on. Call this before a timeout can make the test repeat.
+/// Fails if the frames from `peer` are not numbered from 0 on. Call this before a timeout can make the test
+/// repeat.
 #[track_caller]
 fn assert_no_gap(replica: &Replica, peer: u8) {
     let views = views(replica, peer);

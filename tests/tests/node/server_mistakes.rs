@@ -1,4 +1,5 @@
-//! Tests of the warnings that a node logs if its server does not poll a shard, or sends a frame that is too large.
+//! Tests of the warnings that a node logs if its server does not poll a shard, or sends a frame that is too
+//! large.
 
 use std::pin::pin;
 use std::process::{self, Command};
@@ -22,7 +23,8 @@ const PEER: ReplicaId = ReplicaId(1);
 /// Long enough for the keepalive thread to warn.
 const LONG_WAIT: Duration = Duration::from_secs(4);
 
-/// Runs `test` on a node without peers, in a process of its own. Its second argument returns the warnings of late polls, from any thread.
+/// Runs `test` on a node without peers, in a process of its own. Its second argument returns the warnings of
+/// late polls, from any thread.
 fn with_lone_node(link: &'static str, shards: usize, test: fn(Replica, &dyn Fn() -> Vec<String>)) {
     alone(None, || {
         with_watchdog(move || {

@@ -1,4 +1,5 @@
-//! Builds and runs the tutorial's project and the openraft example outside the checkout, from the packages and from a git URL.
+//! Builds and runs the tutorial's project and the openraft example outside the checkout, from the packages
+//! and from a git URL.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -26,8 +27,8 @@ const PATH_SOURCE_010: &str = "path = \"../replink/crates/openraft-010\"";
 /// The dependency of `examples/raft-log` that the manual does not list.
 const FUTURES_UTIL: &str = "futures-util = { version = \"0.3\", default-features = false }\n";
 
-/// The projects use the workspace's build directory, so that their other dependencies are built once. For the same reason
-/// the openraft example is a second program in each project.
+/// The projects use the workspace's build directory, so that their other dependencies are built once. For the
+/// same reason the openraft example is a second program in each project.
 #[test]
 fn the_tutorial_and_the_openraft_example_run_from_the_packages_and_from_git() {
     let outside = tempfile::tempdir().unwrap();
@@ -87,7 +88,8 @@ fn copy_example(outside: &Path, name: &str) -> PathBuf {
     project
 }
 
-/// Builds `project` on the version `openraft`, and commits a line on three nodes. Each gets its ID and `flags`.
+/// Builds `project` on the version `openraft`, and commits a line on three nodes. Each gets its ID and
+/// `flags`.
 fn run_without_prerelease(
     outside: &Path,
     project: &Path,
@@ -98,8 +100,8 @@ fn run_without_prerelease(
     let name = project.file_name().unwrap().to_str().unwrap();
     let manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n{dependencies}");
     fs::write(project.join("Cargo.toml"), manifest).unwrap();
-    // This needs the registry. Offline, cargo would choose among the versions that other projects have left in its
-    // cache, which may lack their optional dependencies.
+    // This needs the registry. Offline, cargo would choose among the versions that other projects have left
+    // in its cache, which may lack their optional dependencies.
     run(&mut cargo(outside, project, "build"));
 
     let lock = fs::read_to_string(project.join("Cargo.lock")).unwrap();
@@ -195,7 +197,8 @@ fn write_project(outside: &Path, name: &str, source: &str, more: &str) -> PathBu
 }
 
 fn build_and_run(outside: &Path, project: &Path) {
-    // This also builds both programs. `cargo build` would build the dependencies again, without turmoil's features.
+    // This also builds both programs. `cargo build` would build the dependencies again, without turmoil's
+    // features.
     run(cargo(outside, project, "test").args(["--offline", "--test", "seeded"]));
     run_tutorial(outside, project);
     run_openraft_example(outside);

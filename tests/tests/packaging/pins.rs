@@ -1,7 +1,7 @@
 //! Checks that the published crates require each other's exact version.
 //!
-//! They share hidden `internals` modules, which may change in any release. With a caret requirement, cargo could combine
-//! crates of different releases.
+//! They share hidden `internals` modules, which may change in any release. With a caret requirement, cargo
+//! could combine crates of different releases.
 
 use replink_tests::packages::{all_published, dependencies};
 

@@ -1,7 +1,7 @@
 //! Compares the libraries' public items with `snapshots/public-api`, and with the released commits.
 //!
-//! The snapshots make every change of the API visible in review, and leave out the `internals` that it does not expose.
-//! `just public-api` updates them.
+//! The snapshots make every change of the API visible in review, and leave out the `internals` that it does
+//! not expose. `just public-api` updates them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -31,8 +31,8 @@ fn has_pinned_compiler() -> bool {
     String::from_utf8(found.stdout).unwrap().split(' ').nth(1) == Some(pinned)
 }
 
-/// Returns a wrapper that lets the stable `rustdoc` write JSON. Setting `RUSTC_BOOTSTRAP` for cargo itself would rebuild
-/// the dependencies.
+/// Returns a wrapper that lets the stable `rustdoc` write JSON. Setting `RUSTC_BOOTSTRAP` for cargo itself
+/// would rebuild the dependencies.
 fn rustdoc() -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rustdoc-for-json");
     fs::write(&path, "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n").unwrap();

@@ -1,10 +1,12 @@
 //! Checks that a crate's API listing still contains every item that the released commits offered.
 //!
-//! A listing has one line per item, in the format of the `public-api` crate. Our items may move between modules and
-//! crates, so lines are compared without our module paths, and [`OwnTypes`] tells types of the same name apart. The path
-//! under which each item was exported is checked separately. An item of any other crate must keep its whole path.
+//! A listing has one line per item, in the format of the `public-api` crate. Our items may move between
+//! modules and crates, so lines are compared without our module paths, and [`OwnTypes`] tells types of the
+//! same name apart. The path under which each item was exported is checked separately. An item of any other
+//! crate must keep its whole path.
 //!
-//! The hidden `internals` modules are exempt, apart from the types that the rest of the API re-exports or uses.
+//! The hidden `internals` modules are exempt, apart from the types that the rest of the API re-exports or
+//! uses.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +14,8 @@ use std::process::Command;
 
 use replink_tests::packages::{root, run};
 
-/// Hidden methods and macros through which our crates reach each other's internals. A listing does not say what is hidden,
-/// so they and the internal types in their signatures would otherwise count as offered.
+/// Hidden methods and macros through which our crates reach each other's internals. A listing does not say
+/// what is hidden, so they and the internal types in their signatures would otherwise count as offered.
 const BRIDGES: [&str; 6] = [
     "Group<D, S>::drive_roster_with<",
     "Handle<S>::attach_layer(",
@@ -40,10 +42,12 @@ const RENAMED: [(&str, &str); 13] = [
     ("WhenRoom", "WhenDrained"),
 ];
 
-/// Parts of lines that a program cannot depend on: the absence of an auto trait, an unstable one, and a destructor.
+/// Parts of lines that a program cannot depend on: the absence of an auto trait, an unstable one, and a
+/// destructor.
 const UNUSABLE: [&str; 5] = ["impl !", "> !", "::Freeze for ", "::Drop for ", "::drop(&mut self)"];
 
-/// Released types that are now hidden. Rustdoc lists no auto traits for them, so the compiler checks those below.
+/// Released types that are now hidden. Rustdoc lists no auto traits for them, so the compiler checks those
+/// below.
 const HIDDEN: [&str; 10] = [
     "Action",
     "Flushed",
@@ -117,7 +121,8 @@ pub(crate) fn check(current: &Listings, required: &[RequiredItem]) {
     assert!(found.is_empty(), "the released API is broken:\n{}", found.join("\n"));
 }
 
-/// Returns the commits whose listings are compared. The first one passed this check against the release before it.
+/// Returns the commits whose listings are compared. The first one passed this check against the release
+/// before it.
 fn releases() -> Vec<&'static str> {
     let rows = include_str!("../../compat/releases.txt").lines().filter(|line| !line.starts_with('#'));
     let stable = rows.skip_while(|row| !row.contains("stable-api"));
@@ -166,8 +171,8 @@ pub(crate) fn without_internals(listings: &Listings) -> Listings {
     listings.iter().map(|(package, listing)| (package.clone(), offered(listing))).collect()
 }
 
-/// Returns the names of the internal types that another crate re-exports, that an offered declaration uses, or that a
-/// member of such a type uses.
+/// Returns the names of the internal types that another crate re-exports, that an offered declaration uses,
+/// or that a member of such a type uses.
 fn exposed_types<'a>(lines: &[&'a str]) -> BTreeSet<&'a str> {
     let mut exposed = reexported_internals(lines);
     let declarations: Vec<&str> =
@@ -187,8 +192,8 @@ fn exposed_types<'a>(lines: &[&'a str]) -> BTreeSet<&'a str> {
     }
 }
 
-/// Returns the names that a `pub use` line offers, and that no crate declares outside its internals. Such a line does not
-/// say where the item comes from.
+/// Returns the names that a `pub use` line offers, and that no crate declares outside its internals. Such a
+/// line does not say where the item comes from.
 fn reexported_internals<'a>(lines: &[&'a str]) -> BTreeSet<&'a str> {
     let mut reexported = BTreeSet::new();
     let mut declared = BTreeSet::new();
@@ -225,7 +230,8 @@ fn item_name(path: &str) -> &str {
     without_modules(path).split(':').next().unwrap()
 }
 
-/// Adds the lines of `all` that describe an item which `listing` re-exports. A listing only names such an item.
+/// Adds the lines of `all` that describe an item which `listing` re-exports. A listing only names such an
+/// item.
 fn with_reexported_items(listing: &str, all: &str) -> String {
     let reexported: BTreeSet<&str> =
         listing.lines().filter_map(|line| line.strip_prefix("pub use ")).map(without_modules).collect();
@@ -261,7 +267,8 @@ impl<'a> OwnTypes<'a> {
 
     /// Returns the type that `path` names, or `None` if the crate no longer declares one of that name.
     ///
-    /// `path` may lead through private modules, so this chooses the type with which it shares the most modules.
+    /// `path` may lead through private modules, so this chooses the type with which it shares the most
+    /// modules.
     fn resolve(&self, path: &str) -> Option<&'a str> {
         let shared =
             |other: &str| other.split("::").zip(path.split("::")).take_while(|(a, b)| a == b).count();
@@ -343,7 +350,8 @@ fn with_sorted_auto_bounds(line: String) -> String {
     format!("{head} where {}", bounds.join(", "))
 }
 
-/// Returns the path of the module, type, constant or free function that `line` declares, unless that path is internal.
+/// Returns the path of the module, type, constant or free function that `line` declares, unless that path is
+/// internal.
 fn exported_path(line: &str) -> Option<&str> {
     let rest = &line[line.find("pub ")?..];
     let path = rest[rest.find(" replink_")? + 1..].split(|c| !is_in_path(c)).next()?.trim_end_matches(':');

@@ -44,8 +44,8 @@ fn rust_blocks(document: &str) -> Vec<Block> {
     blocks
 }
 
-/// Removes what a quotation may change: indentation, and visibility within the crate. Every line of the result is
-/// between two line breaks, so a search for it matches only whole lines.
+/// Removes what a quotation may change: indentation, and visibility within the crate. Every line of the
+/// result is between two line breaks, so a search for it matches only whole lines.
 fn normalize(code: &str) -> String {
     let lines: Vec<&str> = code.lines().map(str::trim).collect();
     format!("\n{}\n", lines.join("\n").replace("pub(crate) ", ""))

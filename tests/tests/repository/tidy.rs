@@ -1,4 +1,5 @@
-//! Checks conventions of the source tree: where unsafe code may appear, protocol rule citations and import cycles.
+//! Checks conventions of the source tree: where unsafe code may appear, protocol rule citations and import
+//! cycles.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -38,7 +38,8 @@ fn insider() -> RawPeer<'static> {
     RawPeer::new(1, SECRET)
 }
 
-/// Calls [`timed_out`] if the server's timeout expired before it had read `sent` bytes of the frame of `expected`.
+/// Calls [`timed_out`] if the server's timeout expired before it had read `sent` bytes of the frame of
+/// `expected`.
 fn expect_no_timeout_before(expected: Step, sent: usize, failure: &AcceptFailure) {
     let AcceptFailure::Stream(StreamError::TimedOut { step, received }) = *failure else { return };
     let is_early = if step == expected { received < sent } else { expected == Step::Finish };

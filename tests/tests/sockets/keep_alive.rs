@@ -1,4 +1,5 @@
-//! Tests of the two halves of `blocking::keep_alive`. `tests/guarantees` covers what it shares with other links.
+//! Tests of the two halves of `blocking::keep_alive`. `tests/guarantees` covers what it shares with other
+//! links.
 
 use std::thread;
 

@@ -22,7 +22,8 @@ struct Row {
     change: fn(&mut Config, usize),
     /// The body length of a frame that the dialer sends once it is connected.
     sends: Option<usize>,
-    /// Text that must appear in some event of each replica. Empty if that replica cannot detect the mismatch.
+    /// Text that must appear in some event of each replica. Empty if that replica cannot detect the
+    /// mismatch.
     expected: [&'static str; 2],
 }
 

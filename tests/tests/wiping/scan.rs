@@ -91,7 +91,8 @@ fn scan(patterns: &[Pattern], buffer: &mut [u8]) -> Vec<Found> {
                 break;
             }
             searched += len;
-            // Most memory is unused stack. In a block of zeros, every offset gives the same result as the first.
+            // Most memory is unused stack. In a block of zeros, every offset gives the same result as the
+            // first.
             let examined = if buffer[..len] == ZEROS[..len] { len.min(HALF) } else { len };
             for offset in 0..examined.saturating_sub(HALF - 1) {
                 if own.contains(&(address + offset)) {

@@ -222,8 +222,8 @@ pub(crate) mod ephemeral {
         PendingHandshake { waiting, accepting, hello, challenge }
     }
 
-    /// Like [`finish`] with ML-KEM, but returns both sessions. Calls `inspect` after the acceptor has made its key, with 1, and
-    /// after the dialer has answered it, with 2.
+    /// Like [`finish`] with ML-KEM, but returns both sessions. Calls `inspect` after the acceptor has made
+    /// its key, with 1, and after the dialer has answered it, with 2.
     pub(crate) fn finish_hybrid(
         pending: PendingHandshake,
         folder: &Path,

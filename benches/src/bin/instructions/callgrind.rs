@@ -39,7 +39,8 @@ pub(crate) fn count(name: &str) -> Result<u64, String> {
     Ok((twice?.saturating_sub(once?) + times / 2) / times)
 }
 
-/// Returns the instructions per iteration of an end-to-end operation. `clock` is the result of [`build_clock`].
+/// Returns the instructions per iteration of an end-to-end operation. `clock` is the result of
+/// [`build_clock`].
 pub(crate) fn count_end_to_end(operation: &EndToEnd, clock: &Path) -> Result<u64, String> {
     let &EndToEnd { name, times, .. } = operation;
     match collected(name, times, &[&format!("--toggle-collect={COUNTED}")], Some(clock))? {

@@ -24,8 +24,8 @@ pub(crate) struct Operation {
     pub(crate) run: fn(usize),
 }
 
-/// The operations without I/O. The names are the keys in `instructions.toml`, and each function documents what it
-/// counts.
+/// The operations without I/O. The names are the keys in `instructions.toml`, and each function documents
+/// what it counts.
 pub(crate) const OPERATIONS: &[Operation] = &[
     Operation { name: "header", run: codecs::header },
     Operation { name: "admit", run: codecs::admit },
@@ -47,7 +47,8 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     Operation { name: "acceptor", run: handshake::acceptor },
 ];
 
-/// An operation between replicas with real sockets. Its setup varies, so only the function [`COUNTED`] is counted.
+/// An operation between replicas with real sockets. Its setup varies, so only the function [`COUNTED`] is
+/// counted.
 pub(crate) struct EndToEnd {
     pub(crate) name: &'static str,
     pub(crate) run: fn(usize),

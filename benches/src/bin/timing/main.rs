@@ -1,7 +1,8 @@
-//! Measures whether the time of a MAC comparison depends on where the MAC is wrong. Run it with `just timing [FILTER]`.
+//! Measures whether the time of a MAC comparison depends on where the MAC is wrong. Run it with `just timing
+//! [FILTER]`.
 //!
-//! Each input is wrong in either its first or its last byte, and Welch's t-test compares the two classes. A |t| above
-//! 10 indicates a leak. Below 4.5 the samples show none.
+//! Each input is wrong in either its first or its last byte, and Welch's t-test compares the two classes. A
+//! |t| above 10 indicates a leak. Below 4.5 the samples show none.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measuring tool with fixed inputs")]
 
 mod samples;

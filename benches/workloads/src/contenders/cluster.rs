@@ -1,5 +1,5 @@
-//! replink's async API, with one application task per replica. Streams and quorums use one-way messages, as the
-//! other contenders do.
+//! replink's async API, with one application task per replica. Streams and quorums use one-way messages, as
+//! the other contenders do.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;

@@ -31,8 +31,8 @@ pub(super) fn select_provider(provider: Provider) -> Result<()> {
 
 pub(super) const SERVER_NAME: &str = "replica";
 
-/// The size of every buffer of [`Protocol::TunedTls`]. By default the codec buffers 8 KiB, and rustls buffers 64 KiB
-/// for writing and reads 4 KiB at a time.
+/// The size of every buffer of [`Protocol::TunedTls`]. By default the codec buffers 8 KiB, and rustls buffers
+/// 64 KiB for writing and reads 4 KiB at a time.
 pub(super) const TUNED_BUFFER_SIZE: usize = 256 << 10;
 
 /// Lets rustls encrypt a full buffer, and the message that overfilled it, before it writes to the socket.
@@ -42,7 +42,8 @@ pub(super) const TUNED_WRITE_LIMIT: usize = 2 * TUNED_BUFFER_SIZE;
 pub(super) enum Protocol {
     Tcp,
     Tls,
-    /// AES-128-GCM in place of the default AES-256-GCM, and large buffers in the codec, in rustls and below it.
+    /// AES-128-GCM in place of the default AES-256-GCM, and large buffers in the codec, in rustls and below
+    /// it.
     TunedTls,
     Quic,
 }

@@ -1,7 +1,7 @@
 //! Length-delimited messages on tokio, over TLS, QUIC or plain TCP.
 //!
-//! Writes are batched: a message is flushed when the codec's buffer is full, or when its task has nothing else
-//! to do.
+//! Writes are batched: a message is flushed when the codec's buffer is full, or when its task has nothing
+//! else to do.
 
 use std::io;
 
@@ -28,7 +28,8 @@ type Writer = FramedWrite<Box<dyn AsyncWrite + Send + Unpin>, MessageEncoder>;
 /// A sequence number and a payload.
 type Message<'a> = (u64, &'a [u8]);
 
-/// Writes the format of `LengthDelimitedCodec`, without first copying both parts of a message into one buffer.
+/// Writes the format of `LengthDelimitedCodec`, without first copying both parts of a message into one
+/// buffer.
 struct MessageEncoder;
 
 impl Encoder<Message<'_>> for MessageEncoder {

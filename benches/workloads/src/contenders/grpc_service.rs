@@ -42,7 +42,8 @@ impl Server {
         testbed: &Testbed,
         exchange: impl Fn(Streaming<Bytes>) -> Responses + Copy + Send + Sync + 'static,
     ) -> Result<Self> {
-        // tonic takes its ciphers from the process's provider. An error means that an earlier server installed it.
+        // tonic takes its ciphers from the process's provider. An error means that an earlier server
+        // installed it.
         let _ = Protocol::TunedTls.provider().install_default();
         let keys = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
         let identity = Identity::from_pem(keys.cert.pem(), keys.signing_key.serialize_pem());

@@ -28,7 +28,8 @@ pub(super) fn start_replink(testbed: &Testbed, tuning: Tuning) -> Result<()> {
     Ok(())
 }
 
-/// Each end presents a P-256 certificate, and no session is resumed. Of the providers, only aws-lc has ML-KEM.
+/// Each end presents a P-256 certificate, and no session is resumed. Of the providers, only aws-lc has
+/// ML-KEM.
 pub(super) fn start_mutual_tls(testbed: &Testbed, protocol: Protocol, tuning: Tuning) -> Result<()> {
     let mut provider = protocol.provider();
     let has_hybrid = provider.kx_groups.iter().any(|group| group.name() == NamedGroup::X25519MLKEM768);

@@ -7,8 +7,9 @@ use super::payload;
 
 /// Numbered messages of one size, which are as cheap to produce as those of the other contenders.
 ///
-/// These APIs have no header field for the sequence number, and writing it into a new payload would add an allocation
-/// and a copy. So the messages are overlapping slices of one buffer, whose first byte is the number modulo 256.
+/// These APIs have no header field for the sequence number, and writing it into a new payload would add an
+/// allocation and a copy. So the messages are overlapping slices of one buffer, whose first byte is the
+/// number modulo 256.
 pub(super) struct Messages(Box<[Bytes; 256]>);
 
 impl Messages {

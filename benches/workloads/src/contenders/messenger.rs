@@ -18,7 +18,8 @@ use crate::meter::{METER, is_timed};
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed};
 
-/// The sender of a stream polls its shard after this many bytes, so that the link works while the queue fills.
+/// The sender of a stream polls its shard after this many bytes, so that the link works while the queue
+/// fills.
 const BATCH_SIZE: usize = 256 << 10;
 
 pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Result<()> {

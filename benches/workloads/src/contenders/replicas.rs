@@ -21,8 +21,9 @@ pub(super) const FOLLOWERS: [ReplicaId; Shape::BASIC.followers as usize] = [Repl
 /// Keeps links up while their process is stopped between its turns, however slow the other contenders are.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// The time between pings with more than two followers. The pings of a full mesh grow with the square of its size. Here, one core
-/// would handle those of all followers, and each turn also those that fell due while the process was stopped.
+/// The time between pings with more than two followers. The pings of a full mesh grow with the square of its
+/// size. Here, one core would handle those of all followers, and each turn also those that fell due while the
+/// process was stopped.
 const RARE_HEARTBEATS: Duration = Duration::from_mins(1);
 
 /// A replica that has its port, but has not started yet.

@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use crate::output::{Color, Text};
 
-/// The fields that are shown although the file does not set them, because operators compare them between machines.
+/// The fields that are shown although the file does not set them, because operators compare them between
+/// machines.
 const ALWAYS_SHOWN: [&str; 8] = [
     "id",
     "replica_id",
@@ -16,8 +17,8 @@ const ALWAYS_SHOWN: [&str; 8] = [
     "accepted_key_ids",
 ];
 
-/// Renders `report`, with the defaults only if it `shows_all`. The verdict and the warnings come last, so that they stay on
-/// screen.
+/// Renders `report`, with the defaults only if it `shows_all`. The verdict and the warnings come last, so
+/// that they stay on screen.
 pub(super) fn text(report: &Value, shows_all: bool, is_colored: bool) -> Text {
     let mut lines = vec![format!("file = {}", scalar(&report["file"]))];
     for name in ["cluster", "auth", "link", "nodes", "origins", "security", "cipher"] {
@@ -59,8 +60,8 @@ fn section_lines(report: &Value, name: &str, shows_all: bool) -> Vec<String> {
     lines
 }
 
-/// Returns the `security` section without the risks of links that this replica admits only if a peer's settings ask for
-/// them. The node warns of such a link when it comes up.
+/// Returns the `security` section without the risks of links that this replica admits only if a peer's
+/// settings ask for them. The node warns of such a link when it comes up.
 fn security(report: &Value) -> Value {
     let auth = &report["auth"];
     let mut security = report["security"].clone();
@@ -82,7 +83,8 @@ fn is_shown(report: &Value, section: &str, key: &str, shows_all: bool) -> bool {
     let table = if section == "cluster" { "cluster".to_owned() } else { format!("cluster.{section}") };
     let is_set = report["origins"].get(format!("{table}.{key}")).is_some();
     match (section, key) {
-        // The default of these deprecated settings would mislead: `encryption` is `off` even if all links are sealed.
+        // The default of these deprecated settings would mislead: `encryption` is `off` even if all links are
+        // sealed.
         ("link", "encryption" | "renew_after") => is_set,
         // `encrypted` repeats `sealed`.
         ("cipher", _) | ("security", "encrypted") => shows_all,

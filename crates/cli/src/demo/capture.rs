@@ -112,7 +112,8 @@ impl Capture {
         state.seen.extend(found);
     }
 
-    /// Copies one end's part of a handshake: `frames` frames, and a KEM record if the last one has selected ML-KEM (K-6).
+    /// Copies one end's part of a handshake: `frames` frames, and a KEM record if the last one has selected
+    /// ML-KEM (K-6).
     fn relay_handshake(&self, mut from: &TcpStream, mut to: &TcpStream, frames: usize) -> io::Result<()> {
         let mut frame = [0; HEADER_SIZE];
         for _ in 0..frames {
@@ -131,7 +132,8 @@ impl Capture {
         Ok(())
     }
 
-    /// Copies `from` to `to` until the end of the stream, and searches everything after a handshake of `frames` frames.
+    /// Copies `from` to `to` until the end of the stream, and searches everything after a handshake of
+    /// `frames` frames.
     fn relay(&self, mut from: &TcpStream, mut to: &TcpStream, frames: usize) -> io::Result<()> {
         self.relay_handshake(from, to, frames)?;
         let mut buffer = vec![0; SAMPLE_LEN + CHUNK];

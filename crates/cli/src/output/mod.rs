@@ -1,7 +1,7 @@
 //! Writes to stdout and stderr.
 //!
-//! One-shot commands use [`print()`], which blocks until the text is written. A replica must never block on its
-//! output, so it uses an [`Output`]. Both accept only [`Text`], in which control characters are escaped.
+//! One-shot commands use [`print()`], which blocks until the text is written. A replica must never block on
+//! its output, so it uses an [`Output`]. Both accept only [`Text`], in which control characters are escaped.
 
 mod queue;
 mod text;
@@ -97,7 +97,8 @@ pub(crate) fn in_one_line(text: &str) -> String {
 
 /// Writes `text` and a newline to stdout, blocking until they are written.
 ///
-/// It makes a single write. A reader such as `grep -q` may leave after the first, and a second would then fail.
+/// It makes a single write. A reader such as `grep -q` may leave after the first, and a second would then
+/// fail.
 pub(crate) fn print(text: &Text) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(format!("{text}\n").as_bytes()).and_then(|()| stdout.flush())

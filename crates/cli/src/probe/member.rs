@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use super::{Outcome, ended, rejected, unreachable, unresolved};
 use crate::dns;
 
-/// Returns the outcome, and the address that was dialed if there is only one. Fails if the configuration has no key
-/// for the member.
+/// Returns the outcome, and the address that was dialed if there is only one. Fails if the configuration has
+/// no key for the member.
 pub(super) fn probe(
     config: &Config,
     peer: Option<ReplicaId>,

@@ -189,13 +189,14 @@ const UNACKNOWLEDGED: &str = "the peer's host has not acknowledged the handshake
 const NO_PONG: &str = "the handshake has succeeded, but no pong has arrived within handshake_timeout; the peer's \
                        server may be busy, or may hang; run replink status there";
 
-/// Returns whether the probe has its own lane to `peer`, on which it can wait without disturbing a running replica.
+/// Returns whether the probe has its own lane to `peer`, on which it can wait without disturbing a running
+/// replica.
 fn has_own_lane(peer: &Peer) -> bool {
     peer.version == Version::V2 && peer.authentication != Authentication::Disabled
 }
 
-/// Confirms that the acceptor has a link too. It may reject the handshake's last message (H-9), or never receive it, so
-/// only a pong is proof.
+/// Confirms that the acceptor has a link too. It may reject the handshake's last message (H-9), or never
+/// receive it, so only a pong is proof.
 fn confirm(
     handshake: Duration,
     mut sender: Sender,
@@ -245,7 +246,8 @@ fn confirm(
             }
             // The running replica has reclaimed its only link. The Challenge already authenticated the peer.
             Err(end) if peer.version == Version::V1 && !matches!(end, LinkEnd::Violation(_)) => break None,
-            // A healthy acceptor also closes a probe's connection after `handshake_timeout`, so that end proves nothing.
+            // A healthy acceptor also closes a probe's connection after `handshake_timeout`, so that end
+            // proves nothing.
             Err(LinkEnd::Closed | LinkEnd::Io(_)) if Instant::now() >= handshake_deadline => break None,
             Err(end) => return ended(format!("after the handshake: {end}")),
         }

@@ -1,7 +1,8 @@
 //! Checks, before the first edit, that the files belong to the replicas at `--metrics`.
 //!
-//! The progress of another cluster says nothing about the readers of a file, so a rotation could drop a key that they still need.
-//! The cluster's name alone cannot decide this: two clusters may share one, and a replica may override it.
+//! The progress of another cluster says nothing about the readers of a file, so a rotation could drop a key
+//! that they still need. The cluster's name alone cannot decide this: two clusters may share one, and a
+//! replica may override it.
 
 use super::config_file::{ConfigFile, Stage};
 use super::replica::{Blocker, Replica};
@@ -37,7 +38,8 @@ pub(super) fn check_own_file(replica: &Replica, file: &ConfigFile) -> Result<(),
     Err(Blocker::new(format!("replica {id} uses none of the keys in {path}"), hint))
 }
 
-/// Returns the indexes of the `files` that share no key with any replica. Fails unless something shows that each is only a stale copy.
+/// Returns the indexes of the `files` that share no key with any replica. Fails unless something shows that
+/// each is only a stale copy.
 pub(super) fn stale_copies(files: &[ConfigFile], replicas: &[Replica]) -> Result<Vec<usize>, Blocker> {
     let is_current = |file: &ConfigFile| replicas.iter().any(|replica| !replica.has_only_other_keys(file));
     let current: Vec<_> = files.iter().filter(|file| is_current(file)).collect();
@@ -80,7 +82,8 @@ pub(super) fn other_names(files: &[ConfigFile], replicas: &[Replica]) -> Vec<Str
     replicas.iter().filter_map(warning).collect()
 }
 
-/// Returns whether `file` is a copy of the configuration that has missed the replica's rotation to the new key.
+/// Returns whether `file` is a copy of the configuration that has missed the replica's rotation to the new
+/// key.
 fn is_late_copy(file: &ConfigFile, replica: &Replica) -> bool {
     replica.is_in_cluster_of(file) == Some(true)
         && replica.has_loaded(Stage::Both, file.new)

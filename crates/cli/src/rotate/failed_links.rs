@@ -8,8 +8,8 @@ use super::replica::Replica;
 
 #[derive(Default)]
 pub(super) struct FailedLinks {
-    /// Each replica's counts of ended links at its last scrape, by peer and reason. A restart resets them, so the first scrape
-    /// would not do for a comparison.
+    /// Each replica's counts of ended links at its last scrape, by peer and reason. A restart resets them,
+    /// so the first scrape would not do for a comparison.
     counts: BTreeMap<ReplicaId, BTreeMap<(u8, String), u64>>,
     warnings: BTreeSet<String>,
 }

@@ -1,7 +1,7 @@
 //! Refuses a new key that gets the `INSECURE:` warning.
 //!
-//! A failed fetch leaves the same error message in the key file of every machine. A rotation to it would succeed, and end with
-//! the advice to delete the good key.
+//! A failed fetch leaves the same error message in the key file of every machine. A rotation to it would
+//! succeed, and end with the advice to delete the good key.
 
 use std::path::Path;
 
@@ -13,7 +13,8 @@ use crate::address::MetricsUrl;
 use crate::configuration;
 use crate::output::Text;
 
-/// Fails if others could guess the key in `key_file`, unless it may be a passphrase or a replica already offers it.
+/// Fails if others could guess the key in `key_file`, unless it may be a passphrase or a replica already
+/// offers it.
 pub(super) fn check(key_file: &Path, files: &[ConfigFile], urls: &[MetricsUrl]) -> Result<(), Text> {
     let Some(file) = files.first() else { return Ok(()) };
     let Some(kind) = file.key_warnings.iter().find_map(placeholder) else { return Ok(()) };
@@ -50,7 +51,8 @@ fn placeholder(remark: &SecretRemark) -> Option<Placeholder> {
     }
 }
 
-/// Returns whether the `content` of a key file is one line of letters and spaces. An error message has punctuation or digits.
+/// Returns whether the `content` of a key file is one line of letters and spaces. An error message has
+/// punctuation or digits.
 fn may_be_passphrase(content: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(content.trim_ascii_end()) else { return false };
     // ASCII without a space counts as prose only if it is a message in Base64 or hexadecimal.

@@ -1,15 +1,16 @@
 //! Chooses the path by which a cluster.toml names its new key.
 //!
-//! A replica may see the files at another place than this command does: in a container, or as copies on another machine.
-//! The old key's path works there, so the new path follows it as far as possible.
+//! A replica may see the files at another place than this command does: in a container, or as copies on
+//! another machine. The old key's path works there, so the new path follows it as far as possible.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-/// Returns the path to write into `config` for the absolute path `key`. `old` is the old key's path, as `config` spells it, if that key is in a file.
+/// Returns the path to write into `config` for the absolute path `key`. `old` is the old key's path, as
+/// `config` spells it, if that key is in a file.
 ///
-/// This looks for the nearest directory above `key` that holds `config` or is part of `old`, and spells that directory as `config` does. If there
-/// is none, the result is `key`.
+/// This looks for the nearest directory above `key` that holds `config` or is part of `old`, and spells that
+/// directory as `config` does. If there is none, the result is `key`.
 /// For example, if `/srv/app/cluster.toml` names `keys/old.key`:
 ///
 /// | `key` | Result |
@@ -21,8 +22,9 @@ use std::path::{Component, Path, PathBuf};
 pub(super) fn choose(key: &Path, config: &Path, old: Option<&Path>) -> PathBuf {
     let mut known_directories: Vec<_> = old.iter().flat_map(|old| old.ancestors().skip(1)).collect();
     known_directories.push(Path::new(""));
-    // Suppose that `config` is a symbolic link to `/srv/v2/cluster.toml`. If `/srv/v2/keys/old.key` exists, a replica may have been started
-    // with that target, so the new path must work from there too. If not, no replica can be using the target.
+    // Suppose that `config` is a symbolic link to `/srv/v2/cluster.toml`. If `/srv/v2/keys/old.key` exists, a
+    // replica may have been started with that target, so the new path must work from there too. If not,
+    // no replica can be using the target.
     let target = fs::canonicalize(config)
         .ok()
         .filter(|target| old.is_none_or(|old| target.with_file_name(old).exists()));

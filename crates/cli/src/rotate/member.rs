@@ -1,4 +1,5 @@
-//! [`Member`]: what a rotation remembers of a replica between two scrapes, and what it advises if that replica does not follow.
+//! [`Member`]: what a rotation remembers of a replica between two scrapes, and what it advises if that
+//! replica does not follow.
 
 use replink_transport::frame::ReplicaId;
 
@@ -79,8 +80,8 @@ impl Member {
         )
     }
 
-    /// Returns whether the replica's keys are systemd credentials, which a reload does not renew. A replica whose
-    /// file is unknown is assumed to be set up like the `files` that this run has.
+    /// Returns whether the replica's keys are systemd credentials, which a reload does not renew. A replica
+    /// whose file is unknown is assumed to be set up like the `files` that this run has.
     fn needs_restart(&self, files: &[ConfigFile]) -> bool {
         match self.file {
             Some(file) => files[file].is_credential,

@@ -29,7 +29,8 @@ const PAGE_BYTES_MAX: u64 = 64 << 20;
 /// The media type of the Prometheus text format.
 const TEXT_FORMAT: &str = "text/plain;version=0.0.4";
 
-/// The replica port takes a request for the start of a Hello, so it stays silent and then closes the connection.
+/// The replica port takes a request for the start of a Hello, so it stays silent and then closes the
+/// connection.
 const PORT_HINT: &str = "is this the metrics port, rather than the replica port?";
 
 /// The reason why a scrape failed.

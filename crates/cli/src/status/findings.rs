@@ -1,4 +1,5 @@
-//! Explains the kinds of `replink_security_findings`. The metric has no message, because its port is not authenticated.
+//! Explains the kinds of `replink_security_findings`. The metric has no message, because its port is not
+//! authenticated.
 
 use comfy_table::Color;
 
@@ -11,7 +12,8 @@ pub(super) fn line(kind: &str) -> (String, Option<Color>) {
     (format!("warning: {text} ({kind}; the replica's log has the details)"), Some(Color::Yellow))
 }
 
-/// Explains the findings that let a stranger pose as a replica. The alert `ReplinkPortOpen` fires for the same ones.
+/// Explains the findings that let a stranger pose as a replica. The alert `ReplinkPortOpen` fires for the
+/// same ones.
 fn open_port(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "guessable_secret" => {

@@ -7,7 +7,8 @@ use crate::scrape::{Link, ReplicaMetrics};
 /// The most lanes that one line names.
 const LANES_SHOWN_MAX: usize = 8;
 
-/// Returns a line for each thing that the replica lacks. The peers that are `down` need no link, but must have none with a dropped key.
+/// Returns a line for each thing that the replica lacks. The peers that are `down` need no link, but must
+/// have none with a dropped key.
 pub(super) fn missing(metrics: &ReplicaMetrics, down: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
     if !metrics.is_healthy() {

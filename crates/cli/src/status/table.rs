@@ -30,7 +30,8 @@ const LOSSES_MIN: u64 = 3;
 /// From this wait on, a lane's frames count as not taken. A server that is merely busy has shorter ones.
 const FRAME_WAIT_MIN: Duration = Duration::from_secs(5);
 
-/// How much older than the peer's last sign of liveness a failed attempt must be to count as past. A late reject is both at once.
+/// How much older than the peer's last sign of liveness a failed attempt must be to count as past. A late
+/// reject is both at once.
 const REFUSAL_MARGIN: Duration = Duration::from_secs(1);
 
 const SILENCE_CAUSES: &str = "the peer is stalled, or the network drops all packets or only large ones";
@@ -207,8 +208,8 @@ fn reload_warning(metrics: &ReplicaMetrics) -> Option<String> {
     (metrics.last_reload_successful == Some(false)).then(|| warning.to_owned())
 }
 
-/// Lists the keys that the running process holds, which may differ from those in its files. Keys that it accepts but does
-/// not offer still grant access.
+/// Lists the keys that the running process holds, which may differ from those in its files. Keys that it
+/// accepts but does not offer still grant access.
 fn key_notes(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
     let lists = [
         ("key offered", metrics.keys_offered()),
@@ -282,7 +283,8 @@ fn long_frame_wait(link: &Link) -> Option<Duration> {
     link.frame_wait.filter(|&wait| wait >= FRAME_WAIT_MIN)
 }
 
-/// Returns one line per peer whose frames this replica's server does not take, for the lane that has waited longest.
+/// Returns one line per peer whose frames this replica's server does not take, for the lane that has waited
+/// longest.
 fn waiting_frames(links: &[Link]) -> impl Iterator<Item = String> {
     links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
         let link = lanes.iter().max_by_key(|link| link.frame_wait)?;
@@ -383,7 +385,8 @@ fn refusal(failure: &Failure, link: &Link) -> String {
     format!("{past}{}{by}, {}", failure.reason, ago(failure.ago))
 }
 
-/// Returns whether the lane has lost a link since `failure`. It may be down long before its server has taken the `Down`.
+/// Returns whether the lane has lost a link since `failure`. It may be down long before its server has taken
+/// the `Down`.
 fn has_ended_since(link: &Link, failure: &Failure) -> bool {
     let was_heard_since = link.last_life.is_some_and(|heard| heard + REFUSAL_MARGIN < failure.ago);
     link.last_down.as_ref().is_some_and(|down| down.ago < failure.ago) || (!link.is_up && was_heard_since)

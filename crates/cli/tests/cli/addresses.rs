@@ -10,8 +10,8 @@ use replink_tests::skip::skipped;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
 
-/// Runs `script` in a new network namespace, with `$0` as the binary and `$1` as a configuration. Listening on
-/// all addresses is then private to the test. Returns `None` where namespaces are not permitted.
+/// Runs `script` in a new network namespace, with `$0` as the binary and `$1` as a configuration. Listening
+/// on all addresses is then private to the test. Returns `None` where namespaces are not permitted.
 fn in_namespace(script: &str) -> Option<String> {
     let cluster = Cluster::new("", "");
     let mut command = Command::new("unshare");

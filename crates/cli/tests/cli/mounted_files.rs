@@ -1,4 +1,5 @@
-//! Tests that the mount of a single file, as in a container, is named as the cause when a change has no effect.
+//! Tests that the mount of a single file, as in a container, is named as the cause when a change has no
+//! effect.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Tests that a report leaves in one write. `grep -q` and `head` exit early, and any later write would fail the command.
+//! Tests that a report leaves in one write. `grep -q` and `head` exit early, and any later write would fail
+//! the command.
 
 use std::fs::File;
 use std::io::Read;

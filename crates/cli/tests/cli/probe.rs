@@ -1,4 +1,5 @@
-//! Tests `replink probe` with version 1 peers, peers that send no pong, policy mismatches, migration and slow DNS.
+//! Tests `replink probe` with version 1 peers, peers that send no pong, policy mismatches, migration and slow
+//! DNS.
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -183,7 +184,8 @@ fn probe_by_address_is_no_refusal_for_a_replica_without_a_log() {
     assert!(!(output.stdout + &output.stderr).contains("directional_rule"));
 }
 
-/// Probes a scripted replica, which completes the handshake and then calls `act`. The result of `act` outlives the probe.
+/// Probes a scripted replica, which completes the handshake and then calls `act`. The result of `act`
+/// outlives the probe.
 fn probe_scripted<T>(timeout: &str, act: impl FnOnce(Peer) -> T) -> (Option<i32>, Value) {
     let cluster = Cluster::new("", "");
     let listener = peer::listen(cluster.addresses[1]);

@@ -534,8 +534,8 @@ fn invalid_rotation_is_reported_and_changes_nothing() {
         ("enabled = false", "new.key", "no secret to rotate"),
         ("", "new.key", "has no secret"),
         ("nonsense = 1", "new.key", "nonsense"),
-        // The configuration is valid. No replica runs at the default address, so the error must come from the
-        // key.
+        // The configuration is valid. No replica runs at the default address, so the error must come from
+        // the key.
         (&inline, "missing.key", "missing.key"),
     ] {
         let config = cluster.write_config_of(0, auth, "");
@@ -606,7 +606,8 @@ fn key_beside_only_one_path_of_a_symlinked_file_is_found_by_the_replica() {
     }
 }
 
-/// These replicas cannot be signalled. One counts a failed reload after the edit, and the other one disappears.
+/// These replicas cannot be signalled. One counts a failed reload after the edit, and the other one
+/// disappears.
 #[test]
 fn file_is_restored_when_a_manual_reload_or_restart_fails() {
     for after_edit in

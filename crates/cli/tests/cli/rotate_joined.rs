@@ -1,4 +1,5 @@
-//! Tests `replink rotate` against servers that take their roster from a log, so that no file lists the members.
+//! Tests `replink rotate` against servers that take their roster from a log, so that no file lists the
+//! members.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -36,7 +37,8 @@ fn prepare(count: usize, text: &str) -> Cluster {
     cluster
 }
 
-/// Runs a replica whose log has a member at each of the cluster's addresses. It reloads the file when that changes.
+/// Runs a replica whose log has a member at each of the cluster's addresses. It reloads the file when that
+/// changes.
 fn start(cluster: &Cluster, replica: u8) -> (RunningServer, ShardThreads) {
     let nodes: Vec<_> = (0..)
         .zip(&cluster.addresses)

@@ -1,4 +1,5 @@
-//! Runs a command in which some system calls fail with `EPERM`, as they do in a container. `.ci/confine` uses it.
+//! Runs a command in which some system calls fail with `EPERM`, as they do in a container. `.ci/confine` uses
+//! it.
 //!
 //! ```text
 //! deny-calls CALL[,CALL...] COMMAND [ARGUMENT...]

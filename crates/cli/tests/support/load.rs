@@ -57,8 +57,8 @@ pub struct Report {
     pub refused: Vec<SendCause>,
     /// The number of acknowledged Prepares, over all links.
     pub acknowledged: u64,
-    /// The number of Prepares that were unacknowledged when their link went down. They are resent on the next
-    /// link, as a consensus protocol would do.
+    /// The number of Prepares that were unacknowledged when their link went down. They are resent on the
+    /// next link, as a consensus protocol would do.
     pub resent: usize,
     peers: BTreeMap<ReplicaId, Sequences>,
     progress: Progress,

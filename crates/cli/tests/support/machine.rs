@@ -37,7 +37,8 @@ impl Machine {
         Self { id, folder, metrics, is_down: false, transcript: String::new(), shell, service: None }
     }
 
-    /// Runs `script` in a new shell, and returns whether it has succeeded. As at a terminal, only its last command decides that.
+    /// Runs `script` in a new shell, and returns whether it has succeeded. As at a terminal, only its last
+    /// command decides that.
     pub fn try_run(&mut self, script: &str) -> bool {
         let finished = finish(&mut self.command(&format!("exec 2>&1\n{script}")));
         self.transcript.extend(["$ ", script.trim_end(), "\n", &finished.stdout, "\n"]);

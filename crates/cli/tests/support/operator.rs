@@ -1,6 +1,7 @@
 //! Runs the procedures in `docs/operating.md` and `docs/pair-secrets.md` against real replicas.
 //!
-//! Replica 0 embeds replink, and streams frames to the others throughout. They run the manual's `replink serve`.
+//! Replica 0 embeds replink, and streams frames to the others throughout. They run the manual's `replink
+//! serve`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -45,7 +46,8 @@ pub const SERVER_SETTINGS: &str = "  [clients]\n  jwt_shared_secret_file = 'jwt.
 pub enum Setup {
     /// Exactly as in the manual.
     Sample,
-    /// With two lanes, indented TOML, single quotes, [`SERVER_SETTINGS`], and keys of mode 0400 in a subdirectory.
+    /// With two lanes, indented TOML, single quotes, [`SERVER_SETTINGS`], and keys of mode 0400 in a
+    /// subdirectory.
     Customized,
 }
 
@@ -100,8 +102,8 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Runs `test` in a process of its own, with the files of replicas 0, 1 and 2 as in "First start". Reports a skip if this
-    /// machine cannot run the steps.
+    /// Runs `test` in a process of its own, with the files of replicas 0, 1 and 2 as in "First start".
+    /// Reports a skip if this machine cannot run the steps.
     pub fn with(setup: Setup, test: impl FnOnce(&mut Self)) {
         if !has_programs(&["grep", "sed"]) {
             return;
@@ -186,7 +188,8 @@ impl Operator {
         self.machine(name).stop("TERM");
     }
 
-    /// Kills a machine's replica, and makes the steps skip that machine. Its directory moves away, so that `scp` to it fails.
+    /// Kills a machine's replica, and makes the steps skip that machine. Its directory moves away, so that
+    /// `scp` to it fails.
     pub fn take_down(&mut self, name: &str) {
         let machine = self.machine(name);
         machine.stop("KILL");
@@ -377,7 +380,8 @@ impl Operator {
         fs::write(&file, change(fs::read_to_string(&file).unwrap())).unwrap();
     }
 
-    /// Localizes and runs a script that is not in the manual, to inject a fault or inspect state. Restarts the transcript, and returns it.
+    /// Localizes and runs a script that is not in the manual, to inject a fault or inspect state. Restarts
+    /// the transcript, and returns it.
     pub fn run(&mut self, name: &str, script: &str) -> String {
         let script = self.localize(script, name);
         let machine = self.machine(name);

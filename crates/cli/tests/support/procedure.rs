@@ -1,12 +1,15 @@
-//! Parses the procedures in `docs/operating.md` and `docs/pair-secrets.md`, so that tests can run them as written.
+//! Parses the procedures in `docs/operating.md` and `docs/pair-secrets.md`, so that tests can run them as
+//! written.
 //!
 //! A step is a numbered item that starts with the machines to run it on, such as `1. **On replica 0**`.
 //! Its actions run in the order of its text, and take these forms:
 //!
 //! - the word "run" followed by inline code;
-//! - the words "start it", "restart it" or "stop it", which stand for the service manager. A restart may continue "with the metrics address";
+//! - the words "start it", "restart it" or "stop it", which stand for the service manager. A restart may
+//!   continue "with the metrics address";
 //! - an `sh` block;
-//! - a `toml` block, which edits the file that is named just before it. The phrase before that name selects the [`Edit`].
+//! - a `toml` block, which edits the file that is named just before it. The phrase before that name selects
+//!   the [`Edit`].
 
 use std::fs;
 

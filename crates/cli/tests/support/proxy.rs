@@ -22,7 +22,8 @@ const SEARCH: &str = "search";
 /// The environment variable that gives the child the test's control address and the address to forward to.
 const VARIABLE: &str = "REPLINK_TEST_PROXY";
 
-/// The offset of the flags in a handshake frame (protocol section 2), and the flags for a sealed link and for ML-KEM.
+/// The offset of the flags in a handshake frame (protocol section 2), and the flags for a sealed link and for
+/// ML-KEM.
 const FLAGS: usize = 128 + 66;
 const SEALED: u8 = 8;
 const POST_QUANTUM: u8 = 32;

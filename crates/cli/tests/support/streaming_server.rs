@@ -1,4 +1,5 @@
-//! [`StreamingServer`]: a replica in the test's own process, which puts traffic on all its links while an operator works.
+//! [`StreamingServer`]: a replica in the test's own process, which puts traffic on all its links while an
+//! operator works.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,7 +17,8 @@ use super::process::TEST_TIMEOUT;
 /// The time between two Prepares on a lane.
 const INTERVAL: Duration = Duration::from_millis(5);
 
-/// A server with the metrics and reloads of `replink serve`. It fails if an acknowledgement is missing without a `Down`.
+/// A server with the metrics and reloads of `replink serve`. It fails if an acknowledgement is missing
+/// without a `Down`.
 ///
 /// It handles SIGHUP, so its test needs a process of its own.
 pub struct StreamingServer {

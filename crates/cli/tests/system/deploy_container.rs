@@ -1,6 +1,6 @@
 //! Tests `deploy/container` without building an image: the build context is complete, and the binary runs in
-//! a minimal read-only root, as an unnamed user, without `io_uring`. The documented commands work in such a root.
-//! `.ci/run container` builds and runs the real image.
+//! a minimal read-only root, as an unnamed user, without `io_uring`. The documented commands work in such a
+//! root. `.ci/run container` builds and runs the real image.
 
 use std::fmt::Write;
 use std::fs;
@@ -81,7 +81,8 @@ fn copy_into(image: &Path, file: impl AsRef<Path>, destination: &str) {
     fs::copy(file, destination).unwrap();
 }
 
-/// Returns a root with `program` at `destination`, and with its shared libraries. The real image gets them from its base.
+/// Returns a root with `program` at `destination`, and with its shared libraries. The real image gets them
+/// from its base.
 fn root_with(program: &str, destination: &str) -> TempDir {
     let image = tempfile::tempdir().unwrap();
     fs::create_dir(image.path().join("proc")).unwrap();
@@ -93,7 +94,8 @@ fn root_with(program: &str, destination: &str) -> TempDir {
     image
 }
 
-/// Runs `program` as a container engine would: in a read-only root with only `/proc` mounted, as a user with no passwd entry.
+/// Runs `program` as a container engine would: in a read-only root with only `/proc` mounted, as a user with
+/// no passwd entry.
 fn enter(image: &Path, program: &str) -> Command {
     const ENTER: &str = "mount --bind \"$0\" \"$0\" && mount --rbind /proc \"$0/proc\" && \
         mount -o remount,bind,ro \"$0\" && \
@@ -107,7 +109,8 @@ fn enter(image: &Path, program: &str) -> Command {
     enter
 }
 
-/// Returns a root with the binary where the Containerfile puts it. Reports a skip if this machine cannot create a container.
+/// Returns a root with the binary where the Containerfile puts it. Reports a skip if this machine cannot
+/// create a container.
 fn image() -> Option<TempDir> {
     // Try another program first. If only replink fails in a container, that is a fault.
     let probe = root_with("/bin/true", "/true");

@@ -129,7 +129,8 @@ fn nftables_admits_listed_ipv6_addresses_only() {
         assert!(run(Command::new("nft").arg("-f").arg(rules("replink.nft"))));
         let listeners =
             host.run(|| [7400, 9400].map(|port| TcpListener::bind(("2001:db8::2", port)).unwrap()));
-        // Another replica, Prometheus and an unlisted host; whether each reaches the replica and metrics ports.
+        // Another replica, Prometheus and an unlisted host; whether each reaches the replica and metrics
+        // ports.
         for (source, expected) in [("1", [true, true]), ("10", [false, true]), ("99", [false, false])] {
             let address = format!("2001:db8::{source}/64 dev {}", host.port);
             assert!(ip(&format!("address add {address} nodad")));

@@ -201,7 +201,8 @@ fn pod_works_on_an_ipv4_only_cluster() {
 }
 
 /// Runs the last pod with the manifests' own listen addresses, and connects as a peer, as the kubelet and as
-/// `replink status` inside the pod. `pod_ips` replace the DNS names, and are added to the test's loopback interface.
+/// `replink status` inside the pod. `pod_ips` replace the DNS names, and are added to the test's loopback
+/// interface.
 #[cfg(target_os = "linux")]
 fn assert_pod_is_reachable(pod_ips: [&str; 3]) {
     use std::net::SocketAddr;

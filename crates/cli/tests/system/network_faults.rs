@@ -139,8 +139,8 @@ fn links_recover_after_a_firewall_loses_its_state() {
     });
 }
 
-/// Drops packets of more than `mtu` bytes on the target replica's cable, without an ICMP error. Waits until that has stalled its link with
-/// replica 0, which carries the load.
+/// Drops packets of more than `mtu` bytes on the target replica's cable, without an ICMP error. Waits until
+/// that has stalled its link with replica 0, which carries the load.
 fn open_mtu_black_hole(router: &Router, cluster: &mut Deployment, mtu: u32) {
     router
         .filter("chain hush { type filter hook output priority 0; icmp type destination-unreachable drop; }");

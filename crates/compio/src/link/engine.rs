@@ -2,16 +2,18 @@
 //!
 //! Two parties poll an engine: the *caller* of `receive`, and the link's own *task*.
 //!
-//! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime. A frame that is likely to
-//!   stay alone skips the task, and goes to the socket at once (see [`Pace`]).
-//! - **Reads** of a socket wake the caller and then the task (see [`ReadWaker`]), because the caller may have stopped receiving, and the
-//!   peer's pings need an answer. Those of any other stream wake only the task.
-//! - A caller who takes a frame leaves no read in flight, so it wakes the task too. By the time that runs, the caller has usually started the
-//!   next read. Otherwise the task *takes over* after [`TAKEOVER_DELAY`], unless the caller returns first. [`Mode`] has the diagram.
+//! - **Writes** always wake the task. A caller may start one, which saves a turn of the runtime. A frame that
+//!   is likely to stay alone skips the task, and goes to the socket at once (see [`Pace`]).
+//! - **Reads** of a socket wake the caller and then the task (see [`ReadWaker`]), because the caller may have
+//!   stopped receiving, and the peer's pings need an answer. Those of any other stream wake only the task.
+//! - A caller who takes a frame leaves no read in flight, so it wakes the task too. By the time that runs,
+//!   the caller has usually started the next read. Otherwise the task *takes over* after [`TAKEOVER_DELAY`],
+//!   unless the caller returns first. [`Mode`] has the diagram.
 //!
 //! So the only timer of a link whose caller waits is its *tick*, for heartbeats, time limits and reloads.
 //!
-//! No operation sees a caller's waker. It can carry one of compio's cancel tokens, which would cancel that operation.
+//! No operation sees a caller's waker. It can carry one of compio's cancel tokens, which would cancel that
+//! operation.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -38,18 +40,20 @@ use crate::settings::Current;
 /// The longest time between two ticks.
 const TICK_MAX: Duration = ARRIVING_INTERVAL;
 
-/// How long a link reads nothing after its caller has taken a frame. The peer's pings get no answer meanwhile. But a goodbye behind that frame
-/// stays unread too, so a caller who briefly awaits something else can still answer.
+/// How long a link reads nothing after its caller has taken a frame. The peer's pings get no answer
+/// meanwhile. But a goodbye behind that frame stays unread too, so a caller who briefly awaits something else
+/// can still answer.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 
 /// The number of reads of a backlog after which the answers leave, and the next read waits for the runtime.
 const BACKLOG_READS_MAX: u8 = 12;
 
-/// The number of reads after which a link yields. It matters only for a stream that is no socket, whose reads may never wait.
-/// A socket must get to its wait first, so this exceeds [`BACKLOG_READS_MAX`].
+/// The number of reads after which a link yields. It matters only for a stream that is no socket, whose reads
+/// may never wait. A socket must get to its wait first, so this exceeds [`BACKLOG_READS_MAX`].
 const READS_BEFORE_YIELD: u8 = BACKLOG_READS_MAX + 4;
 
-/// Ready when a frame has arrived, or the link has ended. The box lets each frame's result travel in registers.
+/// Ready when a frame has arrived, or the link has ended. The box lets each frame's result travel in
+/// registers.
 pub(super) type Polled = Poll<Result<(), Box<LinkEnd>>>;
 
 /// All of a link that can move to another thread, apart from its socket and its `Inbound`.
@@ -216,7 +220,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether the link has had a notice from its endpoint, or has changed its state, since the last tick.
+    /// Returns whether the link has had a notice from its endpoint, or has changed its state, since the last
+    /// tick.
     fn is_record_behind(&self) -> bool {
         self.record.as_ref().is_some_and(|record| record.is_behind(&self.rules))
     }
@@ -229,7 +234,8 @@ impl Engine {
         }
     }
 
-    /// Like [`Engine::poll_frame`], but only if no read is needed. Pending registers no waker: call `poll_frame` then.
+    /// Like [`Engine::poll_frame`], but only if no read is needed. Pending registers no waker: call
+    /// `poll_frame` then.
     ///
     /// Most frames of a busy link follow another in the same read. This is all that they need.
     #[inline]
@@ -282,8 +288,8 @@ impl Engine {
         loop {
             let context = &mut Context::from_waker(self.socket_waker.as_ref().unwrap_or(&self.task));
             if self.reader.poll(&self.stream, inbound, &mut self.rules, context).is_pending() {
-                // The timers were checked when this wait began, and the task checks them again when one is due. So a
-                // caller who polls the same read again need not read the clock.
+                // The timers were checked when this wait began, and the task checks them again when one is
+                // due. So a caller who polls the same read again need not read the clock.
                 if self.reads == 0 && self.mode == Mode::CallerReads && !self.rules.has_ended() {
                     return Poll::Pending;
                 }
@@ -358,7 +364,8 @@ impl Engine {
         self.rules.refusal().is_none() || self.rules.has_output()
     }
 
-    /// Queues a frame from the waiting send at `place`, or from a new call if that is `None`. A refused `body` is unchanged.
+    /// Queues a frame from the waiting send at `place`, or from a new call if that is `None`. A refused
+    /// `body` is unchanged.
     #[inline]
     pub(super) fn queue(
         &mut self,
@@ -493,7 +500,8 @@ impl Engine {
         self.task.wake_by_ref();
     }
 
-    /// Stops the operations on a socket, and waits until the write has returned its buffer and its byte count.
+    /// Stops the operations on a socket, and waits until the write has returned its buffer and its byte
+    /// count.
     pub(super) fn poll_stopped(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.mode != Mode::Detaching {
             self.mode = Mode::Detaching;
@@ -503,7 +511,8 @@ impl Engine {
         self.writer.poll_in_flight(&mut self.rules, context)
     }
 
-    /// Closes the stream, unless its descriptor has a duplicate. Every party wakes up, and finds the engine gone.
+    /// Closes the stream, unless its descriptor has a duplicate. Every party wakes up, and finds the engine
+    /// gone.
     pub(super) fn into_parts(mut self) -> Parts {
         self.read_waker.wake_caller();
         self.waiters.wake_all();

@@ -12,12 +12,12 @@ use crate::operation::{Operation, prepare_cancellation};
 
 /// A write, which owns its buffer `B`.
 ///
-/// Dropping a compio operation loses its buffer, and whatever it has transferred. So the link stores each operation
-/// until it completes, and callers only poll it.
+/// Dropping a compio operation loses its buffer, and whatever it has transferred. So the link stores each
+/// operation until it completes, and callers only poll it.
 pub(super) struct InFlight<B> {
     operation: Operation<'static, BufResult<usize, B>>,
-    /// Only an operation on a socket has one. A stream such as a TLS session would keep the token in its wakers, and the
-    /// token would keep the runtime from ever being freed.
+    /// Only an operation on a socket has one. A stream such as a TLS session would keep the token in its
+    /// wakers, and the token would keep the runtime from ever being freed.
     token: Option<CancelToken>,
 }
 
@@ -26,7 +26,8 @@ impl<B> InFlight<B> {
         Self { operation, token: stream.socket().map(|_| CancelToken::new()) }
     }
 
-    /// Makes an operation on a socket complete soon. If it has transferred nothing, its error is `Interrupted`.
+    /// Makes an operation on a socket complete soon. If it has transferred nothing, its error is
+    /// `Interrupted`.
     pub(super) fn cancel(&self) {
         if let Some(token) = &self.token {
             prepare_cancellation();

@@ -1,11 +1,11 @@
 //! [`Pace`]: decides whether a frame should wait for others, to share their write.
 
-/// Counts the frames that the server queues in each *interval*. An interval ends when the link starts a read that must wait
-/// for data, or when the link's task runs.
+/// Counts the frames that the server queues in each *interval*. An interval ends when the link starts a read
+/// that must wait for data, or when the link's task runs.
 ///
-/// A frame that waits for others wakes the link's task, which costs compio a turn and a system call. That is wasted while
-/// requests and replies come one at a time. So if the last interval had one frame, the first of the next is written at
-/// once. If more follow after all, they share one further write.
+/// A frame that waits for others wakes the link's task, which costs compio a turn and a system call. That is
+/// wasted while requests and replies come one at a time. So if the last interval had one frame, the first of
+/// the next is written at once. If more follow after all, they share one further write.
 #[derive(Default)]
 pub(super) struct Pace {
     /// The frames of the current interval.

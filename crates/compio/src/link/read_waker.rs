@@ -1,7 +1,7 @@
 //! [`ReadWaker`]: tells both the caller and the task that a link has input.
 //!
-//! The *caller* is the application's task that awaits `receive`. The *task* is the link's own, which answers pings while no caller reads.
-//! [`engine`](super::engine) describes how the two share the link.
+//! The *caller* is the application's task that awaits `receive`. The *task* is the link's own, which answers
+//! pings while no caller reads. [`engine`](super::engine) describes how the two share the link.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -9,13 +9,15 @@ use std::task::{Wake, Waker};
 
 /// The waker of the socket's pending read.
 ///
-/// It wakes the caller of `receive` first, so that a frame reaches it directly. The link's task follows, and reads if the caller has not.
+/// It wakes the caller of `receive` first, so that a frame reaches it directly. The link's task follows, and
+/// reads if the caller has not.
 ///
 /// Only the link's thread polls, but a `Waker` must be `Sync`.
 #[derive(Default)]
 pub(super) struct ReadWaker {
-    /// The caller's waker can hold a cancel token of compio, which holds the runtime, which holds the link's task and so this value. That cycle of
-    /// references would leak them all. So a link that ends must call `wake_caller`, which drops the caller's waker.
+    /// The caller's waker can hold a cancel token of compio, which holds the runtime, which holds the link's
+    /// task and so this value. That cycle of references would leak them all. So a link that ends must
+    /// call `wake_caller`, which drops the caller's waker.
     caller: Mutex<Option<Waker>>,
     /// Empty until the task's first run, which needs no wake-up.
     task: OnceLock<Waker>,
@@ -38,7 +40,8 @@ impl ReadWaker {
         self.is_task_due.store(false, Ordering::Relaxed);
     }
 
-    /// Wakes the task, unless it is due anyway. Even a needless wake-up from another task costs compio a system call.
+    /// Wakes the task, unless it is due anyway. Even a needless wake-up from another task costs compio a
+    /// system call.
     pub(super) fn wake_task(&self) {
         if !self.is_task_due.swap(true, Ordering::Relaxed)
             && let Some(task) = self.task.get()
@@ -54,7 +57,8 @@ impl ReadWaker {
         }
     }
 
-    /// Returns whether the read has signalled since the last call. If so, the party that asks must poll that read.
+    /// Returns whether the read has signalled since the last call. If so, the party that asks must poll that
+    /// read.
     #[inline]
     pub(super) fn take_signal(&self) -> bool {
         self.was_woken.load(Ordering::Relaxed) && self.was_woken.swap(false, Ordering::Relaxed)

@@ -12,8 +12,8 @@ use crate::operation::prepare_cancellation;
 
 /// Completes when the socket has bytes, an error or the end of its stream.
 ///
-/// It takes nothing from the socket, so dropping it loses nothing. A read operation would need a buffer of its own and a
-/// cancel token, which add about a quarter to the instructions of a small round trip.
+/// It takes nothing from the socket, so dropping it loses nothing. A read operation would need a buffer of
+/// its own and a cancel token, which add about a quarter to the instructions of a small round trip.
 pub(super) struct Readable {
     operation: Submit<PollOnce<TcpStream>>,
     is_in_flight: bool,

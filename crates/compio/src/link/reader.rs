@@ -1,7 +1,7 @@
 //! [`Reader`]: the one read that a link has in progress.
 //!
-//! On a socket, the link waits until it is [`Readable`], and then reads with a plain system call. Any other stream gets a
-//! read operation, which owns its buffer until it completes.
+//! On a socket, the link waits until it is [`Readable`], and then reads with a plain system call. Any other
+//! stream gets a read operation, which owns its buffer until it completes.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -70,10 +70,12 @@ impl Reader {
         };
     }
 
-    /// Lets the driver poll once without a read, if that could starve the write in flight. Returns whether it does so.
+    /// Lets the driver poll once without a read, if that could starve the write in flight. Returns whether it
+    /// does so.
     ///
-    /// compio's polling driver completes one operation for each event of a socket, and prefers the read. If input arrived before
-    /// every poll, the write would never continue. That also holds for the socket beneath a layer such as TLS.
+    /// compio's polling driver completes one operation for each event of a socket, and prefers the read. If
+    /// input arrived before every poll, the write would never continue. That also holds for the socket
+    /// beneath a layer such as TLS.
     pub(super) fn give_way(&mut self) -> bool {
         let gives_way = mem::take(&mut self.has_waited)
             && Runtime::with_current(|runtime| runtime.driver_type().is_polling());
@@ -88,14 +90,16 @@ impl Reader {
         self.is_discarding = true;
     }
 
-    /// Returns whether to read into a small buffer outside the codec. An idle link must not allocate a block for a heartbeat.
+    /// Returns whether to read into a small buffer outside the codec. An idle link must not allocate a block
+    /// for a heartbeat.
     fn needs_own_buffer(&self, inbound: &Inbound) -> bool {
         self.is_discarding || inbound.holds_nothing()
     }
 
     /// Reads a socket's backlog without a wait. Returns whether that gave a result.
     ///
-    /// The codec reads one large record at a time. With a wait before each, the link would write each answer alone.
+    /// The codec reads one large record at a time. With a wait before each, the link would write each answer
+    /// alone.
     pub(super) fn read_backlog(
         &mut self,
         stream: &Duplex,
@@ -131,7 +135,8 @@ impl Reader {
             State::GivingWay(poll) => {
                 ready!(poll.as_mut().poll(context));
                 self.state = State::Idle;
-                // Nothing has watched the socket meanwhile, and the peer must not count as silent while its input waits.
+                // Nothing has watched the socket meanwhile, and the peer must not count as silent while its
+                // input waits.
                 self.read_after_turn(stream, inbound, rules);
             }
             State::Reading(read) => {

@@ -65,7 +65,8 @@ impl Receiving {
         Ok(())
     }
 
-    /// Returns whether a link that this one has renewed has lost frames, and makes that this link's end.
+    /// Returns whether a link that this one has renewed has lost frames, and makes that this link's end
+    ///
     ///
     /// The link's task closes the connection. But it may not have run yet, or may already have finished.
     fn fail_with_older_link(&mut self) -> bool {
@@ -92,7 +93,8 @@ impl Receiving {
 
     /// Returns how the link has ended, once. The future may be dropped.
     ///
-    /// A server may exit after a graceful end. So that waits for the queues of the links that this one has renewed.
+    /// A server may exit after a graceful end. So that waits for the queues of the links that this one has
+    /// renewed.
     #[cold]
     pub(super) async fn take_end(&mut self) -> LinkEnd {
         if let (Phase::EndedWell, Some(delivery)) = (self.phase, &self.delivery) {

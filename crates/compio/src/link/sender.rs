@@ -14,11 +14,12 @@ use super::shared::{Shared, State};
 
 /// Sends frames on an [`AsyncLink`](crate::AsyncLink). Each task of the link's thread can have a clone.
 ///
-/// A sender cannot leave that thread. Other threads pass their frames to one of its tasks, or use links of their own on other lanes.
+/// A sender cannot leave that thread. Other threads pass their frames to one of its tasks, or use links of
+/// their own on other lanes.
 ///
-/// Frames wait in a queue that `cluster.link.send_queue_frames` and `send_queue_bytes` bound. The link writes them by
-/// itself, as soon as the sending task waits for something. All frames that were queued until then share one write.
-/// While a link carries one frame between two waits, each is written at once.
+/// Frames wait in a queue that `cluster.link.send_queue_frames` and `send_queue_bytes` bound. The link writes
+/// them by itself, as soon as the sending task waits for something. All frames that were queued until then
+/// share one write. While a link carries one frame between two waits, each is written at once.
 ///
 /// To send a header and its body from one buffer of yours, split it with
 /// [`OwnedFrame::from_buffer`](replink_transport::OwnedFrame::from_buffer).
@@ -26,12 +27,13 @@ use super::shared::{Shared, State};
 pub struct AsyncSender(pub(super) Rc<Shared>);
 
 impl AsyncSender {
-    /// Queues a frame, or fails if the queue is full. Room that is reserved for a waiting [`send`](Self::send) counts as used.
+    /// Queues a frame, or fails if the queue is full. Room that is reserved for a waiting
+    /// [`send`](Self::send) counts as used.
     ///
     /// # Errors
     ///
-    /// Returns the frame in a [`SendError`]. Its cause is [`SendCause::HandedOff`] if the link has moved to another
-    /// thread.
+    /// Returns the frame in a [`SendError`]. Its cause is [`SendCause::HandedOff`] if the link has moved to
+    /// another thread.
     pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
         let mut body = body.into();
         self.try_queue(header, &mut body).map_err(|cause| {
@@ -50,13 +52,14 @@ impl AsyncSender {
         }
     }
 
-    /// Queues a frame, and waits for room if the queue is full. If the future is dropped, the frame was not queued.
+    /// Queues a frame, and waits for room if the queue is full. If the future is dropped, the frame was not
+    /// queued.
     ///
-    /// Waiting sends get their room in order of arrival. One that is no longer polled holds only the room for its own frame,
-    /// until it is dropped.
+    /// Waiting sends get their room in order of arrival. One that is no longer polled holds only the room for
+    /// its own frame, until it is dropped.
     ///
-    /// The wait has no time limit, because a peer may be alive and still not read. Two ends that both wait here, and do
-    /// not receive meanwhile, wait forever.
+    /// The wait has no time limit, because a peer may be alive and still not read. Two ends that both wait
+    /// here, and do not receive meanwhile, wait forever.
     ///
     /// # Errors
     ///
@@ -108,12 +111,13 @@ impl AsyncSender {
         .await
     }
 
-    /// Waits until the stream has accepted the frames that were queued before this future first ran. It may be dropped.
+    /// Waits until the stream has accepted the frames that were queued before this future first ran. It may
+    /// be dropped.
     ///
     /// # Errors
     ///
-    /// Fails if the link ends first, and those frames may then be lost. After [`SendCause::HandedOff`] they have moved
-    /// with the link.
+    /// Fails if the link ends first, and those frames may then be lost. After [`SendCause::HandedOff`] they
+    /// have moved with the link.
     pub async fn flush(&self) -> Result<(), SendCause> {
         // A frame that is queued during the wait for a turn is no part of this flush.
         let target = match &*self.0.state.borrow() {
@@ -136,8 +140,8 @@ impl AsyncSender {
         .await
     }
 
-    /// Returns the number of frames that are not fully written, including the link's own pings and pongs. It is zero once
-    /// the link has ended or moved.
+    /// Returns the number of frames that are not fully written, including the link's own pings and pongs. It
+    /// is zero once the link has ended or moved.
     pub fn queued_frames(&self) -> usize {
         self.read_queue(Outbound::queued_frames)
     }
@@ -154,8 +158,8 @@ impl AsyncSender {
         }
     }
 
-    /// Begins a graceful close ([C-3](crate::transport::protocol#c-3)). The link sends its queued frames and then a
-    /// goodbye with `reason`, and accepts no more frames.
+    /// Begins a graceful close ([C-3](crate::transport::protocol#c-3)). The link sends its queued frames and
+    /// then a goodbye with `reason`, and accepts no more frames.
     ///
     /// The peer's frames keep arriving until its own goodbye, for at most `heartbeat_timeout`.
     pub fn leave(&self, reason: GoodbyeReason) {

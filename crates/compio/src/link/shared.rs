@@ -17,8 +17,8 @@ use super::engine::{Engine, Parts, Polled};
 use crate::turns::{Turns, enter_ring};
 
 pub(super) struct Shared {
-    /// It has a cell of its own, so that the caller can send while it borrows a received frame. `None` once the link is
-    /// gone.
+    /// It has a cell of its own, so that the caller can send while it borrows a received frame. `None` once
+    /// the link is gone.
     pub(super) inbound: RefCell<Option<Inbound>>,
     pub(super) state: RefCell<State>,
     /// How the link has ended, until the caller takes it.

@@ -52,8 +52,8 @@ impl Writer {
         self.written + self.outbound.queued_bytes()
     }
 
-    /// Writes until the queue is empty or the stream is full. One write takes all frames that were queued during the
-    /// write before it.
+    /// Writes until the queue is empty or the stream is full. One write takes all frames that were queued
+    /// during the write before it.
     pub(super) fn poll_all(
         &mut self,
         stream: &Duplex,
@@ -63,7 +63,8 @@ impl Writer {
         loop {
             ready!(self.poll_in_flight(rules, context));
             let mut output = rules.output(&mut self.outbound);
-            // An operation would start only at the runtime's next turn, and its completion would wake the task again.
+            // An operation would start only at the runtime's next turn, and its completion would wake the
+            // task again.
             if let Some(socket) = stream.socket()
                 && output != Output::Stop
                 && !self.outbound.is_empty()
@@ -86,7 +87,8 @@ impl Writer {
         }
     }
 
-    /// Gives `socket` what it accepts at once, with a plain system call. Returns whether that was the whole queue.
+    /// Gives `socket` what it accepts at once, with a plain system call. Returns whether that was the whole
+    /// queue.
     ///
     /// This starts no operation, so no task has to wake up for its completion.
     pub(super) fn write_at_once(&mut self, socket: &TcpStream, rules: &mut LiveLink) -> bool {

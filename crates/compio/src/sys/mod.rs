@@ -1,4 +1,5 @@
-//! Presents the buffers that the codecs lend as compio's buffers. compio's trait for this has an unsafe method.
+//! Presents the buffers that the codecs lend as compio's buffers. compio's trait for this has an unsafe
+//! method.
 
 use std::mem::MaybeUninit;
 

@@ -1,6 +1,7 @@
 //! A link must read while its caller is away, and must not wake its thread to find out whether the caller is.
 //!
-//! A link also ticks once a second, which would hide both faults. So each test looks for one good attempt: a slow machine spoils some, and a fault all.
+//! A link also ticks once a second, which would hide both faults. So each test looks for one good attempt: a
+//! slow machine spoils some, and a fault all.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! `flush`, `close`, dropping a link and `reload`. `tests/guarantees` covers what these links share with others.
+//! `flush`, `close`, dropping a link and `reload`. `tests/guarantees` covers what these links share with
+//! others.
 
 use std::sync::Arc;
 use std::thread;

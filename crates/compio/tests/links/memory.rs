@@ -80,8 +80,8 @@ fn large_bodies_arrive_in_place() {
                 assert_eq!(buffer.as_ref()[256..].as_ptr(), body);
                 assert!(OwnedFrame::from_buffer(buffer).unwrap() == sized(number, len));
             }
-            // A plaintext link reads up to 4 KiB of a body together with its header. After small frames, or none, it
-            // reads up to 128 KiB.
+            // A plaintext link reads up to 4 KiB of a body together with its header. After small frames, or
+            // none, it reads up to 128 KiB.
             let copied_max = if sealed == "off" { (128 + 4 * FRAMES as usize) << 10 } else { 0 };
             assert!(copied <= copied_max, "sealed = {sealed}: {copied} bytes of bodies of {len} were copied");
             assert_eq!(ledger.allocated(), FRAMES as usize);

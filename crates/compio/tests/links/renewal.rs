@@ -61,7 +61,8 @@ impl Pair {
         poll_once(self.dialer.link_needed(ONE)).await.is_some()
     }
 
-    /// Waits until the dialer wants a replacement for `older`, and checks that both links deliver their frames in order.
+    /// Waits until the dialer wants a replacement for `older`, and checks that both links deliver their
+    /// frames in order.
     async fn renew(&self, mut older: (AsyncLink, AsyncLink)) {
         send(&older.0.sender(), numbered(0)).await;
         self.dialer.link_needed(ONE).await;
@@ -165,7 +166,8 @@ fn an_acceptor_that_has_asked_for_a_replacement_waits_until_the_timeout() {
         let (dialed, mut accepted) = pair.link().await;
         pair.acceptor.reload(&pair.with_other_key("")).unwrap();
         pair.dialer.link_needed(ONE).await;
-        // A twin of the acceptor takes the replacement, so the acceptor itself sees only the dialer's goodbye (D-13).
+        // A twin of the acceptor takes the replacement, so the acceptor itself sees only the dialer's goodbye
+        // (D-13).
         let incarnation = dialed.peer().incarnation;
         pair.acceptor = LinkEndpoint::new(&pair.with_other_key(""), ONE, incarnation).unwrap().with_renewal();
         let start = Instant::now();
@@ -198,7 +200,8 @@ fn a_replacement_on_another_thread_waits_for_the_older_link() {
     });
 }
 
-/// If the older link ended only with its own queue, a peer that waits to send its answers would never empty that queue.
+/// If the older link ended only with its own queue, a peer that waits to send its answers would never empty
+/// that queue.
 #[test]
 fn the_older_link_ends_for_its_receiver_while_it_still_writes() {
     on_each_driver(async |_| {

@@ -1,4 +1,5 @@
-//! The limits of `[cluster.auth]` and the socket options, for clones of an endpoint and for streams that are no socket.
+//! The limits of `[cluster.auth]` and the socket options, for clones of an endpoint and for streams that are
+//! no socket.
 
 use std::net::TcpStream;
 use std::os::fd::AsFd;

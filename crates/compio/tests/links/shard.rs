@@ -45,7 +45,8 @@ fn a_shard_shares_its_thread_with_other_tasks() {
     });
 }
 
-/// Beside a busy inbox, a select polls each future once and drops it. The inbox's work may or may not give the runtime a turn.
+/// Beside a busy inbox, a select polls each future once and drops it. The inbox's work may or may not give
+/// the runtime a turn.
 #[test]
 fn a_shard_whose_futures_are_dropped_keeps_its_turn() {
     on_each_driver(async |_| {

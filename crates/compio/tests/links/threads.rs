@@ -1,5 +1,5 @@
-//! Wake-ups between threads. The waker of a compio task has two hazards on a thread other than its own: it spins while its runtime has 64
-//! wake-ups pending, and it aborts the process if the calling thread unwinds.
+//! Wake-ups between threads. The waker of a compio task has two hazards on a thread other than its own: it
+//! spins while its runtime has 64 wake-ups pending, and it aborts the process if the calling thread unwinds.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -29,7 +29,8 @@ const SILENT: &str = "heartbeat_interval = \"0s\"\nheartbeat_timeout = \"1h\"\n"
 const PEER: ReplicaId = ReplicaId(0);
 
 fn shards(fixture: &ClusterFixture, config: &Config, count: usize) -> Vec<Shard> {
-    // A panic can take seconds to print its backtrace. A ping on behalf of the busy shard would meanwhile write its queued frames.
+    // A panic can take seconds to print its backtrace. A ping on behalf of the busy shard would meanwhile
+    // write its queued frames.
     let options = NodeOptions::new(ReplicaId(1)).busy_max(Duration::ZERO);
     let node = Node::with_listener(config.clone(), options, fixture.listener(1));
     node.unwrap().into_shards(count).unwrap()
@@ -174,7 +175,8 @@ fn a_panic_of_the_task_that_has_a_link_wakes_the_dialer_on_another_thread() {
     });
 }
 
-/// Each shard serves 256 tasks of the other thread. If it woke them all at once, both threads could wait for each other's runtime.
+/// Each shard serves 256 tasks of the other thread. If it woke them all at once, both threads could wait for
+/// each other's runtime.
 #[test]
 fn many_tasks_of_two_threads_wait_for_room_on_each_others_lane() {
     for call in Call::ALL {

@@ -1,4 +1,5 @@
-//! Busy callers beside jobs of compio's blocking pool. `tests/guarantees` covers busy callers on every kind of link.
+//! Busy callers beside jobs of compio's blocking pool. `tests/guarantees` covers busy callers on every kind
+//! of link.
 
 use std::cell::OnceCell;
 use std::rc::Rc;
@@ -31,7 +32,8 @@ fn receive_in_a_task(mut link: AsyncLink) -> Rc<OnceCell<OwnedFrame>> {
     arrival
 }
 
-/// A job finishes in each round of the sender, which makes the `io_uring` driver skip its ring in the next poll.
+/// A job finishes in each round of the sender, which makes the `io_uring` driver skip its ring in the next
+/// poll.
 fn check_that_a_frame_arrives(sender_sleeps: bool) {
     on_each_driver(async move |_| {
         let (link, mut peer, _peer_receiver) = pair_by_hand("heartbeat_interval = \"0s\"").await;
@@ -65,7 +67,8 @@ fn a_link_reads_while_its_sender_waits_only_for_timers_and_jobs_keep_finishing()
     check_that_a_frame_arrives(true);
 }
 
-/// These tasks never call the link, so it cannot make them wait. Its timer must get the runtime to enter the ring.
+/// These tasks never call the link, so it cannot make them wait. Its timer must get the runtime to enter the
+/// ring.
 #[test]
 fn a_link_reads_while_other_tasks_compute_and_their_jobs_keep_finishing() {
     /// These take at least four seconds, in which the link's timer fires several times.

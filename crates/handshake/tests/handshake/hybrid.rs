@@ -17,7 +17,8 @@ use replink_transport::{Link, blocking};
 
 const MESSAGE_LENGTHS: [usize; 5] = [256, 256, 256, KEM_KEY_RECORD_LEN, KEM_CIPHERTEXT_RECORD_LEN];
 
-/// Runs a handshake in which `relay` gets each message with its position, and may change it. Returns both ends, unless one fails.
+/// Runs a handshake in which `relay` gets each message with its position, and may change it. Returns both
+/// ends, unless one fails.
 fn relayed(
     sides: &Sides,
     lane: u16,
@@ -140,7 +141,8 @@ fn flag_needs_a_seed_and_sealing_and_x25519_at_both_ends() {
     }
 }
 
-/// A program for 0.1.5 passes on the default flags and `replink_transport::fresh`, which include ML-KEM, and calls `receive`.
+/// A program for 0.1.5 passes on the default flags and `replink_transport::fresh`, which include ML-KEM, and
+/// calls `receive`.
 #[test]
 fn an_end_that_has_not_asked_for_kem_records_links_without_them() {
     let sides = Sides::with_flags(HYBRID);

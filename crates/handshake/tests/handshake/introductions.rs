@@ -1,4 +1,5 @@
-//! Checks who may complete the handshake of an introduction, and that it is never taken for a link (I-1, I-2).
+//! Checks who may complete the handshake of an introduction, and that it is never taken for a link (I-1,
+//! I-2).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -72,8 +73,8 @@ fn status_of(answer: &Frame) -> Status {
     Status(answer[at::STATUS])
 }
 
-/// Runs a handshake in which `relay` may change each frame. It gets the frame's position, from 0. Returns the peer that
-/// the dialer sees, and the one that the acceptor sees.
+/// Runs a handshake in which `relay` may change each frame. It gets the frame's position, from 0. Returns the
+/// peer that the dialer sees, and the one that the acceptor sees.
 fn relayed(
     (dialer, target): (&DialerConfig, DialTarget),
     acceptor: &AcceptorConfig,
@@ -103,7 +104,8 @@ fn introduce(dialer: &DialerConfig, peer: u8, acceptor: &AcceptorConfig) -> Resu
     Ok([outgoing?, incoming.unwrap()])
 }
 
-/// Checks that `acceptor` treats flag 16 on `lane` as an unknown flag, from every dialer. Returns the statuses.
+/// Checks that `acceptor` treats flag 16 on `lane` as an unknown flag, from every dialer. Returns the
+/// statuses.
 fn assert_flag_is_unknown(acceptor: &AcceptorConfig, lane: u16) -> [Status; 5] {
     let released = acceptor.clone().flags(supports(acceptor.flags.supported.without(Flags::INTRODUCTION)));
     DIALERS.map(|replica| {

@@ -1,4 +1,5 @@
-//! Tests how a handshake names the link that it continues. `Forge` computes the names and the tags.
+//! Tests how a handshake names the link that it continues. `Forge` computes the names and the
+//! tags.
 
 use replink_frame::{Challenge, Finish, Flags, Hello, ReplicaId, Status, Version};
 use replink_handshake::{
@@ -19,7 +20,8 @@ fn name_of(end: Authenticated<()>) -> Option<LinkName> {
     sending.control_mut().link_name(receiving.control())
 }
 
-/// Makes link `number` under an earlier key. Returns its name according to the library, and according to the protocol.
+/// Makes link `number` under an earlier key. Returns its name according to the library, and according to the
+/// protocol.
 fn old_link(number: u32) -> (LinkName, [u8; 32]) {
     let mut sides = Sides::new(Version::V2);
     sides.dialer.local.release = number;

@@ -172,7 +172,8 @@ fn await_kem_ciphertext(message: &[u8]) -> String {
     }
 }
 
-/// Adds a state that awaits a KEM record. Beside the `frames` of other handshakes, it gets the messages of its own.
+/// Adds a state that awaits a KEM record. Beside the `frames` of other handshakes, it gets the messages of
+/// its own.
 fn add_kem_state(table: &mut String, state: &str, outcome: fn(&[u8]) -> String, frames: &[(String, Frame)]) {
     writeln!(table, "[{state}]").unwrap();
     let own = vectors::hybrid();

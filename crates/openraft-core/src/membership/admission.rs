@@ -35,8 +35,8 @@ pub(super) enum Admission<R: LocalRaft> {
 
 /// Decides on `request`, given the leader's state.
 ///
-/// `JoinRequest::screen` would not do: it knows only slots, while a node ID must not return with an empty log even as a
-/// learner, and the operator needs that ID to remove the node.
+/// `JoinRequest::screen` would not do: it knows only slots, while a node ID must not return with an empty log
+/// even as a learner, and the operator needs that ID to remove the node.
 pub(super) fn decide<R: LocalRaft>(
     request: &JoinRequest,
     raft: &R,

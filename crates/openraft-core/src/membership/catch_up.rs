@@ -1,14 +1,16 @@
-//! [`CatchUp`]: notices that a node's log is passing through old memberships, and keeps it from campaigning meanwhile.
+//! [`CatchUp`]: notices that a node's log is passing through old memberships, and keeps it from campaigning
+//! meanwhile.
 //!
-//! A founder that has lost its disk gets the log again from entry 0. An early membership may name it as the only voter.
-//! openraft would then elect it at once, beside the real leader. The cluster, too, would take that membership for the
-//! present one, and the real members for another history.
+//! A founder that has lost its disk gets the log again from entry 0. An early membership may name it as the
+//! only voter. openraft would then elect it at once, beside the real leader. The cluster, too, would take
+//! that membership for the present one, and the real members for another history.
 
 use super::local_raft::{LocalRaft, RaftState};
 
 /// Tracks whether this node is catching up.
 pub(super) struct CatchUp {
-    /// Whether the check of an empty log has found a leader, and the log has not reached that leader's term yet.
+    /// Whether the check of an empty log has found a leader, and the log has not reached that leader's term
+    /// yet.
     is_refilling: bool,
     has_stopped_elections: bool,
 }
@@ -26,8 +28,8 @@ impl CatchUp {
     pub(super) fn update<R: LocalRaft>(&mut self, raft: &R, state: &RaftState<R::Id>) -> bool {
         let mut has_unknown_leader = false;
         match &state.vote {
-            // A leader admits only a node that has acknowledged nothing to it. So whatever the node has lost comes before
-            // that leader's first entry.
+            // A leader admits only a node that has acknowledged nothing to it. So whatever the node has lost
+            // comes before that leader's first entry.
             Some(vote) if vote.has_stored_entry => self.is_refilling = false,
             // The vote is stored, so this sign also shows after a restart in the middle of the log.
             Some(vote) if vote.is_elected => {

@@ -1,8 +1,8 @@
 //! [`Check`]: finds out whether a node with an empty log may start, and the peers' side of that.
 //!
-//! A node that starts late and one that has lost its disk look the same. But a lost log does no harm once a leader has
-//! committed an entry of its own term without that node: a majority of the others then has every committed entry. So if a
-//! cluster exists, the node waits for the word of such a leader.
+//! A node that starts late and one that has lost its disk look the same. But a lost log does no harm once a
+//! leader has committed an entry of its own term without that node: a majority of the others then has every
+//! committed entry. So if a cluster exists, the node waits for the word of such a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -79,8 +79,8 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Finds the answer for an asker with this `progress`. `confirm` returns whether a majority confirms this node as
-    /// its leader.
+    /// Finds the answer for an asker with this `progress`. `confirm` returns whether a majority confirms this
+    /// node as its leader.
     pub async fn find(
         progress: impl Fn() -> Progress,
         confirm: impl Future<Output = bool>,
@@ -126,8 +126,8 @@ impl<'a> Check<'a> {
 
     pub async fn run(self, listen: Duration) -> Result<Discovery, EmptyLogError> {
         let router = self.router;
-        // A cluster exchanges rosters only once it follows a log. Without that, the node could neither find a leader
-        // that its configuration lacks, nor learn of its own removal.
+        // A cluster exchanges rosters only once it follows a log. Without that, the node could neither find a
+        // leader that its configuration lacks, nor learn of its own removal.
         if let Err(error) = router.follow_empty_log(self.group) {
             tracing::error!("this node has an empty log, and cannot look for newer members: {error}");
         }

@@ -42,8 +42,8 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// Judges the `logs` of all linked peers. `knows_cluster` says that the replica has other proof of the cluster, such
-    /// as an announced roster.
+    /// Judges the `logs` of all linked peers. `knows_cluster` says that the replica has other proof of the
+    /// cluster, such as an announced roster.
     pub fn judge(
         &mut self,
         other_founders: &BTreeSet<ReplicaId>,

@@ -22,14 +22,16 @@ pub trait LocalRaft: Send + Sync + 'static {
     /// Returns the present state, once Raft has read its log. Returns `None` if Raft has stopped.
     fn state(&mut self) -> impl Future<Output = Option<RaftState<Self::Id>>> + Send;
 
-    /// Waits until a membership, the vote or the leader may differ from the last [`state`](Self::state), or Raft has
-    /// stopped. `with_entries` also ends the wait when an entry is stored or applied. This is cancel-safe.
+    /// Waits until a membership, the vote or the leader may differ from the last [`state`](Self::state), or
+    /// Raft has stopped. `with_entries` also ends the wait when an entry is stored or applied. This is
+    /// cancel-safe.
     fn changed(&mut self, with_entries: bool) -> impl Future<Output = ()> + Send;
 
     /// Returns what this node knows, as the leader, about the log of the node `id`.
     fn progress(&self, id: &Self::Id) -> Progress;
 
-    /// Returns the directory's record for a joiner and the place that it names, or `None` if the joiner is refused.
+    /// Returns the directory's record for a joiner and the place that it names, or `None` if the joiner is
+    /// refused.
     fn record(&self, id: &Self::Id, proposed: Replica) -> Option<(Self::Record, Replica)>;
 
     /// Adds a learner if the latest membership still has `version`. Returns whether that has committed.

@@ -91,8 +91,9 @@ impl<Id: Eq + Display> Membership<Id> {
 
     /// Returns the roster for this membership as the latest one.
     ///
-    /// A leaving voter is a standby here. The cluster thus sees a pending change even after a joint membership has
-    /// committed. It must, because a majority of both sets together may miss the entry that ends the joint membership.
+    /// A leaving voter is a standby here. The cluster thus sees a pending change even after a joint
+    /// membership has committed. It must, because a majority of both sets together may miss the entry
+    /// that ends the joint membership.
     pub(super) fn latest_roster(&self) -> CommittedRoster {
         CommittedRoster::new(self.version, self.members(Role::Standby))
     }
@@ -124,10 +125,11 @@ impl<Id: Eq + Display> Membership<Id> {
     }
 }
 
-/// Keeps the first member with each slot and with each address, however it is spelled, if peers can dial that address.
+/// Keeps the first member with each slot and with each address, however it is spelled, if peers can dial that
+/// address.
 ///
-/// The cluster would reject a whole list for one such member. The others would then lack the links that they need to
-/// remove it.
+/// The cluster would reject a whole list for one such member. The others would then lack the links that they
+/// need to remove it.
 pub fn linkable(members: impl IntoIterator<Item = Member>) -> Vec<Member> {
     let mut kept: Vec<Member> = Vec::new();
     for member in members {

@@ -1,7 +1,9 @@
-//! [`RosterTask`]: the task that makes the cluster's roster follow one group's membership, and handles joiners.
+//! [`RosterTask`]: the task that makes the cluster's roster follow one group's membership, and handles
+//! joiners.
 //!
-//! The task passes the latest and the committed membership to `Cluster::follow_log`. The cluster links with the nodes
-//! of both, and shows the committed one to its peers. That is how a replica learns of new members and of its own removal.
+//! The task passes the latest and the committed membership to `Cluster::follow_log`. The cluster links with
+//! the nodes of both, and shows the committed one to its peers. That is how a replica learns of new members
+//! and of its own removal.
 //!
 //! The rules for joiners are in [`admission`].
 
@@ -70,7 +72,8 @@ struct RosterSource<Id> {
     overrides: Overrides,
 }
 
-/// Yields a joiner's request once Raft has added the node. If that fails, it drops the request, so the joiner retries.
+/// Yields a joiner's request once Raft has added the node. If that fails, it drops the request, so the joiner
+/// retries.
 type PendingJoin = BoxFuture<'static, Option<JoinRequest>>;
 
 impl<R: LocalRaft> RosterTask<R> {
@@ -181,8 +184,9 @@ impl<R: LocalRaft> RosterTask<R> {
 
     /// Returns the committed roster, or the one from before if this node has been removed and has to stop.
     ///
-    /// The cluster reports `Received::Removed` only when a peer shows a roster that is newer than its own and lacks this
-    /// replica. If a leader that removes itself passed the new roster on, no peer's roster would be newer.
+    /// The cluster reports `Received::Removed` only when a peer shows a roster that is newer than its own and
+    /// lacks this replica. If a leader that removes itself passed the new roster on, no peer's roster
+    /// would be newer.
     fn roster_to_announce(&mut self, source: &RosterSource<R::Id>) -> CommittedRoster {
         let committed = source.committed.roster();
         if source.committed.get(self.raft.id()).is_some() && !source.overrides.outlives_removal {
@@ -191,11 +195,12 @@ impl<R: LocalRaft> RosterTask<R> {
         self.last_roster_with_self.clone().unwrap_or(committed)
     }
 
-    /// Stops a leader that has restarted after removing itself. It has no earlier roster to announce, so its cluster
-    /// would never report the removal.
+    /// Stops a leader that has restarted after removing itself. It has no earlier roster to announce, so its
+    /// cluster would never report the removal.
     fn stop_if_removed_before_restart(&self, state: &RaftState<R::Id>) {
         let id = self.raft.id();
-        // A joiner that replays the log is also absent from the early memberships, but it has never voted for itself.
+        // A joiner that replays the log is also absent from the early memberships, but it has never voted for
+        // itself.
         let has_voted_for_itself = state.vote.as_ref().is_some_and(|vote| vote.candidate == *id);
         let is_settled = state.committed.version > 0 && state.latest.version == state.committed.version;
         if self.last_roster_with_self.is_none() && has_voted_for_itself && is_settled {

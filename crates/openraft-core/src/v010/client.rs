@@ -32,7 +32,8 @@ macro_rules! define_010_client {
         use crate::release::{AppendResponse, AppendResult, WireVoteRequest, append_response};
         use crate::version::Version;
 
-        /// openraft's client for one node of a [`Group`](crate::Group). It holds no connection of its own, so any call can be dropped.
+        /// openraft's client for one node of a [`Group`](crate::Group). It holds no connection of its own, so
+        /// any call can be dropped.
         pub struct Client<C: RaftTypeConfig, S> {
             sender: Sender<C::NodeId>,
             snapshots: Arc<S>,

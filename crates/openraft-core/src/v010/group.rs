@@ -27,10 +27,11 @@ macro_rules! define_010_group {
         $crate::define_group!(InMemory);
 
         impl<D, S> Group<D, S> {
-            /// Spawns the task that passes the peers' RPCs for this group to `raft`. Until then they are refused.
+            /// Spawns the task that passes the peers' RPCs for this group to `raft`. Until then they are
+            /// refused.
             ///
-            /// The task keeps a clone of `raft` until `raft` shuts down, the cluster stops, or another `Raft` is served under
-            /// this group's ID.
+            /// The task keeps a clone of `raft` until `raft` shuts down, the cluster stops, or another `Raft`
+            /// is served under this group's ID.
             $(#[$serve_note])*
             pub fn serve<C, SM>(&self, raft: &Raft<C, SM>)
             where
@@ -45,19 +46,22 @@ macro_rules! define_010_group {
 
             /// Spawns the task that makes the cluster's links follow this group's membership.
             ///
-            /// The cluster links every voter and learner of the effective and the committed membership. While `raft` leads,
-            /// it also adds the replicas that [ask to join](crate::join_as) as learners. Promoting and removing nodes is left
-            /// to the application. The cluster shuts down when a peer shows that this replica has been removed. If a
-            /// leader restarts after removing itself, its cluster shuts down at once, without `Received::Removed`.
+            /// The cluster links every voter and learner of the effective and the committed membership. While
+            /// `raft` leads, it also adds the replicas that [ask to join](crate::join_as) as learners.
+            /// Promoting and removing nodes is left to the application. The cluster shuts down when a peer
+            /// shows that this replica has been removed. If a leader restarts after removing itself, its
+            /// cluster shuts down at once, without `Received::Removed`.
             ///
-            /// While the log is empty, the cluster keeps the links of its configuration, and finds members that have joined since.
+            /// While the log is empty, the cluster keeps the links of its configuration, and finds members
+            /// that have joined since.
             ///
-            /// A voter that gets the log again passes through old memberships, in which it may be a majority by itself. Until it
-            /// has an entry of its leader's term, the task turns its elections off with `Raft::runtime_config`, and
-            /// `Cluster::may_serve` fails. So call this directly after [`serve`](Self::serve).
+            /// A voter that gets the log again passes through old memberships, in which it may be a majority
+            /// by itself. Until it has an entry of its leader's term, the task turns its elections off with
+            /// `Raft::runtime_config`, and `Cluster::may_serve` fails. So call this directly after
+            /// [`serve`](Self::serve).
             ///
-            /// Only one group can drive the roster, and it must contain every replica of the other groups. The task ends
-            /// when `raft` shuts down, the cluster stops, or another group takes over.
+            /// Only one group can drive the roster, and it must contain every replica of the other groups.
+            /// The task ends when `raft` shuts down, the cluster stops, or another group takes over.
             pub fn drive_roster<C, SM>(&self, raft: &Raft<C, SM>)
             where
                 C: $config,
@@ -70,16 +74,17 @@ macro_rules! define_010_group {
 
             /// Checks that an entry with `data` can be replicated. Call it before `Raft::client_write`.
             ///
-            /// openraft appends an entry to the leader's log before it sends it. An entry that cannot be sent then blocks every
-            /// later one. This encodes and decodes `data`, so it costs about as much as sending the entry to two followers.
+            /// openraft appends an entry to the leader's log before it sends it. An entry that cannot be sent
+            /// then blocks every later one. This encodes and decodes `data`, so it costs about as much as
+            /// sending the entry to two followers.
             ///
-            /// The size is compared with this replica's `max_frame_size`, so give all replicas the same. A simulated cluster does
-            /// not show its configuration, so there only the encoding is checked.
+            /// The size is compared with this replica's `max_frame_size`, so give all replicas the same. A
+            /// simulated cluster does not show its configuration, so there only the encoding is checked.
             ///
             /// # Errors
             ///
-            /// Fails if a follower would not decode the same `data` in the network's [`Encoding`](crate::Encoding), or if the
-            /// entry does not fit in a frame.
+            /// Fails if a follower would not decode the same `data` in the network's
+            /// [`Encoding`](crate::Encoding), or if the entry does not fit in a frame.
             pub fn check_entry<C, SM>(&self, raft: &Raft<C, SM>, data: &C::D) -> Result<(), EntryError>
             where
                 C: RaftTypeConfig,

@@ -1,5 +1,6 @@
-//! `Local`: implements `LocalRaft`, through which the rules of membership read and change openraft's `Raft`. A *record* is openraft's
-//! `Node`, and the application's *directory* converts between that and a replica's address.
+//! `Local`: implements `LocalRaft`, through which the rules of membership read and change openraft's `Raft`.
+//! A *record* is openraft's `Node`, and the application's *directory* converts between that and a replica's
+//! address.
 //!
 //! [`mod.rs`](super) says why this file is one macro, and what `crate` and `$crate` mean in it.
 
@@ -136,15 +137,17 @@ macro_rules! define_010_local {
             }
         }
 
-        /// The node `id` has started with an empty log, and asks whether it is new or has lost entries that it once acknowledged. In the second
-        /// case its vote would be unsafe. This answers with what the local `Raft` knows of that node.
+        /// The node `id` has started with an empty log, and asks whether it is new or has lost entries that
+        /// it once acknowledged. In the second case its vote would be unsafe. This answers with what the
+        /// local `Raft` knows of that node.
         pub(crate) async fn answer_empty_log<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
             raft: Raft<C, SM>,
             id: C::NodeId,
         ) -> Result<Answer, Fatal<C>> {
             // This only waits for openraft's task, which answers once its metrics show what the log holds.
             raft.is_initialized().await?;
-            // A deposed leader would not know what the asker has acknowledged to its successor, so a majority must confirm this one.
+            // A deposed leader would not know what the asker has acknowledged to its successor, so a majority
+            // must confirm this one.
             let confirm =
                 async { raft.is_leader() && raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok() };
             let own_log = || PeerLog::ending_at(raft.metrics().borrow_watched().last_log_index);

@@ -1,7 +1,8 @@
-//! The adapter for openraft 0.10, as macros, because this crate cannot depend on its prerelease and on its stable release at once.
+//! The adapter for openraft 0.10, as macros, because this crate cannot depend on its prerelease and on its
+//! stable release at once.
 //!
-//! An adapter expands each macro in the module of that name. In a macro, `crate` means that adapter, `openraft` is the adapter's dependency,
-//! and `$crate` means this crate.
+//! An adapter expands each macro in the module of that name. In a macro, `crate` means that adapter,
+//! `openraft` is the adapter's dependency, and `$crate` means this crate.
 //!
 //! An adapter's module `release` has what differs between the two:
 //!

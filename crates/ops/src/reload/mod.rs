@@ -41,11 +41,11 @@ type FailureHandler = Box<dyn FnMut(&str) + Send>;
 /// Decides when to reload, and reports the results to the metrics, the log and systemd.
 ///
 /// The caller supplies the function that loads and applies the configuration. It runs on the reloader's own
-/// thread, so it may block, and a hanging file system or resolver holds up nothing else. That thread blocks signals.
+/// thread, so it may block, and a hanging file system or resolver holds up nothing else. That thread blocks
+/// signals.
 ///
 /// Create the reloader before loading the configuration for the first time. A SIGHUP or a file change during
 /// startup then causes a reload after [`Self::start`].
-///
 #[doc = include_str!("child_processes.md")]
 ///
 /// # Examples
@@ -90,15 +90,16 @@ impl Reloader {
         }
     }
 
-    /// Also reloads on SIGHUP. `replink reload` sends that signal. So does `replink rotate`, unless the reloader [watches its
-    /// file](Self::on_file_change).
+    /// Also reloads on SIGHUP. `replink reload` sends that signal. So does `replink rotate`, unless the
+    /// reloader [watches its file](Self::on_file_change).
     ///
-    /// **Do not call this if SIGHUP stops your server**, as it does with the feature `termination` of the crate `ctrlc`.
-    /// Your own handlers still run, so a rotation could stop every replica.
+    /// **Do not call this if SIGHUP stops your server**, as it does with the feature `termination` of the
+    /// crate `ctrlc`. Your own handlers still run, so a rotation could stop every replica.
     ///
-    /// If the server blocks the signal, or has another handler, the reloader logs a warning, and `replink rotate` sends
-    /// nothing. That is checked at the start and at each scrape. But handlers that are chained through `signal-hook`, as
-    /// tokio's are, cannot be seen, and they hide one that was installed before them.
+    /// If the server blocks the signal, or has another handler, the reloader logs a warning, and `replink
+    /// rotate` sends nothing. That is checked at the start and at each scrape. But handlers that are
+    /// chained through `signal-hook`, as tokio's are, cannot be seen, and they hide one that was
+    /// installed before them.
     ///
     /// The handler is installed at once, and the signal's default action never again ends the process.
     ///
@@ -124,14 +125,15 @@ impl Reloader {
         Self { is_watching: true, ..self }
     }
 
-    /// Sets how often [`Self::on_file_change`] checks the files. The default is a second, and the minimum is a
-    /// millisecond.
+    /// Sets how often [`Self::on_file_change`] checks the files. The default is a second, and the minimum is
+    /// a millisecond.
     pub fn with_poll_interval(self, interval: Duration) -> Self {
         Self { poll_interval: interval.max(POLL_INTERVAL_MIN), ..self }
     }
 
     /// Names the configuration file, for a server that parses the file itself. The default is
-    /// [`Config::path`](replink_transport::config::Config::path), which `ConfigLoader::build_for_file` sets too.
+    /// [`Config::path`](replink_transport::config::Config::path), which `ConfigLoader::build_for_file` sets
+    /// too.
     pub fn with_file(self, path: impl Into<PathBuf>) -> Self {
         Self { file: Some(path.into()), ..self }
     }
@@ -143,7 +145,8 @@ impl Reloader {
         self
     }
 
-    /// Passes the message of each failed reload to `handler` instead of logging it. If `handler` panics, later reloads still run.
+    /// Passes the message of each failed reload to `handler` instead of logging it. If `handler` panics,
+    /// later reloads still run.
     pub fn with_failure_handler(mut self, handler: impl FnMut(&str) + Send + 'static) -> Self {
         self.reporter.on_failure = Box::new(handler);
         self
@@ -154,12 +157,13 @@ impl Reloader {
     /// `reload` must load the configuration the way startup does, and pass it to [`Handle::reload`]. If it
     /// fails or panics, the reload counts as failed.
     ///
-    /// **The text of its error goes to the log and to systemd's status,** so it must hold no secret. replink's own errors never do. But
-    /// figment, config-rs and `toml` quote the line of a syntax error.
+    /// **The text of its error goes to the log and to systemd's status,** so it must hold no secret.
+    /// replink's own errors never do. But figment, config-rs and `toml` quote the line of a syntax error.
     ///
     /// # Errors
     ///
-    /// Fails if the thread cannot be started, if [`Self::on_file_change`] has no file to watch, or if `monitor` has no node.
+    /// Fails if the thread cannot be started, if [`Self::on_file_change`] has no file to watch, or if
+    /// `monitor` has no node.
     pub fn start(
         self,
         monitor: &Monitor,
@@ -172,8 +176,8 @@ impl Reloader {
         self.spawn(monitor, move || reload(&node))
     }
 
-    /// Like [`Self::start`], for a monitor from [`Monitor::for_endpoint`]. `reload` must pass the configuration to the
-    /// endpoint's own `reload`, and its error must hold no secret.
+    /// Like [`Self::start`], for a monitor from [`Monitor::for_endpoint`]. `reload` must pass the
+    /// configuration to the endpoint's own `reload`, and its error must hold no secret.
     ///
     /// # Errors
     ///
@@ -243,7 +247,8 @@ impl Reloader {
     }
 }
 
-/// Returns the function that describes a reloader at each scrape. The server can install a signal handler at any time.
+/// Returns the function that describes a reloader at each scrape. The server can install a signal handler at
+/// any time.
 fn describe(file: PathBuf, is_watching: bool, trigger: &Trigger) -> Arc<ReloaderFn> {
     let identity = own_identity();
     let sighup = trigger.sighup().cloned();

@@ -64,7 +64,8 @@ impl Requests {
     pub(super) fn wait(&mut self, timeout: Option<Duration>) -> Wake {
         let began = Instant::now();
         loop {
-            // SIGSTOP and SIGCONT interrupt the read whatever the thread's mask, so it gets only the time that is left.
+            // SIGSTOP and SIGCONT interrupt the read whatever the thread's mask, so it gets only the time
+            // that is left.
             let left = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
             if left == Some(Duration::ZERO) {
                 return Wake::TimedOut;

@@ -1,7 +1,7 @@
 //! Detects changes to the configuration and key files by polling their metadata.
 //!
-//! Polling follows symbolic links afresh each time. It therefore sees a write in place, a rename over the file
-//! and Kubernetes' swap of a linked directory alike, on any file system, and it never reads a secret.
+//! Polling follows symbolic links afresh each time. It therefore sees a write in place, a rename over the
+//! file and Kubernetes' swap of a linked directory alike, on any file system, and it never reads a secret.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -19,7 +19,8 @@ fn chain_sighup() {
     signal_hook::flag::register(libc::SIGHUP, Arc::default()).unwrap();
 }
 
-/// Returns whether the metrics invite SIGHUP, for a server that takes these steps `before` and `after` it starts a reloader.
+/// Returns whether the metrics invite SIGHUP, for a server that takes these steps `before` and `after` it
+/// starts a reloader.
 fn invites_sighup(before: &[fn()], after: &[fn()]) -> bool {
     let cluster = Cluster::new(1);
     let server = cluster.start(0);

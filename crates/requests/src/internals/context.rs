@@ -1,4 +1,5 @@
-//! [`Context`]: what every part of the layer may know about its node, and the outputs that they leave for the shell.
+//! [`Context`]: what every part of the layer may know about its node, and the outputs that they leave for the
+//! shell.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -42,7 +43,8 @@ pub(crate) struct Context {
     deferred: Deferred,
     /// No timer expires before this.
     timeout: Option<Instant>,
-    /// Whether `timeout` has moved to an earlier time since the last flush. The shell must then set its timer again.
+    /// Whether `timeout` has moved to an earlier time since the last flush. The shell must then set its
+    /// timer again.
     has_earlier_timeout: bool,
     /// Whether the phase, the roster or a peer's link has changed since the shell last asked.
     has_changed: bool,
@@ -181,7 +183,8 @@ impl Context {
         !self.restricts_commands || self.host.permits(replica, kind.command())
     }
 
-    /// Returns the time up to which the shell has read its sockets. Only a call whose limit ended by then may time out.
+    /// Returns the time up to which the shell has read its sockets. Only a call whose limit ended by then may
+    /// time out.
     #[inline]
     pub(crate) fn input_time(&self, now: Instant) -> Instant {
         self.read_until.map_or(now, |read_until| read_until.min(now))
@@ -243,7 +246,8 @@ impl Context {
         self.unwritten.push_back(link);
     }
 
-    /// Lets the shell drop a payload of the application. The layer never does, because the destructor may call the shell.
+    /// Lets the shell drop a payload of the application. The layer never does, because the destructor may
+    /// call the shell.
     #[inline]
     pub(crate) fn discard(&mut self, payload: Bytes) {
         self.deferred.discard(payload);
@@ -296,7 +300,8 @@ impl Context {
         self.has_earlier_timeout = false;
     }
 
-    /// Clears the timeout if it has passed, and returns whether it has. The timers that remain must then set it again.
+    /// Clears the timeout if it has passed, and returns whether it has. The timers that remain must then set
+    /// it again.
     #[inline]
     pub(crate) fn take_expired_timeout(&mut self, now: Instant) -> bool {
         self.timeout.take_if(|timeout| *timeout <= now).is_some()

@@ -1,5 +1,5 @@
-//! The message layer as a state machine. `Messenger` and `replink_tokio::Cluster` are shells around its [`Layer`].
-//! This module may change in any release.
+//! The message layer as a state machine. `Messenger` and `replink_tokio::Cluster` are shells around its
+//! [`Layer`]. This module may change in any release.
 //!
 //! Each part uses only those below it:
 //!

@@ -180,8 +180,8 @@ impl Answers {
     ///
     /// # Errors
     ///
-    /// Returns the request if the requester accepts no parts ([`IncomingRequest::window`] is 0), if it already has
-    /// a stream, or if the link is at its stream limit.
+    /// Returns the request if the requester accepts no parts ([`IncomingRequest::window`] is 0), if it
+    /// already has a stream, or if the link is at its stream limit.
     pub fn stream(&mut self, request: IncomingRequest) -> Result<StreamId, IncomingRequest> {
         let link = self.current(request.route().link);
         let taken = self.streams.find(link, request.key()).is_some();
@@ -210,7 +210,8 @@ impl Answers {
     /// # Errors
     ///
     /// - [`PartError::Wait`] returns the body if the window or the send queue is full. Retry after
-    ///   [`RequestFrame::More`], or when [`Answers::drained`] or [`Answers::link_renewed`] returns the stream.
+    ///   [`RequestFrame::More`], or when [`Answers::drained`] or [`Answers::link_renewed`] returns the
+    ///   stream.
     /// - [`PartError::Over`] means that the stream has ended.
     /// - [`PartError::Unsendable`] means that the frame is invalid.
     pub fn part(

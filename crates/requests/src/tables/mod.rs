@@ -1,7 +1,7 @@
 //! Two tables that match replies to requests, for programs that cannot use the messenger.
 //!
-//! Use them for links without a node, for requests with your own commands and header fields, or to stream an answer. They
-//! do no I/O and use no clock or threads; frames, links and times are arguments.
+//! Use them for links without a node, for requests with your own commands and header fields, or to stream an
+//! answer. They do no I/O and use no clock or threads; frames, links and times are arguments.
 //!
 //! | Role | Type | Inputs |
 //! |---|---|---|
@@ -83,9 +83,9 @@
 //! # Large answers
 //!
 //! An answer that exceeds one frame, or would delay other traffic, is sent as a *stream* of parts. Request it
-//! on a separate lane (`handle.sender(peer, 1)`) with a window ([`RequestOptions::parts`]). The responder keeps no
-//! more parts in flight than the window and the link's send queue allow, so a stream neither delays other
-//! lanes nor overruns a slow requester.
+//! on a separate lane (`handle.sender(peer, 1)`) with a window ([`RequestOptions::parts`]). The responder
+//! keeps no more parts in flight than the window and the link's send queue allow, so a stream neither delays
+//! other lanes nor overruns a slow requester.
 //!
 //! The requester receives the parts in order, reports each one that it has processed
 //! ([`Requests::consumed`]), and sends the resulting window updates ([`Requests::flush`]). The responder

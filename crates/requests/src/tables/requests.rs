@@ -43,8 +43,8 @@ struct Pending<T> {
     window: u32,
     /// Whether any part has arrived.
     has_begun: bool,
-    /// Wrapping counts of the parts that have arrived, that the caller has consumed, and that a window update
-    /// covers.
+    /// Wrapping counts of the parts that have arrived, that the caller has consumed, and that a window
+    /// update covers.
     received: u32,
     consumed: u32,
     acknowledged: u32,
@@ -152,8 +152,8 @@ impl<T> Requests<T> {
     ///
     /// # Errors
     ///
-    /// Returns and counts an [`Unmatched`] if no request matches. Replies can be late, so this is no reason to
-    /// close the link.
+    /// Returns and counts an [`Unmatched`] if no request matches. Replies can be late, so this is no reason
+    /// to close the link.
     pub fn take(&mut self, route: Route, header: &GenericHeader) -> Result<Reply<'_, T>, Unmatched> {
         let mark = Mark::read(header).filter(|mark| mark.kind <= REFUSED);
         let Some(mark) = mark.filter(|_| self.commands.is_reply(header)) else {
@@ -187,8 +187,8 @@ impl<T> Requests<T> {
         reply.ok_or(Unmatched::Late)
     }
 
-    /// Handles a reply that is [`Foreign`](Unmatched::Foreign) to every table in this process, and so belongs to
-    /// the process before a hand-off.
+    /// Handles a reply that is [`Foreign`](Unmatched::Foreign) to every table in this process, and so belongs
+    /// to the process before a hand-off.
     ///
     /// If it is a part, the next [`Requests::flush`] tells the responder to stop. Otherwise the responder
     /// would keep that stream until the link goes down.

@@ -1,5 +1,5 @@
-//! Messengers on loopback. Each shard has a thread that waits as long as `flush` allows, so a lost wake-up hangs the
-//! test.
+//! Messengers on loopback. Each shard has a thread that waits as long as `flush` allows, so a lost wake-up
+//! hangs the test.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -645,7 +645,8 @@ fn requests_that_were_taken_can_all_be_answered_at_once() {
     });
 }
 
-/// Another task sends after the shard's own task has flushed. The shard must not wait for that flush's timeout.
+/// Another task sends after the shard's own task has flushed. The shard must not wait for that flush's
+/// timeout.
 #[test]
 fn call_after_the_flush_ends_the_wait() {
     with_descriptors(DESCRIPTORS, || {

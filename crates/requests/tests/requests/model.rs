@@ -1,7 +1,7 @@
 //! Compares `Requests` with a naive list-based model under random operations.
 //!
-//! Each request's waiter is its number, so a result shows which request it belongs to. Times are seconds since
-//! the start of the test.
+//! Each request's waiter is its number, so a result shows which request it belongs to. Times are seconds
+//! since the start of the test.
 
 use std::collections::BTreeMap;
 use std::mem;

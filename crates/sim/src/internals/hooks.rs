@@ -1,4 +1,5 @@
-//! The points at which a test can observe the network's traffic, tamper with it, or make the driver misbehave.
+//! The points at which a test can observe the network's traffic, tamper with it, or make the driver
+//! misbehave.
 
 use std::any::Any;
 use std::fmt::Debug;

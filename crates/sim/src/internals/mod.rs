@@ -1,7 +1,7 @@
 //! The scheduler, the simulated network and the driver beneath [`Simulation`](crate::Simulation).
 //!
-//! This module is public only for replink's own simulation, which also attacks the nodes and checks them against the
-//! network's state. It may change in any release.
+//! This module is public only for replink's own simulation, which also attacks the nodes and checks them
+//! against the network's state. It may change in any release.
 
 pub mod driver;
 pub mod hash;

@@ -27,7 +27,8 @@ pub struct Scheduler<T> {
     turns: usize,
 }
 
-/// The tasks that could run, as listed at one instant. Times are in nanoseconds since the start of the simulation.
+/// The tasks that could run, as listed at one instant. Times are in nanoseconds since the start of the
+/// simulation.
 #[derive(Debug)]
 pub struct Agenda<T> {
     now: u64,
@@ -44,10 +45,12 @@ impl<T: Copy + Debug> Scheduler<T> {
         Self { network: network.clone(), agenda, turn_at: 0, turns: 0 }
     }
 
-    /// Returns the next task, and advances the clock to its time. The seed chooses among tasks that are due together.
+    /// Returns the next task, and advances the clock to its time. The seed chooses among tasks that are due
+    /// together.
     ///
-    /// `list` adds all tasks to the agenda. It is called again whenever the clock has advanced, because the network
-    /// may have woken a shard. Returns `None` once the clock has reached `deadline` and no task is due.
+    /// `list` adds all tasks to the agenda. It is called again whenever the clock has advanced, because the
+    /// network may have woken a shard. Returns `None` once the clock has reached `deadline` and no task
+    /// is due.
     ///
     /// # Panics
     ///

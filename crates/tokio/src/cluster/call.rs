@@ -48,16 +48,17 @@ impl<C: Codec> Call<C> {
         Self { class: Class::Bulk, ..self }
     }
 
-    /// Sends the request as urgent. See [`Cluster::send_urgent`](super::Cluster::send_urgent). A reply of up to
-    /// 16 KiB overtakes other traffic too.
+    /// Sends the request as urgent. See [`Cluster::send_urgent`](super::Cluster::send_urgent). A reply of up
+    /// to 16 KiB overtakes other traffic too.
     pub fn urgent(self) -> Self {
         Self { class: Class::Urgent, ..self }
     }
 
     /// Sends the request, and lets the peer answer with [a stream of replies](super::Responder::stream).
     ///
-    /// Like a bulk transfer, the request uses the second lane if there is one, so it may overtake earlier messages.
-    /// It waits while [too many streams](super::ClusterOptions::streams_max) to the peer are open, and later items pass it then.
+    /// Like a bulk transfer, the request uses the second lane if there is one, so it may overtake earlier
+    /// messages. It waits while [too many streams](super::ClusterOptions::streams_max) to the peer are
+    /// open, and later items pass it then.
     ///
     /// # Errors
     ///
@@ -82,7 +83,8 @@ impl<C: Codec> Call<C> {
     ///
     /// # Errors
     ///
-    /// The same as [`stream`](Self::stream), or [`ErrorKind::Unsupported`] if the peer's release cannot read a body.
+    /// The same as [`stream`](Self::stream), or [`ErrorKind::Unsupported`] if the peer's release cannot read
+    /// a body.
     pub async fn push(self) -> Result<BodySender<C>, PeerError> {
         self.open(Mode::Push).await.map(BodySender::new)
     }

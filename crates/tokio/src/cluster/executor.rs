@@ -8,8 +8,8 @@ use replink_transport::internals::start_thread;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-/// A place that is ready to run the task. It is prepared first, so that a successor cannot fail for lack of one
-/// after it has taken the links.
+/// A place that is ready to run the task. It is prepared first, so that a successor cannot fail for lack of
+/// one after it has taken the links.
 pub(super) enum Executor {
     CurrentRuntime,
     /// A thread with a runtime of its own, which waits for the task. It ends if the sender is dropped.

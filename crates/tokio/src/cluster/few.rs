@@ -1,6 +1,7 @@
 //! [`Few`]: a list for the outputs of one change, of which there are rarely more than two.
 
-/// It allocates only for a third value. Unlike a general small vector, it costs a few instructions when it stays empty.
+/// It allocates only for a third value. Unlike a general small vector, it costs a few instructions when it
+/// stays empty.
 pub(super) struct Few<T> {
     first: Option<T>,
     second: Option<T>,

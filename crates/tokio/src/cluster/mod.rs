@@ -4,8 +4,8 @@
 //! Cluster, Call, Responder, Incoming ◄──► Shared (the Layer, under one lock) ◄──► Task ◄──► shard
 //! ```
 //!
-//! The protocol is `replink_requests::internals::Layer`. This module adds only what that state machine lacks: a lock,
-//! wakers, a clock, the codecs, and the task that polls the shard.
+//! The protocol is `replink_requests::internals::Layer`. This module adds only what that state machine lacks:
+//! a lock, wakers, a clock, the codecs, and the task that polls the shard.
 
 mod call;
 mod codec;
@@ -72,7 +72,8 @@ pub use replink_requests::{ErrorKind, PeerError};
 pub use responder::Responder;
 pub use streams::{Body, BodySender, ReplySender, ReplyStream};
 
-/// The longest time that a hand-off waits for congested links to take the items that were accepted during the pause.
+/// The longest time that a hand-off waits for congested links to take the items that were accepted during the
+/// pause.
 #[cfg(target_os = "linux")]
 const HAND_OFF_FLUSH_MAX: Duration = Duration::from_secs(2);
 
@@ -82,27 +83,29 @@ const HAND_OFF_FLUSH_INTERVAL: Duration = Duration::from_millis(1);
 
 /// This replica's connection to the others. Clones refer to the same replica, and work in any task.
 ///
-/// The [`Codec`] sets the types of messages, requests and replies: [`Raw`] for bytes, or `Cbor` or `Postcard` for
-/// serde types.
+/// The [`Codec`] sets the types of messages, requests and replies: [`Raw`] for bytes, or `Cbor` or `Postcard`
+/// for serde types.
 ///
 /// # Delivery
 ///
 /// A peer receives messages and requests at most once, in their [order](#order). If a message is
-/// lost, usually because the link has failed, both ends get [`Received::PeerDown`]. A key rotation loses nothing.
-/// Nothing is queued for a peer that is down: resend what it lacks after [`Received::PeerUp`].
+/// lost, usually because the link has failed, both ends get [`Received::PeerDown`]. A key rotation loses
+/// nothing. Nothing is queued for a peer that is down: resend what it lacks after [`Received::PeerUp`].
 ///
-/// Every queue is bounded, and each peer has its own. The futures are cancel-safe, with three exceptions: a dropped
-/// [`Responder::reply`] fails the request, a dropped [`pause`](Self::pause) leaves the cluster paused, and a dropped
-/// `hand_over` continues.
+/// Every queue is bounded, and each peer has its own. The futures are cancel-safe, with three exceptions: a
+/// dropped [`Responder::reply`] fails the request, a dropped [`pause`](Self::pause) leaves the cluster
+/// paused, and a dropped `hand_over` continues.
 ///
 /// # Order
 ///
-/// A message or request takes its place when its future is first polled, or when [`try_send`](Self::try_send) or
-/// [`broadcast`](Self::broadcast) is called. It keeps that place while it waits, and fails if the link is lost meanwhile.
-/// Urgent items have an order of their own. Bulk transfers and requests with a stream have none.
+/// A message or request takes its place when its future is first polled, or when [`try_send`](Self::try_send)
+/// or [`broadcast`](Self::broadcast) is called. It keeps that place while it waits, and fails if the link is
+/// lost meanwhile. Urgent items have an order of their own. Bulk transfers and requests with a stream have
+/// none.
 ///
-/// Later items wait for a [`send`](Self::send) whose task is late. If it holds them up for a whole second, they pass it,
-/// so that a future that is never polled again cannot stop the link. Its message is still sent when it is polled.
+/// Later items wait for a [`send`](Self::send) whose task is late. If it holds them up for a whole second,
+/// they pass it, so that a future that is never polled again cannot stop the link. Its message is still sent
+/// when it is polled.
 ///
 /// # Examples
 ///
@@ -146,14 +149,14 @@ pub struct PeerInfo {
 pub struct Undelivered {
     /// The peer's replica ID.
     pub peer: ReplicaId,
-    /// The number of accepted messages, requests, replies and parts that the peer has not confirmed. Some of them
-    /// may have arrived.
+    /// The number of accepted messages, requests, replies and parts that the peer has not confirmed. Some of
+    /// them may have arrived.
     pub items: u64,
 }
 
 impl<C: Codec> Cluster<C> {
-    /// Opens this replica's port, and spawns the task that connects to the other replicas. `options` can be just
-    /// the [`ReplicaId`].
+    /// Opens this replica's port, and spawns the task that connects to the other replicas. `options` can be
+    /// just the [`ReplicaId`].
     ///
     /// This does not wait for the peers. The task runs until [`shutdown`](Self::shutdown), or until every
     /// `Cluster` and the [`Incoming`] have been dropped.
@@ -180,8 +183,8 @@ impl<C: Codec> Cluster<C> {
         Ok((cluster, incoming))
     }
 
-    /// Creates a cluster on a node's only shard. The caller must spawn the returned future. `random` must differ
-    /// between the processes that run this replica.
+    /// Creates a cluster on a node's only shard. The caller must spawn the returned future. `random` must
+    /// differ between the processes that run this replica.
     pub(crate) fn from_shard<D: Driver>(
         async_shard: AsyncShard<D>,
         options: ClusterOptions,
@@ -198,8 +201,8 @@ impl<C: Codec> Cluster<C> {
         (Self { shared, guard: Arc::clone(&guard), codec: PhantomData }, Incoming::new(guard), task.run())
     }
 
-    /// Sends a message, waiting while the peer's queue is full. Success means that the message is queued; use a
-    /// request to learn that it has arrived.
+    /// Sends a message, waiting while the peer's queue is full. Success means that the message is queued; use
+    /// a request to learn that it has arrived.
     ///
     /// This method is cancel-safe: the message is sent only if the future completes.
     ///
@@ -217,9 +220,9 @@ impl<C: Codec> Cluster<C> {
 
     /// Sends a large message without delaying small ones. Otherwise like [`send`](Self::send).
     ///
-    /// Bulk transfers are not ordered, either among themselves or with other messages. They use the second lane if
-    /// `cluster.link.lanes` is at least 2, and otherwise go in pieces, between which small messages can pass.
-    /// `cluster.link.bulk_rate` limits their rate.
+    /// Bulk transfers are not ordered, either among themselves or with other messages. They use the second
+    /// lane if `cluster.link.lanes` is at least 2, and otherwise go in pieces, between which small
+    /// messages can pass. `cluster.link.bulk_rate` limits their rate.
     ///
     /// # Errors
     ///
@@ -232,11 +235,12 @@ impl<C: Codec> Cluster<C> {
         self.send_as(Class::Bulk, peer, self.shared.log_if_refused(C::encode_message(message)))
     }
 
-    /// Sends a vote or a heartbeat of at most 16 KiB ahead of other traffic. Otherwise like [`send`](Self::send).
+    /// Sends a vote or a heartbeat of at most 16 KiB ahead of other traffic. Otherwise like
+    /// [`send`](Self::send).
     ///
-    /// Urgent items overtake queued ones at both ends, and keep their order among themselves. They have a window of
-    /// their own, so they arrive even if the peer has stopped taking others. A peer with version 0.1.0
-    /// receives them as ordinary items.
+    /// Urgent items overtake queued ones at both ends, and keep their order among themselves. They have a
+    /// window of their own, so they arrive even if the peer has stopped taking others. A peer with
+    /// version 0.1.0 receives them as ordinary items.
     ///
     /// # Errors
     ///
@@ -307,8 +311,8 @@ impl<C: Codec> Cluster<C> {
         Call::new(Arc::clone(&self.shared), peer, self.shared.log_if_refused(C::encode_request(request)))
     }
 
-    /// Sends a request to every peer in the roster, standbys included, and yields the results as they arrive. To
-    /// commit, wait for a [majority](Replies::majority) of the voters:
+    /// Sends a request to every peer in the roster, standbys included, and yields the results as they arrive.
+    /// To commit, wait for a [majority](Replies::majority) of the voters:
     ///
     /// ```no_run
     /// # use replink_tokio::{Bytes, Cluster};
@@ -359,10 +363,11 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.handle().downcast_ref()
     }
 
-    /// Call this when the configuration file has changed, for example to rotate a key. See [`Handle::reload`].
+    /// Call this when the configuration file has changed, for example to rotate a key. See
+    /// [`Handle::reload`].
     ///
-    /// The members from [`follow_log`](Self::follow_log) or [`set_members`](Self::set_members) replace the roster of
-    /// `config`.
+    /// The members from [`follow_log`](Self::follow_log) or [`set_members`](Self::set_members) replace the
+    /// roster of `config`.
     ///
     /// # Errors
     ///
@@ -371,13 +376,14 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.reload(config).inspect(|()| self.shared.with_time(Layer::refresh))
     }
 
-    /// Call this if the server's replicated log holds the membership, whenever its latest or its committed roster has
-    /// changed. Pass the first rosters to [`ClusterOptions::follow_log`]. See [`Handle::follow_log`].
+    /// Call this if the server's replicated log holds the membership, whenever its latest or its committed
+    /// roster has changed. Pass the first rosters to [`ClusterOptions::follow_log`]. See
+    /// [`Handle::follow_log`].
     ///
-    /// From the first call on, replicas can [join](crate::join()) through this one, and it finds the members that its
-    /// roster lacks. Such a learned member comes up and exchanges messages like any other, but is not in
-    /// [`peers`](Self::peers), broadcasts or majorities. A removed member gets the grace period of
-    /// [`set_members`](Self::set_members).
+    /// From the first call on, replicas can [join](crate::join()) through this one, and it finds the members
+    /// that its roster lacks. Such a learned member comes up and exchanges messages like any other, but
+    /// is not in [`peers`](Self::peers), broadcasts or majorities. A removed member gets the grace period
+    /// of [`set_members`](Self::set_members).
     ///
     /// # Errors
     ///
@@ -388,7 +394,8 @@ impl<C: Codec> Cluster<C> {
         Ok(standing)
     }
 
-    /// Checks that nothing in the membership forbids this replica to serve clients. See [`Handle::may_serve`].
+    /// Checks that nothing in the membership forbids this replica to serve clients. See
+    /// [`Handle::may_serve`].
     ///
     /// # Errors
     ///
@@ -397,8 +404,8 @@ impl<C: Codec> Cluster<C> {
         self.shared.node.may_serve()
     }
 
-    /// Like [`follow_log`](Self::follow_log), but it cannot say that the log is incomplete. [`ClusterOptions::roster`] takes
-    /// the same arguments.
+    /// Like [`follow_log`](Self::follow_log), but it cannot say that the log is incomplete.
+    /// [`ClusterOptions::roster`] takes the same arguments.
     #[doc(hidden)]
     #[deprecated(note = "use `follow_log`, which also knows when the log is incomplete")]
     pub fn set_roster(
@@ -413,12 +420,12 @@ impl<C: Codec> Cluster<C> {
     /// Call this to replace only the roster, if it comes neither from the file nor from a replicated log.
     ///
     /// The roster must have this replica. New members are dialed. The roster stays in force across
-    /// [reloads](Self::reload). Unlike [`follow_log`](Self::follow_log), this lets no replica join, and a replica that
-    /// has missed a change may not find the others.
+    /// [reloads](Self::reload). Unlike [`follow_log`](Self::follow_log), this lets no replica join, and a
+    /// replica that has missed a change may not find the others.
     ///
     /// A removed member still gets what was accepted for it, and the replies to its open requests, for up to
-    /// [`removal_grace`](ClusterOptions::removal_grace). Its new messages and requests are refused meanwhile. Then
-    /// its links close. The same holds for a member that a reload removes.
+    /// [`removal_grace`](ClusterOptions::removal_grace). Its new messages and requests are refused meanwhile.
+    /// Then its links close. The same holds for a member that a reload removes.
     ///
     /// # Errors
     ///
@@ -433,9 +440,10 @@ impl<C: Codec> Cluster<C> {
     /// Drains for at most `grace`, closes the links, and waits until the cluster has stopped.
     ///
     /// The cluster has drained when no request is in flight, and the peers have received everything that was
-    /// accepted for them. [`undelivered`](Self::undelivered) reports the rest. New requests from peers are refused,
-    /// but this replica can still send until the earlier work is done. Keep handling [`Incoming`] meanwhile: the
-    /// requests in it count as in flight. Closing the links takes at most [`Handle::leave_max`] more.
+    /// accepted for them. [`undelivered`](Self::undelivered) reports the rest. New requests from peers are
+    /// refused, but this replica can still send until the earlier work is done. Keep handling
+    /// [`Incoming`] meanwhile: the requests in it count as in flight. Closing the links takes at most
+    /// [`Handle::leave_max`] more.
     ///
     /// The shutdown starts when this is called, and continues if the future is dropped.
     pub fn shutdown(&self, grace: Duration) -> impl Future<Output = ()> + Send + use<'_, C> {
@@ -454,31 +462,35 @@ impl<C: Codec> Cluster<C> {
             .await;
     }
 
-    /// Returns the peers that may lack something after the last drain: a shutdown, a pause, a hand-off, or their
-    /// removal. It is empty if everything was delivered. During a drain, it lists the peers that are behind.
+    /// Returns the peers that may lack something after the last drain: a shutdown, a pause, a hand-off, or
+    /// their removal. It is empty if everything was delivered. During a drain, it lists the peers that
+    /// are behind.
     ///
-    /// A peer with version 0.1.0 confirms nothing. An item for it counts as delivered once the socket has taken it.
+    /// A peer with version 0.1.0 confirms nothing. An item for it counts as delivered once the socket has
+    /// taken it.
     pub fn undelivered(&self) -> Vec<Undelivered> {
         self.shared.with(|state| {
             state.layer.undelivered().map(|(peer, items)| Undelivered { peer, items }).collect()
         })
     }
 
-    /// Prepares for [`hand_over`](Self::hand_over): finishes the work that has begun, for at most `grace`, and then stops
-    /// reading the links. The peers' urgent items keep arriving until just before that, even if one peer is stalled.
+    /// Prepares for [`hand_over`](Self::hand_over): finishes the work that has begun, for at most `grace`,
+    /// and then stops reading the links. The peers' urgent items keep arriving until just before that,
+    /// even if one peer is stalled.
     ///
     /// This replica can still send and reply, with two limits:
     ///
-    /// - A request that it starts meanwhile may get no reply, because the pause does not wait until the cluster is idle.
-    /// - The send queues stop accepting what the hand-off could lose: bulk, and other items for which the peer has granted no
-    ///   credit. A sender then finds its queue full.
+    /// - A request that it starts meanwhile may get no reply, because the pause does not wait until the
+    ///   cluster is idle.
+    /// - The send queues stop accepting what the hand-off could lose: bulk, and other items for which the
+    ///   peer has granted no credit. A sender then finds its queue full.
     ///
-    /// If the application keeps a slow link saturated, let `grace` be three times as long as a full queue takes to leave, or send
-    /// less during the pause.
+    /// If the application keeps a slow link saturated, let `grace` be three times as long as a full queue
+    /// takes to leave, or send less during the pause.
     ///
     /// Everything that arrives after the pause is left for the successor, so this is the time to pass on the
-    /// application's state. Items that are already in [`Incoming`] belong to this process. Heartbeats continue for
-    /// up to [`busy_max`](field@replink_transport::NodeOptions::busy_max).
+    /// application's state. Items that are already in [`Incoming`] belong to this process. Heartbeats
+    /// continue for up to [`busy_max`](field@replink_transport::NodeOptions::busy_max).
     ///
     /// End the pause with `hand_over`, [`resume`](Self::resume) or [`shutdown`](Self::shutdown). Dropping the
     /// future does not end it.
@@ -494,14 +506,14 @@ impl<C: Codec> Cluster<C> {
         self.shared.with_time(Layer::resume);
     }
 
-    /// Passes the listener and the links to the process that starts with [`ClusterOptions::take_over`] at the other
-    /// end of `stream`. The peers see no disconnect. **`stream` must be private, because session keys pass over
-    /// it.**
+    /// Passes the listener and the links to the process that starts with [`ClusterOptions::take_over`] at the
+    /// other end of `stream`. The peers see no disconnect. **`stream` must be private, because session
+    /// keys pass over it.**
     ///
-    /// Unless the cluster is [paused](Self::pause) already, this first pauses it with half of `timeout` as the
-    /// grace period. Requests that are still in flight after the pause fail. Messages that still wait for a slow
-    /// peer are lost: that peer sees a reconnect, and [`undelivered`](Self::undelivered) counts them. Once polled, the
-    /// hand-off continues even if the future is dropped.
+    /// Unless the cluster is [paused](Self::pause) already, this first pauses it with half of `timeout` as
+    /// the grace period. Requests that are still in flight after the pause fail. Messages that still wait
+    /// for a slow peer are lost: that peer sees a reconnect, and [`undelivered`](Self::undelivered)
+    /// counts them. Once polled, the hand-off continues even if the future is dropped.
     ///
     /// # Errors
     ///
@@ -518,8 +530,9 @@ impl<C: Codec> Cluster<C> {
         task.await.unwrap_or(Err(HandOverError::Stopping))
     }
 
-    /// Three steps share `timeout`. The pause gets half, and the flush of the items that were accepted during the pause gets at most
-    /// a quarter. So however slow a peer is, a quarter remains for the transfer, without which the successor has no links.
+    /// Three steps share `timeout`. The pause gets half, and the flush of the items that were accepted during
+    /// the pause gets at most a quarter. So however slow a peer is, a quarter remains for the transfer,
+    /// without which the successor has no links.
     #[cfg(target_os = "linux")]
     async fn pause_and_transfer(
         &self,
@@ -537,7 +550,8 @@ impl<C: Codec> Cluster<C> {
         // The transfer blocks, and the cluster's task must keep writing meanwhile.
         let transfer = tokio::task::spawn_blocking(move || {
             let flush_deadline = Instant::now() + HAND_OFF_FLUSH_MAX.min(timeout / 4);
-            // The layer does not signal that it has finished writing, so this polls. The sleep holds up no task.
+            // The layer does not signal that it has finished writing, so this polls. The sleep holds up no
+            // task.
             while shared.with(|state| state.layer.is_writing()) && Instant::now() < flush_deadline {
                 std::thread::sleep(HAND_OFF_FLUSH_INTERVAL);
             }

@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use replink_transport::Event;
 use replink_transport::membership::{JoinRequest, MembershipEvent};
 
-/// The most joins that wait for `Incoming::recv`. Older ones have timed out, and their joiners have asked again.
+/// The most joins that wait for `Incoming::recv`. Older ones have timed out, and their joiners have asked
+/// again.
 const JOINS_MAX: usize = 8;
 
 pub(super) enum Notice {
@@ -20,7 +21,8 @@ pub(super) struct Notices {
 }
 
 impl Notices {
-    /// Keeps `event` if the application must see it. Returns a join that is too old, to be dropped outside the lock.
+    /// Keeps `event` if the application must see it. Returns a join that is too old, to be dropped outside
+    /// the lock.
     pub(super) fn push(&mut self, event: Event<'_>) -> Option<JoinRequest> {
         match event {
             Event::Join(request) => self.joins.push_back(request),

@@ -40,14 +40,15 @@ impl ClusterOptions {
         NodeOptions::new(replica).into()
     }
 
-    /// Use this in place of [`new`](Self::new) for a replica that has stored its `identity`. Peers now dial it at `address`.
-    /// See [`NodeOptions::from_identity`].
+    /// Use this in place of [`new`](Self::new) for a replica that has stored its `identity`. Peers now dial
+    /// it at `address`. See [`NodeOptions::from_identity`].
     pub fn from_identity(identity: &Identity, address: impl Into<Address>) -> Self {
         NodeOptions::from_identity(identity, address).into()
     }
 
     /// Use this if the server has read its log before the cluster starts. It makes the first call of
-    /// [`Cluster::follow_log`](super::Cluster::follow_log) before the cluster accepts, dials or takes over any link.
+    /// [`Cluster::follow_log`](super::Cluster::follow_log) before the cluster accepts, dials or takes over
+    /// any link.
     pub fn follow_log(self, rosters: LogRosters) -> Self {
         Self { node: self.node.follow_log(rosters), ..self }
     }
@@ -66,14 +67,14 @@ impl ClusterOptions {
         Self { node: self.node.joined_at(version), ..self }
     }
 
-    /// Use this at every start of a replica that has joined, if it stores its [`Joined::roster`](crate::Joined::roster) and
-    /// no [`Identity`]. See [`NodeOptions::joined_in`].
+    /// Use this at every start of a replica that has joined, if it stores its
+    /// [`Joined::roster`](crate::Joined::roster) and no [`Identity`]. See [`NodeOptions::joined_in`].
     pub fn joined_in(self, roster: CommittedRoster) -> Self {
         Self { node: self.node.joined_in(roster), ..self }
     }
 
-    /// Use this if the cluster starts before its log is open, as in a hot upgrade, to pass the members that the previous
-    /// process knew. See [`NodeOptions::roster`].
+    /// Use this if the cluster starts before its log is open, as in a hot upgrade, to pass the members that
+    /// the previous process knew. See [`NodeOptions::roster`].
     pub fn roster(
         self,
         linked: impl IntoIterator<Item: Into<NodeConfig>>,
@@ -88,10 +89,12 @@ impl ClusterOptions {
         self
     }
 
-    /// Fixes how many bytes of messages and requests each peer may send ahead of [`Incoming::recv`]. Bulk transfers
-    /// have a second window of the same size. A peer's throughput is at most one window per round trip.
+    /// Fixes how many bytes of messages and requests each peer may send ahead of [`Incoming::recv`]. Bulk
+    /// transfers have a second window of the same size. A peer's throughput is at most one window per
+    /// round trip.
     ///
-    /// By default the windows start at 8 MiB, and grow up to [`window_max`](Self::window_max) if the path needs it.
+    /// By default the windows start at 8 MiB, and grow up to [`window_max`](Self::window_max) if the path
+    /// needs it.
     ///
     /// [`Incoming::recv`]: super::Incoming::recv
     pub fn receive_window(mut self, bytes: u64) -> Self {
@@ -99,8 +102,8 @@ impl ClusterOptions {
         self
     }
 
-    /// Fixes how many bytes of bulk transfers and streams each peer may have on their way to this replica, if they
-    /// share one lane with small messages. A small message waits behind at most this much.
+    /// Fixes how many bytes of bulk transfers and streams each peer may have on their way to this replica, if
+    /// they share one lane with small messages. A small message waits behind at most this much.
     ///
     /// By default this starts at 512 KiB, and grows to twice bandwidth × round-trip time.
     pub fn bulk_in_flight(mut self, bytes: u64) -> Self {
@@ -108,26 +111,27 @@ impl ClusterOptions {
         self
     }
 
-    /// Sets the size up to which a window grows on a long, fast path while the application keeps up. The default is
-    /// 64 MiB.
+    /// Sets the size up to which a window grows on a long, fast path while the application keeps up. The
+    /// default is 64 MiB.
     ///
-    /// This bounds the memory for each peer. Its unread messages, its unread bulk transfers and all its unread
-    /// streams each take at most this much. Every open stream adds 256 KiB, and each window may be exceeded by one
-    /// payload.
+    /// This bounds the memory for each peer. Its unread messages, its unread bulk transfers and all its
+    /// unread streams each take at most this much. Every open stream adds 256 KiB, and each window may be
+    /// exceeded by one payload.
     pub fn window_max(mut self, bytes: u64) -> Self {
         self.layer.window_max = bytes;
         self
     }
 
-    /// Sets how many of this replica's requests to one peer may have a stream at the same time. Further ones wait.
-    /// The default is 64, which is also the most that a peer with version 0.1.0 gets.
+    /// Sets how many of this replica's requests to one peer may have a stream at the same time. Further ones
+    /// wait. The default is 64, which is also the most that a peer with version 0.1.0 gets.
     pub fn streams_max(mut self, streams: usize) -> Self {
         self.layer.streams_max = streams.max(1);
         self
     }
 
-    /// Sets how long the links of a removed member stay up, to deliver what was accepted for it and to answer its
-    /// open requests. The default is 5 seconds. See [`Cluster::set_members`](super::Cluster::set_members).
+    /// Sets how long the links of a removed member stay up, to deliver what was accepted for it and to answer
+    /// its open requests. The default is 5 seconds. See
+    /// [`Cluster::set_members`](super::Cluster::set_members).
     pub fn removal_grace(mut self, grace: Duration) -> Self {
         self.layer.removal_grace = grace;
         self
@@ -135,9 +139,9 @@ impl ClusterOptions {
 
     /// Runs the cluster's task on a thread of its own, instead of in the caller's runtime.
     ///
-    /// Use this if tasks that send or receive sometimes block their worker, for example in `fsync`. tokio runs a
-    /// task on the worker that has woken it, so the whole replica can stall behind such a task although other
-    /// workers are idle. The price is a switch between threads for each batch of messages.
+    /// Use this if tasks that send or receive sometimes block their worker, for example in `fsync`. tokio
+    /// runs a task on the worker that has woken it, so the whole replica can stall behind such a task
+    /// although other workers are idle. The price is a switch between threads for each batch of messages.
     pub fn own_thread(self) -> Self {
         Self { has_own_thread: true, ..self }
     }
@@ -151,15 +155,16 @@ impl ClusterOptions {
     /// Takes the listener and the links from the process that calls
     /// [`Cluster::hand_over`](super::Cluster::hand_over) at the other end of `stream`, within `timeout`.
     ///
-    /// If the start fails or is cancelled before the transfer of the links has begun, that process keeps running.
+    /// If the start fails or is cancelled before the transfer of the links has begun, that process keeps
+    /// running.
     #[cfg(target_os = "linux")]
     pub fn take_over(self, stream: UnixStream, timeout: Duration) -> Self {
         let layer = Options { is_successor: true, ..self.layer };
         Self { origin: Origin::Predecessor(stream, timeout), layer, ..self }
     }
 
-    /// Calls `hook` with every event of the node, for metrics or logs. It runs on the cluster's task, so it must
-    /// not block.
+    /// Calls `hook` with every event of the node, for metrics or logs. It runs on the cluster's task, so it
+    /// must not block.
     pub fn on_event(self, hook: impl FnMut(&Event<'_>) + Send + 'static) -> Self {
         Self { on_event: Some(Box::new(hook)), ..self }
     }

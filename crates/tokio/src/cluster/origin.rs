@@ -42,7 +42,8 @@ impl Origin {
     }
 }
 
-/// Runs `open` on a new thread. One of tokio's blocking pool would linger, and take a signal that the server blocks after startup.
+/// Runs `open` on a new thread. One of tokio's blocking pool would linger, and take a signal that the server
+/// blocks after startup.
 async fn blocking(
     open: impl FnOnce() -> Result<Node, StartError> + Send + 'static,
 ) -> Result<Node, StartError> {

@@ -1,8 +1,9 @@
 //! [`PartReader`] and [`PartWriter`]: the two ends of any stream, as parts or as bytes.
 //!
-//! A stream's time limit runs only while the application waits for a read or a write. A wait is *tracked* if it has a future of ours, whose drop
-//! tells the layer that the application has given up. A caller of `AsyncRead`, `AsyncWrite` or `Stream` can stop polling without any notice, so its wait is
-//! *untracked*. At the time limit the layer wakes that caller, and fails the stream only if it is then polled again promptly.
+//! A stream's time limit runs only while the application waits for a read or a write. A wait is *tracked* if
+//! it has a future of ours, whose drop tells the layer that the application has given up. A caller of
+//! `AsyncRead`, `AsyncWrite` or `Stream` can stop polling without any notice, so its wait is *untracked*. At
+//! the time limit the layer wakes that caller, and fails the stream only if it is then polled again promptly.
 
 use std::future::poll_fn;
 use std::io;
@@ -69,7 +70,8 @@ impl PartReader {
         }))
     }
 
-    /// Implements `AsyncRead`. An incomplete stream keeps failing, so that it never looks like the end of a file.
+    /// Implements `AsyncRead`. An incomplete stream keeps failing, so that it never looks like the end of a
+    /// file.
     pub(super) fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -174,7 +176,8 @@ impl Drop for PartWriter {
     }
 }
 
-/// Stops the time limit of a stream if a future that waits for it is dropped. Forget it when the wait is over.
+/// Stops the time limit of a stream if a future that waits for it is dropped. Forget it when the wait is
+/// over.
 struct CancelWaitOnDrop<'a> {
     shared: &'a Shared,
     stream: Token,

@@ -6,8 +6,9 @@ use replink_transport::mesh::Role;
 
 /// The voters of the latest roster, and those of the committed one.
 ///
-/// Until a change has committed, some replicas know only the committed voters. If the change adds or removes more than one
-/// voter, they could form a majority that shares no replica with a majority of the latest voters. So both are needed.
+/// Until a change has committed, some replicas know only the committed voters. If the change adds or removes
+/// more than one voter, they could form a majority that shares no replica with a majority of the latest
+/// voters. So both are needed.
 #[derive(Default)]
 pub(super) struct Quorum {
     latest: Voters,

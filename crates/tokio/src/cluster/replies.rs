@@ -24,8 +24,9 @@ use super::{Codec, CodecError, Raw};
 /// One result for each peer, as they arrive. See [`Cluster::request_all`](super::Cluster::request_all).
 /// It is also a [`Stream`].
 ///
-/// The requests are sent when this is first polled. Dropping it cancels those that are left, so stop reading once
-/// you have a quorum. The other peers still receive the request, unless their queue had no capacity for it.
+/// The requests are sent when this is first polled. Dropping it cancels those that are left, so stop reading
+/// once you have a quorum. The other peers still receive the request, unless their queue had no capacity for
+/// it.
 #[must_use = "the requests are sent only when this is polled"]
 pub struct Replies<C: Codec = Raw> {
     shared: Arc<Shared>,
@@ -79,17 +80,19 @@ impl<C: Codec> Replies<C> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// Waits until a majority of the voters has agreed, and returns the replies for which `accepts` returned `true`.
+    /// Waits until a majority of the voters has agreed, and returns the replies for which `accepts` returned
+    /// `true`.
     ///
-    /// This replica counts as agreeing if it is a voter. Standbys get the request too, but their replies are ignored.
-    /// The voters are those of the roster when the requests are sent. Call this instead of [`next`](Self::next): a
-    /// voter whose result has been taken does not count as agreeing.
+    /// This replica counts as agreeing if it is a voter. Standbys get the request too, but their replies are
+    /// ignored. The voters are those of the roster when the requests are sent. Call this instead of
+    /// [`next`](Self::next): a voter whose result has been taken does not count as agreeing.
     ///
-    /// **A follower that lags can miss a request.** Once there is a majority, the requests that still wait for capacity are
-    /// cancelled, and no `PeerDown` reports that. Let followers detect gaps, for example from an entry's index.
+    /// **A follower that lags can miss a request.** Once there is a majority, the requests that still wait
+    /// for capacity are cancelled, and no `PeerDown` reports that. Let followers detect gaps, for example
+    /// from an entry's index.
     ///
-    /// With [`follow_log`](super::Cluster::follow_log), a majority of the committed roster's voters must agree too. So while
-    /// the voters change, the two sides of a partition cannot both have a majority.
+    /// With [`follow_log`](super::Cluster::follow_log), a majority of the committed roster's voters must
+    /// agree too. So while the voters change, the two sides of a partition cannot both have a majority.
     ///
     /// ```no_run
     /// # use replink_tokio::{Bytes, Cluster, NoMajority};

@@ -38,12 +38,14 @@ impl<C: Codec> Responder<C> {
         self.request.peer()
     }
 
-    /// Returns how long the requester will still wait, so that work whose result comes too late can be skipped.
+    /// Returns how long the requester will still wait, so that work whose result comes too late can be
+    /// skipped.
     ///
-    /// The value may be too high, by the time that the request spent in the network. Zero therefore means that the
-    /// requester has given up. A requester that has its quorum may still rely on the request's effect, though.
-    /// Returns `None` if the requester did not say: for a stream, whose time limit starts again with each wait, in the
-    /// first round trip of a link, during this replica's hand-off, or if the requester runs version 0.1.0.
+    /// The value may be too high, by the time that the request spent in the network. Zero therefore means
+    /// that the requester has given up. A requester that has its quorum may still rely on the request's
+    /// effect, though. Returns `None` if the requester did not say: for a stream, whose time limit starts
+    /// again with each wait, in the first round trip of a link, during this replica's hand-off, or if the
+    /// requester runs version 0.1.0.
     pub fn remaining(&self) -> Option<Duration> {
         self.shared.with_time(|layer, now| layer.remaining(self.request, now))
     }
@@ -53,8 +55,8 @@ impl<C: Codec> Responder<C> {
         self.mode == Mode::Stream
     }
 
-    /// Takes the body, if the requester used [`Call::push`](super::Call::push). The requester starts to send it only
-    /// now. Reply after reading it.
+    /// Takes the body, if the requester used [`Call::push`](super::Call::push). The requester starts to send
+    /// it only now. Reply after reading it.
     pub fn body(&mut self) -> Option<Body> {
         if self.mode != Mode::Push {
             return None;
@@ -66,8 +68,8 @@ impl<C: Codec> Responder<C> {
 
     /// Sends the reply. It is sent as a bulk transfer if it exceeds 64 KiB, or 4 KiB for a bulk request.
     ///
-    /// This waits only while the link is congested, and never for the peer's application. If the future is dropped
-    /// before it completes, so is the request.
+    /// This waits only while the link is congested, and never for the peer's application. If the future is
+    /// dropped before it completes, so is the request.
     ///
     /// # Errors
     ///
@@ -90,12 +92,13 @@ impl<C: Codec> Responder<C> {
         }
     }
 
-    /// Starts a reply in several parts, such as the chunks of a snapshot. The parts are sent as bulk transfers.
+    /// Starts a reply in several parts, such as the chunks of a snapshot. The parts are sent as bulk
+    /// transfers.
     ///
     /// # Errors
     ///
-    /// Fails if the link has gone down, or if the requester does not [accept a stream](Self::accepts_stream). The
-    /// request is then dropped.
+    /// Fails if the link has gone down, or if the requester does not [accept a stream](Self::accepts_stream).
+    /// The request is then dropped.
     pub fn stream(mut self) -> Result<ReplySender<C>, PeerError> {
         self.shared.with(|state| state.layer.stream_reply(self.request))?;
         self.refusal = None;

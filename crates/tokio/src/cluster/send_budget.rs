@@ -1,8 +1,9 @@
 //! [`SendBudget`]: makes a task that sends in a loop yield to the runtime's other tasks.
 //!
-//! tokio gives a task 128 units of *cooperative budget* each time it runs. A send to a queue with capacity never waits, so
-//! it must spend some of that budget. One unit for each send would make the task yield after 128 small messages, which costs
-//! more than sending them. Only every eighth send is therefore charged, and the task yields after 1,024.
+//! tokio gives a task 128 units of *cooperative budget* each time it runs. A send to a queue with capacity
+//! never waits, so it must spend some of that budget. One unit for each send would make the task yield after
+//! 128 small messages, which costs more than sending them. Only every eighth send is therefore charged, and
+//! the task yields after 1,024.
 //!
 //! A task that sends large messages also encrypts and writes them, so it pays for their bytes too.
 
@@ -44,7 +45,8 @@ impl SendBudget {
         }
     }
 
-    /// Spends one unit of the current task's budget. If none is left, tokio runs the task again after the others.
+    /// Spends one unit of the current task's budget. If none is left, tokio runs the task again after the
+    /// others.
     #[inline]
     pub(super) fn charge(context: &mut Context<'_>) {
         if let Poll::Ready(unit) = coop::poll_proceed(context) {

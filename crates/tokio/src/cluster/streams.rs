@@ -16,13 +16,14 @@ use super::parts::{PartReader, PartWriter};
 use super::shared::yield_on_error;
 use super::{Codec, Raw};
 
-/// The parts of a streamed reply, in order. See [`Call::stream`](super::Call::stream). It is also a [`Stream`].
+/// The parts of a streamed reply, in order. See [`Call::stream`](super::Call::stream). It is also a
+/// [`Stream`].
 ///
-/// A stream that is incomplete ends with an error. A part that cannot be decoded is an error too, but the stream
-/// continues. Dropping the stream tells the peer to stop.
+/// A stream that is incomplete ends with an error. A part that cannot be decoded is an error too, but the
+/// stream continues. Dropping the stream tells the peer to stop.
 ///
-/// As an [`AsyncRead`], it yields the bytes of the parts without decoding them. That suits a peer that writes to
-/// its [`ReplySender`] as an [`AsyncWrite`].
+/// As an [`AsyncRead`], it yields the bytes of the parts without decoding them. That suits a peer that writes
+/// to its [`ReplySender`] as an [`AsyncWrite`].
 #[must_use = "dropping the stream cancels the request"]
 pub struct ReplyStream<C: Codec = Raw>(PartReader, PhantomData<fn() -> C>);
 
@@ -67,8 +68,8 @@ impl<C: Codec> ReplySender<C> {
     ///
     /// # Errors
     ///
-    /// Fails if the link has gone down, if the requester has dropped its stream, or if the part cannot be sent at
-    /// all.
+    /// Fails if the link has gone down, if the requester has dropped its stream, or if the part cannot be
+    /// sent at all.
     pub fn send(
         &mut self,
         part: &C::Reply,
@@ -97,9 +98,9 @@ impl<C: Codec> ReplySender<C> {
 
 /// The sending end of a request's body. See [`Call::push`](super::Call::push). It is also an [`AsyncWrite`].
 ///
-/// If it is dropped before [`finish`](Self::finish), the request is cancelled, and the peer's [`Body`] ends with
-/// [`ErrorKind::Dropped`]. The request's time limit applies to each wait, and starts again while the peer keeps
-/// reading.
+/// If it is dropped before [`finish`](Self::finish), the request is cancelled, and the peer's [`Body`] ends
+/// with [`ErrorKind::Dropped`]. The request's time limit applies to each wait, and starts again while the
+/// peer keeps reading.
 #[must_use = "dropping the sender cancels the request"]
 pub struct BodySender<C: Codec = Raw>(PartWriter, PhantomData<fn() -> C>);
 
@@ -108,14 +109,16 @@ impl<C: Codec> BodySender<C> {
         Self(PartWriter::new(conversation), PhantomData)
     }
 
-    /// Sends the next part. This waits until the peer reads the body, and while it has not read a whole window.
+    /// Sends the next part. This waits until the peer reads the body, and while it has not read a whole
+    /// window.
     ///
     /// This method is cancel-safe: the part is sent only if the future completes.
     ///
     /// # Errors
     ///
-    /// Fails if the request has failed, or if the part does not fit in a frame. [`ErrorKind::StreamClosed`] means
-    /// that the peer has stopped reading or has replied already; [`finish`](Self::finish) then returns its reply.
+    /// Fails if the request has failed, or if the part does not fit in a frame. [`ErrorKind::StreamClosed`]
+    /// means that the peer has stopped reading or has replied already; [`finish`](Self::finish) then
+    /// returns its reply.
     pub async fn send(&mut self, part: &Bytes) -> Result<(), PeerError> {
         self.0.write(Some(part)).await
     }
@@ -142,8 +145,8 @@ impl<C: Codec> BodySender<C> {
     }
 }
 
-/// The body of a request, in the parts in which it was sent. See [`Responder::body`](super::Responder::body). It is
-/// also a [`Stream`] and an [`AsyncRead`].
+/// The body of a request, in the parts in which it was sent. See [`Responder::body`](super::Responder::body).
+/// It is also a [`Stream`] and an [`AsyncRead`].
 ///
 /// A body that is incomplete ends with an error. Dropping it tells the peer to stop, and so does the reply.
 #[must_use = "dropping the body tells the peer to stop sending it"]
@@ -168,7 +171,8 @@ impl Stream for Body {
     }
 }
 
-/// Implements `Debug`, and `AsyncRead` or `AsyncWrite`, through the reader or writer in the type's first field.
+/// Implements `Debug`, and `AsyncRead` or `AsyncWrite`, through the reader or writer in the type's first
+/// field.
 macro_rules! forward {
     (debug $name:ident $(<$codec:ident>)?) => {
         impl$(<$codec: Codec>)? fmt::Debug for $name$(<$codec>)? {

@@ -18,19 +18,21 @@ use super::shared::Shared;
 use crate::AsyncShard;
 use crate::alarm::Alarm;
 
-/// The time between two polls during a pause or a hand-off. Input is left unread then, so the shard cannot tell when
-/// it has other work.
+/// The time between two polls during a pause or a hand-off. Input is left unread then, so the shard cannot
+/// tell when it has other work.
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The bytes after which the task lets the application run. The application then takes the payloads while they are in the cache,
-/// and the allocator reuses their memory. Reading a whole window at once takes three times the CPU.
+/// The bytes after which the task lets the application run. The application then takes the payloads while
+/// they are in the cache, and the allocator reuses their memory. Reading a whole window at once takes three
+/// times the CPU.
 const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
 
-/// How many times larger a batch may be if its bodies come from the link's pool, which keeps their memory in any case. Each
-/// yield wakes another worker of a multi-thread runtime.
+/// How many times larger a batch may be if its bodies come from the link's pool, which keeps their memory in
+/// any case. Each yield wakes another worker of a multi-thread runtime.
 const POOLED_BATCH_FACTOR: usize = 4;
 
-/// How late the task must run before it assumes that its thread was blocked, and that replies wait in the sockets.
+/// How late the task must run before it assumes that its thread was blocked, and that replies wait in the
+/// sockets.
 const BLOCKED_AFTER: Duration = Duration::from_millis(10);
 
 /// How long the task then reads before it lets requests time out.
@@ -94,7 +96,8 @@ async fn step<D: Driver>(
     }
     let mut has_flushed = false;
     poll_fn(|context| {
-        // A socket's wake-up goes straight to its input. The next step flushes whatever has changed meanwhile.
+        // A socket's wake-up goes straight to its input. The next step flushes whatever has changed
+        // meanwhile.
         if std::mem::replace(&mut has_flushed, true)
             && flusher.phase == Phase::Running
             && shard.has_ready_sockets()
@@ -240,7 +243,8 @@ impl<D: Driver> Drop for Task<D> {
     }
 }
 
-/// Lets the tasks that are ready run first. Unlike tokio's `yield_now`, it does not wait for a poll of the sockets.
+/// Lets the tasks that are ready run first. Unlike tokio's `yield_now`, it does not wait for a poll of the
+/// sockets.
 async fn yield_to_ready_tasks() {
     let mut has_yielded = false;
     poll_fn(|context| {

@@ -1,7 +1,9 @@
-//! Watches how a type reads its data: [`Decoded`] takes notes for the sender, and [`Exact`] finds leftovers for the receiver.
+//! Watches how a type reads its data: [`Decoded`] takes notes for the sender, and [`Exact`] finds leftovers
+//! for the receiver.
 //!
-//! Most types tell the format what they expect next. Tagged and untagged enums and flattened structs look at the data to
-//! decide. To see that at any depth, [`Watch`] wraps each object through which serde reaches a nested value.
+//! Most types tell the format what they expect next. Tagged and untagged enums and flattened structs look at
+//! the data to decide. To see that at any depth, [`Watch`] wraps each object through which serde reaches a
+//! nested value.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -15,7 +17,8 @@ use serde::de::{
 #[derive(Debug)]
 pub struct Decoded<T> {
     pub(super) value: T,
-    /// Whether `T` has let the data decide what it reads. Another value of the same shape may then decode differently.
+    /// Whether `T` has let the data decide what it reads. Another value of the same shape may then decode
+    /// differently.
     pub(crate) depends_on_content: bool,
     /// The fields that `T` has asked for, in order. The list is incomplete if `depends_on_content` is set.
     pub(super) fields: Vec<Field>,
@@ -29,7 +32,8 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {
     }
 }
 
-/// A `T` that has read each list to its end. The format must tell how many elements of a list are left, as CBOR does.
+/// A `T` that has read each list to its end. The format must tell how many elements of a list are left, as
+/// CBOR does.
 ///
 /// ciborium drops the rest of a byte string in silence if an array or a tuple takes only its first bytes.
 #[derive(Debug)]
@@ -54,7 +58,8 @@ pub(super) struct Field {
 impl Field {
     /// Returns whether this can be the field that was written at `position` as `name`.
     pub(super) fn matches(self, position: usize, name: Option<&str>) -> bool {
-        // Aliases and omitted fields put a name later in `names`. Only a field that has changed its place comes earlier.
+        // Aliases and omitted fields put a name later in `names`. Only a field that has changed its place
+        // comes earlier.
         let is_declared = |name| self.names.iter().skip(position).any(|&declared| declared == name);
         position == self.position && name.is_none_or(is_declared)
     }
@@ -107,7 +112,8 @@ impl Observer for NoLeftovers {
 struct Watch<O, T> {
     inner: T,
     observer: O,
-    /// What `inner` reads next, if it belongs to a struct, a tuple or an enum. Lists and maps have no fields.
+    /// What `inner` reads next, if it belongs to a struct, a tuple or an enum. Lists and maps have no
+    /// fields.
     next_field: Option<Field>,
 }
 
@@ -139,8 +145,8 @@ macro_rules! forward_leaves {
     )*};
 }
 
-/// Forwards the methods for values that contain others, and watches their visitors. After the arrow come the names of the
-/// fields, or `None` for a value without fields.
+/// Forwards the methods for values that contain others, and watches their visitors. After the arrow come the
+/// names of the fields, or `None` for a value without fields.
 macro_rules! forward_containers {
     ($($method:ident($($argument:ident: $type:ty),*) => $names:expr,)*) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Self::Error> {
@@ -164,8 +170,8 @@ impl<'de, O: Observer, D: Deserializer<'de>> Deserializer<'de> for Watch<O, D> {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        // The names of ordinary fields and variants bypass this. A struct with a flattened part is a map, and its keys decide
-        // where each value goes. They are text, which no shape includes.
+        // The names of ordinary fields and variants bypass this. A struct with a flattened part is a map, and
+        // its keys decide where each value goes. They are text, which no shape includes.
         self.observer.note_dependence_on_content();
         self.inner.deserialize_identifier(visitor)
     }
@@ -214,7 +220,8 @@ impl<'de, O: Observer, D: Deserializer<'de>> Deserializer<'de> for Watch<O, D> {
     }
 }
 
-/// The visitor of a type that has asked for bytes. ciborium also passes it a list, which it may read in another way.
+/// The visitor of a type that has asked for bytes. ciborium also passes it a list, which it may read in
+/// another way.
 struct WatchBytes<O, V> {
     inner: V,
     observer: O,
@@ -299,7 +306,8 @@ impl<'de, O: Observer, A: SeqAccess<'de>> SeqAccess<'de> for Watch<O, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        // A field also counts if it turns out to be missing, because a later one has then taken the place of the omitted one.
+        // A field also counts if it turns out to be missing, because a later one has then taken the place of
+        // the omitted one.
         self.record_field();
         self.inner.next_element_seed(Watch::new(seed, self.observer))
     }

@@ -1,13 +1,15 @@
 //! Hashes of a value as serde sees it, which compare values without `PartialEq`.
 //!
-//! A digest keeps the differences that a format may lose, such as `Some(None)` against `None`, or `1u8` against `1u64`. It
-//! ignores the order within sequences and maps: no format changes that, but a decoded `HashMap` has its own. The hash is
-//! not cryptographic, because it only compares the application's own values.
+//! A digest keeps the differences that a format may lose, such as `Some(None)` against `None`, or `1u8`
+//! against `1u64`. It ignores the order within sequences and maps: no format changes that, but a decoded
+//! `HashMap` has its own. The hash is not cryptographic, because it only compares the application's own
+//! values.
 //!
-//! The *content* digest covers all of a value. A *shape* leaves out the numbers, text and bytes. A value has one shape for
-//! its outer structure, and one for each element of its sequences and maps, which includes where that collection is.
-//! `Append { term, commands: vec![Put(1), Get(2), Put(3)] }` has three: "an `Append` with some commands", "a `Put` among
-//! its commands" and "a `Get` among its commands". So a type with 30 commands has about 30 shapes, however they are batched.
+//! The *content* digest covers all of a value. A *shape* leaves out the numbers, text and bytes. A value has
+//! one shape for its outer structure, and one for each element of its sequences and maps, which includes
+//! where that collection is. `Append { term, commands: vec![Put(1), Get(2), Put(3)] }` has three: "an
+//! `Append` with some commands", "a `Put` among its commands" and "a `Get` among its commands". So a type
+//! with 30 commands has about 30 shapes, however they are batched.
 
 use std::hash::{BuildHasher, Hash};
 
@@ -39,7 +41,8 @@ pub(super) fn of_content(value: &impl Serialize) -> Result<u64, Error> {
     Walk::new().digest::<true>(value)
 }
 
-/// Like [`of_content`], but ignores the order of the bytes within each string. It is much slower for long strings.
+/// Like [`of_content`], but ignores the order of the bytes within each string. It is much slower for long
+/// strings.
 pub(super) fn of_unordered_content(value: &impl Serialize) -> Result<u64, Error> {
     Walk { ignores_text_order: true, ..Walk::new() }.digest::<true>(value)
 }
@@ -53,8 +56,8 @@ pub(super) fn for_each_shape(value: &impl Serialize, on_shape: impl Fn(u64)) -> 
 
 /// Calls `on_field` for each field that `value` writes, at any depth and in the order of the encoding.
 ///
-/// It gets the number of fields that the same struct or tuple has written before, and the field's name if it has one. The
-/// name of a variant counts as a first field.
+/// It gets the number of fields that the same struct or tuple has written before, and the field's name if it
+/// has one. The name of a variant counts as a first field.
 pub(super) fn for_each_field(
     value: &impl Serialize,
     on_field: impl Fn(usize, Option<&'static str>),
@@ -100,8 +103,8 @@ impl Kind {
 
 /// Adds `word` to `state`.
 ///
-/// Content digests are summed, so they need the thorough finalizer of `SplitMix64`. Shapes are hashed for every send and only
-/// compared, so they get one wide multiplication.
+/// Content digests are summed, so they need the thorough finalizer of `SplitMix64`. Shapes are hashed for
+/// every send and only compared, so they get one wide multiplication.
 #[inline]
 #[expect(clippy::cast_possible_truncation, reason = "both halves of the product are used")]
 fn mix<const CONTENT: bool>(state: u64, word: u64) -> u64 {
@@ -115,8 +118,8 @@ fn mix<const CONTENT: bool>(state: u64, word: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
-/// Hashes the text of a name, and not its address. The compiler may give each copy of an inlined `serialize` its own copy of
-/// a name, and a shape that one of them has stored would then be unknown to the other.
+/// Hashes the text of a name, and not its address. The compiler may give each copy of an inlined `serialize`
+/// its own copy of a name, and a shape that one of them has stored would then be unknown to the other.
 #[inline]
 fn hash_name(name: &str) -> u64 {
     FxBuildHasher.hash_one(name)

@@ -1,14 +1,17 @@
 //! The sender's check that an encoded value decodes to the same value.
 //!
-//! A format cannot carry every serde type. CBOR has one `null` for both `None` and `Some(None)`, and postcard cannot tell
-//! that a field was skipped. An untagged enum decodes to the first variant that fits. Some of these faults cannot be seen
-//! while encoding, so the sender decodes its own payload and compares the [digests](digest) of the two values.
+//! A format cannot carry every serde type. CBOR has one `null` for both `None` and `Some(None)`, and postcard
+//! cannot tell that a field was skipped. An untagged enum decodes to the first variant that fits. Some of
+//! these faults cannot be seen while encoding, so the sender decodes its own payload and compares the
+//! [digests](digest) of the two values.
 //!
-//! That costs several times as much as encoding. But for most types the result depends only on the value's *shapes*: its
-//! variants, fields and options, without the numbers and the text. So each thread remembers the shapes that have passed.
+//! That costs several times as much as encoding. But for most types the result depends only on the value's
+//! *shapes*: its variants, fields and options, without the numbers and the text. So each thread remembers the
+//! shapes that have passed.
 //!
-//! One value speaks for its shapes only if the decoder has read exactly the fields that were written, and has named the type
-//! of each. Any other value may have passed by chance, for example because two fields that swap places were equal.
+//! One value speaks for its shapes only if the decoder has read exactly the fields that were written, and has
+//! named the type of each. Any other value may have passed by chance, for example because two fields that
+//! swap places were equal.
 
 use std::any::{TypeId, type_name};
 use std::cell::{Cell, RefCell};
@@ -60,7 +63,8 @@ impl From<serde::de::value::Error> for Changed {
     }
 }
 
-/// Checks that `decode`, which reads the encoding of `value` in `format`, returns the same value. Returns that copy.
+/// Checks that `decode`, which reads the encoding of `value` in `format`, returns the same value. Returns
+/// that copy.
 ///
 /// # Errors
 ///
@@ -79,8 +83,8 @@ pub fn check_round_trip<T: Serialize, E: Display>(
 
 /// Like [`check_round_trip`], but skips `decode` if every shape of `value` has passed before.
 ///
-/// This finds what the format loses. It can miss what a hand-written `Serialize` or `Deserialize` does to a number or
-/// a string.
+/// This finds what the format loses. It can miss what a hand-written `Serialize` or `Deserialize` does to a
+/// number or a string.
 ///
 /// # Errors
 ///
@@ -108,8 +112,8 @@ pub(super) fn check_unknown<T: Serialize + 'static, E: Display>(
     if copy.depends_on_content || !has_same_fields(value, &copy.fields)? {
         return if is_equal(value, &copy.value)? { Ok(false) } else { Err(Changed::different::<T>(format)) };
     }
-    // A format keeps every number and string that is read with its own type and into its own field. So any difference in
-    // content comes from the type's own code, which may read a clock or an atomic counter.
+    // A format keeps every number and string that is read with its own type and into its own field. So any
+    // difference in content comes from the type's own code, which may read a clock or an atomic counter.
     if shapes_of(value)? != shapes_of(&copy.value)? {
         return Err(Changed::different::<T>(format));
     }
@@ -130,8 +134,8 @@ fn has_same_fields(value: &impl Serialize, read: &[Field]) -> Result<bool, Chang
 
 /// Returns whether two values have the same content.
 ///
-/// A type may write a `HashMap` as text, and the decoded map then has another order. No format reorders the bytes of a
-/// string, so such a difference is not a change.
+/// A type may write a `HashMap` as text, and the decoded map then has another order. No format reorders the
+/// bytes of a string, so such a difference is not a change.
 pub(super) fn is_equal<T: Serialize>(value: &T, copy: &T) -> Result<bool, Changed> {
     Ok(digest::of_content(value)? == digest::of_content(copy)?
         || digest::of_unordered_content(value)? == digest::of_unordered_content(copy)?)

@@ -14,10 +14,11 @@ use thiserror::Error;
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum LinkEnd {
-    /// The peer said goodbye with this reason (section 4). Some reasons blame this end; see [`LinkEnd::is_graceful`].
+    /// The peer said goodbye with this reason (section 4). Some reasons blame this end; see
+    /// [`LinkEnd::is_graceful`].
     ///
-    /// All of its frames were delivered. The peer's stream has ended too, or `heartbeat_timeout` has passed, so
-    /// dropping the link now discards no data in flight.
+    /// All of its frames were delivered. The peer's stream has ended too, or `heartbeat_timeout` has passed,
+    /// so dropping the link now discards no data in flight.
     #[error("peer left: {0}")]
     Left(GoodbyeReason),
     /// The connection ended without a goodbye, so the peer counts as lost (section 4). Version 1 peers always
@@ -46,9 +47,11 @@ pub enum LinkEnd {
 }
 
 impl LinkEnd {
-    /// Returns whether the peer has left with a goodbye that reports no fault ([C-3](crate::transport::protocol#c-3)).
+    /// Returns whether the peer has left with a goodbye that reports no fault
+    /// ([C-3](crate::transport::protocol#c-3)).
     ///
-    /// After a goodbye such as `frame_too_large`, the peer has discarded a frame of this end and all that followed it.
+    /// After a goodbye such as `frame_too_large`, the peer has discarded a frame of this end and all that
+    /// followed it.
     pub fn is_graceful(&self) -> bool {
         matches!(self, Self::Left(reason) if live::LinkEnd::Left(*reason).is_graceful())
     }

@@ -1,8 +1,9 @@
 //! [`TimeBudget`]: makes a task that keeps the thread between two calls of a link yield to the runtime.
 //!
-//! tokio gives a task 128 units of *cooperative budget* each time it runs, and charges it for I/O. A buffered frame, a queue
-//! with room and an ended link need no I/O. A task that computes between such calls could therefore keep the thread for
-//! seconds, and the peers of the thread's other links would hear nothing. So the link also charges for time.
+//! tokio gives a task 128 units of *cooperative budget* each time it runs, and charges it for I/O. A buffered
+//! frame, a queue with room and an ended link need no I/O. A task that computes between such calls could
+//! therefore keep the thread for seconds, and the peers of the thread's other links would hear nothing. So
+//! the link also charges for time.
 
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -16,8 +17,8 @@ const FREE_CALLS: u8 = 3;
 /// The time after which a task is charged.
 const PERIOD: Duration = Duration::from_millis(1);
 
-/// Just over half a budget. The task may have yielded during the period, and then has a new one. So one charge makes no task
-/// yield, and two in a row do.
+/// Just over half a budget. The task may have yielded during the period, and then has a new one. So one
+/// charge makes no task yield, and two in a row do.
 const UNITS_PER_PERIOD: u8 = 65;
 
 /// Counts the calls of one direction of a link that have a result without waiting.

@@ -16,7 +16,8 @@ use tokio::runtime::Builder;
 /// Without heartbeats, the timeout limits only the close.
 const LINK: &str = "lanes = 2\nheartbeat_interval = \"0s\"\nheartbeat_timeout = \"300ms\"\n";
 
-/// Shuts a node down while its shard 1 blocks, and its peer has sent `frames` to that shard. Returns the reason that this shard reports.
+/// Shuts a node down while its shard 1 blocks, and its peer has sent `frames` to that shard. Returns the
+/// reason that this shard reports.
 fn reason_of_blocked_shard(frames: u32) -> DownReason {
     let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
     let fixture = ClusterFixture::new(2, "");

@@ -15,7 +15,8 @@ use crate::support::run;
 /// A time limit that a passing test never reaches.
 const LONG: Duration = Duration::from_secs(3600);
 
-/// Sends the shard's index when a peer comes up, and for each message. Stops the node when the peer goes down.
+/// Sends the shard's index when a peer comes up, and for each message. Stops the node when the peer goes
+/// down.
 fn name_shard(mut shard: Shard) {
     let mut messenger = Messenger::new(&mut shard);
     let index = Bytes::from(shard.index().to_string());
@@ -34,8 +35,8 @@ fn name_shard(mut shard: Shard) {
     }
 }
 
-/// Echoes requests, and refuses empty ones. Sends each message back as a request, and broadcasts its reply. An empty
-/// message stops the node.
+/// Echoes requests, and refuses empty ones. Sends each message back as a request, and broadcasts its reply.
+/// An empty message stops the node.
 fn mirror(mut shard: Shard) {
     let mut messenger = Messenger::new(&mut shard);
     while !shard.is_stopped() {

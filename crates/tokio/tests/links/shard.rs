@@ -424,7 +424,8 @@ fn links_work_while_the_runtimes_clock_is_paused() {
     });
 }
 
-/// Released programs name `AsyncShard` without a type parameter. This fails to compile if their uses of it would.
+/// Released programs name `AsyncShard` without a type parameter. This fails to compile if their uses of it
+/// would.
 #[test]
 fn released_signatures_hold_for_the_default_driver() {
     use replink_tokio::{AsyncShard, RuntimeDriver};

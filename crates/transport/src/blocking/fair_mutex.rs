@@ -8,7 +8,8 @@ use std::thread;
 /// The number of threads that can wait before an unlock wakes more than one of them.
 const CONDVARS: usize = 128;
 
-/// A mutex without starvation. With that of `std`, a thread that unlocks and locks again usually beats all waiting ones.
+/// A mutex without starvation. With that of `std`, a thread that unlocks and locks again usually beats all
+/// waiting ones.
 pub(super) struct FairMutex<T> {
     tickets: Mutex<Tickets>,
     /// A thread waits on the one that [belongs to its ticket](Self::condvar).
@@ -71,7 +72,8 @@ impl<T> Drop for Turn<'_, T> {
         // Notifying costs a system call, even if no thread waits.
         if is_awaited {
             self.0.condvar(next).notify_all();
-            // If this thread went on and took another ticket, the queue would never empty, and every lock would cost a sleep.
+            // If this thread went on and took another ticket, the queue would never empty, and every lock
+            // would cost a sleep.
             thread::yield_now();
         }
     }

@@ -75,8 +75,8 @@ pub(crate) fn connect_until(address: SocketAddr, endpoint: &Endpoint, until: Ins
 
 /// Runs the dialer's side of the handshake on a link that is already connected, before `deadline`.
 ///
-/// One connection can offer only one key. If the peer refuses it, connect and call again with the same `endpoint`: that
-/// call [falls back](Dialing::on) as [`connect`] would have.
+/// One connection can offer only one key. If the peer refuses it, connect and call again with the same
+/// `endpoint`: that call [falls back](Dialing::on) as [`connect`] would have.
 ///
 /// # Errors
 ///
@@ -118,9 +118,9 @@ fn finish_dial(
 
 /// Runs the acceptor's side of the handshake on an accepted connection, before `deadline`.
 ///
-/// An endpoint from `Config::endpoint` also applies the limits of `[cluster.auth]`. A connection is closed unread if
-/// it is outside `allow`, or if the concurrent calls exceed `max_pending` or `max_pending_per_address`. The handshake
-/// ends after `handshake_timeout`, even if `deadline` is later.
+/// An endpoint from `Config::endpoint` also applies the limits of `[cluster.auth]`. A connection is closed
+/// unread if it is outside `allow`, or if the concurrent calls exceed `max_pending` or
+/// `max_pending_per_address`. The handshake ends after `handshake_timeout`, even if `deadline` is later.
 ///
 /// The caller decides which lanes are valid. A link on [`PROBE_LANE`](crate::mesh::PROBE_LANE) is a probe:
 /// answer its ping, and do not let it replace another link.

@@ -1,8 +1,9 @@
 //! A blocking link that keeps itself alive.
 //!
-//! Three threads use a link: the caller's receiver, the caller's sender, and the *keeper*, which writes the control
-//! frames that no sender takes along. Writing holds `Shared::writer`, for as long as the peer takes. The receiver only
-//! ever takes `Shared::rules`. That lock is never held during I/O, so the receiver never waits for a write.
+//! Three threads use a link: the caller's receiver, the caller's sender, and the *keeper*, which writes the
+//! control frames that no sender takes along. Writing holds `Shared::writer`, for as long as the peer takes.
+//! The receiver only ever takes `Shared::rules`. That lock is never held during I/O, so the receiver never
+//! waits for a write.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -27,10 +28,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Splits an authenticated link like [`open`], and starts a thread that keeps it alive.
 ///
 /// The link pings at the heartbeat of `endpoint`, answers pings, and exchanges goodbyes. It reads only during
-/// [`LiveReceiver::receive`], so keep a thread in that call. The thread takes no signals, and ends with the link.
+/// [`LiveReceiver::receive`], so keep a thread in that call. The thread takes no signals, and ends with the
+/// link.
 ///
-/// **Write only through the [`LiveSender`]**, even if the link is not sealed. The thread may write a ping at any moment,
-/// which would land inside a frame that a duplicate of the socket is writing. For such writes, use [`open`].
+/// **Write only through the [`LiveSender`]**, even if the link is not sealed. The thread may write a ping at
+/// any moment, which would land inside a frame that a duplicate of the socket is writing. For such writes,
+/// use [`open`].
 ///
 /// # Errors
 ///
@@ -57,7 +60,8 @@ pub struct LiveSender(Arc<Shared>);
 
 /// The receiving half of a link from [`keep_alive`].
 ///
-/// Dropping it ends the link at once. For a graceful close, call [`LiveSender::leave`] and receive until the link ends.
+/// Dropping it ends the link at once. For a graceful close, call [`LiveSender::leave`] and receive until the
+/// link ends.
 #[derive(Debug)]
 pub struct LiveReceiver {
     shared: Arc<Shared>,
@@ -74,19 +78,21 @@ struct Shared {
 }
 
 impl LiveSender {
-    /// Sends a frame, and returns once the socket has accepted all of it. Threads get their turns in order of arrival.
+    /// Sends a frame, and returns once the socket has accepted all of it. Threads get their turns in order of
+    /// arrival.
     ///
     /// This waits for as long as the peer does not read and its host still acknowledges. Only a
-    /// [`receive`](LiveReceiver::receive) notices a silent peer, and ends the wait. So if the peer may be hung, or may be
-    /// waiting in a send of its own, receive on another thread meanwhile.
+    /// [`receive`](LiveReceiver::receive) notices a silent peer, and ends the wait. So if the peer may be
+    /// hung, or may be waiting in a send of its own, receive on another thread meanwhile.
     ///
     /// # Errors
     ///
-    /// [`SendFailure::Refused`] returns a frame that is invalid, or that a closing link no longer accepts. After
-    /// [`SendFailure::Io`], the frame may be lost, and the receiver learns how the link has ended.
+    /// [`SendFailure::Refused`] returns a frame that is invalid, or that a closing link no longer accepts.
+    /// After [`SendFailure::Io`], the frame may be lost, and the receiver learns how the link has ended.
     pub fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
         let mut writer = self.0.writer.lock();
-        // Only a holder of `writer` queues the goodbye, so this frame precedes it even if a close begins right now.
+        // Only a holder of `writer` queues the goodbye, so this frame precedes it even if a close begins
+        // right now.
         let refusal = lock(&self.0.rules).refusal();
         if let Some(cause) = refusal {
             return Err(SendError::new(*header, body.into(), cause).into());
@@ -95,14 +101,15 @@ impl LiveSender {
         Ok(self.0.write(&mut writer)?)
     }
 
-    /// Begins a graceful close ([C-3](crate::protocol#c-3)), and does not wait for it. The peer's frames keep arriving
-    /// until its own goodbye, for at most `heartbeat_timeout`.
+    /// Begins a graceful close ([C-3](crate::protocol#c-3)), and does not wait for it. The peer's frames keep
+    /// arriving until its own goodbye, for at most `heartbeat_timeout`.
     pub fn leave(&self, reason: GoodbyeReason) {
         lock(&self.0.rules).leave(reason, Instant::now());
         self.0.rules_changed.notify_all();
     }
 
-    /// Applies a new configuration, as [`LiveLink::reload`] describes. A link on a retired key closes gracefully.
+    /// Applies a new configuration, as [`LiveLink::reload`] describes. A link on a retired key closes
+    /// gracefully.
     pub fn reload(&self, endpoint: &Endpoint) {
         lock(&self.0.rules).reload(endpoint, endpoint.heartbeat(), Instant::now());
         self.0.rules_changed.notify_all();

@@ -6,9 +6,8 @@
 //!
 //! A link that comes up with less protection than the endpoint offered is logged as a warning.
 //!
-//! [`keep_alive`] turns an authenticated link into a sender and a receiver, and takes care of pings and goodbyes.
-//! [`open`] leaves those to the application, and starts no thread.
-//!
+//! [`keep_alive`] turns an authenticated link into a sender and a receiver, and takes care of pings and
+//! goodbyes. [`open`] leaves those to the application, and starts no thread.
 #![cfg_attr(feature = "config", doc = "```")]
 #![cfg_attr(not(feature = "config"), doc = "```ignore")]
 //! use std::net::{SocketAddr, TcpListener};
@@ -78,15 +77,15 @@ pub use crate::proto::live::LinkEnd;
 
 /// Splits an authenticated link into a sender and a receiver, which may be used on different threads.
 ///
-/// The application must answer pings itself. A peer that gets no answer within its `heartbeat_timeout` closes the
-/// link. Prefer [`keep_alive`], unless you need to see control frames or to hand the link off.
+/// The application must answer pings itself. A peer that gets no answer within its `heartbeat_timeout` closes
+/// the link. Prefer [`keep_alive`], unless you need to see control frames or to hand the link off.
 ///
-/// Each half has its own descriptor of the socket. On a sealed link, every write must go through the sender, which
-/// numbers the records. With `sealed = "off"`, any duplicate may write whole frames, if all writers take turns. That includes
-/// the sender with its pings and pongs, so hold one lock around each write.
+/// Each half has its own descriptor of the socket. On a sealed link, every write must go through the sender,
+/// which numbers the records. With `sealed = "off"`, any duplicate may write whole frames, if all writers
+/// take turns. That includes the sender with its pings and pongs, so hold one lock around each write.
 ///
-/// The socket becomes blocking, with read and write timeouts of five seconds. All duplicates share those settings. If one
-/// of them makes the socket non-blocking again, both halves still wait for as long.
+/// The socket becomes blocking, with read and write timeouts of five seconds. All duplicates share those
+/// settings. If one of them makes the socket non-blocking again, both halves still wait for as long.
 ///
 /// # Errors
 ///
@@ -97,8 +96,8 @@ pub fn open(link: Authenticated<Link>, limits: OutboundLimits) -> io::Result<(Se
     resume(link, Inbound::new(receiving, limits.frame_size), Outbound::new(sending, limits))
 }
 
-/// Resumes a link from another runtime or process. Frames queued in `outbound` are written by the next send or
-/// [`Sender::flush`].
+/// Resumes a link from another runtime or process. Frames queued in `outbound` are written by the next send
+/// or [`Sender::flush`].
 ///
 /// # Errors
 ///

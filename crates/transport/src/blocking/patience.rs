@@ -1,7 +1,8 @@
 //! Makes a read or a write wait, even if the socket is not blocking.
 //!
-//! All duplicates of a socket share `O_NONBLOCK`, and an async runtime sets it on any duplicate that it is given. Clearing
-//! the flag again would block that runtime. So after `WouldBlock`, these functions wait as the kernel would have.
+//! All duplicates of a socket share `O_NONBLOCK`, and an async runtime sets it on any duplicate that it is
+//! given. Clearing the flag again would block that runtime. So after `WouldBlock`, these functions wait as
+//! the kernel would have.
 
 use std::io;
 use std::time::Duration;

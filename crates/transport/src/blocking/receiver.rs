@@ -83,8 +83,8 @@ impl Receiver {
         self.take_liveness()
     }
 
-    /// Returns the number of bytes received since the handshake. For liveness use [`Receiver::take_liveness`],
-    /// because on a sealed link unverified bytes do not count.
+    /// Returns the number of bytes received since the handshake. For liveness use
+    /// [`Receiver::take_liveness`], because on a sealed link unverified bytes do not count.
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes
     }
@@ -151,8 +151,8 @@ impl Receiver {
 
     /// Turns the error of a read that may be retried into `Interrupted`, unless the peer's host has vanished.
     fn classify(&mut self, error: io::Error) -> io::Error {
-        // An expired read timeout is `WouldBlock`. `TimedOut` is not transient: it means that the kernel has aborted
-        // the connection, and it is reported only once.
+        // An expired read timeout is `WouldBlock`. `TimedOut` is not transient: it means that the kernel has
+        // aborted the connection, and it is reported only once.
         if !is_transient(&error) {
             return error;
         }

@@ -115,7 +115,8 @@ impl Sender {
         Ok(())
     }
 
-    /// Writes from the front of the queue. If the socket's write timeout expires, this succeeds without progress.
+    /// Writes from the front of the queue. If the socket's write timeout expires, this succeeds without
+    /// progress.
     pub(super) fn write_once(&mut self) -> io::Result<()> {
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let count = self.outbound.slices(&mut slices);

@@ -51,8 +51,8 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// A remedy for many errors at once, whose common cause may be that the file is shared with a server. If several apply,
-/// only the first variant is shown, because it also removes errors that suggest the later one.
+/// A remedy for many errors at once, whose common cause may be that the file is shared with a server. If
+/// several apply, only the first variant is shown, because it also removes errors that suggest the later one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Advice {
     /// `cluster.nodes` may be in the server's own format.
@@ -91,8 +91,9 @@ impl Advice {
 ///
 /// At most 1,000 errors are kept.
 ///
-/// `Display` prints one per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`. If unknown
-/// keys or the roster may be the embedder's, a line before the errors says how to [declare](super::ConfigLoader::own_keys) them.
+/// `Display` prints one per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`. If
+/// unknown keys or the roster may be the embedder's, a line before the errors says how to
+/// [declare](super::ConfigLoader::own_keys) them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConfigErrors {
     /// The line that is displayed before the errors.

@@ -1,8 +1,9 @@
-//! Finds the secrets that others could guess: references to a secret by their [`syntax`], and prose, markup and repetition by
-//! their shape, without a list of known texts.
+//! Finds the secrets that others could guess: references to a secret by their [`syntax`], and prose, markup
+//! and repetition by their shape, without a list of known texts.
 //!
-//! A failed fetch leaves the same error message in the key file of every replica, so the cluster links and looks healthy.
-//! Each test below needs far more regularity than a random key has by chance, however the key is spelled.
+//! A failed fetch leaves the same error message in the key file of every replica, so the cluster links and
+//! looks healthy. Each test below needs far more regularity than a random key has by chance, however the key
+//! is spelled.
 
 use replink_handshake::SECRET_LEN_MIN;
 use zeroize::Zeroizing;
@@ -63,8 +64,8 @@ fn detect_syntax(text: &str) -> Option<Placeholder> {
     }
 }
 
-/// Recognizes text that is too regular for a key. Also looks inside hexadecimal and Base64, which a pipeline applies to an
-/// error message as readily as to a key.
+/// Recognizes text that is too regular for a key. Also looks inside hexadecimal and Base64, which a pipeline
+/// applies to an error message as readily as to a key.
 fn detect_shape(secret: &[u8]) -> Option<Placeholder> {
     let secret = secret.trim_ascii();
     let examined = &secret[..secret.len().min(EXAMINED_MAX)];
@@ -84,8 +85,8 @@ fn detect_shape(secret: &[u8]) -> Option<Placeholder> {
     }
 }
 
-/// Returns whether `text` is mostly words. A random password contains `${` or `{{` now and then, and a template is
-/// mostly words.
+/// Returns whether `text` is mostly words. A random password contains `${` or `{{` now and then, and a
+/// template is mostly words.
 fn is_wordy(text: &str) -> bool {
     let score: i32 = step_scores(text.as_bytes()).sum();
     !text.contains(char::is_lowercase) || usize::try_from(score).is_ok_and(|score| score >= text.len() / 2)
@@ -117,7 +118,8 @@ fn is_markup(secret: &[u8]) -> bool {
     }
 }
 
-/// Matches a secret with a passage of words anywhere in it. The request id in an error message does not hide the rest.
+/// Matches a secret with a passage of words anywhere in it. The request id in an error message does not hide
+/// the rest.
 fn is_prose(secret: &[u8]) -> bool {
     // Chinese, Japanese and Thai have neither spaces nor capitals.
     let is_caseless =
@@ -163,8 +165,8 @@ fn step_scores(bytes: &[u8]) -> impl Iterator<Item = i32> {
     characters().zip(characters().skip(1)).map(|(previous, next)| step_score(previous, next))
 }
 
-/// Returns how much likelier `next` follows `previous` in prose than among random printable characters, in about half
-/// bits. Sums of such scores are rarely high by chance, because each bit halves the odds.
+/// Returns how much likelier `next` follows `previous` in prose than among random printable characters, in
+/// about half bits. Sums of such scores are rarely high by chance, because each bit halves the odds.
 fn step_score(previous: char, next: char) -> i32 {
     let is_letter = previous.is_alphabetic();
     match next {
@@ -186,8 +188,9 @@ fn step_score(previous: char, next: char) -> i32 {
     }
 }
 
-/// Splits `secret` into pieces: copies of earlier bytes, runs such as `0000` or `abcd`, and single bytes. Returns whether
-/// there are few pieces, or one is half of the secret. Nearly every piece of a random key is one or two bytes long.
+/// Splits `secret` into pieces: copies of earlier bytes, runs such as `0000` or `abcd`, and single bytes.
+/// Returns whether there are few pieces, or one is half of the secret. Nearly every piece of a random key is
+/// one or two bytes long.
 fn is_repetition(secret: &[u8]) -> bool {
     let mut pieces = 0;
     let mut start = 0;
@@ -209,7 +212,8 @@ fn is_repetition(secret: &[u8]) -> bool {
     pieces <= PIECES_MAX.min(secret.len() / 3)
 }
 
-/// Returns how many bytes at the start of `bytes` rise or fall in equal steps. Any two do, so those count as one.
+/// Returns how many bytes at the start of `bytes` rise or fall in equal steps. Any two do, so those count as
+/// one.
 fn run_len(bytes: &[u8]) -> usize {
     let is_even = |three: &&[u8]| three[1].wrapping_sub(three[0]) == three[2].wrapping_sub(three[1]);
     match bytes.windows(3).take_while(is_even).count() {

@@ -29,8 +29,8 @@ pub fn replica_id_of_host(host_name: &str) -> Option<ReplicaId> {
     ordinal.parse().ok().filter(|_| ordinal.bytes().all(|byte| byte.is_ascii_digit())).map(ReplicaId)
 }
 
-/// Reads `cluster.replica_id`, which is a number or [`KEYWORD`]. Also returns the host name if the id came from
-/// it.
+/// Reads `cluster.replica_id`, which is a number or [`KEYWORD`]. Also returns the host name if the id came
+/// from it.
 pub(super) fn read_id(entry: &Entry<'_>, sources: &dyn Sources) -> Option<(ReplicaId, Option<String>)> {
     if !entry.is_keyword(KEYWORD) {
         return entry.integer(&integer_hint(0, u8::MAX)).map(|id| (ReplicaId(id), None));

@@ -1,7 +1,8 @@
 //! Recognizes a generated secret that stands in place of a key file's path.
 //!
-//! An error message simply omits every path that it cannot read. Serialized settings cannot do that, because a real path must survive a
-//! round trip. So whatever could be a usual name counts as a path, and that includes a passphrase.
+//! An error message simply omits every path that it cannot read. Serialized settings cannot do that, because
+//! a real path must survive a round trip. So whatever could be a usual name counts as a path, and that
+//! includes a passphrase.
 
 use replink_handshake::SECRET_LEN_MIN;
 
@@ -28,8 +29,8 @@ pub(super) fn is_misplaced_secret(text: &str) -> bool {
     !is_name && !is_in_directory && is_scrambled(text)
 }
 
-/// Returns whether `text` switches to a capital, or between letters and digits, at every fourth character or more often. Random text does so at almost
-/// every second one, and a name once in each word.
+/// Returns whether `text` switches to a capital, or between letters and digits, at every fourth character or
+/// more often. Random text does so at almost every second one, and a name once in each word.
 fn is_scrambled(text: &str) -> bool {
     let is_switch = |&(before, after): &(u8, u8)| {
         (before.is_ascii_lowercase() && after.is_ascii_uppercase())

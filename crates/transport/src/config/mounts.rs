@@ -1,7 +1,8 @@
-//! Warns of files that are mounted without their directory, as with `docker run -v ./cluster.toml:/cluster.toml`.
+//! Warns of files that are mounted without their directory, as with `docker run -v
+//! ./cluster.toml:/cluster.toml`.
 //!
-//! Such a mount refers to an inode. An editor that renames a new file over the source leaves the mount with the old
-//! one, so a reload succeeds and reads the old content.
+//! Such a mount refers to an inode. An editor that renames a new file over the source leaves the mount with
+//! the old one, so a reload succeeds and reads the old content.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -18,8 +19,8 @@ pub(crate) fn warn_of_stale_mounts(active: &Config, config: &Config) {
     let has_changed = active.changed(config).iter().any(|key| !OVERRIDABLE.contains(key));
     for path in config.path.iter().chain(&config.auth.key_files).filter(|path| is_mount_point(path)) {
         let is_replaced = fs::metadata(path).is_ok_and(|metadata| metadata.nlink() == 0);
-        // An editor may keep the old file as a backup. Then the only sign is a reload without an effect. That sign
-        // is too weak for a key, which container engines mount as a single file by default.
+        // An editor may keep the old file as a backup. Then the only sign is a reload without an effect. That
+        // sign is too weak for a key, which container engines mount as a single file by default.
         let may_be_replaced = !has_changed && config.path.as_ref() == Some(path);
         if is_replaced || may_be_replaced {
             tracing::warn!(

@@ -90,21 +90,22 @@ pub(super) fn read(cluster: &Table<'_>) -> Vec<NodeDraft> {
     read_list(&list)
 }
 
-/// Returns whether `list` would be a valid roster if the server had not declared all of `cluster.nodes` as its own. The
-/// declarations of single keys in `own_keys`, such as `cluster.nodes.http_port`, still apply.
+/// Returns whether `list` would be a valid roster if the server had not declared all of `cluster.nodes` as
+/// its own. The declarations of single keys in `own_keys`, such as `cluster.nodes.http_port`, still apply.
 pub(super) fn is_valid_if_undeclared(list: &Entry<'_>, own_keys: &[String]) -> bool {
     let single_keys: Vec<_> = own_keys.iter().filter(|own| !keys::NODE.is_covered_by(own)).cloned().collect();
     list.passes(&single_keys, |list| check(&read_list(list), &list.reporter()))
 }
 
-/// Returns whether `list` is meant to be in replink's format. One valid entry shows that, so that a mistake in another
-/// entry is reported instead of hiding the whole roster.
+/// Returns whether `list` is meant to be in replink's format. One valid entry shows that, so that a mistake
+/// in another entry is reported instead of hiding the whole roster.
 pub(super) fn has_valid_entry(list: &Entry<'_>, own_keys: &[String]) -> bool {
     let is_valid = |entry: &Entry<'_>| entry.passes(own_keys, |entry| drop(read_entry(entry)));
     list.is_list() && list.list(NODES_HINT).is_some_and(|entries| entries.iter().any(is_valid))
 }
 
-/// Returns whether `list` has entries, but none in replink's format. The server has then probably not declared a roster of its own.
+/// Returns whether `list` has entries, but none in replink's format. The server has then probably not
+/// declared a roster of its own.
 pub(super) fn may_be_foreign(list: &Entry<'_>) -> bool {
     let with_any_keys = [keys::NODE.path().to_owned()];
     !list.is_empty_list() && !has_valid_entry(list, &with_any_keys)
@@ -169,9 +170,11 @@ pub(super) fn check(nodes: &[NodeDraft], reporter: &Reporter<'_>) {
     }
 }
 
-/// Validates a roster from the embedder's log or from a peer. Unlike a file's roster, it may be empty or lack this replica.
+/// Validates a roster from the embedder's log or from a peer. Unlike a file's roster, it may be empty or lack
+/// this replica.
 ///
-/// `version` is the roster's own version. `joined` gives, for each member, the version of the roster that first had it.
+/// `version` is the roster's own version. `joined` gives, for each member, the version of the roster that
+/// first had it.
 pub(crate) fn check_roster(
     nodes: &[NodeConfig],
     version: u64,

@@ -98,8 +98,8 @@ fn known() -> impl Iterator<Item = (String, String)> {
     keys.map(|key| (format!("REPLINK_{}", key.replace('.', "_").to_ascii_uppercase()), key))
 }
 
-/// Removes the variables that Kubernetes sets in every pod for a Service such as `replink-cluster`. Each Service
-/// has a `_SERVICE_HOST`, so a lone `REPLINK_CLUSTER_PORT` is the operator's and stays.
+/// Removes the variables that Kubernetes sets in every pod for a Service such as `replink-cluster`. Each
+/// Service has a `_SERVICE_HOST`, so a lone `REPLINK_CLUSTER_PORT` is the operator's and stays.
 fn remove_service_links(names: &mut Vec<String>) {
     let services: Vec<String> =
         names.iter().filter_map(|name| name.strip_suffix("_SERVICE_HOST")).map(str::to_owned).collect();

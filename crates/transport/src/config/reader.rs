@@ -286,8 +286,9 @@ impl<'a> Table<'a> {
     fn report_unknown(&self) {
         let entries = self.entries.into_iter().flatten();
         let is_own_table = self.collector.is_own_table(self.section);
-        // Declaring a table does not cover a key that resembles one of replink's settings, since it may be a typo. The
-        // roster is exempt from that rule, because a server's entries often have such keys, as `name` and `roles` are.
+        // Declaring a table does not cover a key that resembles one of replink's settings, since it may be a
+        // typo. The roster is exempt from that rule, because a server's entries often have such keys,
+        // as `name` and `roles` are.
         let is_roster = self.section.header == keys::NODE.header;
         let is_known = |name: &str| {
             self.section.accepts(name)

@@ -54,8 +54,8 @@ pub enum SecretRemark {
         /// The user id of the owner.
         owner: u32,
     },
-    /// The secret looks like text that a tool should have replaced with the real secret, or has written in its place.
-    /// Such text is usually in version control or easy to guess.
+    /// The secret looks like text that a tool should have replaced with the real secret, or has written in
+    /// its place. Such text is usually in version control or easy to guess.
     Placeholder {
         /// The key, file or environment variable that holds the secret.
         source: String,

@@ -103,8 +103,8 @@ const PATH_HINT: &str = "must be a path without control characters";
 /// Reads the secret settings from `[cluster.auth]` and the environment. An invalid value is reported and
 /// treated as absent.
 ///
-/// Unless authentication `is_enabled` in the file, an empty source counts as absent, because that is how many servers
-/// write "unset".
+/// Unless authentication `is_enabled` in the file, an empty source counts as absent, because that is how many
+/// servers write "unset".
 pub(super) fn read(
     auth: &Table<'_>,
     is_enabled: bool,

@@ -38,11 +38,12 @@ use super::{Config, ConfigErrors};
 /// }
 /// ```
 ///
-/// If the settings come from a file, use [`ConfigLoader::build_for_file`](super::ConfigLoader::build_for_file)
-/// instead, so that the server and the CLI find the same key files.
+/// If the settings come from a file, use
+/// [`ConfigLoader::build_for_file`](super::ConfigLoader::build_for_file) instead, so that the server and the
+/// CLI find the same key files.
 ///
-/// If the server has keys of its own under `[cluster]`, flatten this type into a struct that has them. Otherwise the server cannot read them, and they
-/// are serialized as `"(not shown)"`.
+/// If the server has keys of its own under `[cluster]`, flatten this type into a struct that has them.
+/// Otherwise the server cannot read them, and they are serialized as `"(not shown)"`.
 ///
 /// ```
 /// # use replink_transport::config::ClusterSettings;
@@ -71,10 +72,12 @@ use super::{Config, ConfigErrors};
 /// keys, which could be secrets under a misspelled name. This type wipes its strings on drop, but the
 /// deserializer's copies are out of its reach, so prefer `shared_secret_file`.
 ///
-/// A secret in place of a path is hidden too if it is hexadecimal, as from `replink keygen`, or padded Base64. Other random letters and digits usually are. A passphrase, or a password with punctuation, can pass for a file's name. If a key file has a random name and no
-/// extension, begin its path with `./`.
+/// A secret in place of a path is hidden too if it is hexadecimal, as from `replink keygen`, or padded
+/// Base64. Other random letters and digits usually are. A passphrase, or a password with punctuation, can
+/// pass for a file's name. If a key file has a random name and no extension, begin its path with `./`.
 ///
-/// **figment and config-rs quote the line of a syntax error,** with any secret on it. Remove that line before you print their errors.
+/// **figment and config-rs quote the line of a syntax error,** with any secret on it. Remove that line before
+/// you print their errors.
 #[derive(Clone, Default)]
 pub struct ClusterSettings(Entries);
 
@@ -138,8 +141,8 @@ const TEXTS: [&str; 5] = [
     ACCEPT_SECRET_FILES,
 ];
 
-/// Gives the values in the table with the full key `table` the types that a file would give them. An environment
-/// variable has no type, so the deserializer had to guess.
+/// Gives the values in the table with the full key `table` the types that a file would give them. An
+/// environment variable has no type, so the deserializer had to guess.
 fn restore_types(entries: &mut Entries, table: &str) {
     for (name, value) in entries {
         let key = format!("{table}.{name}");

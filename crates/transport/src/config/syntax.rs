@@ -1,12 +1,15 @@
-//! Recognizes the syntax with which tools and people refer to a value: quotes, variables, template tags, URLs and paths.
+//! Recognizes the syntax with which tools and people refer to a value: quotes, variables, template tags, URLs
+//! and paths.
 
 use replink_handshake::SECRET_LEN_MIN;
 
-/// How much likelier each letter is in the words of a name than in a random key, from `a` to `z`, in half bits.
+/// How much likelier each letter is in the words of a name than in a random key, from `a` to `z`, in half
+/// bits.
 const LETTER_SCORES: [i32; 26] =
     [2, -3, 1, 0, 3, -2, -2, -2, 2, -8, -2, 1, -1, 1, 2, 0, -8, 2, 2, 2, 0, -3, -4, -6, -2, -8];
 
-/// The sum of [`name_score`] from which text is a name. Four words score about 60, and a random key far below zero.
+/// The sum of [`name_score`] from which text is a name. Four words score about 60, and a random key far below
+/// zero.
 const NAME_SCORE_MIN: i32 = 20;
 
 /// The longest run of letters and digits in a name. A longer one is a key, whatever words precede it.
@@ -117,7 +120,8 @@ pub(super) fn is_path(text: &str) -> bool {
     // Some tools mark a path with `@`.
     let text = text.strip_prefix('@').unwrap_or(text);
     let is_windows = text.get(1..3) == Some(":\\") || text.starts_with("\\\\");
-    // Base64 may have been converted to lower case, but neither of its alphabets has both a slash and one of these.
+    // Base64 may have been converted to lower case, but neither of its alphabets has both a slash and one of
+    // these.
     let is_absolute = text.starts_with('/') && text.contains(['.', '-', '_']);
     let is_lowercase_path =
         text.contains('/') && !text.contains(char::is_uppercase) && (is_absolute || reads_as_name(text));
@@ -171,8 +175,8 @@ fn reads_as_name(text: &str) -> bool {
     !has_long_word && score >= NAME_SCORE_MIN
 }
 
-/// Returns how much likelier `next` follows `previous` in a name than in a random key, in half bits. Words have common
-/// letters, alternate between vowels and consonants, keep their digits at the end, and are short.
+/// Returns how much likelier `next` follows `previous` in a name than in a random key, in half bits. Words
+/// have common letters, alternate between vowels and consonants, keep their digits at the end, and are short.
 fn name_score(previous: u8, next: u8) -> i32 {
     let is_vowel = |letter| b"aeiouy".contains(&letter);
     let transition = match (previous, next) {

@@ -32,7 +32,8 @@ pub fn size_text(bytes: u64) -> String {
 /// The most terms in a compound value such as `1h 30m`.
 const TERMS_MAX: usize = 8;
 
-/// The length of the longest unit name. Longer text may be a misplaced secret, so it is refused before it is copied.
+/// The length of the longest unit name. Longer text may be a misplaced secret, so it is refused before it is
+/// copied.
 const UNIT_LEN_MAX: usize = "microseconds".len();
 
 /// The reason why a duration or a size did not parse.
@@ -84,7 +85,8 @@ pub(super) fn duration(text: &str) -> Result<Duration, UnitError> {
             (_, "nanosecond" | "nanoseconds") => "ns",
             (_, unit) => unit,
         };
-        // `humantime` supplies only the unit, because it refuses a fraction of an hour that is not whole seconds.
+        // `humantime` supplies only the unit, because it refuses a fraction of an hour that is not whole
+        // seconds.
         let unit = humantime::parse_duration(&format!("1{unit}")).map_err(|_| UnitError::Invalid)?;
         nanos = nanos.checked_add(multiply(number, unit)?).ok_or(UnitError::Invalid)?;
     }
@@ -114,8 +116,8 @@ fn multiply(number: &str, unit: Duration) -> Result<u128, UnitError> {
 /// Parses a size such as `64MiB`, `1.5 GB` or `65536` into bytes.
 ///
 /// `MB` is decimal and `MiB` or `Mi` is binary, in any letter case, so `Mb` also means megabytes. Bits are
-/// spelled out, as in `Mbit`. A fraction is rounded to the nearest byte. Returns `None` for an invalid size, or
-/// an ambiguous one such as `64M`.
+/// spelled out, as in `Mbit`. A fraction is rounded to the nearest byte. Returns `None` for an invalid size,
+/// or an ambiguous one such as `64M`.
 #[doc(hidden)]
 pub fn parse_size(text: &str) -> Option<u64> {
     amount(text, Dimension::Size).ok().map(|amount| amount.bytes)
@@ -133,7 +135,8 @@ pub(super) enum Dimension {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Amount {
     pub(super) bytes: u64,
-    /// Set if a unit was read as bytes although it may mean bits. It is the symbol that was assumed, such as `MB`.
+    /// Set if a unit was read as bytes although it may mean bits. It is the symbol that was assumed, such as
+    /// `MB`.
     pub(super) assumed_unit: Option<&'static str>,
 }
 
@@ -202,7 +205,8 @@ impl SizeUnit {
                 return Err(UnitError::BitsOrBytes);
             }
         } else if let Some(prefix) = lowercase.strip_suffix('b') {
-            // A size such as `64mb` merely has no capitals. Rates are commonly in bits, however they are written.
+            // A size such as `64mb` merely has no capitals. Rates are commonly in bits, however they are
+            // written.
             let may_be_bits = unit.ends_with('b') && (is_rate || unit != lowercase);
             (prefix, if may_be_bits { Base::AssumedBytes } else { Base::Bytes })
         } else if matches!(lowercase.as_str(), "k" | "m" | "g" | "t") {

@@ -14,7 +14,8 @@ use crate::proto::mesh::{Jitter, Role};
 /// The most announcements in flight.
 const CALLS_MAX: usize = 16;
 
-/// How often to try an announcement to a member that has a link. A firewall may pass connections in one direction only.
+/// How often to try an announcement to a member that has a link. A firewall may pass connections in one
+/// direction only.
 const ATTEMPTS: u8 = 3;
 
 /// The schedule of announcements, for each address at which a member may be.
@@ -42,7 +43,8 @@ enum Source {
     Roster,
     /// Only the configuration file.
     File,
-    /// An earlier roster. A removed replica there may still hold the link of its id, and then has no reason to ask.
+    /// An earlier roster. A removed replica there may still hold the link of its id, and then has no reason
+    /// to ask.
     Former,
 }
 
@@ -79,7 +81,8 @@ impl Announcer {
         }
     }
 
-    /// Schedules a last announcement to an address that has left the rosters, if its id has not and has a link.
+    /// Schedules a last announcement to an address that has left the rosters, if its id has not and has a
+    /// link.
     fn keep_former(&mut self, old: Schedule, view: View<'_>) {
         let attempts = match old.source {
             Source::Roster if !old.is_absent && view.config.node(old.contact.replica).is_some() => ATTEMPTS,
@@ -186,8 +189,8 @@ impl Schedule {
         Self { contact, source, attempts, is_absent: false, backoff, due: None }
     }
 
-    /// A member that was absent still gets its announcement after its link has returned: the replica at either end may
-    /// have been replaced meanwhile.
+    /// A member that was absent still gets its announcement after its link has returned: the replica at
+    /// either end may have been replaced meanwhile.
     fn set_absent(&mut self, is_absent: bool) {
         if is_absent {
             self.attempts = ATTEMPTS;

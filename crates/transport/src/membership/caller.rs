@@ -1,6 +1,7 @@
 //! [`Caller`]: the dialer's side of one introduction, from the connect to the reply.
 //!
-//! An [introduction](super) has two stages: the handshake ([`Dialing`]), and then one request and its reply ([`RequestStage`]).
+//! An [introduction](super) has two stages: the handshake ([`Dialing`]), and then one request and its reply
+//! ([`RequestStage`]).
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ use crate::proto::mesh::PROBE_LANE;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "the other crates construct it")]
 pub struct Contact {
-    /// The replica that is expected there. It selects the pair secret. With a shared key, any replica may answer.
+    /// The replica that is expected there. It selects the pair secret. With a shared key, any replica may
+    /// answer.
     pub replica: ReplicaId,
     /// The address to dial.
     pub address: Address,
@@ -44,8 +46,8 @@ enum State<L> {
 }
 
 impl<L> Caller<L> {
-    /// Starts to send `request` to `replica`, trying its `addresses` in order. The handshake may take `timeout`, and so
-    /// may the reply, but nothing continues after `deadline`.
+    /// Starts to send `request` to `replica`, trying its `addresses` in order. The handshake may take
+    /// `timeout`, and so may the reply, but nothing continues after `deadline`.
     pub fn new(
         endpoint: &Endpoint,
         replica: ReplicaId,

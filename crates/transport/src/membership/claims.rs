@@ -1,4 +1,5 @@
-//! [`Claims`]: the newer rosters that a replica has received, while it waits for the verdict of its own voters (I-16).
+//! [`Claims`]: the newer rosters that a replica has received, while it waits for the verdict of its own
+//! voters (I-16).
 //!
 //! ```text
 //!          a claim            a majority confirms our roster
@@ -46,7 +47,8 @@ pub(super) struct Claims {
     /// A roster that does not.
     removal: Option<Claim>,
     state: State,
-    /// When the voters first refuted a roster that adds no member, since the committed roster has last changed.
+    /// When the voters first refuted a roster that adds no member, since the committed roster has last
+    /// changed.
     hidden_since: Option<Instant>,
     verdicts: VecDeque<Verdict>,
 }
@@ -56,8 +58,8 @@ enum State {
     #[default]
     Idle,
     Asking(Inquiry),
-    /// A change may have been on its way to the voters, so the `refuted` claims count as foreign only at `until`. The wait
-    /// also limits the rate of inquiries.
+    /// A change may have been on its way to the voters, so the `refuted` claims count as foreign only at
+    /// `until`. The wait also limits the rate of inquiries.
     Refuted {
         refuted: Vec<Claim>,
         until: Instant,
@@ -81,7 +83,8 @@ impl Claims {
         matches!(self.state, State::Idle) && self.verdicts.is_empty()
     }
 
-    /// Forgets the claims of rosters up to `version`, because a voter has vouched for that version or it has expired.
+    /// Forgets the claims of rosters up to `version`, because a voter has vouched for that version or it has
+    /// expired.
     pub(super) fn forget_up_to(&mut self, version: u64) {
         let is_overtaken = |claim: &Claim| claim.roster.version() <= version;
         self.successor.take_if(|claim| is_overtaken(claim));
@@ -164,8 +167,9 @@ impl Claims {
 
     /// Reports a refuted claim as foreign, unless the voters may have stored its roster without showing it.
     ///
-    /// I-13: the arguments of `set_roster` can hide a pending removal. Such voters confirm the old roster until they learn
-    /// of the commit, which may take an election. The claim's sender repeats it meanwhile.
+    /// I-13: the arguments of `set_roster` can hide a pending removal. Such voters confirm the old roster
+    /// until they learn of the commit, which may take an election. The claim's sender repeats it
+    /// meanwhile.
     fn conclude_refuted(&mut self, claim: Claim, view: View<'_>, now: Instant) {
         if view.rosters.adds_no_member(&claim.roster) {
             let since = *self.hidden_since.get_or_insert(now);

@@ -27,16 +27,16 @@ pub enum MembershipEvent {
         /// Its committed roster.
         roster: CommittedRoster,
     },
-    /// A peer has a newer roster that lacks this replica, or gives its id to another. The node keeps running until the
-    /// embedder stops it.
+    /// A peer has a newer roster that lacks this replica, or gives its id to another. The node keeps running
+    /// until the embedder stops it.
     Removed {
         /// The peer.
         from: ReplicaId,
         /// The version of its committed roster.
         version: u64,
     },
-    /// A peer has a roster of another history, which this node ignores. Either that roster names another [`HistoryId`], or
-    /// it is newer although a majority of this replica's voters knows of no change.
+    /// A peer has a roster of another history, which this node ignores. Either that roster names another
+    /// [`HistoryId`], or it is newer although a majority of this replica's voters knows of no change.
     OtherHistory {
         /// The peer.
         from: ReplicaId,

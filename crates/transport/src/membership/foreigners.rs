@@ -82,7 +82,8 @@ impl Foreigners {
 
     /// Whether another history counts this replica as a member, and its own voters do not stand by it.
     ///
-    /// A sole voter cannot vouch for itself: it looks just the same if it has lost its disk and founded the cluster again.
+    /// A sole voter cannot vouch for itself: it looks just the same if it has lost its disk and founded the
+    /// cluster again.
     pub(super) fn contest(&self, view: View<'_>, is_up: impl Fn(ReplicaId) -> bool) -> bool {
         if !self.0.values().any(|foreigner| foreigner.lists_local) {
             return false;

@@ -10,9 +10,10 @@ use crate::debug::debug_as_display;
 
 /// The identity of one log ([I-9](crate::protocol#i-9)).
 ///
-/// The key shows that a peer belongs to a cluster of this name, but not that it shares this replica's log. Draw an
-/// identity when you found a cluster, and commit it to the log. Draw another when you restore the cluster from a backup.
-/// A replica ignores the rosters of other histories, so a process that is left over from before cannot mislead it.
+/// The key shows that a peer belongs to a cluster of this name, but not that it shares this replica's log.
+/// Draw an identity when you found a cluster, and commit it to the log. Draw another when you restore the
+/// cluster from a backup. A replica ignores the rosters of other histories, so a process that is left over
+/// from before cannot mislead it.
 ///
 /// Its text is 16 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

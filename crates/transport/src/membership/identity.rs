@@ -11,8 +11,8 @@ use crate::proto::mesh::Role;
 
 /// A replica's entry, and the first roster that it knows itself to be in.
 ///
-/// A replica gets its identity by [founding](Self::found) a cluster, by [restoring](Self::restore) one, or from a
-/// [`Joined`]. Store it with the log, so that neither is lost without the other, and pass it to
+/// A replica gets its identity by [founding](Self::found) a cluster, by [restoring](Self::restore) one, or
+/// from a [`Joined`]. Store it with the log, so that neither is lost without the other, and pass it to
 /// [`NodeOptions::from_identity`](crate::node::NodeOptions::from_identity) at every start.
 ///
 /// With the `serde` feature, it can be stored in any format.
@@ -59,11 +59,12 @@ debug_as_display!(IdentityError);
 impl Identity {
     /// Founds a cluster whose only member is the voter `id` at `address`.
     ///
-    /// `stored` is the identity on the disk, and `last_index` is the index of the log's last entry, counted from 1. Store
-    /// the result, and its [roster](Self::roster) as a committed entry, in one atomic write.
+    /// `stored` is the identity on the disk, and `last_index` is the index of the log's last entry, counted
+    /// from 1. Store the result, and its [roster](Self::roster) as a committed entry, in one atomic
+    /// write.
     ///
-    /// Call this from a command that an operator runs once. A server that founds whenever its disk is empty founds a
-    /// second cluster when it loses that disk.
+    /// Call this from a command that an operator runs once. A server that founds whenever its disk is empty
+    /// founds a second cluster when it loses that disk.
     ///
     /// # Errors
     ///
@@ -80,11 +81,12 @@ impl Identity {
         Self::begin_history(id, address.into(), 1)
     }
 
-    /// Begins a new history on the backup that has this identity. Its only member is the voter `id` at `address`.
+    /// Begins a new history on the backup that has this identity. Its only member is the voter `id` at
+    /// `address`.
     ///
-    /// `last_index` is the index of the log's last entry, counted from 1. While the replica is stopped, store the result,
-    /// and its [roster](Self::roster) as the next committed entry, in one atomic write. The other replicas then join
-    /// with empty disks.
+    /// `last_index` is the index of the log's last entry, counted from 1. While the replica is stopped, store
+    /// the result, and its [roster](Self::roster) as the next committed entry, in one atomic write. The
+    /// other replicas then join with empty disks.
     ///
     /// # Errors
     ///
@@ -116,7 +118,8 @@ impl Identity {
         member
     }
 
-    /// Returns the roster that made the replica a member. It names the replica's [history](CommittedRoster::history).
+    /// Returns the roster that made the replica a member. It names the replica's
+    /// [history](CommittedRoster::history).
     pub fn roster(&self) -> &CommittedRoster {
         let (Origin::Founder { roster, .. } | Origin::Joiner(Joined { roster, .. })) = &self.0;
         roster

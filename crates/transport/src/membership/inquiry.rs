@@ -1,7 +1,7 @@
 //! [`Inquiry`]: asks a replica's own voters whether its committed roster is still the latest (I-10, I-16).
 //!
-//! A majority of a roster's voters stores each successor before it commits. So if a majority has this roster and no
-//! change pending, there is no successor, and a peer that claims one belongs to another history.
+//! A majority of a roster's voters stores each successor before it commits. So if a majority has this roster
+//! and no change pending, there is no successor, and a peer that claims one belongs to another history.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,7 +20,8 @@ pub(super) enum Answer {
     Confirms,
     /// The voter has committed a newer roster.
     IsAhead,
-    /// The voter has not answered, is behind or catching up, has a change pending, or runs 0.1.1, which cannot confirm.
+    /// The voter has not answered, is behind or catching up, has a change pending, or runs 0.1.1, which
+    /// cannot confirm.
     Inconclusive,
 }
 
@@ -45,7 +46,8 @@ impl Inquiry {
         }
     }
 
-    /// Returns the time in which a voter that is restarting gets a second attempt, even at the longest backoff.
+    /// Returns the time in which a voter that is restarting gets a second attempt, even at the longest
+    /// backoff.
     pub(super) fn patience(view: View<'_>) -> Duration {
         PATIENCE_MIN.max(2 * view.config.link.reconnect_max)
     }

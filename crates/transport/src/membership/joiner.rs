@@ -22,7 +22,8 @@ use crate::proto::endpoint::Endpoint;
 use crate::proto::exchange::DialFailure;
 use crate::security::SecurityStatus;
 
-/// The id in the Hello of a joiner that has none yet, and that it expects of a member that it does not know (I-2).
+/// The id in the Hello of a joiner that has none yet, and that it expects of a member that it does not know
+/// (I-2).
 const NO_ID: ReplicaId = ReplicaId(u8::MAX);
 
 /// The most distinct failures that a joiner reports while it waits.
@@ -40,7 +41,8 @@ pub struct Join {
 }
 
 impl Join {
-    /// Creates the request of the replica that will listen at `address`. `member` is the address of any member.
+    /// Creates the request of the replica that will listen at `address`. `member` is the address of any
+    /// member.
     pub fn new(address: impl Into<Address>, member: impl Into<Address>) -> Self {
         let (data, timeout) = (Bytes::new(), Duration::from_secs(30));
         Self {
@@ -63,8 +65,9 @@ impl Join {
         Self { data: data.into(), ..self }
     }
 
-    /// Makes the join fail before it asks, if this replica cannot listen at `cluster.listen` or else at its address. The log
-    /// then gets no entry for a replica that cannot start. Leave this out if the listener is open already.
+    /// Makes the join fail before it asks, if this replica cannot listen at `cluster.listen` or else at its
+    /// address. The log then gets no entry for a replica that cannot start. Leave this out if the
+    /// listener is open already.
     pub fn check_address(self) -> Self {
         Self { checks_address: true, ..self }
     }
@@ -93,8 +96,8 @@ pub enum JoinError {
     /// A member has refused the replica, for this reason. The text is the member's.
     #[error("the cluster refused this replica: {}", .0.escape_debug())]
     Refused(String),
-    /// No member has decided in time. The text describes the last attempt. The replica may have been added; join
-    /// again to find out.
+    /// No member has decided in time. The text describes the last attempt. The replica may have been added;
+    /// join again to find out.
     #[error("timed out joining the cluster; {0}")]
     TimedOut(String),
     /// The request or the configuration cannot work, for this reason.
@@ -106,7 +109,8 @@ debug_as_display!(JoinError);
 
 /// The attempts of one [`Join`].
 ///
-/// The driver resolves [`Joiner::address`], drives [`Joiner::call`], and passes its result to [`Joiner::handle`].
+/// The driver resolves [`Joiner::address`], drives [`Joiner::call`], and passes its result to
+/// [`Joiner::handle`].
 #[derive(Debug)]
 pub struct Joiner {
     endpoint: Endpoint,
@@ -181,8 +185,8 @@ impl Joiner {
         JoinError::Unusable(format!("this replica can't listen at {address}: {error}"))
     }
 
-    /// Returns the endpoint of a client that holds the keys of `config` and need not be in its roster. Logs the
-    /// configuration's warnings.
+    /// Returns the endpoint of a client that holds the keys of `config` and need not be in its roster. Logs
+    /// the configuration's warnings.
     ///
     /// # Errors
     ///

@@ -11,10 +11,12 @@ use super::{CommittedRoster, Decision, Member, Proposal, Sender, View};
 use crate::config::Address;
 use crate::proto::mesh::Role;
 
-/// The most joins that wait for the embedder. The rest of the quota of introductions stays free for announcements.
+/// The most joins that wait for the embedder. The rest of the quota of introductions stays free for
+/// announcements.
 const OPEN_MAX: usize = 4;
 
-/// How long an id stays reserved for the joiner that it was proposed to. Its entry may be on its way through the log.
+/// How long an id stays reserved for the joiner that it was proposed to. Its entry may be on its way through
+/// the log.
 const PROPOSAL_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -23,7 +25,8 @@ pub(super) struct Joins {
     open: BTreeMap<u64, OpenJoin>,
     /// The address that each reserved id was proposed to, and when the reservation ends.
     proposals: BTreeMap<ReplicaId, (Address, Instant)>,
-    /// The highest id of any roster so far. Counting on from it avoids reusing an id for as long as possible.
+    /// The highest id of any roster so far. Counting on from it avoids reusing an id for as long as
+    /// possible.
     highest_id: Option<ReplicaId>,
 }
 
@@ -34,8 +37,8 @@ struct OpenJoin {
     known: Option<ReplicaId>,
     /// The joiner's id, if it has authenticated with a pair secret.
     id: Option<ReplicaId>,
-    /// Why this node's roster rules the join out. That roster may be stale and a refusal is final, so the joiner is told
-    /// only if the embedder accepts, which shows that this node leads.
+    /// Why this node's roster rules the join out. That roster may be stale and a refusal is final, so the
+    /// joiner is told only if the embedder accepts, which shows that this node leads.
     conflict: Option<String>,
     is_accepted: bool,
 }
@@ -114,8 +117,8 @@ impl Joins {
         }
     }
 
-    /// Applies the embedder's decision. Returns the joiner's address and the reply, unless the join now waits for its
-    /// commit or its connection has ended.
+    /// Applies the embedder's decision. Returns the joiner's address and the reply, unless the join now waits
+    /// for its commit or its connection has ended.
     pub(super) fn decide(
         &mut self,
         token: u64,
@@ -165,7 +168,8 @@ impl Joins {
         self.open.remove(&token);
     }
 
-    /// Applies a new roster or configuration. Closes the joins whose keys no longer suffice, and returns their tokens.
+    /// Applies a new roster or configuration. Closes the joins whose keys no longer suffice, and returns
+    /// their tokens.
     pub(super) fn reconfigure(&mut self, view: View<'_>) -> Vec<u64> {
         let committed = view.rosters.committed.members().iter().map(|member| member.id);
         self.highest_id =

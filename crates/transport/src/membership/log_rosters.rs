@@ -4,8 +4,8 @@ use super::CommittedRoster;
 use crate::config::{ConfigErrors, NodeConfig, check_roster};
 use crate::proto::mesh::Role;
 
-/// The two rosters of a log that [`Handle::follow_log`](crate::node::Handle::follow_log) needs. The default describes an
-/// empty log.
+/// The two rosters of a log that [`Handle::follow_log`](crate::node::Handle::follow_log) needs. The default
+/// describes an empty log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LogRosters {
     pub(super) latest: CommittedRoster,
@@ -14,8 +14,8 @@ pub struct LogRosters {
 }
 
 impl LogRosters {
-    /// Takes the last roster that the log has stored, committed or not, and the last one that it has committed. Pass the
-    /// default roster for one that the log lacks.
+    /// Takes the last roster that the log has stored, committed or not, and the last one that it has
+    /// committed. Pass the default roster for one that the log lacks.
     ///
     /// A change is pending while the two differ in their version or their members.
     pub fn new(latest: CommittedRoster, committed: CommittedRoster) -> Self {
@@ -24,8 +24,8 @@ impl LogRosters {
 
     /// Says that the log may lack entries that this replica has stored before ([I-12](crate::protocol#i-12)).
     ///
-    /// Only a server that lets a voter return under its id with an empty disk needs this. Set it until that voter has
-    /// the leader's log, also across restarts. A replica that has joined needs nothing: its
+    /// Only a server that lets a voter return under its id with an empty disk needs this. Set it until that
+    /// voter has the leader's log, also across restarts. A replica that has joined needs nothing: its
     /// [`Identity`](super::Identity) shows how far it must catch up.
     pub fn catching_up(self, is_catching_up: bool) -> Self {
         Self { is_catching_up, ..self }

@@ -3,13 +3,13 @@
 //!
 //! The embedder's log is the authority. A replica starts from its [`Identity`], and passes each roster to
 //! [`Handle::follow_log`](crate::node::Handle::follow_log).
-//! From then on the node takes part in *introductions*: short authenticated connections that either id may dial, and
-//! that carry one request and one reply.
+//! From then on the node takes part in *introductions*: short authenticated connections that either id may
+//! dial, and that carry one request and one reply.
 //!
-//! - An *announcement* exchanges [committed rosters](CommittedRoster). A replica with an older one links with the members
-//!   that it has *learned*, until its own log catches up.
-//! - A replica believes its own voters. If any other peer announces a newer roster, the replica asks them first. A roster
-//!   of another [history](HistoryId) is never believed.
+//! - An *announcement* exchanges [committed rosters](CommittedRoster). A replica with an older one links with
+//!   the members that it has *learned*, until its own log catches up.
+//! - A replica believes its own voters. If any other peer announces a newer roster, the replica asks them
+//!   first. A roster of another [history](HistoryId) is never believed.
 //! - A [`Join`] asks for an id. The member's embedder answers the [`JoinRequest`].
 
 #[cfg(feature = "node")]
@@ -67,7 +67,8 @@ pub use not_serving::NotServing;
 pub use request::JoinRequest;
 pub use roster::{CommittedRoster, Member, Standing};
 
-/// The sans-I/O parts of an introduction, for the other crates of this workspace. They may change in any release.
+/// The sans-I/O parts of an introduction, for the other crates of this workspace. They may change in any
+/// release.
 #[doc(hidden)]
 pub mod internals {
     #[cfg(feature = "blocking")]

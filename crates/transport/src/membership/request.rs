@@ -37,8 +37,8 @@ pub(super) fn lost_disk(voter: ReplicaId) -> String {
 
 /// A holder of the key asks to join the cluster.
 ///
-/// Call [`screen`](Self::screen) first. If that returns the request, add [`member`](Self::member) to the log unless it
-/// [is known](Self::is_known), and call [`accept`](Self::accept). If the request is dropped, or
+/// Call [`screen`](Self::screen) first. If that returns the request, add [`member`](Self::member) to the log
+/// unless it [is known](Self::is_known), and call [`accept`](Self::accept). If the request is dropped, or
 /// gets no answer within `cluster.auth.handshake_timeout`, the joiner asks again.
 pub struct JoinRequest {
     /// Boxed, because a request shares an enum with messages, and its size would slow every move of one.
@@ -74,8 +74,9 @@ impl JoinRequest {
     ///
     /// - Without a `leader`, the joiner asks again.
     /// - If another replica leads, the joiner is sent there.
-    /// - A voter is refused, even if its promotion has not committed. Only a replica with an empty disk asks to join, so
-    ///   it has forgotten its votes, and could help to elect a leader that lacks a committed entry.
+    /// - A voter is refused, even if its promotion has not committed. Only a replica with an empty disk asks
+    ///   to join, so it has forgotten its votes, and could help to elect a leader that lacks a committed
+    ///   entry.
     #[must_use = "a request that is dropped is never accepted"]
     pub fn screen(mut self, leader: Option<ReplicaId>) -> Option<Self> {
         let leader = leader?;
@@ -94,20 +95,22 @@ impl JoinRequest {
 
     /// Returns the member that already has the joiner's address, or else an entry to add.
     ///
-    /// That entry is a standby, because the joiner starts only after it is committed. Its id is the next free one, and
-    /// stays the same if the joiner asks again. With pair secrets it is the id that the joiner has authenticated as.
-    /// When the log applies the entry, it must ignore it if its id or its address is taken by then.
+    /// That entry is a standby, because the joiner starts only after it is committed. Its id is the next free
+    /// one, and stays the same if the joiner asks again. With pair secrets it is the id that the joiner
+    /// has authenticated as. When the log applies the entry, it must ignore it if its id or its address
+    /// is taken by then.
     pub fn member(&self) -> &Member {
         &self.pending.proposal.member
     }
 
     /// Returns whether a member already has the joiner's address.
     ///
-    /// The joiner is then repeating its request, or has lost its disk. A voter that has lost its disk has forgotten its
-    /// votes, so [`screen`](Self::screen) refuses it until it has been removed.
+    /// The joiner is then repeating its request, or has lost its disk. A voter that has lost its disk has
+    /// forgotten its votes, so [`screen`](Self::screen) refuses it until it has been removed.
     ///
-    /// With pair secrets it is also true if the joiner's id belongs to a member at another address. If the id and the
-    /// address do not both match [`member`](Self::member), [`accept`](Self::accept) refuses the joiner.
+    /// With pair secrets it is also true if the joiner's id belongs to a member at another address. If the id
+    /// and the address do not both match [`member`](Self::member), [`accept`](Self::accept) refuses the
+    /// joiner.
     pub fn is_known(&self) -> bool {
         self.pending.proposal.is_known
     }

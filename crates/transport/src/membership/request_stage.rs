@@ -1,4 +1,5 @@
-//! [`RequestStage`]: the part of an introduction after the handshake, with one sealed frame in each direction (I-3).
+//! [`RequestStage`]: the part of an introduction after the handshake, with one sealed frame in each direction
+//! (I-3).
 
 use std::io::{self, IoSlice};
 use std::time::Instant;

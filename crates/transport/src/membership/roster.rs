@@ -16,11 +16,11 @@ pub struct Member {
     pub address: Address,
     /// Whether the member votes.
     pub role: Role,
-    /// The version at which the member joined, which may be 0 for a founder. It lets a removed replica see that its
-    /// id now belongs to another.
+    /// The version at which the member joined, which may be 0 for a founder. It lets a removed replica see
+    /// that its id now belongs to another.
     ///
-    /// It must be above the version of every roster in which the id belonged to another member, and at most the
-    /// version of the first roster that has this member.
+    /// It must be above the version of every roster in which the id belonged to another member, and at most
+    /// the version of the first roster that has this member.
     pub joined: u64,
 }
 
@@ -56,8 +56,8 @@ pub struct CommittedRoster {
 }
 
 impl CommittedRoster {
-    /// Creates a roster. `version` must grow with each change, and mean the same on every replica, as the index of the
-    /// log entry does.
+    /// Creates a roster. `version` must grow with each change, and mean the same on every replica, as the
+    /// index of the log entry does.
     pub fn new(version: u64, members: impl IntoIterator<Item: Into<Member>>) -> Self {
         let mut members: Vec<Member> = members.into_iter().map(Into::into).collect();
         members.sort_by_key(|member| member.id);
@@ -94,7 +94,8 @@ impl CommittedRoster {
         self.members.iter().cloned().map(NodeConfig::from).collect()
     }
 
-    /// I-4: checks that ids and addresses are unique and usable, and that no member has joined after this version.
+    /// I-4: checks that ids and addresses are unique and usable, and that no member has joined after this
+    /// version.
     pub(crate) fn check(&self) -> Result<(), ConfigErrors> {
         check_roster(
             &self.nodes(),
@@ -110,7 +111,7 @@ impl CommittedRoster {
 pub enum Standing {
     /// It does.
     Member,
-    /// The roster is from before this replica joined, or after it was removed. The node keeps running until the
-    /// embedder stops it.
+    /// The roster is from before this replica joined, or after it was removed. The node keeps running until
+    /// the embedder stops it.
     Absent,
 }

@@ -16,7 +16,8 @@ pub(crate) struct Rosters {
     member_at: Option<u64>,
     /// The `cluster.nodes` of the last configuration.
     pub(crate) file: Vec<NodeConfig>,
-    /// Set while `set_roster` gets rosters from before this replica joined: the members that the node had before.
+    /// Set while `set_roster` gets rosters from before this replica joined: the members that the node had
+    /// before.
     pub(crate) before_replay: Option<Vec<NodeConfig>>,
     /// Whether the log has stored a successor to the committed roster.
     has_pending_change: bool,
@@ -53,13 +54,15 @@ impl Rosters {
         let committed = roster.nodes();
         let is_unchanged =
             linked.len() == committed.len() && linked.iter().all(|node| committed.contains(node));
-        // An empty log has no roster to change. The founders' roster has successors, even if its version is 0.
+        // An empty log has no roster to change. The founders' roster has successors, even if its version is
+        // 0.
         self.has_pending_change = !is_unchanged && !committed.is_empty();
         self.committed = roster;
         self.progress = Progress::Unstated;
     }
 
-    /// I-14: adopts the argument of `follow_log`. Returns the members to link with, or `None` to keep the present ones.
+    /// I-14: adopts the argument of `follow_log`. Returns the members to link with, or `None` to keep the
+    /// present ones.
     pub(crate) fn follow(&mut self, log: LogRosters) -> Option<Vec<NodeConfig>> {
         let LogRosters { mut latest, committed, is_catching_up } = log;
         // The node may know more than the log, from its identity or from the process that it has succeeded.
@@ -147,8 +150,8 @@ impl Rosters {
         !self.has_pending_change && !self.is_catching_up()
     }
 
-    /// Whether the committed roster describes a cluster that this replica has been part of. The empty roster does not,
-    /// and nor does one from before its join.
+    /// Whether the committed roster describes a cluster that this replica has been part of. The empty roster
+    /// does not, and nor does one from before its join.
     pub(super) fn is_established(&self) -> bool {
         self.committed.version() > 0 && self.member_at <= Some(self.committed.version())
     }

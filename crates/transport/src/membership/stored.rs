@@ -1,4 +1,5 @@
-//! The serde support of the values that a replica stores. Their field names and their order are a stable format.
+//! The serde support of the values that a replica stores. Their field names and their order are a stable
+//! format.
 
 use replink_frame::ReplicaId;
 use serde::de::Error as _;

@@ -57,7 +57,8 @@ impl Bench {
         self.tracker.handle_decision(token, decision, View { config: &self.config, rosters: &self.rosters });
     }
 
-    /// Lets `seconds` pass, in which each announcement gets `answer` for its replica, or fails. Returns the other actions.
+    /// Lets `seconds` pass, in which each announcement gets `answer` for its replica, or fails. Returns the
+    /// other actions.
     fn run(&mut self, seconds: u64, answer: impl Fn(u8) -> Option<Reply>) -> Vec<Action> {
         let mut actions = Vec::new();
         for _ in 0..seconds * 10 {

@@ -1,7 +1,7 @@
 //! [`Tracker`]: what a node does with the rosters and joins that reach it. It does no I/O.
 //!
-//! The tracker decides whom to believe. It leaves the schedule of announcements to the [`Announcer`], the examination of
-//! doubtful rosters to [`Claims`], and the record of other histories to [`Foreigners`].
+//! The tracker decides whom to believe. It leaves the schedule of announcements to the [`Announcer`], the
+//! examination of doubtful rosters to [`Claims`], and the record of other histories to [`Foreigners`].
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -95,7 +95,8 @@ impl Tracker {
         match self.learned.as_ref().map(|learned| &learned.claim) {
             // I-6: the committed roster has caught up with the learned one.
             Some(claim) if !view.rosters.is_newer(&claim.roster) => self.unlearn(view),
-            // I-6: trust ends with the role or the key of its source. Another peer may still vouch for the roster.
+            // I-6: trust ends with the role or the key of its source. Another peer may still vouch for the
+            // roster.
             Some(claim) if !view.is_credible(claim.from) => {
                 self.unlearn(view);
                 self.announcer.ask_soon(|_| true);
@@ -166,8 +167,8 @@ impl Tracker {
 
     /// I-5: returns the roster to announce to `contact`.
     ///
-    /// A replaced member gets the learned one. Its link keeps out the new owner of its id, who may be the only source of
-    /// the log, so the committed roster might never advance.
+    /// A replaced member gets the learned one. Its link keeps out the new owner of its id, who may be the
+    /// only source of the log, so the committed roster might never advance.
     pub(crate) fn roster_for<'a>(&'a self, contact: &Contact, view: View<'a>) -> &'a CommittedRoster {
         let learned = self.learned.as_ref().map(|learned| &learned.claim.roster);
         learned.filter(|roster| view.is_replaced(contact, roster)).unwrap_or(&view.rosters.committed)
@@ -226,7 +227,8 @@ impl Tracker {
         let learned = self.learned.as_ref().map(|learned| &learned.claim);
         let is_older = |other: &Claim| roster.version() < other.roster.version();
         if !view.rosters.has_local(roster) {
-            // A hint must not hide a removal, but a voter may know that the embedder has added this replica again.
+            // A hint must not hide a removal, but a voter may know that the embedder has added this replica
+            // again.
             let is_overtaken = learned.is_some_and(|learned| learned.is_vouched && is_older(learned));
             if view.rosters.is_removal(roster) && !is_overtaken {
                 self.claims.add(claim, view);
@@ -291,7 +293,8 @@ impl Tracker {
         }
     }
 
-    /// Returns the learned roster's claim if no voter has vouched for it, and the voters are able to refute it.
+    /// Returns the learned roster's claim if no voter has vouched for it, and the voters are able to refute
+    /// it.
     fn learned_hint(&self, view: View<'_>) -> Option<&Claim> {
         let claim = &self.learned.as_ref()?.claim;
         (!claim.is_vouched && view.rosters.is_established()).then_some(claim)
@@ -364,7 +367,8 @@ impl Tracker {
     }
 
     fn poll_verdict(&mut self, view: View<'_>, now: Instant) -> Option<Verdict> {
-        // I-16: the voters may return at any time, so a hint stays under examination for as long as it is believed.
+        // I-16: the voters may return at any time, so a hint stays under examination for as long as it is
+        // believed.
         if self.claims.is_idle()
             && let Some(hint) = self.learned_hint(view)
         {
@@ -375,8 +379,9 @@ impl Tracker {
 
     /// I-12: returns this replica's answer to its own inquiry.
     fn own_answer(&self, view: View<'_>) -> Answer {
-        // A caller of `set_roster` cannot say that it is replaying its cluster's log. But if it knew of that cluster before
-        // it had a roster, it has not founded one. Its word alone must then not cut it off from the leader.
+        // A caller of `set_roster` cannot say that it is replaying its cluster's log. But if it knew of that
+        // cluster before it had a roster, it has not founded one. Its word alone must then not cut it
+        // off from the leader.
         let seems_to_replay = view.rosters.progress == Progress::Unstated
             && self.learned.as_ref().is_some_and(|learned| learned.predates_log)
             && view.own_voters().len() == 1;

@@ -112,7 +112,8 @@ impl View<'_> {
         nodes.any(|node| node.role == Role::Voter && node.address.canonical() == address.canonical())
     }
 
-    /// I-6: returns the entries of the `learned` roster that add an address, as far as this node may dial them.
+    /// I-6: returns the entries of the `learned` roster that add an address, as far as this node may dial
+    /// them.
     pub(crate) fn learned_nodes(&self, learned: &CommittedRoster) -> Vec<NodeConfig> {
         let is_allowed = |address: &Address| match address {
             Address::Ip(address) => self.config.auth.allows(address.ip()),

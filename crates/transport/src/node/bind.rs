@@ -19,8 +19,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The listen backlog, the same as that of [`TcpListener::bind`].
 const BACKLOG: i32 = 128;
 
-/// Resolves the address to listen on. The error names the remedy, because a replica's own name often appears in
-/// DNS only once it listens, as for a pod behind a headless service.
+/// Resolves the address to listen on. The error names the remedy, because a replica's own name often appears
+/// in DNS only once it listens, as for a pod behind a headless service.
 pub(super) fn resolve(listen: &Address) -> io::Result<Vec<SocketAddr>> {
     listen.to_socket_addrs().map(Iterator::collect).map_err(|error| {
         let port = listen.port();

@@ -35,8 +35,9 @@ pub struct To {
 impl To {
     /// Addresses a reply, given the `link`, `peer` and `lane` of an [`Event::Frame`](super::Event::Frame).
     ///
-    /// If `link` is renewed, the reply uses the new link, for at least eight renewals after the frame was taken. It is never sent to a peer that has restarted. Once
-    /// the lane has a link that cannot carry it, it is refused with [`SendCause::StaleReply`](crate::codec::SendCause::StaleReply).
+    /// If `link` is renewed, the reply uses the new link, for at least eight renewals after the frame was
+    /// taken. It is never sent to a peer that has restarted. Once the lane has a link that cannot carry
+    /// it, it is refused with [`SendCause::StaleReply`](crate::codec::SendCause::StaleReply).
     #[inline]
     pub fn back(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
         Self { peer, lane: Some(lane), reply_link: Some(link) }

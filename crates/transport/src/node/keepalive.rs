@@ -17,10 +17,11 @@ const KEEPALIVE_SLEEP_MAX: Duration = Duration::from_secs(1);
 /// How long a shard may go without a poll before the thread warns of it.
 const UNPOLLED_MAX: Duration = Duration::from_secs(2);
 
-/// Starts the thread that pings peers while a shard is busy, for up to `busy_max` at a time. It ends when the node does.
+/// Starts the thread that pings peers while a shard is busy, for up to `busy_max` at a time. It ends when the
+/// node does.
 ///
-/// While the embedder handles an event, its shard does nothing, and peers would declare this replica dead. The thread
-/// stands in for two things:
+/// While the embedder handles an event, its shard does nothing, and peers would declare this replica dead.
+/// The thread stands in for two things:
 ///
 /// - the regular pings, which shard 0 sends on every link, whichever shard owns it;
 /// - the owner's pongs, if the regular pings are too rare for a peer with a faster heartbeat (C-2).
@@ -83,7 +84,8 @@ impl Rounds {
 
 /// Finds the shards that the server does not poll.
 ///
-/// It adds up the sleeps that the thread has asked for, and does not read the clock. So if the whole process is stopped, that counts as at most one sleep.
+/// It adds up the sleeps that the thread has asked for, and does not read the clock. So if the whole process
+/// is stopped, that counts as at most one sleep.
 #[derive(Default)]
 struct PollWatch {
     /// One for each shard.
@@ -108,7 +110,8 @@ impl PollWatch {
                 continue;
             }
             gap.observed_for += slept;
-            // An outer loop may wait for as long as `Shard::timeout` says. Well after that, its thread must be blocked.
+            // An outer loop may wait for as long as `Shard::timeout` says. Well after that, its thread must
+            // be blocked.
             let may_wait =
                 node.waits_in_outer_loop(shard) && gap.observed_for < 2 * node.settings.idle_poll_interval();
             if gap.observed_for >= UNPOLLED_MAX && !may_wait && self.warned.is_due((), now) {

@@ -1,4 +1,5 @@
-//! [`LinkSender`], which sends on one link from any thread. `Handle` takes the same steps once it has found the link.
+//! [`LinkSender`], which sends on one link from any thread. `Handle` takes the same steps once it has found
+//! the link.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -24,7 +25,8 @@ use crate::proto::mesh::LinkId;
 /// A sender for one link, for use on any thread. It skips the route lookup, which helps with many small
 /// frames.
 ///
-/// Once the link is down, every send fails. Get a new sender for the next link from [`Handle::sender`](super::Handle::sender).
+/// Once the link is down, every send fails. Get a new sender for the next link from
+/// [`Handle::sender`](super::Handle::sender).
 ///
 /// # Examples
 ///
@@ -108,8 +110,8 @@ impl<S: Socket> LinkSender<S> {
 
     /// Removes a frame from this link's queue unless writing it has begun. Returns whether it was removed.
     ///
-    /// This also fails once the frame is sealed, or if it belongs to another link. It takes time linear in the length of
-    /// the queue.
+    /// This also fails once the frame is sealed, or if it belongs to another link. It takes time linear in
+    /// the length of the queue.
     pub fn withdraw(&self, frame: QueuedFrame) -> bool {
         let withdrawn = self.link.outbound.withdraw(frame);
         if withdrawn {
@@ -154,15 +156,15 @@ impl<S: Socket> LinkSender<S> {
         })
     }
 
-    /// Returns a future that resolves once the link's queue has emptied. To wait for room across renewals, use
-    /// [`Handle::queue_async`](super::Handle::queue_async) instead.
+    /// Returns a future that resolves once the link's queue has emptied. To wait for room across renewals,
+    /// use [`Handle::queue_async`](super::Handle::queue_async) instead.
     ///
-    /// Await it after [backpressure](SendCause::is_backpressure), in a loop, because other senders may have begun to fill
-    /// the queue again. The task that has waited longest gets its turn first. The future may not resolve while senders that never wait
-    /// keep the queue from emptying.
+    /// Await it after [backpressure](SendCause::is_backpressure), in a loop, because other senders may have
+    /// begun to fill the queue again. The task that has waited longest gets its turn first. The future
+    /// may not resolve while senders that never wait keep the queue from emptying.
     ///
-    /// An empty queue wakes all of its waiting tasks at once. On compio, that can need a larger `sync_queue_size`: see
-    /// `replink_compio::AsyncShard`.
+    /// An empty queue wakes all of its waiting tasks at once. On compio, that can need a larger
+    /// `sync_queue_size`: see `replink_compio::AsyncShard`.
     ///
     /// # Errors
     ///

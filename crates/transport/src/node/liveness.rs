@@ -26,7 +26,8 @@ const OVERRUN_NANOS_MIN: u64 = 50_000_000;
 /// Extra driver polls after the embedder was busy. Older kernels report readiness first and data later.
 pub(super) const CATCH_UP_POLLS: u32 = 4;
 
-/// How long control waits for a shard that it has woken to confirm a peer's silence. It waits again if the shard has not polled by then.
+/// How long control waits for a shard that it has woken to confirm a peer's silence. It waits again if the
+/// shard has not polled by then.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(100);
 
 /// Converts a duration to nanoseconds, saturating.
@@ -133,7 +134,8 @@ pub(super) struct Activity {
     heard_at: AtomicU64,
     /// Since when input has been waiting to be decoded, or 0 if there is none.
     pending_since: AtomicU64,
-    /// Since when a whole frame has kept the link from being read, or 0. It ends once the input is decoded to its end.
+    /// Since when a whole frame has kept the link from being read, or 0. It ends once the input is decoded
+    /// to its end.
     held_since: AtomicU64,
     /// For how long earlier frames have done that, in total.
     held_for: AtomicU64,
@@ -179,7 +181,8 @@ impl Activity {
         }
     }
 
-    /// Records that a shard has adopted the link. Until that shard begins to read it, the peer cannot be heard (C-2).
+    /// Records that a shard has adopted the link. Until that shard begins to read it, the peer cannot be
+    /// heard (C-2).
     pub(super) fn adopted(&self, now: u64) {
         self.input_pending(now);
         self.adopted_at.store(now, Ordering::Release);
@@ -211,7 +214,8 @@ impl Activity {
         frame_pending && self.should_report_frame_pending()
     }
 
-    /// Records that a whole frame waits for the embedder or for an older link. Returns whether to report it to control.
+    /// Records that a whole frame waits for the embedder or for an older link. Returns whether to report it
+    /// to control.
     ///
     /// The peer's pings may be stuck behind that frame, so control treats it as partial and pings (C-2).
     pub(super) fn frame_held(&self, shows_liveness: bool, now: u64) -> bool {
@@ -222,7 +226,8 @@ impl Activity {
         self.should_report_frame_pending()
     }
 
-    /// Lets the silence count on from where it stood still. The peer's next sign of liveness may still be in the socket (C-2).
+    /// Lets the silence count on from where it stood still. The peer's next sign of liveness may still be in
+    /// the socket (C-2).
     #[cold]
     fn end_hold(&self, now: u64) {
         self.heard_at.store(self.last_heard(now), Ordering::Relaxed);
@@ -254,7 +259,8 @@ impl Activity {
         }
     }
 
-    /// Returns when the latest of the `delivered` frames was taken. That is `now` while the embedder is still at that input.
+    /// Returns when the latest of the `delivered` frames was taken. That is `now` while the embedder is still
+    /// at that input.
     pub(super) fn last_frame(&self, delivered: u64, now: u64) -> Option<u64> {
         let is_recorded = self.frames.load(Ordering::Acquire) == delivered;
         (delivered > 0).then(|| if is_recorded { self.frames_at.load(Ordering::Relaxed) } else { now })
@@ -270,7 +276,8 @@ impl Activity {
         self.has_pending_input() && !self.has_unread_frame()
     }
 
-    /// Returns whether [`Activity::has_unread_frame`] may be out of date, because shard `owner` may have unread input.
+    /// Returns whether [`Activity::has_unread_frame`] may be out of date, because shard `owner` may have
+    /// unread input.
     pub(super) fn has_unseen_input(&self, clocks: &[ShardClock], owner: usize) -> bool {
         // Control runs in a poll of shard 0, so that shard has just looked.
         (owner != 0 && clocks[owner].busy_since().is_some()) || self.has_undecoded_input()
@@ -323,8 +330,8 @@ impl Activity {
         if pending_since == 0 { heard_at } else { heard_at.saturating_add(now.saturating_sub(paused_at)) }
     }
 
-    /// Decides how long the peer counts as silent, given that shard `owner` may not have been watching (C-1). Control's
-    /// timer is `late_by` this much.
+    /// Decides how long the peer counts as silent, given that shard `owner` may not have been watching (C-1).
+    /// Control's timer is `late_by` this much.
     ///
     /// The most generous allowance applies:
     ///
@@ -346,15 +353,17 @@ impl Activity {
         let timeout = settings.heartbeat_timeout;
         let lead = timeout.saturating_sub(settings.alive_window());
         let explains_silence = |away_since| Duration::from_nanos(now.saturating_sub(away_since)) >= lead;
-        // If shard 0 has missed a timer, the whole machine may have been suspended, including shards that appear to be waiting. Without
-        // a missed timer, shard 0 may merely have waited in an outer loop.
+        // If shard 0 has missed a timer, the whole machine may have been suspended, including shards that
+        // appear to be waiting. Without a missed timer, shard 0 may merely have waited in an outer
+        // loop.
         let away_since = clocks[0].away_since.load(Ordering::Relaxed);
         let maybe_suspended = as_nanos(late_by) >= OVERRUN_NANOS_MIN
             && explains_silence(away_since)
             && self.timed_out_after(away_since, timeout, now);
         let owner = &clocks[owner];
         let unobserved = self.timed_out_unobserved(owner, timeout, now);
-        // After a long absence the peer gets time to answer a ping. After a short one the owner only has to check its sockets.
+        // After a long absence the peer gets time to answer a ping. After a short one the owner only has to
+        // check its sockets.
         let needs_ping = maybe_suspended || (unobserved && owner.busy_since().is_some_and(explains_silence));
         let mut since = self.grace(needs_ping, lead, now);
         if unobserved {

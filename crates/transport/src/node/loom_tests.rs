@@ -1,4 +1,5 @@
-//! Loom models of the mailboxes, of pauses, of the room in a send queue, and of links that move between shards. Run them with `just loom`.
+//! Loom models of the mailboxes, of pauses, of the room in a send queue, and of links that move between
+//! shards. Run them with `just loom`.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -303,8 +304,8 @@ fn a_shard_never_sleeps_on_a_non_empty_mailbox() {
     }
 }
 
-/// A link that stops at a pause is resumed once the last guard is gone, whichever threads take and drop guards, and even if the link
-/// moves meanwhile.
+/// A link that stops at a pause is resumed once the last guard is gone, whichever threads take and drop
+/// guards, and even if the link moves meanwhile.
 #[test]
 fn a_paused_link_is_resumed_after_the_last_guard() {
     for moves in [false, true] {
@@ -350,7 +351,8 @@ fn a_paused_link_is_resumed_after_the_last_guard() {
     }
 }
 
-/// A send races with the write that makes room, and with the end of the send before it in the line. Loom reports a lost wake-up as a deadlock.
+/// A send races with the write that makes room, and with the end of the send before it in the line. Loom
+/// reports a lost wake-up as a deadlock.
 ///
 /// The model has no renewal. That relies on `SeqCst` accesses, which loom treats as weaker than they are.
 #[test]

@@ -32,9 +32,10 @@
 //!
 //! # Threads
 //!
-//! The embedder's threads do all the work. The node starts threads for only three purposes. DNS lookups run in
-//! the background, because a name server may be slow. A keepalive thread pings the peers while the embedder
-//! spends long on an event (see [`NodeOptions::busy_max`]). A short-lived thread wakes the waiting tasks if a panic drops a shard.
+//! The embedder's threads do all the work. The node starts threads for only three purposes. DNS lookups run
+//! in the background, because a name server may be slow. A keepalive thread pings the peers while the
+//! embedder spends long on an event (see [`NodeOptions::busy_max`]). A short-lived thread wakes the waiting
+//! tasks if a panic drops a shard.
 
 mod bind;
 mod control;
@@ -67,7 +68,8 @@ mod tests;
 mod wait;
 mod waiting_send;
 
-// rustdoc lists methods in the order of their modules, and the page of `Handle` should not begin with `hand_over`.
+// rustdoc lists methods in the order of their modules, and the page of `Handle` should not begin with
+// `hand_over`.
 mod hand_off;
 
 use std::fmt;
@@ -228,8 +230,8 @@ impl Node {
     /// Creates a node on an open listener, such as one from a supervisor. The configured listen address is
     /// ignored.
     ///
-    /// The socket must already listen. If this process has inherited it, set `FD_CLOEXEC`. Otherwise the programs that it starts inherit the
-    /// socket too, and keep the port after its exit.
+    /// The socket must already listen. If this process has inherited it, set `FD_CLOEXEC`. Otherwise the
+    /// programs that it starts inherit the socket too, and keep the port after its exit.
     ///
     /// # Errors
     ///
@@ -369,12 +371,13 @@ impl Node {
     /// first polled, and yield every frame that the predecessor had not. This call blocks until `deadline` at
     /// most.
     ///
-    /// **The predecessor could not send its answers to the last frames that it took.** The peers see no `Down`, so they resend nothing, and may wait
-    /// for those answers forever. Send them from this process, or repeat the latest acknowledgement at each lane's first [`Event::Up`].
+    /// **The predecessor could not send its answers to the last frames that it took.** The peers see no
+    /// `Down`, so they resend nothing, and may wait for those answers forever. Send them from this
+    /// process, or repeat the latest acknowledgement at each lane's first [`Event::Up`].
     ///
-    /// If a log defines the membership, pass it with [`NodeOptions::roster`]. Otherwise a link with a replica that `config`
-    /// lacks is neither read nor written until [`Handle::follow_log`] adds that replica. It closes if the first call does not,
-    /// or after [`Handle::leave_max`].
+    /// If a log defines the membership, pass it with [`NodeOptions::roster`]. Otherwise a link with a replica
+    /// that `config` lacks is neither read nor written until [`Handle::follow_log`] adds that replica. It
+    /// closes if the first call does not, or after [`Handle::leave_max`].
     ///
     /// # Errors
     ///

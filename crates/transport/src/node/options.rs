@@ -31,7 +31,8 @@ use crate::proto::mesh::CommandPolicy;
 pub struct NodeOptions {
     /// This node's replica ID.
     pub replica: ReplicaId,
-    /// The software release to announce in handshakes, or `None` to use [`Config::release`](crate::Config::release).
+    /// The software release to announce in handshakes, or `None` to use
+    /// [`Config::release`](crate::Config::release).
     pub release: Option<u32>,
     /// How new links are assigned to shards.
     pub placement: Placement,
@@ -41,11 +42,13 @@ pub struct NodeOptions {
     /// alive.
     ///
     /// After that the pings stop, and peers declare this replica dead once `heartbeat_timeout` has passed.
-    /// Zero disables the thread, and its warning of a shard that is not polled. While another shard is busy, shard 0 pings for it. Only a peer whose `heartbeat_timeout` is shorter
-    /// than this replica's interval then depends on the thread.
+    /// Zero disables the thread, and its warning of a shard that is not polled. While another shard is busy,
+    /// shard 0 pings for it. Only a peer whose `heartbeat_timeout` is shorter than this replica's
+    /// interval then depends on the thread.
     ///
-    /// No ping can pass a send that has filled its socket. That link ends unless its shard is polled within the peer's
-    /// `heartbeat_timeout`. To wait for room in an inbox, keep polling, and [pause the lane](super::Handle::pause).
+    /// No ping can pass a send that has filled its socket. That link ends unless its shard is polled within
+    /// the peer's `heartbeat_timeout`. To wait for room in an inbox, keep polling, and [pause the
+    /// lane](super::Handle::pause).
     pub busy_max: Duration,
     /// The allocator for received frames. See [`FrameMemory`].
     pub memory: Option<Arc<dyn FrameMemory>>,
@@ -97,10 +100,12 @@ impl NodeOptions {
         }
     }
 
-    /// Use this in place of [`new`](Self::new) for a replica that has stored its `identity`. Peers now dial it at `address`.
+    /// Use this in place of [`new`](Self::new) for a replica that has stored its `identity`. Peers now dial
+    /// it at `address`.
     ///
-    /// The configuration need not list this replica, or any other. The node starts with the identity's roster, as with
-    /// [`joined_in`](Self::joined_in). Add [`follow_log`](Self::follow_log) for what the log has stored since.
+    /// The configuration need not list this replica, or any other. The node starts with the identity's
+    /// roster, as with [`joined_in`](Self::joined_in). Add [`follow_log`](Self::follow_log) for what the
+    /// log has stored since.
     pub fn from_identity(identity: &Identity, address: impl Into<Address>) -> Self {
         let member = identity.member();
         let own = NodeConfig::new(member.id, address, member.role);
@@ -108,7 +113,8 @@ impl NodeOptions {
     }
 
     /// Use this if the embedder has read its log before the node starts. It makes the first call of
-    /// [`Handle::follow_log`](super::Handle::follow_log) before the node accepts, dials or takes over any link.
+    /// [`Handle::follow_log`](super::Handle::follow_log) before the node accepts, dials or takes over any
+    /// link.
     pub fn follow_log(self, rosters: LogRosters) -> Self {
         Self { log: Some(rosters), ..self }
     }
@@ -129,21 +135,22 @@ impl NodeOptions {
     /// Use this at every start of a replica that has [joined](crate::membership::Join), if it stores its
     /// [`Joined::roster`](crate::membership::Joined::roster) and no [`Identity`].
     ///
-    /// The node starts with `roster`, and keeps it as the committed one until the log has reached its version. So
-    /// [`Standing::Absent`](crate::membership::Standing::Absent) always means that the replica was removed, and a member
-    /// with the same id in an older roster is not taken for this replica.
+    /// The node starts with `roster`, and keeps it as the committed one until the log has reached its
+    /// version. So [`Standing::Absent`](crate::membership::Standing::Absent) always means that the
+    /// replica was removed, and a member with the same id in an older roster is not taken for this
+    /// replica.
     pub fn joined_in(self, roster: CommittedRoster) -> Self {
         #[expect(deprecated, reason = "the node reads the version from the deprecated field")]
         Self { joined_at: Some(roster.version()), joined_in: Some(roster), ..self }
     }
 
-    /// Use this if the node starts before its log is open, as in a hot upgrade, to pass the members that the previous
-    /// process knew. They apply before the node accepts, dials or takes over any link, and until the first call of
-    /// [`Handle::follow_log`](super::Handle::follow_log).
+    /// Use this if the node starts before its log is open, as in a hot upgrade, to pass the members that the
+    /// previous process knew. They apply before the node accepts, dials or takes over any link, and until
+    /// the first call of [`Handle::follow_log`](super::Handle::follow_log).
     ///
-    /// `linked` holds the members to link with: the latest roster that the log has stored, committed or not, and as a
-    /// standby each member of `committed` that it drops. A change is pending if the arguments differ. If the log has no
-    /// committed roster, pass the default one.
+    /// `linked` holds the members to link with: the latest roster that the log has stored, committed or not,
+    /// and as a standby each member of `committed` that it drops. A change is pending if the arguments
+    /// differ. If the log has no committed roster, pass the default one.
     pub fn roster(
         self,
         linked: impl IntoIterator<Item: Into<NodeConfig>>,

@@ -1,6 +1,7 @@
 //! [`PingLog`]: the pings of one link, and the round trip that the statistics show.
 //!
-//! That figure is meant to judge the peer and the network. So it differs from the mesh's estimate, which decides timeouts, in two ways:
+//! That figure is meant to judge the peer and the network. So it differs from the mesh's estimate, which
+//! decides timeouts, in two ways:
 //!
 //! - It grows while a ping goes unanswered, although there is no new sample.
 //! - It ignores a ping whose pong has mostly waited behind our own input.
@@ -41,7 +42,8 @@ struct Unanswered {
 /// The pings that any thread has sent on a link.
 #[derive(Default)]
 pub(super) struct PingLog {
-    /// The counter and send time of each ping that the mesh has not learned of yet. The keepalive thread cannot reach the mesh.
+    /// The counter and send time of each ping that the mesh has not learned of yet. The keepalive thread
+    /// cannot reach the mesh.
     unreported: Vec<(u64, Instant)>,
     /// The oldest is first.
     unanswered: VecDeque<Unanswered>,
@@ -76,7 +78,8 @@ impl PingLog {
         Some(sample)
     }
 
-    /// Returns the measured round trip, raised to the age of the oldest ping that the peer has left unanswered.
+    /// Returns the measured round trip, raised to the age of the oldest ping that the peer has left
+    /// unanswered.
     pub(super) fn round_trip(&self, now: Moment) -> Option<RoundTrip> {
         let RoundTrip { last, smoothed } = self.measured?;
         let age = self
@@ -94,7 +97,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns a log whose first ping was answered after a second, and a way to name later moments in seconds.
+    /// Returns a log whose first ping was answered after a second, and a way to name later moments in
+    /// seconds.
     fn measured_log() -> (PingLog, impl Fn(u32, u32) -> Moment) {
         let start = Instant::now();
         let moment = move |at, own_delay| Moment { at: start + SECOND * at, own_delay: SECOND * own_delay };

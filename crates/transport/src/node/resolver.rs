@@ -127,8 +127,8 @@ impl AddressBook {
         Self { local, entries: BTreeMap::new(), resolver, on_resolution, missing_looked_up_at: None }
     }
 
-    /// Applies the roster of `config` and the `learned` one, keeping the state of unchanged entries. Returns whether
-    /// anything changed.
+    /// Applies the roster of `config` and the `learned` one, keeping the state of unchanged entries. Returns
+    /// whether anything changed.
     ///
     /// The local replica gets an entry only if `include_local` is set. It never counts as a peer.
     pub(super) fn configure(&mut self, config: &Config, learned: &[NodeConfig], include_local: bool) -> bool {

@@ -1,24 +1,27 @@
 //! [`Room`]: decides which sender gets the room that frees up in a link's send queue, and when to wake it.
 //!
-//! A *waiting send* is a call of `queue_async` or `queue_when_ready` that could not queue its frame at once. The *line* is the list of a lane's
-//! waiting sends, and only the first of them waits here. The *owner* is the shard that writes the link. A *lane* is one of the parallel
-//! links to a peer, and outlasts a *renewal*, in which a new link replaces the old one. A queue is *half free* only if that holds for both of its
+//! A *waiting send* is a call of `queue_async` or `queue_when_ready` that could not queue its frame at once.
+//! The *line* is the list of a lane's waiting sends, and only the first of them waits here. The *owner* is
+//! the shard that writes the link. A *lane* is one of the parallel links to a peer, and outlasts a *renewal*,
+//! in which a new link replaces the old one. A queue is *half free* only if that holds for both of its
 //! limits, frames and bytes.
 //!
 //! Suppose that a queue of 1,024 frames is full, with 4 MiB, and refuses a waiting send:
 //!
-//! 1. The send is woken once fewer than 512 frames are left. It need not wait for an empty queue, which the callers of `queue` may never allow.
-//! 2. But if `queue` has also refused a frame, its caller is *owed* `Event::Drained`, which needs an empty queue. The send then sleeps
-//!    until the queue is empty, because its task would fill the queue again.
-//! 3. Other senders may prevent both. So the send is *overdue* once the link has written 8 MiB, twice what was queued. From then on, each
-//!    write wakes it.
+//! 1. The send is woken once fewer than 512 frames are left. It need not wait for an empty queue, which the
+//!    callers of `queue` may never allow.
+//! 2. But if `queue` has also refused a frame, its caller is *owed* `Event::Drained`, which needs an empty
+//!    queue. The send then sleeps until the queue is empty, because its task would fill the queue again.
+//! 3. Other senders may prevent both. So the send is *overdue* once the link has written 8 MiB, twice what
+//!    was queued. From then on, each write wakes it.
 //!
-//! A new `queue_async` passes the line while half of the queue is free, which could starve a large frame. So a send *reserves* the room if it is
-//! refused although it is overdue, or although half of the queue is free. No `queue_async` passes the line until that send has left. `queue` and
-//! `send` promise to take any room that there is, so they ignore a reservation.
+//! A new `queue_async` passes the line while half of the queue is free, which could starve a large frame. So
+//! a send *reserves* the room if it is refused although it is overdue, or although half of the queue is free.
+//! No `queue_async` passes the line until that send has left. `queue` and `send` promise to take any room
+//! that there is, so they ignore a reservation.
 //!
-//! No wake-up is lost, because a waiter registers before it looks at the queue, and a writer changes the queue before it looks for waiters.
-//! A model in `loom_tests.rs` checks that.
+//! No wake-up is lost, because a waiter registers before it looks at the queue, and a writer changes the
+//! queue before it looks for waiters. A model in `loom_tests.rs` checks that.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -30,8 +33,9 @@ use crate::os::driver::Socket;
 use crate::proto::codec::{OutboundStats, SendCause, SharedOutbound};
 use crate::sync::{AtomicBool, Mutex, MutexGuard};
 
-/// A send is overdue once the link has written this many times the bytes that were queued. That is enough to empty the queue, unless other
-/// senders take more than half of the link. A count of frames would not be, because small frames reach it early.
+/// A send is overdue once the link has written this many times the bytes that were queued. That is enough to
+/// empty the queue, unless other senders take more than half of the link. A count of frames would not be,
+/// because small frames reach it early.
 const TURNOVERS_MAX: u64 = 2;
 
 /// The senders that wait for one link's send queue. Any thread may use it.
@@ -41,13 +45,14 @@ const TURNOVERS_MAX: u64 = 2;
 pub(super) struct Room {
     /// The waiting sends, and the futures of `when_drained`.
     waiters: Waiters,
-    /// The waiting sends that the queue has refused. That is usually just the first of one line. But a peer with version 1 or without a key has
-    /// only one link, which then serves the lines of several lanes.
+    /// The waiting sends that the queue has refused. That is usually just the first of one line. But a peer
+    /// with version 1 or without a key has only one link, which then serves the lines of several lanes.
     claims: Mutex<BTreeMap<WaiterId, Claim>>,
     /// Whether any claim has reserved the room. A new send reads this without the lock.
     is_reserved: AtomicBool,
     owes_drained: AtomicBool,
-    /// Whether the server has taken the link's `Event::Renewed`. Any `Drained` must then come from the link's replacement.
+    /// Whether the server has taken the link's `Event::Renewed`. Any `Drained` must then come from the
+    /// link's replacement.
     is_renewed: AtomicBool,
 }
 
@@ -68,9 +73,11 @@ pub(super) struct DrainWait {
 }
 
 impl DrainWait {
-    /// Returns whether the queue is empty, or has written the frames that it had at the first poll and is half free.
+    /// Returns whether the queue is empty, or has written the frames that it had at the first poll and is
+    /// half free.
     ///
-    /// A task on another thread than the owner's may run only after a faster one has begun to refill the queue. It must still get its turn.
+    /// A task on another thread than the owner's may run only after a faster one has begun to refill the
+    /// queue. It must still get its turn.
     fn is_drained(&mut self, queue: &SharedOutbound<impl Socket>) -> bool {
         let stats = queue.stats();
         let target = *self.written_target.get_or_insert(stats.written_frames + stats.queued_frames as u64);
@@ -83,7 +90,8 @@ impl Room {
 
     /// Returns whether a new `queue_async` may queue its frame without joining the line.
     ///
-    /// The line moves by one frame for each wake-up. If every call had to join it, the line might never empty.
+    /// The line moves by one frame for each wake-up. If every call had to join it, the line might never
+    /// empty.
     #[inline]
     pub(super) fn may_pass(
         &self,
@@ -93,9 +101,11 @@ impl Room {
         !self.is_reserved.load(Ordering::Acquire) && (is_line_empty() || queue.is_half_free())
     }
 
-    /// Lets a waiting send `append` its frame to `queue`. If that is full, `task` is woken when it should try again.
+    /// Lets a waiting send `append` its frame to `queue`. If that is full, `task` is woken when it should try
+    /// again.
     ///
-    /// The first attempt assigns the id in `send`. The caller must pass it to [`Room::end_send`], whatever the result is.
+    /// The first attempt assigns the id in `send`. The caller must pass it to [`Room::end_send`], whatever
+    /// the result is.
     pub(super) fn attempt_send<T>(
         &self,
         queue: &SharedOutbound<impl Socket>,
@@ -138,7 +148,8 @@ impl Room {
 
     // Senders that wait for an empty queue.
 
-    /// Polls a call of `when_drained`. While frames are left, it calls `request_drained`, which must ask the owner to empty the queue.
+    /// Polls a call of `when_drained`. While frames are left, it calls `request_drained`, which must ask the
+    /// owner to empty the queue.
     pub(super) fn poll_drained(
         &self,
         queue: &SharedOutbound<impl Socket>,
@@ -155,7 +166,8 @@ impl Room {
             request_drained();
             return Poll::Pending;
         }
-        // Some runtimes first run the task that was woken last. One yield is the limit, because the older future may never be polled again.
+        // Some runtimes first run the task that was woken last. One yield is the limit, because the older
+        // future may never be polled again.
         if !wait.has_yielded && self.waiters.is_older_waiter_due(wait.id) {
             wait.has_yielded = true;
             task.wake_by_ref();
@@ -169,10 +181,12 @@ impl Room {
         self.waiters.deregister(wait.id.take());
     }
 
-    /// Records that a sender expects `Drained`. Returns whether the caller must pass that request on to the link's replacement.
+    /// Records that a sender expects `Drained`. Returns whether the caller must pass that request on to the
+    /// link's replacement.
     #[must_use]
     pub(super) fn request_drained(&self) -> bool {
-        // This races with `handle_renewed`. Each sets its flag and then reads the other's, so at least one sees both.
+        // This races with `handle_renewed`. Each sets its flag and then reads the other's, so at least one
+        // sees both.
         self.owes_drained.store(true, Ordering::SeqCst);
         self.is_renewed.load(Ordering::SeqCst) && self.owes_drained.swap(false, Ordering::SeqCst)
     }
@@ -184,7 +198,8 @@ impl Room {
 
     // What happens to the link.
 
-    /// Wakes the waiters if a write has made enough room for a waiting send. It locks `queue` only if a send waits.
+    /// Wakes the waiters if a write has made enough room for a waiting send. It locks `queue` only if a send
+    /// waits.
     #[inline]
     pub(super) fn handle_write(&self, queue: &SharedOutbound<impl Socket>) {
         if self.waiters.has_waiters() && self.has_room_to_offer(queue) {
@@ -192,7 +207,8 @@ impl Room {
         }
     }
 
-    /// The threshold must be that of `claim`. Otherwise a large frame would be refused after its wake-up without reserving the room.
+    /// The threshold must be that of `claim`. Otherwise a large frame would be refused after its wake-up
+    /// without reserving the room.
     #[cold]
     fn has_room_to_offer(&self, queue: &SharedOutbound<impl Socket>) -> bool {
         let overdue_at = self.claims().values().map(|claim| claim.overdue_at).min();
@@ -200,8 +216,8 @@ impl Room {
         (!self.owes_drained() && queue.is_half_free()) || queue.stats().written_bytes >= overdue_at
     }
 
-    /// Like [`Room::handle_write`], after a sender has written by itself. It also wakes the waiters for an empty queue, because the owner
-    /// may not be polled for a long time.
+    /// Like [`Room::handle_write`], after a sender has written by itself. It also wakes the waiters for an
+    /// empty queue, because the owner may not be polled for a long time.
     #[inline]
     pub(super) fn handle_direct_write(&self, queue: &SharedOutbound<impl Socket>) {
         if self.waiters.has_waiters() && queue.is_empty() {
@@ -212,7 +228,8 @@ impl Room {
 
     /// Wakes the waiters after the owner has found the queue empty. Returns whether a `Drained` is due.
     ///
-    /// A link that `has_left` has written its goodbye and takes no more frames, so it keeps the request for its replacement.
+    /// A link that `has_left` has written its goodbye and takes no more frames, so it keeps the request for
+    /// its replacement.
     #[inline]
     #[must_use]
     pub(super) fn handle_empty(&self, has_left: bool) -> bool {
@@ -222,7 +239,8 @@ impl Room {
         is_drained_due
     }
 
-    /// Records that the server has taken `Renewed`. Returns whether the caller must request `Drained` from the link's replacement.
+    /// Records that the server has taken `Renewed`. Returns whether the caller must request `Drained` from
+    /// the link's replacement.
     #[must_use]
     pub(super) fn handle_renewed(&self) -> bool {
         self.is_renewed.store(true, Ordering::SeqCst);

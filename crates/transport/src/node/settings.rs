@@ -175,7 +175,8 @@ impl Settings {
         self.rosters.clone().unwrap_or_else(|| Rosters::new(local, self.joined_at, self.config.nodes.clone()))
     }
 
-    /// Returns the settings with these members to link with and these rosters, or `None` if they have both already.
+    /// Returns the settings with these members to link with and these rosters, or `None` if they have both
+    /// already.
     fn with_linked(&self, linked: Vec<NodeConfig>, rosters: Rosters) -> Result<Option<Self>, ReloadError> {
         let nodes = self.with_own_entry(linked);
         if self.rosters.as_ref() == Some(&rosters) && nodes == self.config.nodes {
@@ -187,8 +188,9 @@ impl Settings {
 
     /// Returns the members to link with while the log replays rosters from before this replica joined.
     ///
-    /// `linked` may be just as old, so it only adds to the `kept` members. But a log may have stored more than it knows to be
-    /// committed. If `linked` has this replica, it therefore decides where the two disagree.
+    /// `linked` may be just as old, so it only adds to the `kept` members. But a log may have stored more
+    /// than it knows to be committed. If `linked` has this replica, it therefore decides where the two
+    /// disagree.
     fn merge_replayed(&self, kept: &[NodeConfig], linked: &[NodeConfig]) -> Vec<NodeConfig> {
         let own = self.config.node(self.endpoint.local().replica);
         let is_own =
@@ -202,7 +204,8 @@ impl Settings {
         first.iter().chain(second.iter().filter(is_free)).cloned().collect()
     }
 
-    /// Returns `linked` with this replica at the address that it has started with. It is a standby if `linked` lacks it.
+    /// Returns `linked` with this replica at the address that it has started with. It is a standby if
+    /// `linked` lacks it.
     fn with_own_entry(&self, mut linked: Vec<NodeConfig>) -> Vec<NodeConfig> {
         if let Some(own) = self.config.node(self.endpoint.local().replica) {
             let role = linked.iter().find(|node| node.id == own.id).map_or(Role::Standby, |node| node.role);
@@ -238,8 +241,8 @@ impl Settings {
         learned.map(|(view, roster)| view.learned_nodes(roster)).unwrap_or_default()
     }
 
-    /// I-6: returns those `resolved` addresses of `peer` that the node may dial. The allow list applies if it has only learned
-    /// of `address`.
+    /// I-6: returns those `resolved` addresses of `peer` that the node may dial. The allow list applies if it
+    /// has only learned of `address`.
     pub(super) fn dialable(
         &self,
         peer: ReplicaId,
@@ -257,12 +260,14 @@ impl Settings {
         self.rosters.is_some()
     }
 
-    /// Returns the voters of the committed roster. There are none until the log has a roster that has this replica.
+    /// Returns the voters of the committed roster. There are none until the log has a roster that has this
+    /// replica.
     pub(super) fn committed_voters(&self) -> Vec<ReplicaId> {
         self.rosters.iter().flat_map(Rosters::committed_voters).collect()
     }
 
-    /// Returns whether pair secrets are in use and none is valid with `peer`, which only a log's roster permits.
+    /// Returns whether pair secrets are in use and none is valid with `peer`, which only a log's roster
+    /// permits.
     pub(super) fn lacks_secret_for(&self, peer: ReplicaId) -> bool {
         let is_peer = peer != self.endpoint.local().replica;
         is_peer && self.membership().is_some() && self.endpoint.key_count(peer) == 0
@@ -270,8 +275,8 @@ impl Settings {
 
     /// Returns the endpoint that checks the links of a predecessor.
     ///
-    /// Until the first `follow_log`, this process cannot know which members have joined. So it takes a link with any
-    /// replica, and control parks those that the file lacks.
+    /// Until the first `follow_log`, this process cannot know which members have joined. So it takes a link
+    /// with any replica, and control parks those that the file lacks.
     #[cfg(all(target_os = "linux", feature = "hand-off"))]
     pub(super) fn successor_endpoint(&self) -> Endpoint {
         if self.has_rosters() {
@@ -280,7 +285,8 @@ impl Settings {
         self.endpoint.clone().with_introductions((0..=u8::MAX).map(ReplicaId).collect())
     }
 
-    /// Returns the settings for `config` and `rosters`. The learned roster stays as long as it is the newer one.
+    /// Returns the settings for `config` and `rosters`. The learned roster stays as long as it is the newer
+    /// one.
     fn derive(&self, config: Config, rosters: Option<Rosters>) -> Result<Self, ReloadError> {
         let is_newer = |learned: &CommittedRoster| rosters.as_ref().is_some_and(|own| own.is_newer(learned));
         let mut settings = Self {
@@ -296,7 +302,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// I-6: adds the members that only the learned roster has. It changes a known member only for the command policy.
+    /// I-6: adds the members that only the learned roster has. It changes a known member only for the command
+    /// policy.
     fn add_learned_members(&mut self) {
         let mut all = self.config.clone();
         all.nodes.extend(self.learned_nodes().into_iter().filter(|node| self.config.node(node.id).is_none()));
@@ -304,7 +311,8 @@ impl Settings {
         self.mesh.learned = all.nodes[self.config.nodes.len()..].iter().map(|node| node.id).collect();
         self.endpoint = self.endpoint.clone().with_introductions(self.mesh.learned.iter().copied().collect());
 
-        // A voter whose demotion has not committed may still lead. So may a standby whose promotion this replica has missed.
+        // A voter whose demotion has not committed may still lead. So may a standby whose promotion this
+        // replica has missed.
         let learned = self.learned.iter().flat_map(CommittedRoster::members);
         let promoted = learned.filter(|member| member.role == Role::Voter).map(|member| member.id);
         self.mesh.acting_voters = promoted.chain(self.committed_voters()).collect();
@@ -318,7 +326,8 @@ impl Settings {
             return Ok(Self::build(config, local.replica, self.release, local.incarnation, self.commands)?);
         }
         let names_other_replica = |config: &Config| config.replica_id.is_some_and(|id| id != local.replica);
-        // The kernel has no way to return a socket to automatic sizing, and new links inherit from the listener.
+        // The kernel has no way to return a socket to automatic sizing, and new links inherit from the
+        // listener.
         let mut sizes = old.link.socket_sizes().into_iter().zip(config.link.socket_sizes());
         let unsets_size = sizes.any(|((_, old), (_, new))| old.is_some() && new.is_none());
         let fixed = [

@@ -20,7 +20,8 @@ use crate::wake::wake_tasks;
 /// Identifies a waiter across repeated registrations.
 pub(super) type WaiterId = u64;
 
-/// The tasks and threads that wait for one condition. They are woken in the order in which they began to wait.
+/// The tasks and threads that wait for one condition. They are woken in the order in which they began to
+/// wait.
 #[derive(Default)]
 pub(super) struct Waiters {
     /// Whether any waiter has a waker. It lets `wake` skip the lock.
@@ -77,7 +78,8 @@ impl Waiters {
         wake_tasks(self.take_wakers());
     }
 
-    /// Returns the wakers of all waiters. The caller must wake them, and hold no lock meanwhile, because a waker may run arbitrary code.
+    /// Returns the wakers of all waiters. The caller must wake them, and hold no lock meanwhile, because a
+    /// waker may run arbitrary code.
     pub(super) fn take_wakers(&self) -> Vec<Waker> {
         let mut waiters = self.lock();
         self.any.store(false, Ordering::SeqCst);

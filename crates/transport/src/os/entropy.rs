@@ -11,7 +11,8 @@ use zeroize::Zeroizing;
 
 use crate::proto::exchange::EntropyError;
 
-/// Generates the nonce, the X25519 secret and the ML-KEM seed for one side of one handshake ([H-2](crate::protocol#h-2)).
+/// Generates the nonce, the X25519 secret and the ML-KEM seed for one side of one handshake
+/// ([H-2](crate::protocol#h-2)).
 ///
 /// The bytes come directly from the operating system's CSPRNG, so the process holds no generator state that a
 /// fork could duplicate.

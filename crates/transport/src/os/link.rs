@@ -117,10 +117,11 @@ impl Link {
         }
     }
 
-    /// Reads once into the buffers from [`Inbound::room`](crate::codec::Inbound::room), filling them in order.
+    /// Reads once into the buffers from [`Inbound::room`](crate::codec::Inbound::room), filling them in
+    /// order.
     ///
-    /// Returns the number of bytes read, to be passed to [`Inbound::received`](crate::codec::Inbound::received).
-    /// Zero means end of stream.
+    /// Returns the number of bytes read, to be passed to
+    /// [`Inbound::received`](crate::codec::Inbound::received). Zero means end of stream.
     ///
     /// # Errors
     ///
@@ -314,7 +315,8 @@ impl Outbound {
 
 /// Repeats an interrupted `operation` until the socket's `timeout` has passed since the first attempt.
 ///
-/// The last attempt may wait for a whole timeout, because the option belongs to the caller and must not be changed.
+/// The last attempt may wait for a whole timeout, because the option belongs to the caller and must not be
+/// changed.
 fn retry_interrupted(
     mut operation: impl FnMut() -> io::Result<usize>,
     timeout: impl Fn() -> io::Result<Option<Duration>>,

@@ -19,7 +19,8 @@ pub(super) struct Lane {
     pub(super) chain: Chain<LinkId>,
     /// When the peer last showed liveness, on any link.
     pub(super) heard_at: Option<Instant>,
-    /// When a dial or a link last failed, or a link was closing for its key. A new link or a deliberate close clears it.
+    /// When a dial or a link last failed, or a link was closing for its key. A new link or a deliberate
+    /// close clears it.
     pub(super) missed_at: Option<Instant>,
 }
 

@@ -1,11 +1,12 @@
 //! What the links of one endpoint have in common, on whichever threads they run.
 //!
-//! A server without a node decides which links exist. The crate that runs them, such as `replink-compio`, tells a
-//! [`Registry`] about each handshake, and keeps a [`LinkRecord`](record::LinkRecord) for each link. From those,
-//! the registry answers two kinds of questions:
+//! A server without a node decides which links exist. The crate that runs them, such as `replink-compio`,
+//! tells a [`Registry`] about each handshake, and keeps a [`LinkRecord`](record::LinkRecord) for each link.
+//! From those, the registry answers two kinds of questions:
 //!
 //! - the operator's, through an [`EndpointHandle`];
-//! - those of a renewal, which involves two links: whether a lane needs a new link, and which link replaces which.
+//! - those of a renewal, which involves two links: whether a lane needs a new link, and which link replaces
+//!   which.
 //!
 //! A link reports about once a second, and never for each frame.
 
@@ -38,8 +39,8 @@ pub mod internals {
     }
 }
 
-/// Shows the links of a server that has no node, from any thread. It is what a node's [`Handle`](crate::Handle) is to an
-/// operator, and `replink-ops` serves it in the same way.
+/// Shows the links of a server that has no node, from any thread. It is what a node's
+/// [`Handle`](crate::Handle) is to an operator, and `replink-ops` serves it in the same way.
 ///
 /// `replink_compio::LinkEndpoint::handle` returns one.
 #[derive(Clone)]
@@ -58,11 +59,13 @@ impl EndpointHandle {
 
     /// Returns a snapshot of the links, handshakes and keys. A link's counters may be a second old.
     ///
-    /// - `peers` has every peer of the roster. While a peer has a link, this omits the lanes that either server has closed, and
-    ///   those on which nothing has failed lately.
+    /// - `peers` has every peer of the roster. While a peer has a link, this omits the lanes that either
+    ///   server has closed, and those on which nothing has failed lately.
     /// - A link does not count as up while its thread has not run it for over `heartbeat_timeout`.
-    /// - `links` has the newest link of each lane that still accepts frames. The others are in `closing_links`.
-    /// - `shards`, `membership` and `accept_errors` are empty, and so are each link's `shard` and `waits_for_credit`.
+    /// - `links` has the newest link of each lane that still accepts frames. The others are in
+    ///   `closing_links`.
+    /// - `shards`, `membership` and `accept_errors` are empty, and so are each link's `shard` and
+    ///   `waits_for_credit`.
     pub fn stats(&self) -> NodeStats {
         self.0.stats()
     }

@@ -1,7 +1,7 @@
 //! Decides which lanes of an endpoint count as down.
 //!
-//! The server does not say which lanes it needs, or that one of its threads hangs. Both are inferred from how long ago
-//! something last happened.
+//! The server does not say which lanes it needs, or that one of its threads hangs. Both are inferred from how
+//! long ago something last happened.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,8 @@ use crate::proto::mesh::DownReason;
 /// Stands in for a `heartbeat_timeout` of zero, as it does in a node's health check.
 const DEFAULT_STALL_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long a server has to dial a lane again, at least. It is below the minute after which `ReplinkPeerDown` fires.
+/// How long a server has to dial a lane again, at least. It is below the minute after which `ReplinkPeerDown`
+/// fires.
 const REDIAL_TIME_MIN: Duration = Duration::from_secs(30);
 
 /// Returns whether the thread of `link` has not run it for so long that its peer gives it up.

@@ -63,7 +63,8 @@ pub(super) enum Watcher {
     Dialer(u64),
 }
 
-/// Removes the waker of a wait that is dropped. Otherwise it would stay until a lane changes, which can take months.
+/// Removes the waker of a wait that is dropped. Otherwise it would stay until a lane changes, which can take
+/// months.
 struct Wait<'a> {
     registry: &'a Registry,
     watcher: Watcher,
@@ -141,8 +142,8 @@ impl Registry {
         ReloadWarnings::new(self.replica, &before, config, &links, &mut state.dropped_key)
     }
 
-    /// Makes every link apply a reload at once, because the time limits of a link that it refuses count from then
-    /// ([D-14](crate::protocol#d-14)).
+    /// Makes every link apply a reload at once, because the time limits of a link that it refuses count from
+    /// then ([D-14](crate::protocol#d-14)).
     pub fn notify_links(&self) {
         let tasks: Vec<_> =
             self.lock().lanes.values().flat_map(|lane| &lane.links).filter_map(Entry::notify).collect();
@@ -161,7 +162,8 @@ impl Registry {
         self.counters.pending.store(pending, Ordering::Relaxed);
     }
 
-    /// Counts a handshake that has succeeded. `is_weaker` means that its link lacks protection which this end offered.
+    /// Counts a handshake that has succeeded. `is_weaker` means that its link lacks protection which this end
+    /// offered.
     pub fn count_handshake(&self, peer: &Peer, began: Instant, is_weaker: bool) {
         self.counters.count_handshake(Status::OK, RejectedBy::Us);
         self.counters.handshake_times.count(began.elapsed());
@@ -229,7 +231,8 @@ impl Registry {
 
     // Renewal.
 
-    /// Waits until no link to `target` accepts frames, or the newest is due for renewal. The future may be dropped.
+    /// Waits until no link to `target` accepts frames, or the newest is due for renewal. The future may be
+    /// dropped.
     pub async fn link_needed(&self, target: DialTarget) {
         let watcher = Watcher::Dialer(self.next_dialer.fetch_add(1, Ordering::Relaxed));
         let _wait = Wait { registry: self, watcher };
@@ -259,7 +262,8 @@ impl Registry {
         self.lock().config.node(peer).is_some()
     }
 
-    /// Returns the link that a handshake with `peer` on `lane` offers to continue ([R-2](crate::protocol#r-2)).
+    /// Returns the link that a handshake with `peer` on `lane` offers to continue
+    /// ([R-2](crate::protocol#r-2)).
     pub fn newest_link(&self, peer: ReplicaId, lane: u16) -> NewestLink {
         let state = self.lock();
         let Some(lane) = state.lanes.get(&(peer, lane)) else { return NewestLink::None };
@@ -275,11 +279,13 @@ impl Registry {
         }
     }
 
-    /// Checks a dialed link against what has happened during its handshake. The server `renews` its links, or does not.
+    /// Checks a dialed link against what has happened during its handshake. The server `renews` its links, or
+    /// does not.
     ///
     /// # Errors
     ///
-    /// Fails if its `predecessor` is gone ([R-2](crate::protocol#r-2)), or the `present` endpoint rules it out ([C-4](crate::protocol#c-4)).
+    /// Fails if its `predecessor` is gone ([R-2](crate::protocol#r-2)), or the `present` endpoint rules it
+    /// out ([C-4](crate::protocol#c-4)).
     pub fn check_dialed(
         &self,
         peer: &Peer,
@@ -302,8 +308,9 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns whether an accepted handshake has finished too late: the same process has a link on this lane from one that
-    /// began later ([D-15](crate::protocol#d-15)), or its `predecessor` is gone ([R-2](crate::protocol#r-2)).
+    /// Returns whether an accepted handshake has finished too late: the same process has a link on this lane
+    /// from one that began later ([D-15](crate::protocol#d-15)), or its `predecessor` is gone
+    /// ([R-2](crate::protocol#r-2)).
     pub fn is_overtaken(&self, peer: &Peer, predecessor: Option<LinkName>, began: Instant) -> bool {
         self.lock().lanes.get(&(peer.replica, peer.lane)).is_some_and(|lane| {
             lane.chain.is_stale(predecessor)
@@ -311,8 +318,8 @@ impl Registry {
         })
     }
 
-    /// Returns whether `peer` is unauthenticated while its replica has an authenticated link, even a closing one
-    /// ([H-12](crate::protocol#h-12)).
+    /// Returns whether `peer` is unauthenticated while its replica has an authenticated link, even a closing
+    /// one ([H-12](crate::protocol#h-12)).
     pub fn is_outranked(&self, peer: &Peer) -> bool {
         let has_key = |peer: &Peer| peer.authentication != Authentication::Disabled;
         if has_key(peer) {
@@ -327,7 +334,8 @@ impl Registry {
 
     // Links.
 
-    /// Adds a link. It has `names` if the server renews its links, and then replaces the older ones of the same process.
+    /// Adds a link. It has `names` if the server renews its links, and then replaces the older ones of the
+    /// same process.
     pub(super) fn add(
         &self,
         peer: &Peer,

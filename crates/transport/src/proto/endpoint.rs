@@ -28,10 +28,11 @@ use crate::proto::standing::Standing;
 pub struct EndpointSettings {
     /// This replica's identity.
     pub local: Local,
-    /// The keys to authenticate with, or `None` if authentication is disabled ([H-12](crate::protocol#h-12)).
+    /// The keys to authenticate with, or `None` if authentication is disabled
+    /// ([H-12](crate::protocol#h-12)).
     pub keys: Option<Arc<KeyRing>>,
-    /// Whether the cluster is migrating to authenticated links. A migrating node dials with its key first and
-    /// falls back to no key, and it accepts both kinds of link ([H-12](crate::protocol#h-12)).
+    /// Whether the cluster is migrating to authenticated links. A migrating node dials with its key first
+    /// and falls back to no key, and it accepts both kinds of link ([H-12](crate::protocol#h-12)).
     pub migrating: bool,
     /// The replicas of the cluster, including this one.
     pub roster: Roster,
@@ -339,8 +340,8 @@ impl Endpoint {
     }
 
     /// Returns the warnings to log when a link with `peer` comes up: that [protection is
-    /// missing](Endpoint::missing_protection), and that the peer is not authenticated. An endpoint from a configuration
-    /// also warns, once, of a lane beyond `cluster.link.lanes`.
+    /// missing](Endpoint::missing_protection), and that the peer is not authenticated. An endpoint from a
+    /// configuration also warns, once, of a lane beyond `cluster.link.lanes`.
     ///
     /// Every driver should log them, so that a link is never silently weaker than the configuration suggests.
     /// Nodes and the blocking driver do.
@@ -358,8 +359,9 @@ impl Endpoint {
 
     /// Returns why this endpoint would not accept a link with `peer`, or `None` if it would.
     ///
-    /// A handshake keeps the endpoint with which it began. If the configuration may have been reloaded meanwhile, ask the
-    /// present endpoint, and drop a link that it refuses before you receive from it ([C-4](crate::protocol#c-4)).
+    /// A handshake keeps the endpoint with which it began. If the configuration may have been reloaded
+    /// meanwhile, ask the present endpoint, and drop a link that it refuses before you receive from it
+    /// ([C-4](crate::protocol#c-4)).
     pub fn refusal(&self, peer: &Peer) -> Option<Status> {
         self.standing(peer).refusal(peer)
     }
@@ -406,7 +408,8 @@ pub(crate) const SET_A_KEY: &str =
 ///
 /// Either the peer has disabled the feature, or it uses version 1, which has no features
 /// ([H-13](crate::protocol#h-13)). A required feature is never missing, because the handshake would have
-/// failed. [`Flags::POST_QUANTUM`] never counts as missing, because every upgrade from before 0.1.6 has links without it.
+/// failed. [`Flags::POST_QUANTUM`] never counts as missing, because every upgrade from before 0.1.6 has links
+/// without it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MissingProtection(Flags);
 

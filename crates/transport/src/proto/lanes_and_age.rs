@@ -1,7 +1,7 @@
 //! What `lanes` and `link_max_age` mean for links without a node: a warning, or the age of a renewal.
 //!
-//! Without a node, the server decides which links exist. So no link is refused or ended for either setting, unless the server
-//! has chosen to renew its links.
+//! Without a node, the server decides which links exist. So no link is refused or ended for either setting,
+//! unless the server has chosen to renew its links.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

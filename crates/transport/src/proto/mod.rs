@@ -1,7 +1,7 @@
 //! The rules of a link, without I/O.
 //!
-//! Bytes, time and randomness are arguments, and actions are return values. Every runtime and the simulation therefore run
-//! the same code. Nothing here imports from the crate's other directories.
+//! Bytes, time and randomness are arguments, and actions are return values. Every runtime and the simulation
+//! therefore run the same code. Nothing here imports from the crate's other directories.
 
 pub mod codec;
 pub mod exchange;

@@ -17,10 +17,11 @@ pub(crate) enum Offer {
     NoKey,
 }
 
-/// `initiate` runs one handshake on its caller's connection, and cannot open a second one. If the peer refuses its Hello, for example because of the
-/// key, this remembers what the next call should offer.
+/// `initiate` runs one handshake on its caller's connection, and cannot open a second one. If the peer
+/// refuses its Hello, for example because of the key, this remembers what the next call should offer.
 ///
-/// Anyone can forge most refusals, and a forged one must not cause a lasting downgrade. So each offer serves only the next attempt for its peer and lane.
+/// Anyone can forge most refusals, and a forged one must not cause a lasting downgrade. So each offer serves
+/// only the next attempt for its peer and lane.
 #[derive(Default, Debug)]
 pub(crate) struct NextOffers(Mutex<BTreeMap<(ReplicaId, u16), NextOffer>>);
 
@@ -36,7 +37,8 @@ impl NextOffers {
         self.lock().insert((refused.peer, refused.lane), NextOffer { key_index: refused.key_index, offer });
     }
 
-    /// Removes the offer for the peer and lane of `target`. Returns it unless the caller has since chosen another key itself.
+    /// Removes the offer for the peer and lane of `target`. Returns it unless the caller has since chosen
+    /// another key itself.
     pub(crate) fn take(&self, target: DialTarget) -> Option<Offer> {
         let next = self.lock().remove(&(target.peer, target.lane))?;
         (next.key_index == target.key_index).then_some(next.offer)

@@ -12,7 +12,8 @@ pub struct SocketOptions {
     pub tcp_notsent_lowat: Option<u32>,
     /// `SO_SNDBUF`. Setting it turns off the kernel's automatic sizing.
     pub send_buffer_size: Option<u32>,
-    /// `SO_RCVBUF`. Setting it turns off the kernel's automatic sizing. On Linux, a link can then end as silent after its input was held back for long.
+    /// `SO_RCVBUF`. Setting it turns off the kernel's automatic sizing. On Linux, a link can then end as
+    /// silent after its input was held back for long.
     pub receive_buffer_size: Option<u32>,
 }
 

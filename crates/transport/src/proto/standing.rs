@@ -7,7 +7,8 @@ use replink_handshake::{Authentication, Peer};
 /// that replica's link. Version 1 has no lanes.
 pub const PROBE_LANE: u16 = u16::MAX;
 
-/// What the settings say about one peer. A node and an endpoint each look this up in their own form of the settings.
+/// What the settings say about one peer. A node and an endpoint each look this up in their own form of the
+/// settings.
 #[derive(Clone, Copy)]
 pub(crate) struct Standing {
     pub(crate) is_member: bool,
@@ -20,7 +21,8 @@ pub(crate) struct Standing {
 impl Standing {
     /// Returns the status with which to refuse a new link with `peer`, or `None` if it is accepted.
     pub(crate) fn refusal(self, peer: &Peer) -> Option<Status> {
-        // An unauthenticated link always has version 1 and no flags, so those settings do not concern it (H-12).
+        // An unauthenticated link always has version 1 and no flags, so those settings do not concern it
+        // (H-12).
         let is_authenticated = peer.authentication != Authentication::Disabled;
         if !self.is_member {
             Some(Status::NOT_ALLOWED)

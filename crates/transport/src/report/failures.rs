@@ -1,5 +1,5 @@
-//! [`Failures`]: the most recent connection failure of each peer, so that the metrics and `replink status` can explain a
-//! missing link.
+//! [`Failures`]: the most recent connection failure of each peer, so that the metrics and `replink status`
+//! can explain a missing link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -30,7 +30,8 @@ pub struct Failures {
     pub refused: BTreeMap<ReplicaId, FailedAttempt>,
     /// The last link that went down, by peer and lane.
     pub ended: BTreeMap<(ReplicaId, u16), LastDown>,
-    /// The latest links that went down although neither end had closed them, by peer and lane. The oldest is first.
+    /// The latest links that went down although neither end had closed them, by peer and lane. The oldest is
+    /// first.
     pub losses: BTreeMap<(ReplicaId, u16), VecDeque<LastDown>>,
 }
 
@@ -40,7 +41,8 @@ pub struct Failures {
 pub struct FailedAttempt {
     /// The side that rejected the handshake, `us` or `peer`. Empty if neither did.
     pub by: &'static str,
-    /// The name of the reject status, or of the reason why the peer was unreachable or its handshake is unfinished.
+    /// The name of the reject status, or of the reason why the peer was unreachable or its handshake is
+    /// unfinished.
     pub reason: String,
     /// When it failed.
     pub at: Instant,
@@ -67,7 +69,8 @@ impl Failures {
             losses.push_back(down.clone());
         }
         self.ended.insert((peer, lane), down);
-        // A late reject is a failed attempt too (H-9), and must not look older than the link that it has ended.
+        // A late reject is a failed attempt too (H-9), and must not look older than the link that it has
+        // ended.
         if let DownReason::Rejected(reject) = reason {
             self.record_reject(peer, reject.status, RejectedBy::Peer, at);
         }
@@ -95,8 +98,8 @@ impl Failures {
         }
     }
 
-    /// Forgets the failures of all but the configured `peers`. A removed peer's links go down after the reload, and a
-    /// rejected client can claim any replica ID.
+    /// Forgets the failures of all but the configured `peers`. A removed peer's links go down after the
+    /// reload, and a rejected client can claim any replica ID.
     pub fn retain(&mut self, peers: &[PeerStats]) {
         let replicas: BTreeSet<_> = peers.iter().map(|peer| peer.peer).collect();
         let lanes: BTreeSet<_> = peers.iter().map(|peer| (peer.peer, peer.lane)).collect();

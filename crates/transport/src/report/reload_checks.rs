@@ -6,7 +6,8 @@ use replink_handshake::Peer;
 use super::warning::Warning;
 use crate::proto::mesh::{MeshSettings, Role};
 
-/// Returns a warning if a reload has removed a majority of the voters, as a template with incomplete input might.
+/// Returns a warning if a reload has removed a majority of the voters, as a template with incomplete input
+/// might.
 pub(crate) fn removed_voters(before: &MeshSettings, after: &MeshSettings) -> Option<Warning> {
     let voters = before.roster().filter(|&(_, role)| role == Role::Voter).map(|(id, _)| id);
     let removed: Vec<_> = voters.clone().filter(|id| after.members.get(id) != Some(&Role::Voter)).collect();
@@ -14,10 +15,12 @@ pub(crate) fn removed_voters(before: &MeshSettings, after: &MeshSettings) -> Opt
     (removed.len() > before / 2).then_some(Warning::VotersRemoved { removed, before })
 }
 
-/// Warns if a reload has dropped the key of every link to a member, so that no peer has proved a key that remains.
+/// Warns if a reload has dropped the key of every link to a member, so that no peer has proved a key that
+/// remains.
 ///
-/// The last step of a rotation does that too, because links keep their key until it is dropped. So if the replica has held
-/// one of the remaining keys before, the warning waits for a handshake that fails for lack of a key.
+/// The last step of a rotation does that too, because links keep their key until it is dropped. So if the
+/// replica has held one of the remaining keys before, the warning waits for a handshake that fails for lack
+/// of a key.
 #[derive(Default)]
 pub(crate) struct DroppedKeyCheck {
     held_back: Option<Warning>,

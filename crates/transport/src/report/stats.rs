@@ -26,10 +26,11 @@ use crate::security::KeyStats;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeStats {
-    /// The links that are up. The size of each one's send queue includes the queues of the closing links on its lane.
+    /// The links that are up. The size of each one's send queue includes the queues of the closing links on
+    /// its lane.
     pub links: Vec<LinkStats>,
-    /// The links that accept no more frames, and still send or deliver their backlog, as after a renewal. Their traffic
-    /// is already in `ended`, and `keys` does not count them.
+    /// The links that accept no more frames, and still send or deliver their backlog, as after a renewal.
+    /// Their traffic is already in `ended`, and `keys` does not count them.
     pub closing_links: Vec<LinkStats>,
     /// The configured keys, with the offered one first. With pairwise secrets, the keys of all pairs.
     pub keys: Vec<KeyStats>,
@@ -57,8 +58,8 @@ pub struct NodeStats {
     pub ended: EndedStats,
     /// Links that went down, by peer and [reason](DownReason::name).
     pub links_ended: Vec<(ReplicaId, &'static str, u64)>,
-    /// Links that were renewed because of their key or age, by peer. They are not in `links_ended`. If the backlog of one is lost
-    /// afterwards, its replacement counts there.
+    /// Links that were renewed because of their key or age, by peer. They are not in `links_ended`. If the
+    /// backlog of one is lost afterwards, its replacement counts there.
     pub links_renewed: Vec<(ReplicaId, u64)>,
     /// Failed dials, by peer and reason.
     pub dial_failures: Vec<(ReplicaId, UnreachableReason, u64)>,
@@ -93,13 +94,16 @@ pub struct MembershipStats {
     pub learned: Vec<NodeConfig>,
     /// The version of a peer's roster that shows that this replica was removed.
     pub removed_at: Option<u64>,
-    /// The newest roster that any key holder has announced, if it is newer than the committed one. The node may not believe
-    /// it. To a replica with an empty log, it shows that a cluster of this name exists already.
+    /// The newest roster that any key holder has announced, if it is newer than the committed one. The node
+    /// may not believe it. To a replica with an empty log, it shows that a cluster of this name exists
+    /// already.
     pub announced: Option<CommittedRoster>,
-    /// The peers that have lately announced a roster of [another history](crate::membership::MembershipEvent::OtherHistory).
+    /// The peers that have lately announced a roster of [another
+    /// history](crate::membership::MembershipEvent::OtherHistory).
     pub other_history: Vec<ReplicaId>,
-    /// Whether such a roster has this replica at its address, while it has no links to a majority of its own voters that
-    /// includes another replica. It may have lost its disk and founded a second cluster, so it should not serve.
+    /// Whether such a roster has this replica at its address, while it has no links to a majority of its own
+    /// voters that includes another replica. It may have lost its disk and founded a second cluster, so
+    /// it should not serve.
     pub is_contested: bool,
     /// The events so far, by [kind](crate::membership::MembershipEvent::kind).
     pub events: Vec<(&'static str, u64)>,
@@ -119,11 +123,11 @@ pub struct PeerStats {
     pub role: Role,
     /// Whether a link is up.
     pub up: bool,
-    /// The time since the peer's last sign of liveness on this lane ([C-1](crate::protocol#c-1)), on the current
-    /// or an earlier link. `None` if there has been none.
+    /// The time since the peer's last sign of liveness on this lane ([C-1](crate::protocol#c-1)), on the
+    /// current or an earlier link. `None` if there has been none.
     pub last_life: Option<Duration>,
-    /// How long a frame has been ready without the server taking any from this lane, across renewals. `None` if no frame is known to wait,
-    /// and on links without a node.
+    /// How long a frame has been ready without the server taking any from this lane, across renewals. `None`
+    /// if no frame is known to wait, and on links without a node.
     pub frame_wait: Option<Duration>,
 }
 
@@ -264,17 +268,18 @@ pub struct LinkStats {
     pub up_for: Duration,
     /// The received traffic.
     pub received: InboundStats,
-    /// The sent traffic and the size of the send queue. That size includes the items that wait in the message
-    /// layer, each as one frame.
+    /// The sent traffic and the size of the send queue. That size includes the items that wait in the
+    /// message layer, each as one frame.
     pub sent: OutboundStats,
     /// Whether items wait in the message layer because the peer has not taken earlier ones.
     pub waits_for_credit: bool,
-    /// Whether the link's handshake is bound to a TLS session, which protects its frames even if they are not sealed.
+    /// Whether the link's handshake is bound to a TLS session, which protects its frames even if they are
+    /// not sealed.
     pub is_inside_tls: bool,
     /// The round-trip time, once a ping has been answered.
     ///
-    /// On a node it is never shorter than the age of the oldest unanswered ping. A ping does not count if its pong has mostly waited behind
-    /// frames that this server had not taken.
+    /// On a node it is never shorter than the age of the oldest unanswered ping. A ping does not count if
+    /// its pong has mostly waited behind frames that this server had not taken.
     pub round_trip: Option<RoundTrip>,
 }
 

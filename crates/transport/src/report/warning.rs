@@ -33,7 +33,8 @@ pub enum Warning {
     /// A peer offered a feature that is off here, and disconnected after reading our challenge.
     ///
     /// It probably requires that feature, and runs a release that sends no reject
-    /// ([D-12](crate::protocol#d-12)). A release that does causes [`Event::Rejected`](crate::Event::Rejected) instead.
+    /// ([D-12](crate::protocol#d-12)). A release that does causes [`Event::Rejected`](crate::Event::Rejected)
+    /// instead.
     Declined {
         /// The replica that the peer claims to be. It has not authenticated.
         peer: ReplicaId,
@@ -54,7 +55,8 @@ pub enum Warning {
         peer: ReplicaId,
         /// The link's lane.
         lane: u16,
-        /// The link. Its shard emits [`Event::Down`](crate::Event::Down) or [`Event::Renewed`](crate::Event::Renewed) for it.
+        /// The link. Its shard emits [`Event::Down`](crate::Event::Down) or
+        /// [`Event::Renewed`](crate::Event::Renewed) for it.
         link: LinkId,
         /// The number of the server's frames that were not written. Pings and pongs do not count.
         frames: u64,
@@ -89,14 +91,17 @@ pub enum Warning {
         /// The number of voters before the reload.
         before: usize,
     },
-    /// The roster from `follow_log` has a member for which the pair file has no secret. Only that member gets no link.
+    /// The roster from `follow_log` has a member for which the pair file has no secret. Only that member gets
+    /// no link.
     NoPairSecret {
         /// The member.
         peer: ReplicaId,
     },
-    /// A reload dropped the key of every link, and no peer has proved a key that remains. It was applied regardless.
+    /// A reload dropped the key of every link, and no peer has proved a key that remains. It was applied
+    /// regardless.
     ///
-    /// After the last step of a rotation, this is emitted only once a handshake has failed for lack of the new key.
+    /// After the last step of a rotation, this is emitted only once a handshake has failed for lack of the
+    /// new key.
     KeyDropped {
         /// The number of links that used a dropped key.
         links: usize,

@@ -138,7 +138,8 @@ impl SecurityWarning {
         "deprecated_setting",
     ];
 
-    /// Returns a stable one-word name for the kind of warning. Unlike the message, it reveals no path and no address.
+    /// Returns a stable one-word name for the kind of warning. Unlike the message, it reveals no path and no
+    /// address.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Secret(SecretRemark::Placeholder { .. }) => "guessable_secret",

@@ -70,8 +70,8 @@ pub(crate) fn unacknowledged_bytes(_: &impl AsFd) -> u64 {
 
 /// Sets `SO_RCVBUF`, and lets a socket that is already connected advertise a window of that size.
 ///
-/// Linux limits a new connection's window to its initial buffer, about 64 KiB, and raises that limit as part of the
-/// automatic sizing. `SO_RCVBUF` turns that off, and so would leave the limit where it is.
+/// Linux limits a new connection's window to its initial buffer, about 64 KiB, and raises that limit as part
+/// of the automatic sizing. `SO_RCVBUF` turns that off, and so would leave the limit where it is.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(crate) fn set_receive_buffer_size(socket: &socket2::Socket, bytes: usize) -> io::Result<()> {
     socket.set_recv_buffer_size(bytes)?;

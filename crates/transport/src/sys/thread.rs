@@ -4,12 +4,13 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::thread::{self, JoinHandle};
 
-/// The signals that concern the thread which causes them. If they were blocked, a fault would end the process without the
-/// application's crash report, and a profiler would miss the thread.
+/// The signals that concern the thread which causes them. If they were blocked, a fault would end the process
+/// without the application's crash report, and a profiler would miss the thread.
 const OWN_SIGNALS: [libc::c_int; 7] =
     [libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGPROF, libc::SIGSEGV, libc::SIGSYS, libc::SIGTRAP];
 
-/// Spawns a thread that blocks all signals, apart from those that it causes itself. Every thread of the libraries starts here.
+/// Spawns a thread that blocks all signals, apart from those that it causes itself. Every thread of the
+/// libraries starts here.
 ///
 /// The application may block signals in its own threads in order to read them from a `signalfd`. A library
 /// thread that left them unblocked would receive them instead.

@@ -60,7 +60,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Writes two keys, and a file for each replica with the lines of `[cluster.auth]` that `auth` has for it.
+    /// Writes two keys, and a file for each replica with the lines of `[cluster.auth]` that `auth` has for
+    /// it.
     pub(crate) fn new(tuning: Tuning<'_>, auth: [&str; 3]) -> Self {
         let mut addresses = free_addresses(6);
         let metrics = addresses.split_off(3);

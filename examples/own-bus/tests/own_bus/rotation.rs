@@ -126,7 +126,8 @@ macro_rules! rotations {
     )+};
 }
 
-// Replica 1 accepts one of its links, and dials the other. Without `polling`, compio takes io_uring if it is available.
+// Replica 1 accepts one of its links, and dials the other. Without `polling`, compio takes io_uring if it is
+// available.
 rotations! {
     three_servers: false, None;
     three_servers_on_polling: true, None;

@@ -1,4 +1,5 @@
-//! The example's server, in a program that exits on SIGHUP. Its handler is chained, so replink cannot detect it.
+//! The example's server, in a program that exits on SIGHUP. Its handler is chained, so replink cannot detect
+//! it.
 #![expect(clippy::print_stdout, reason = "this is the program's output")]
 
 #[path = "../../src/bus.rs"]

@@ -1,7 +1,7 @@
 //! The benchmark's plain TCP transport, written as a typical tokio server would be.
 //!
-//! Each stream is a connection, and a message is a length and a body. Messages that are ready together are written
-//! together.
+//! Each stream is a connection, and a message is a length and a body. Messages that are ready together are
+//! written together.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -18,7 +18,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 const CHUNK_BYTES: u64 = 1024 * 1024;
 
-/// The client for one peer. It has one request in flight at a time, because the peer handles them in any order.
+/// The client for one peer. It has one request in flight at a time, because the peer handles them in any
+/// order.
 pub(super) struct RaftClient {
     pub(super) releases: Releases,
     pub(super) peer: u64,

@@ -1,7 +1,9 @@
-//! Everything that exists only for earlier releases of the store. Most of it is for 0.1.0, which runs openraft 0.9.
+//! Everything that exists only for earlier releases of the store. Most of it is for 0.1.0, which runs
+//! openraft 0.9.
 //!
-//! A cluster is upgraded and rolled back one replica at a time. A replica with 0.1.0 knows neither `replink-openraft`'s
-//! requests nor introductions, and every version must be able to open a data directory that this one has written.
+//! A cluster is upgraded and rolled back one replica at a time. A replica with 0.1.0 knows neither
+//! `replink-openraft`'s requests nor introductions, and every version must be able to open a data directory
+//! that this one has written.
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -53,7 +53,8 @@ impl RaftNetworkFactory<TypeConfig> for MixedNetwork {
     }
 }
 
-/// Both clients for one peer. A failure of `current` starts a probe, because the peer may have been rolled back.
+/// Both clients for one peer. A failure of `current` starts a probe, because the peer may have been rolled
+/// back.
 pub(crate) struct MixedClient {
     current: Client<TypeConfig, InFile>,
     earlier: RaftClient,

@@ -1,7 +1,8 @@
 //! Finds out the voters in the log of a peer that runs 0.1.3 or older. Its status does not name them.
 //!
-//! Such a peer only shows its committed roster. The one that it has announced may be outdated: a replica announces the
-//! roster of its state machine while it still replays its log. So this asks again, in the way of `replink probe`.
+//! Such a peer only shows its committed roster. The one that it has announced may be outdated: a replica
+//! announces the roster of its state machine while it still replays its log. So this asks again, in the way
+//! of `replink probe`.
 
 use std::collections::BTreeSet;
 use std::net::ToSocketAddrs;
@@ -19,7 +20,8 @@ use crate::peers::{Peers, ReplicaStatus};
 /// The pause after a question without a useful answer. Each question costs a handshake.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Returns whether the voters in the latest membership of `peer` are certainly `pair`. The peer has reported `status`.
+/// Returns whether the voters in the latest membership of `peer` are certainly `pair`. The peer has reported
+/// `status`.
 ///
 /// `announced` is the newest roster that this replica has heard of.
 pub(crate) async fn has_only_voters(

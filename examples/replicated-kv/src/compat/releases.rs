@@ -1,8 +1,8 @@
 //! Tracks which peers run an earlier release.
 //!
-//! This release ends each response with a mark, which earlier releases neither send nor read. A peer counts as
-//! current until one of its responses lacks the mark. A hot upgrade or rollback keeps the link up, so no event
-//! announces the change: a later response, or a failed call, has to reveal it.
+//! This release ends each response with a mark, which earlier releases neither send nor read. A peer counts
+//! as current until one of its responses lacks the mark. A hot upgrade or rollback keeps the link up, so no
+//! event announces the change: a later response, or a failed call, has to reveal it.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,8 @@
 //! Decides when a leaderless replica also connects to the replicas listed in `cluster.toml`.
 //!
-//! After a long absence, a replica's log may lack the present members. Those that run an earlier release answer no
-//! introductions, so they cannot tell it. The search runs in rounds, until the replica has a leader that its log names.
+//! After a long absence, a replica's log may lack the present members. Those that run an earlier release
+//! answer no introductions, so they cannot tell it. The search runs in rounds, until the replica has a leader
+//! that its log names.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Stored values that an earlier release must understand in the same way. postcard ignores bytes after a value, so
-//! this release can add to one.
+//! Stored values that an earlier release must understand in the same way. postcard ignores bytes after a
+//! value, so this release can add to one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,8 +26,8 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
     Ok(Vote { committed: vote.committed || rest == [1], ..vote })
 }
 
-/// Returns the entry with which the founders of every release begin their logs. `Raft::initialize` would put each
-/// founder's own ID into the log ID.
+/// Returns the entry with which the founders of every release begin their logs. `Raft::initialize` would put
+/// each founder's own ID into the log ID.
 fn first_entry(founders: BTreeMap<u64, BasicNode>) -> Entry {
     let log_id = LogId::new(LeaderId { term: 0, node_id: 0 }, 0);
     Entry { log_id, payload: EntryPayload::Membership(founders.into()) }
@@ -35,7 +35,8 @@ fn first_entry(founders: BTreeMap<u64, BasicNode>) -> Entry {
 
 /// Returns the request with which a founder gives the [`first_entry`] to its own running Raft.
 ///
-/// openraft takes entries only from an elected leader. This one has term 0 and no replica's ID, so any real vote is higher.
+/// openraft takes entries only from an elected leader. This one has term 0 and no replica's ID, so any real
+/// vote is higher.
 pub(crate) fn first_append(founders: BTreeMap<u64, BasicNode>) -> AppendEntriesRequest<TypeConfig> {
     let vote = Vote::new_committed(0, u64::MAX);
     AppendEntriesRequest {
@@ -48,8 +49,8 @@ pub(crate) fn first_append(founders: BTreeMap<u64, BasicNode>) -> AppendEntriesR
 
 /// Returns the write that commits `history`.
 ///
-/// An earlier release could not decode a new variant of [`Write`]. So this deletes a key that is too long to exist, which
-/// changes nothing there. The key is the history, padded with spaces.
+/// An earlier release could not decode a new variant of [`Write`]. So this deletes a key that is too long to
+/// exist, which changes nothing there. The key is the history, padded with spaces.
 pub(crate) fn history_write(history: HistoryId) -> Write {
     Write::Delete { key: format!("{}{history}", " ".repeat(KEY_BYTES_MAX)) }
 }

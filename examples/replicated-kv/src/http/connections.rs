@@ -60,8 +60,8 @@ impl Limits {
 
 /// Serves `router` until `stop` completes, then finishes the requests in flight.
 ///
-/// At the cap, new connections are accepted and closed, so their clients fail at once instead of waiting in the
-/// backlog. Dropping the future closes all connections.
+/// At the cap, new connections are accepted and closed, so their clients fail at once instead of waiting in
+/// the backlog. Dropping the future closes all connections.
 pub(super) async fn serve(
     listener: TcpListener,
     router: Router,

@@ -37,8 +37,8 @@ pub(crate) struct Http {
 }
 
 impl Http {
-    /// Returns the store if this replica may serve clients. The `/cluster` routes do not ask, because an operator needs
-    /// them to repair a cluster.
+    /// Returns the store if this replica may serve clients. The `/cluster` routes do not ask, because an
+    /// operator needs them to repair a cluster.
     async fn serving_store(&self) -> Result<&Store, Unavailable> {
         self.readiness.admit_request().await?;
         Ok(&self.store)

@@ -28,7 +28,8 @@ pub(crate) struct RequestHandler {
 }
 
 impl RequestHandler {
-    /// Whether `received` is a request of Raft that this replica must not see during its [probation](crate::probation).
+    /// Whether `received` is a request of Raft that this replica must not see during its
+    /// [probation](crate::probation).
     fn is_withheld(&self, received: &Received) -> bool {
         let Received::Request(body, responder) = received else { return false };
         !self.trusted.borrow().includes(responder.peer().0.into())

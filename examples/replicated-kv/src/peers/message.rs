@@ -31,7 +31,8 @@ pub(crate) enum PeerRequest {
     Status,
 }
 
-/// The sender's history, or 0 if it has none. It follows a request or a response, where earlier releases ignore it.
+/// The sender's history, or 0 if it has none. It follows a request or a response, where earlier releases
+/// ignore it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Stamp(u64);
 
@@ -45,13 +46,15 @@ impl Stamp {
     }
 }
 
-/// Encodes a message. Its size is computed first, because a growing buffer would copy large values several times.
+/// Encodes a message. Its size is computed first, because a growing buffer would copy large values several
+/// times.
 pub(crate) fn encode(message: &impl Serialize) -> postcard::Result<Bytes> {
     let size = postcard::serialize_with_flavor(message, postcard::ser_flavors::Size::default())?;
     postcard::to_extend(message, Vec::with_capacity(size)).map(Bytes::from)
 }
 
-/// Encodes a response, with the mark. Pass a `stamp` only if the request had one: other callers expect the mark last.
+/// Encodes a response, with the mark. Pass a `stamp` only if the request had one: other callers expect the
+/// mark last.
 pub(super) fn encode_response(response: &PeerResponse, stamp: Option<Stamp>) -> postcard::Result<Bytes> {
     match (response, stamp) {
         (PeerResponse::Status(status), Some(stamp)) => encode(&(response, MARK, stamp, &status.voter_sets)),
@@ -60,7 +63,8 @@ pub(super) fn encode_response(response: &PeerResponse, stamp: Option<Stamp>) -> 
     }
 }
 
-/// Decodes the response to a request that had a stamp. Also returns the peer's stamp, if its release sends one.
+/// Decodes the response to a request that had a stamp. Also returns the peer's stamp, if its release sends
+/// one.
 pub(super) fn decode_stamped(body: &[u8]) -> postcard::Result<(PeerResponse, Option<Stamp>)> {
     let (mut response, rest) = postcard::take_from_bytes(body)?;
     let Some(Ok((stamp, rest))) = rest.strip_prefix(&MARK).map(postcard::take_from_bytes) else {
@@ -116,10 +120,12 @@ pub(crate) struct ReplicaStatus {
     /// The address of the replica's HTTP API.
     pub(crate) http: String,
     pub(crate) links: Vec<LinkStatus>,
-    /// The voters of the latest membership in the log, committed or not. During a change, the old ones come first.
-    /// The list is empty while the replica is on probation, because its log may end at an old membership.
+    /// The voters of the latest membership in the log, committed or not. During a change, the old ones come
+    /// first. The list is empty while the replica is on probation, because its log may end at an old
+    /// membership.
     ///
-    /// This field follows the stamp, where 0.1.3 and older versions ignore it. It is `None` if the peer runs one of them.
+    /// This field follows the stamp, where 0.1.3 and older versions ignore it. It is `None` if the peer runs
+    /// one of them.
     #[serde(skip)]
     pub(crate) voter_sets: Option<Vec<BTreeSet<u64>>>,
 }

@@ -37,7 +37,8 @@ pub(crate) async fn call(
     postcard::from_bytes(&body).map_err(|_| CallError::Malformed)
 }
 
-/// Like [`call`], but names this replica's `history`. Also returns the peer's stamp, which earlier releases lack.
+/// Like [`call`], but names this replica's `history`. Also returns the peer's stamp, which earlier releases
+/// lack.
 pub(crate) async fn call_stamped(
     peers: &Peers,
     peer: u64,

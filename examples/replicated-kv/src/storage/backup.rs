@@ -1,7 +1,7 @@
 //! The files that tell a backup from a data directory.
 //!
-//! A backup has the same two databases as a data directory, so the `restore` of 0.1.2 can read it too. It adds their
-//! checksums, and its `owner` file matches no replica, so the `serve` of every version refuses it.
+//! A backup has the same two databases as a data directory, so the `restore` of 0.1.2 can read it too. It
+//! adds their checksums, and its `owner` file matches no replica, so the `serve` of every version refuses it.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -15,7 +15,8 @@ use super::{LOG, OWNER, OWNER_SLACK_BYTES, STATE, read_owner};
 /// The BLAKE3 hashes of the databases, in the format of `b3sum`.
 pub(super) const CHECKSUMS: &str = "checksums";
 
-/// What follows the replica's ID in the `owner` file of a backup. This text is a stored format and must not change.
+/// What follows the replica's ID in the `owner` file of a backup. This text is a stored format and must not
+/// change.
 const OWNER_SUFFIX: &str = "as a backup, which needs replicated-kv restore\n";
 
 /// Makes a backup of the closed databases in `directory`, which came from `replica`.
@@ -70,7 +71,8 @@ pub(crate) fn nested_copies(directory: &Path) -> impl Iterator<Item = PathBuf> {
     entries.map(|entry| entry.path()).filter(|path| holds_data(path))
 }
 
-/// Fails if `directory` is a backup. A replica that started from one would have forgotten its later votes and entries.
+/// Fails if `directory` is a backup. A replica that started from one would have forgotten its later votes and
+/// entries.
 pub(crate) fn refuse_backup(directory: &Path) -> io::Result<()> {
     if is_backup(directory) {
         return Err(io::Error::other(format!(

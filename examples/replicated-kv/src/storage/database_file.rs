@@ -25,11 +25,13 @@ impl Cause {
         if !matches!(inner, Some(redb::Error::PreviousIo)) {
             return error;
         }
-        // The kind stays `Other`, so that no caller retries: free space does not make the database usable again.
+        // The kind stays `Other`, so that no caller retries: free space does not make the database usable
+        // again.
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone().map_or(error, io::Error::other)
     }
 
-    /// Overwrites any earlier error. redb stops using the file once it gives up, so it has tolerated that one.
+    /// Overwrites any earlier error. redb stops using the file once it gives up, so it has tolerated that
+    /// one.
     fn record(&self, problem: String) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(problem);
     }
@@ -53,7 +55,8 @@ impl DatabaseFile {
         pending: PendingIo,
     ) -> Result<Self, DatabaseError> {
         let file = File::options().read(true).write(true).open(directory.join(name))?;
-        // redb would start a new database in an empty file, and a replica that lost its vote could vote twice.
+        // redb would start a new database in an empty file, and a replica that lost its vote could vote
+        // twice.
         if file.metadata()?.len() == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty").into());
         }

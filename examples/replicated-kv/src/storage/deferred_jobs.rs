@@ -12,8 +12,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Log jobs that cannot run yet, in submission order.
 ///
-/// A purge waits until the state machine is durable that far. If the purge became durable first, a crash at that
-/// moment would leave the replica with neither the entries nor their effects.
+/// A purge waits until the state machine is durable that far. If the purge became durable first, a crash at
+/// that moment would leave the replica with neither the entries nor their effects.
 pub(super) struct DeferredJobs {
     state: DurableState,
     /// The first job is always a purge.

@@ -1,6 +1,7 @@
 //! Opens snapshot files, waiting if the process or the system is out of file descriptors.
 //!
-//! Raft stops on any storage error, so a temporary shortage must not be reported as one. These functions block.
+//! Raft stops on any storage error, so a temporary shortage must not be reported as one. These functions
+//! block.
 
 use std::fs::File;
 use std::io;

@@ -116,7 +116,8 @@ impl Reading {
 
 /// Verifies the checksum of every page of a closed database. An ordinary read does not.
 ///
-/// Returns whether redb had to repair it. That is so after every crash, and redb then drops a last transaction that is damaged.
+/// Returns whether redb had to repair it. That is so after every crash, and redb then drops a last
+/// transaction that is damaged.
 pub(super) fn check_integrity(directory: &Path, name: &str) -> io::Result<bool> {
     let check = || {
         let has_repaired = Arc::new(AtomicBool::new(false));

@@ -1,4 +1,5 @@
-//! The Raft log and the vote. `shared_log` caches recent entries in memory, and `log_writer` does the disk writes.
+//! The Raft log and the vote. `shared_log` caches recent entries in memory, and `log_writer` does the disk
+//! writes.
 
 use std::fmt;
 use std::io;

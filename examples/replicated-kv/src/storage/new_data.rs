@@ -1,6 +1,7 @@
 //! [`NewData`]: one replica's directory in the result of `restore`, on its way to the data directory.
 //!
-//! It may be used only once. A replica that got it again would have forgotten its votes and entries since the restore.
+//! It may be used only once. A replica that got it again would have forgotten its votes and entries since the
+//! restore.
 
 use std::fs::File;
 use std::io;
@@ -20,7 +21,8 @@ pub(crate) struct NewData {
 }
 
 impl NewData {
-    /// Verifies `directory`, with a temporary copy in `scratch`. Fails with `NotFound` if the data has been deleted unused.
+    /// Verifies `directory`, with a temporary copy in `scratch`. Fails with `NotFound` if the data has been
+    /// deleted unused.
     pub(crate) async fn check(directory: &Path, scratch: &Path) -> io::Result<Self> {
         if let Some(record) = record::stored(directory)
             && owner_id(directory).is_none()

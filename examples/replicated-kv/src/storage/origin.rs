@@ -1,8 +1,9 @@
 //! [`Origin`]: what a move was made from. With it, `replace` refuses to overwrite writes that the move lacks.
 //!
-//! A *move* is a `restore --require-majority`, which promises to keep every acknowledged write. Its sources may be out of
-//! date by the time its result is put in place. But a write that was acknowledged since is on a majority of the disks, and
-//! each of those then ends with a later entry than the source did. They all refuse the result, so it never gets a majority.
+//! A *move* is a `restore --require-majority`, which promises to keep every acknowledged write. Its sources
+//! may be out of date by the time its result is put in place. But a write that was acknowledged since is on a
+//! majority of the disks, and each of those then ends with a later entry than the source did. They all refuse
+//! the result, so it never gets a majority.
 //!
 //! This also holds across histories, because a restored history continues the terms of its source.
 
@@ -27,7 +28,8 @@ pub(crate) struct Origin {
     pub(crate) result: Position,
     /// Where its source ended.
     pub(crate) source: Position,
-    /// What `restore` knew of other histories: the disks that it left out, and the one that the source came from.
+    /// What `restore` knew of other histories: the disks that it left out, and the one that the source came
+    /// from.
     pub(crate) superseded: Vec<Position>,
 }
 
@@ -36,7 +38,8 @@ pub(crate) struct Origin {
 pub(crate) enum Conflict {
     /// The data may have acknowledged writes that the source lacks.
     Unseen,
-    /// The data ends later than the source, but `restore` has seen it, and has left it out. So would a second try.
+    /// The data ends later than the source, but `restore` has seen it, and has left it out. So would a second
+    /// try.
     LeftOut,
 }
 
@@ -69,14 +72,14 @@ impl Origin {
         if position.last > self.source.last && !self.is_unrecorded_restore_of_source(old) {
             return Some(if is_superseded { Conflict::LeftOut } else { Conflict::Unseen });
         }
-        // The old store may have gone on beside another try of this move, and have reached a higher term. The writes of
-        // that try then look earlier than the source, which lacks them.
+        // The old store may have gone on beside another try of this move, and have reached a higher term. The
+        // writes of that try then look earlier than the source, which lacks them.
         let is_from_another_move = old.origin.is_some() && !old.may_belong_to(self.source.history);
         (is_from_another_move && !is_superseded).then_some(Conflict::Unseen)
     }
 
-    /// Returns whether `old` is a result of `restore` without an origin and without later entries, whose source was no later
-    /// than this one. Its only entry shows the term and the index of that source.
+    /// Returns whether `old` is a result of `restore` without an origin and without later entries, whose
+    /// source was no later than this one. Its only entry shows the term and the index of that source.
     fn is_unrecorded_restore_of_source(&self, old: &Summary) -> bool {
         let last = old.position.last;
         let limit = self.source.last.after_restore();

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The start times of the system calls on one file that have not returned, at most one per thread. Clones share them.
+/// The start times of the system calls on one file that have not returned, at most one per thread. Clones
+/// share them.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct PendingIo(Arc<Mutex<Vec<Instant>>>);
 

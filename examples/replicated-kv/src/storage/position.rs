@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::data::LogId;
 
-/// The ID of a log entry, in Raft's order. The store defines it because it is part of a stored format, and openraft's may change.
+/// The ID of a log entry, in Raft's order. The store defines it because it is part of a stored format, and
+/// openraft's may change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct EntryId {
     pub(crate) term: u64,

@@ -1,7 +1,8 @@
 //! The *record* of restored data: one line of text that names its replica and its [history](crate::history).
 //!
-//! `restore` writes it to the file [`RESTORED`], and `replace` copies it to the data directory. The commands compare records
-//! where they cannot read the databases, because a replica has locked them, or a later step has deleted them.
+//! `restore` writes it to the file [`RESTORED`], and `replace` copies it to the data directory. The commands
+//! compare records where they cannot read the databases, because a replica has locked them, or a later step
+//! has deleted them.
 
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -30,7 +31,8 @@ pub(super) fn write(directory: &Path, record: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the record in a data directory or in a result of `restore`. A result of 0.1.5 or older has none until it is used.
+/// Returns the record in a data directory or in a result of `restore`. A result of 0.1.5 or older has none
+/// until it is used.
 pub(crate) fn stored(directory: &Path) -> Option<String> {
     if is_unfinished(directory) {
         return None;
@@ -41,8 +43,8 @@ pub(crate) fn stored(directory: &Path) -> Option<String> {
 
 /// Returns the record that describes the snapshot in a data directory.
 ///
-/// A replica that has caught up by itself has no stored record. It does have a snapshot, because no log of a restored store
-/// reaches back to the first entry.
+/// A replica that has caught up by itself has no stored record. It does have a snapshot, because no log of a
+/// restored store reaches back to the first entry.
 pub(crate) fn of_snapshot(directory: &Path) -> Option<String> {
     if is_unfinished(directory) {
         return None;

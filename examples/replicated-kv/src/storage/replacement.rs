@@ -1,8 +1,8 @@
 //! [`Replacement`]: replaces the files in a data directory while no replica can use it.
 //!
-//! A crash may interrupt that at any point. So the old files are first copied elsewhere, and the `owner` file then marks the
-//! directory as *unfinished* until the new files are complete. That mark matches no replica, so the `serve` of every version
-//! refuses the directory.
+//! A crash may interrupt that at any point. So the old files are first copied elsewhere, and the `owner` file
+//! then marks the directory as *unfinished* until the new files are complete. That mark matches no replica,
+//! so the `serve` of every version refuses the directory.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
@@ -178,8 +178,8 @@ impl Replacement {
 
 /// Creates `directory` if it is missing, or its target if it is a dangling link.
 ///
-/// With `DynamicUser`, systemd makes `/var/lib/NAME` a link to `private/NAME`. `rm -rf` removes only that link, and the unit
-/// cannot start once a directory has taken its place. So this restores the link.
+/// With `DynamicUser`, systemd makes `/var/lib/NAME` a link to `private/NAME`. `rm -rf` removes only that
+/// link, and the unit cannot start once a directory has taken its place. So this restores the link.
 pub(crate) fn create_behind_link(directory: &Path) -> io::Result<()> {
     // A trailing slash would make the system follow the link.
     let directory = directory.components().as_path();

@@ -349,8 +349,8 @@ impl StateFiles {
         Ok((meta, temp_file))
     }
 
-    /// Makes `temp_file` the latest snapshot, unless the existing one is newer. The caller must hold the write
-    /// lock.
+    /// Makes `temp_file` the latest snapshot, unless the existing one is newer. The caller must hold the
+    /// write lock.
     fn keep(&self, meta: &SnapshotMeta, temp_file: NamedTempFile) -> io::Result<File> {
         // An unreadable snapshot counts as none.
         let last =
@@ -391,9 +391,9 @@ impl StateFiles {
             }
             set_meta(&mut metadata, APPLIED, &meta.last_log_id)?;
             set_meta(&mut metadata, MEMBERSHIP, &meta.last_membership)?;
-            // Remove the old snapshot before the commit. After a crash from here on, openraft finds no snapshot
-            // and builds one from the state. The old one would be useless, because the log that follows it gets
-            // purged.
+            // Remove the old snapshot before the commit. After a crash from here on, openraft finds no
+            // snapshot and builds one from the state. The old one would be useless, because the
+            // log that follows it gets purged.
             remove(&self.directory.join(SNAPSHOT))?;
             descriptors::sync_directory(&self.directory, &self.ending)
         })?;

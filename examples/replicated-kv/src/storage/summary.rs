@@ -9,8 +9,8 @@
 //! - **result:** A data directory that `restore` has written. That of a move records its source in an
 //!   [`Origin`].
 //!
-//! A move that stops halfway leaves some disks with the old history, and some with a result. The two methods of [`Summary`] let a second
-//! try compare those disks without losing a write.
+//! A move that stops halfway leaves some disks with the old history, and some with a result. The two methods
+//! of [`Summary`] let a second try compare those disks without losing a write.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -36,9 +36,10 @@ pub(crate) struct Summary {
 impl Summary {
     /// Returns the position that shows which writes this data has. That is usually its own.
     ///
-    /// The exception is the result of a move that has received no entry since. It has exactly the writes of its source, so this
-    /// returns the source's position. The result's own position would mislead, because `restore` raises the term. If the old
-    /// store has taken more writes, a second try of the move would then rank the result above them, and lose them.
+    /// The exception is the result of a move that has received no entry since. It has exactly the writes of
+    /// its source, so this returns the source's position. The result's own position would mislead,
+    /// because `restore` raises the term. If the old store has taken more writes, a second try of the
+    /// move would then rank the result above them, and lose them.
     pub(crate) fn effective_position(&self) -> Position {
         match &self.origin {
             Some(origin) if origin.result == self.position => origin.source,
@@ -49,10 +50,11 @@ impl Summary {
     /// Returns whether this data counts towards a majority of the disks of `history`. It does in three cases:
     ///
     /// - Its own history is `history`.
-    /// - It is the unchanged result of a move whose source had `history`. Otherwise a move that has stopped halfway could leave no
-    ///   history with a majority.
-    /// - It has no history, or is the unchanged result of a source without one. Nothing then shows that it belongs to another.
-    ///   A replica has no history in the first moments of a store, and under 0.1.1 or older.
+    /// - It is the unchanged result of a move whose source had `history`. Otherwise a move that has stopped
+    ///   halfway could leave no history with a majority.
+    /// - It has no history, or is the unchanged result of a source without one. Nothing then shows that it
+    ///   belongs to another. A replica has no history in the first moments of a store, and under 0.1.1 or
+    ///   older.
     pub(crate) fn may_belong_to(&self, history: Option<HistoryId>) -> bool {
         let effective_history = self.effective_position().history;
         self.position.history == history || effective_history == history || effective_history.is_none()

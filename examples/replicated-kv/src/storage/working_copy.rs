@@ -84,11 +84,11 @@ fn refuse_dangling_link(source: &Path) -> io::Result<()> {
     }
 }
 
-/// Verifies every page of the databases in `directory`, which are copies from `source`, and applies the rest of the log.
-/// Returns `None` if they hold no data.
+/// Verifies every page of the databases in `directory`, which are copies from `source`, and applies the rest
+/// of the log. Returns `None` if they hold no data.
 ///
-/// A replica learns late that an entry has committed, so this applies every entry. One that was never committed
-/// belongs to a write whose client was told that the outcome is unknown.
+/// A replica learns late that an entry has committed, so this applies every entry. One that was never
+/// committed belongs to a write whose client was told that the outcome is unknown.
 pub(super) async fn check_and_replay(source: &Path, directory: &Path) -> io::Result<Option<Summary>> {
     // This comes first, because a write would give a damaged page a correct checksum.
     for name in [STATE, LOG] {
@@ -117,7 +117,8 @@ pub(super) async fn check_and_replay(source: &Path, directory: &Path) -> io::Res
     let reader = state.reader();
     let history = reader.history();
     let (_, membership) = state.applied()?;
-    // The `replace` of 0.1.4 leaves the origin of the old data behind. Without an origin, the data only looks later.
+    // The `replace` of 0.1.4 leaves the origin of the old data behind. Without an origin, the data only looks
+    // later.
     let origin = Origin::read(source).ok().flatten().filter(|origin| origin.result.history == history);
     Ok(Some(Summary {
         position: Position { history, last: last.into() },

@@ -1,7 +1,7 @@
 //! Moves the HTTP port from a predecessor to its successor.
 //!
-//! A successor that finds its port in use must know whether the predecessor holds it, before it stops that process. So
-//! each process records its address in the data directory. 0.1.2 and older versions do not.
+//! A successor that finds its port in use must know whether the predecessor holds it, before it stops that
+//! process. So each process records its address in the data directory. 0.1.2 and older versions do not.
 
 use std::fs;
 use std::io::{self, ErrorKind, Read};
@@ -35,7 +35,8 @@ fn recorded(directory: &Path) -> Option<SocketAddr> {
     if stamp == socket_stamp(directory).ok()? { address.parse().ok() } else { None }
 }
 
-/// Identifies the upgrade socket. Every version creates a new one when it starts, so a rollback outdates the record.
+/// Identifies the upgrade socket. Every version creates a new one when it starts, so a rollback outdates the
+/// record.
 fn socket_stamp(directory: &Path) -> io::Result<String> {
     let socket = fs::metadata(socket_path(directory))?;
     Ok(format!("{}.{:09}", socket.mtime(), socket.mtime_nsec()))
@@ -57,7 +58,8 @@ fn overlaps(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && (has_wildcard || a.ip().to_canonical() == b.ip().to_canonical())
 }
 
-/// Opens the port. A successor does this before it takes the links, because that step reports the upgrade as a success.
+/// Opens the port. A successor does this before it takes the links, because that step reports the upgrade as
+/// a success.
 pub(crate) async fn bind_http(address: SocketAddr, is_successor: bool) -> Result<TcpListener, String> {
     let bind = async || TcpListener::bind(address).await;
     if is_successor && let Ok(Ok(listener)) = timeout(RELEASE_TIMEOUT, retry_until_released(bind)).await {

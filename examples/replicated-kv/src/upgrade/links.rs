@@ -44,8 +44,8 @@ pub(crate) async fn hand_over(
     Ok(())
 }
 
-/// Returns the cause of a failed hand-off, without the node's claim that the process keeps running. The node could,
-/// but Raft has stopped, so the store exits.
+/// Returns the cause of a failed hand-off, without the node's claim that the process keeps running. The node
+/// could, but Raft has stopped, so the store exits.
 fn cause_of(error: HandOverError) -> io::Error {
     match error {
         HandOverError::NotBegun(cause) => io::Error::other(cause),

@@ -5,7 +5,8 @@
 //! its databases. The successor opens them and receives the links, with any frames that arrived in the
 //! meantime.
 //!
-//! A connection alone stops the replica, so the socket has mode 0600 and both ends check the other's user first.
+//! A connection alone stops the replica, so the socket has mode 0600 and both ends check the other's user
+//! first.
 
 mod http_port;
 #[cfg(target_os = "linux")]
@@ -120,8 +121,8 @@ fn bind_private(path: &Path) -> io::Result<UnixListener> {
     socket.listen(BACKLOG)
 }
 
-/// Fails unless both processes run as the same user. Root is no exception: replink hands links only to the same
-/// user, so the upgrade would fail after the replica had already stopped.
+/// Fails unless both processes run as the same user. Root is no exception: replink hands links only to the
+/// same user, so the upgrade would fail after the replica had already stopped.
 fn check_user(other: u32, own: u32) -> io::Result<()> {
     if other == own {
         return Ok(());
@@ -151,7 +152,8 @@ fn check_connected(predecessor: &mut UnixStream) -> io::Result<()> {
     }
 }
 
-/// Checks a trial bind that precedes [`connect`]. A port in use is no error, because the predecessor may hold it.
+/// Checks a trial bind that precedes [`connect`]. A port in use is no error, because the predecessor may hold
+/// it.
 pub(crate) fn check_bind<T>(result: io::Result<T>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => Err(error),

@@ -25,7 +25,8 @@ const PORT: u16 = 7400;
 /// The deadline for anything that is expected to happen.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The last byte of the first address of each unused range. A cluster's proxies outlive it for a moment, so its range is reused last.
+/// The last byte of the first address of each unused range. A cluster's proxies outlive it for a moment, so
+/// its range is reused last.
 static FREE_RANGES: LazyLock<Mutex<VecDeque<u8>>> =
     LazyLock::new(|| Mutex::new((0..=u8::MAX).step_by(16).collect()));
 

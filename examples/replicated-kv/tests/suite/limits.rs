@@ -1,5 +1,5 @@
-//! Tests that idle clients, oversized requests and a shortage of descriptors do not stop a replica, and that a
-//! replica that runs out of space says so.
+//! Tests that idle clients, oversized requests and a shortage of descriptors do not stop a replica, and that
+//! a replica that runs out of space says so.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -170,7 +170,8 @@ fn upgrade_socket_is_private_whatever_the_umask() {
     assert_eq!(socket.permissions().mode() & 0o777, 0o600);
 }
 
-/// The store and `replink serve` share the code that disables core dumps, and the tests of the CLI provoke one.
+/// The store and `replink serve` share the code that disables core dumps, and the tests of the CLI provoke
+/// one.
 #[test]
 fn the_store_applies_the_setting_for_core_dumps_before_it_reads_its_file() {
     let mut store = std::process::Command::new(env!("CARGO_BIN_EXE_replicated-kv"));

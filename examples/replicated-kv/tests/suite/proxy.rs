@@ -44,7 +44,8 @@ impl Partitions {
         self.state().latency = latency;
     }
 
-    /// Returns the longest time for which replica `from` has sent nothing to replica `to`, and starts to measure anew.
+    /// Returns the longest time for which replica `from` has sent nothing to replica `to`, and starts to
+    /// measure anew.
     #[cfg(target_os = "linux")]
     pub(crate) fn take_longest_silence(&self, from: u8, to: u8) -> Duration {
         let silence = self.state().silences.insert((from, to), (Instant::now(), Duration::ZERO));

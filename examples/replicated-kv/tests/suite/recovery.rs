@@ -58,7 +58,8 @@ fn replace_data(cluster: &Cluster, id: u8, with: &Path) {
     fs::rename(with, cluster.data(id)).unwrap();
 }
 
-/// Appends a membership for each of `changes` to the log of the stopped replica `id`. It does not learn that they commit.
+/// Appends a membership for each of `changes` to the log of the stopped replica `id`. It does not learn that
+/// they commit.
 fn append_memberships(cluster: &Cluster, id: u8, changes: &[&[&[u8]]]) {
     let (mut log, _state) = storage::open(&cluster.data(id), Medium::Disk).unwrap();
     let append = async {
@@ -77,7 +78,8 @@ fn append_memberships(cluster: &Cluster, id: u8, changes: &[&[&[u8]]]) {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(append);
 }
 
-/// Waits until replica `id` has ended its probation, or has said that it finds no leader. Returns whether it votes.
+/// Waits until replica `id` has ended its probation, or has said that it finds no leader. Returns whether it
+/// votes.
 fn votes_without_a_leader(cluster: &Cluster, id: u8) -> bool {
     wait_for("the end of a probation, or the reason for it", TIMEOUT, || {
         let is_waiting = cluster.log(id).contains("the other replicas have no leader");
@@ -124,8 +126,8 @@ fn wiped_voter_does_not_elect_a_replica_that_lacks_a_write() {
     }
 }
 
-/// Replica 1 has stored the first step of adding replica 2, so its committed roster still has two voters. Replicas 0 and 2
-/// may have completed the change, and committed writes without it.
+/// Replica 1 has stored the first step of adding replica 2, so its committed roster still has two voters.
+/// Replicas 0 and 2 may have completed the change, and committed writes without it.
 #[test]
 fn wiped_voter_does_not_trust_a_partner_whose_log_has_a_third_voter() {
     let _slot = shared();

@@ -1,4 +1,5 @@
-//! Tests of what `replace` keeps and refuses, of repeating it, and of `confirm`. `manual` tests them within the procedures.
+//! Tests of what `replace` keeps and refuses, of repeating it, and of `confirm`. `manual` tests them within
+//! the procedures.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, chown, symlink};

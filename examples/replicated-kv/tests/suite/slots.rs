@@ -13,7 +13,8 @@ pub(crate) fn shared() -> Slots {
     Slots::wait_for(1)
 }
 
-/// Waits until no other test runs a cluster. Busy clusters on two cores starve each other into constant elections.
+/// Waits until no other test runs a cluster. Busy clusters on two cores starve each other into constant
+/// elections.
 pub(crate) fn exclusive() -> Slots {
     Slots::wait_for(SLOTS)
 }

@@ -85,7 +85,8 @@ impl Scenario {
         scenario
     }
 
-    /// Starts a process. Most have two shards, like the real server, but the nodes need not agree on the number.
+    /// Starts a process. Most have two shards, like the real server, but the nodes need not agree on the
+    /// number.
     fn start(&mut self, id: ReplicaId, start: Start) {
         let count = self.sim.random().pick(&[1, 2, 2, 2, 3]);
         let shards = (0..count).map(|shard| Groups::new(id, shard, count, start)).collect();

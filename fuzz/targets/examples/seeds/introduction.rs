@@ -1,5 +1,5 @@
-//! Seeds for the `introduction` target: a body of each kind, bodies at and beyond each limit, and each way to spoil a
-//! reply.
+//! Seeds for the `introduction` target: a body of each kind, bodies at and beyond each limit, and each way to
+//! spoil a reply.
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let members =
@@ -36,13 +36,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for body in &bodies {
         seeds.extend([[&[0], &body[..]].concat(), call(0, 255, 0, &[0], body)]);
     }
-    // Sealed, in the clear, without a header, and a late reject. Each is intact, has a flipped bit, or is cut short.
+    // Sealed, in the clear, without a header, and a late reject. Each is intact, has a flipped bit, or is cut
+    // short.
     for switches in (0..4).flat_map(|stream| [stream, stream + 8, stream + 16]) {
         seeds.extend(
             [(0, 2), (255, 161)].map(|(size, position)| call(switches, size, position, &[0], &bodies[0])),
         );
     }
-    // A request, a ping, another cluster, a reserved byte, a sealed late reject, and sizes at and above the limit.
+    // A request, a ping, another cluster, a reserved byte, a sealed late reject, and sizes at and above the
+    // limit.
     let sizes = [[1, 3, 0, 0, 0x40, 1, 0], [1, 3, 0, 1, 0x40, 1, 0]];
     let others = [[1, 6, 2, 5], [1, 6, 2, 250], [1, 2, 2, 0], [1, 8, 2, 1], [1, 25, 3, 0]];
     let changes = others.iter().map(|change| &change[..]).chain(sizes.iter().map(|change| &change[..]));

@@ -16,7 +16,8 @@ const NEW_LINK: u8 = 6;
 const ASK: u8 = 7;
 const GIVE_UP: u8 = 9;
 
-/// Returns each script for a sealed link and for one other kind. A step is an end, an action and its argument.
+/// Returns each script for a sealed link and for one other kind. A step is an end, an action and its
+/// argument.
 pub fn seeds() -> Vec<Vec<u8>> {
     let scripts: [&[(u8, u8, u8)]; 9] = [
         &[(0, SEND, 200), (1, SEND, 1), (0, WAIT, 31), (0, RELOAD, 0)],

@@ -232,7 +232,8 @@ fn remac() -> Vec<Vec<u8>> {
             seeds.push([&[2, switches], &low[..], &[2, 0, 0, 0], &high, &[3, 0, 0, 0], change].concat());
         }
     }
-    // An introduction from the higher id in each mode. The crafted acceptor signs its challenge as another id.
+    // An introduction from the higher id in each mode. The crafted acceptor signs its challenge as another
+    // id.
     for (supported, keys) in INTRODUCING.into_iter().zip([0, 0x80]) {
         let node =
             |replica: u8| Node { replica, keys, supported, incarnation: replica.into(), ..Node::default() };

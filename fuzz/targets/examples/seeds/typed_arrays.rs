@@ -1,6 +1,7 @@
 //! Seeds for the `typed_arrays` target.
 
-/// Returns typed arrays alone, in a map, beside text that looks like one, in a list that lacks an element, and cut off.
+/// Returns typed arrays alone, in a map, beside text that looks like one, in a list that lacks an element,
+/// and cut off.
 pub fn seeds() -> Vec<Vec<u8>> {
     let short = [0xd8, 64, 0x43, 0, 23, 200];
     let long = [&[0xd8, 64, 0x58, 40][..], &[24; 40]].concat();

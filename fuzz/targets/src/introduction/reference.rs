@@ -1,5 +1,5 @@
-//! A reference parser for the bodies of I-4. It shares only the syntax of an address with replink, which the `config`
-//! target covers.
+//! A reference parser for the bodies of I-4. It shares only the syntax of an address with replink, which the
+//! `config` target covers.
 
 use replink_frame::ReplicaId;
 use replink_transport::config::Address;

@@ -1,7 +1,9 @@
-//! Runs the successive links of one lane between two endpoints, each with the `Registry` of `own_links` (R-2, R-3, D-13).
+//! Runs the successive links of one lane between two endpoints, each with the `Registry` of `own_links` (R-2,
+//! R-3, D-13).
 //!
-//! A link reaches the dialer in one step, and the acceptor in another. A link that counts as a renewal must deliver no frame unless its
-//! server has got every frame of the link before it. If the script only renews links, both ends must count each as a renewal.
+//! A link reaches the dialer in one step, and the acceptor in another. A link that counts as a renewal must
+//! deliver no frame unless its server has got every frame of the link before it. If the script only renews
+//! links, both ends must count each as a renewal.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -197,7 +199,8 @@ impl Lane {
         });
     }
 
-    /// Lets every end run until none has anything to do, and advances the time. The newest link goes first, to overtake if it can.
+    /// Lets every end run until none has anything to do, and advances the time. The newest link goes first,
+    /// to overtake if it can.
     fn tick(&mut self) {
         let mut has_progress = true;
         while std::mem::take(&mut has_progress) {

@@ -1,9 +1,12 @@
-//! Runs the two ends of an established link under their `LiveLink`s, in virtual time (C-1 to C-4, D-13, D-14).
+//! Runs the two ends of an established link under their `LiveLink`s, in virtual time (C-1 to C-4, D-13,
+//! D-14).
 //!
-//! The first byte chooses the kind of link, each end's heartbeat, and whether the ends renew the link. Every later pair of bytes is a step for one end:
-//! see `World::step`. At the end, all stalls and delays are lifted, and the link runs until its fate is certain.
+//! The first byte chooses the kind of link, each end's heartbeat, and whether the ends renew the link. Every
+//! later pair of bytes is a step for one end: see `World::step`. At the end, all stalls and delays are
+//! lifted, and the link runs until its fate is certain.
 //!
-//! If the first byte has the bit [`WHOLE_LANE`], the steps are those of `lane.rs`, which runs successive links through `own_links`.
+//! If the first byte has the bit [`WHOLE_LANE`], the steps are those of `lane.rs`, which runs successive
+//! links through `own_links`.
 
 mod end;
 mod lane;
@@ -19,7 +22,8 @@ use replink_transport::live::LinkEnd;
 use end::{End, Health, Pipe};
 use setup::{TICK, TIMEOUT, endpoint, handshake, heartbeat};
 
-/// How long a closing link may wait for its peer to read, and how long a close for a key may take without a replacement (D-14).
+/// How long a closing link may wait for its peer to read, and how long a close for a key may take without a
+/// replacement (D-14).
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
 /// How long a retired link waits for its replacement at most (C-4).

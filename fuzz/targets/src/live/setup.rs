@@ -40,8 +40,8 @@ pub(super) fn endpoint(index: usize, is_retired: bool) -> Endpoint {
     Endpoint::new(settings).expect("valid settings")
 }
 
-/// Runs the handshake with this `number`, which decides its keys. With `newest`, the ends offer to continue those links, and the dialer
-/// may refuse the challenge.
+/// Runs the handshake with this `number`, which decides its keys. With `newest`, the ends offer to continue
+/// those links, and the dialer may refuse the challenge.
 pub(super) fn handshake(
     version: Version,
     flags: Flags,

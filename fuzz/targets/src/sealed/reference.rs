@@ -93,7 +93,8 @@ impl Reference {
         self.plaintext()[..end] == other.plaintext()[..end]
     }
 
-    /// Records in `reached` which shapes of frames and records the stream has. The test of the corpus requires each to occur.
+    /// Records in `reached` which shapes of frames and records the stream has. The test of the corpus
+    /// requires each to occur.
     pub fn count(&self, reached: &mut Reached) {
         let mut bodies = Vec::new();
         for item in self.items() {
@@ -132,7 +133,8 @@ impl Reference {
     }
 }
 
-/// Records in `reached` how one record lies relative to the frames, because records and frames can end at any offsets.
+/// Records in `reached` how one record lies relative to the frames, because records and frames can end at any
+/// offsets.
 ///
 /// `record` and `bodies` are ranges of the plaintext, and `bodies` is in order.
 fn count_record(record: Range<usize>, bodies: &[Range<usize>], reached: &mut Reached) {

@@ -1,7 +1,8 @@
 //! [`Application`]: plays the user of the message layer, and checks what the layer returns.
 //!
-//! It calls the layer in any order that `Cluster` or `Messenger` could. The fuzzer's input chooses that order: the
-//! `decode` functions turn the bytes of a [`Step`] into operations. A change to them changes the meaning of the corpus.
+//! It calls the layer in any order that `Cluster` or `Messenger` could. The fuzzer's input chooses that
+//! order: the `decode` functions turn the bytes of a [`Step`] into operations. A change to them changes the
+//! meaning of the corpus.
 
 use std::collections::BTreeSet;
 use std::task::Poll;
@@ -18,7 +19,8 @@ use super::{PEERS, Reached, Step, duration, pick};
 /// The most tasks in progress. The limit keeps a run fast, because each task is checked after every step.
 const TASKS_MAX: usize = 32;
 
-/// Something that the application has started and not finished. A real application would hold a future for it.
+/// Something that the application has started and not finished. A real application would hold a future for
+/// it.
 struct Task {
     state: State,
     /// The task's place among the senders that wait for a full queue.
@@ -270,8 +272,8 @@ impl Application {
         }
     }
 
-    /// Reads a part of a stream. Returns whether the stream has failed. One that has ended normally stays open, so
-    /// that later steps can read past its end.
+    /// Reads a part of a stream. Returns whether the stream has failed. One that has ended normally stays
+    /// open, so that later steps can read past its end.
     fn read_part(&mut self, layer: &mut Layer, token: Token, now: Instant, reached: &mut Reached) -> bool {
         let Poll::Ready(result) = layer.poll_read(token, now) else {
             self.sleeping_readers.insert(token);
@@ -351,7 +353,8 @@ impl Application {
         }
     }
 
-    /// `Up` and `Down` describe only the main lane. The fake peer marks that lane's payloads with their first byte.
+    /// `Up` and `Down` describe only the main lane. The fake peer marks that lane's payloads with their first
+    /// byte.
     fn check_sender_is_up(&self, peer: ReplicaId, payload: &Bytes) {
         if payload.first() == Some(&MAIN_LANE_BYTE) {
             assert!(self.up.contains(&peer), "an item arrives while its peer is down");

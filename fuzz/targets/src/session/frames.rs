@@ -23,7 +23,8 @@ pub(super) const MESSAGE: u8 = 1;
 pub(super) const REQUEST: u8 = 2;
 pub(super) const REPLY: u8 = 3;
 
-/// The offsets of a status's fields. `SENT` and `LIMITS` are for ordered items, bulk items, pieces and urgent items.
+/// The offsets of a status's fields. `SENT` and `LIMITS` are for ordered items, bulk items, pieces and urgent
+/// items.
 pub(super) const FLAGS: usize = 3;
 pub(super) const PAYLOAD_LIMIT: usize = 4;
 pub(super) const PING: usize = 8;

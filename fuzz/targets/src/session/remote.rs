@@ -32,7 +32,8 @@ impl Remote {
         *self = Self { restarts: self.restarts + 1, ..Self::default() };
     }
 
-    /// Returns the frames of a step. `received` is what the layer has sent, and `limit` the link's largest body.
+    /// Returns the frames of a step. `received` is what the layer has sent, and `limit` the link's largest
+    /// body.
     pub(super) fn frames(
         &mut self,
         action: Action,
@@ -90,8 +91,8 @@ impl Remote {
         Item { kind, key, value, tag, payload }
     }
 
-    /// The first argument has the four flags, with *extended* inverted, and then four deviations. The others select the
-    /// credit and the payload limit.
+    /// The first argument has the four flags, with *extended* inverted, and then four deviations. The others
+    /// select the credit and the payload limit.
     fn status(&mut self, step: Step, received: &Traffic) -> Frame {
         let [flags, credit, limit] = step.arguments;
         let [restarts, lacks_echo, has_gap, confirms_nothing] = [4, 5, 6, 7].map(|bit| flags >> bit & 1 == 1);
@@ -121,7 +122,8 @@ impl Remote {
     }
 }
 
-/// Takes a frame from the input. The arguments are the command, and the lengths of the fields and of the body.
+/// Takes a frame from the input. The arguments are the command, and the lengths of the fields and of the
+/// body.
 fn raw(step: Step, input: &mut &[u8]) -> Frame {
     let [command, fields_len, body_len] = step.arguments;
     let mut take = |len: u8| input.split_off(..input.len().min(len.into())).expect("the length was limited");

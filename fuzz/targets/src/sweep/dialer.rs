@@ -1,4 +1,5 @@
-//! The sweep of a dialer: forged frames in place of the challenge, in place of a late reject, and on the link.
+//! The sweep of a dialer: forged frames in place of the challenge, in place of a late reject, and on the
+//! link.
 
 use replink_handshake::Dialer;
 
@@ -23,7 +24,8 @@ pub(super) fn attack(handshake: &Handshake) -> usize {
             Err(DialFault::Rejected(reject)) => reject.authenticated,
             Err(fault) => fault.reject_status().is_some(),
         };
-        // Some recorded frames are genuine replies to this very Hello. `answer` has checked that only those pass.
+        // Some recorded frames are genuine replies to this very Hello. `answer` has checked that only those
+        // pass.
         if authenticated {
             assert!(recording.iter().any(|recorded| recorded.frame == *frame), "the attacker forged a MAC");
         }

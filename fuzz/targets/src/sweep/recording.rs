@@ -102,8 +102,9 @@ impl Handshake {
         self.related().iter().flat_map(|(origin, handshake)| handshake.frames(origin)).collect()
     }
 
-    /// Lists the recorded handshakes. Most have the nonces of this one, as if the attacker had relayed them, so
-    /// that a single missing check lets their MACs pass. That includes handshakes that a correct node refuses.
+    /// Lists the recorded handshakes. Most have the nonces of this one, as if the attacker had relayed them,
+    /// so that a single missing check lets their MACs pass. That includes handshakes that a correct node
+    /// refuses.
     fn related(&self) -> Vec<(&'static str, Self)> {
         let Self { dialer, acceptor, .. } = *self;
         let between = |dialer, acceptor| Self { dialer, acceptor, ..*self };

@@ -63,8 +63,8 @@ struct Scenario<'a> {
     items: Vec<Item>,
     delivered: usize,
     outgoing: Stream,
-    /// Set when the link's output can no longer be predicted, because its state was forged or its frame limit
-    /// shrank. The link must still not panic or hang.
+    /// Set when the link's output can no longer be predicted, because its state was forged or its frame
+    /// limit shrank. The link must still not panic or hang.
     is_unpredictable: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Checks that the sweeps stay in the corpora of the handshake targets, where `corpus.rs` and libFuzzer run them.
+//! Checks that the sweeps stay in the corpora of the handshake targets, where `corpus.rs` and libFuzzer run
+//! them.
 
 use replink_fuzz::sweep::Sweep;
 

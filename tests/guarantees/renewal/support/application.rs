@@ -14,7 +14,8 @@ use crate::support::frames::{frame, number};
 /// The time between two frames without a backlog. So a later frame reveals every loss.
 pub(super) const TRICKLE_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The most frames that are queued at once. On a busy machine, more would hold up the thread's handshakes for seconds.
+/// The most frames that are queued at once. On a busy machine, more would hold up the thread's handshakes for
+/// seconds.
 const BURST_MAX: u32 = 256;
 
 /// Frames that are sent as fast as the link takes them.
@@ -64,11 +65,13 @@ pub(crate) struct State {
     pub(crate) peer_incarnation: u64,
     /// The peer's frames that were skipped.
     pub(crate) gaps: Vec<Range<u32>>,
-    /// The value of `sent` when the application was last told that frames may be lost. It would then resend those before.
+    /// The value of `sent` when the application was last told that frames may be lost. It would then resend
+    /// those before.
     pub(crate) sent_at_report: Option<u32>,
     /// The number of links that have ended, or come up, without a renewal.
     pub(crate) reports: usize,
-    /// The number of times that the application has learned of a loss, or has caused one. A graceful close is none.
+    /// The number of times that the application has learned of a loss, or has caused one. A graceful close
+    /// is none.
     pub(crate) losses: usize,
     /// Asks an application on compio to give up one of its links.
     pub(crate) give_up: Option<GiveUp>,

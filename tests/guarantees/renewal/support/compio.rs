@@ -1,6 +1,7 @@
 //! An application on compio, which does the three duties of `LinkEndpoint::with_renewal`.
 //!
-//! It learns of a possible gap from a link that ends for any other reason than a renewal, or from a new link that is no renewal.
+//! It learns of a possible gap from a link that ends for any other reason than a renewal, or from a new link
+//! that is no renewal.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;

@@ -17,7 +17,8 @@ use crate::support::stage::Role;
 /// The pause between two checks of a condition.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The time that a slow receiver takes for each frame. Each named [`Backlog`] then lasts for 80 seconds or more.
+/// The time that a slow receiver takes for each frame. Each named [`Backlog`] then lasts for 80 seconds or
+/// more.
 const WORK: Duration = Duration::from_millis(20);
 
 /// The replicas of one run of a scenario.
@@ -106,7 +107,8 @@ impl Pair {
         }
     }
 
-    /// Waits until `is_done` holds. Fails at once if a frame is repeated, reordered, or skipped without a report.
+    /// Waits until `is_done` holds. Fails at once if a frame is repeated, reordered, or skipped without a
+    /// report.
     #[track_caller]
     pub(crate) fn until(&self, what: &str, is_done: impl FnMut() -> bool) {
         self.within(TEST_TIME_MAX / 4, what, is_done);
@@ -155,8 +157,8 @@ impl Pair {
         }
     }
 
-    /// Catches up, and returns the number of frames that were lost. The application that has sent one must have been told
-    /// afterwards. The other must have been told before it got a later frame.
+    /// Catches up, and returns the number of frames that were lost. The application that has sent one must
+    /// have been told afterwards. The other must have been told before it got a later frame.
     #[track_caller]
     pub(crate) fn reported_losses(&self) -> usize {
         self.catch_up();

@@ -52,12 +52,14 @@ pub(super) fn all(scenario: &Scenario) -> Vec<Property<Scenario>> {
     claims
 }
 
-/// Returns the index of the dialer whose nonce `hello` has, or `None` if the attacker took the nonce from elsewhere.
+/// Returns the index of the dialer whose nonce `hello` has, or `None` if the attacker took the nonce from
+/// elsewhere.
 fn sender_of(hello: Frame) -> Option<usize> {
     hello.nonce.filter(|origin| *origin < FIRST_ACCEPTOR).map(|origin| usize::from(origin % NEXT_ATTEMPT))
 }
 
-/// Iterates over the Hello and the challenge of every link and introduction, once for each end that completed it.
+/// Iterates over the Hello and the challenge of every link and introduction, once for each end that completed
+/// it.
 fn transcripts<'a>(scenario: &'a Scenario, state: &'a State) -> impl Iterator<Item = (Frame, Frame)> + 'a {
     let dialers = scenario.links_of_dialers(state).map(|(_, dialing, challenge)| (dialing.hello, challenge));
     dialers.chain(scenario.links_of_acceptors(state).map(|(_, hello, challenge)| (hello, challenge)))

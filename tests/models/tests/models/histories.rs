@@ -16,7 +16,8 @@ fn each_history_flaw_breaks_a_claim() {
         (Flaw::CommitsEarly, SUCCESSOR_STANDS),
         (Flaw::ConfirmsWhilePending, SUCCESSOR_STANDS),
         (Flaw::EmptyDiskConfirms, SUCCESSOR_STANDS),
-        // The protocol cannot detect this. The refutation lasts until that voter has stored the successor again.
+        // The protocol cannot detect this. The refutation lasts until that voter has stored the successor
+        // again.
         (Flaw::RollsBack, SUCCESSOR_STANDS),
         (Flaw::OneSuffices, SUCCESSOR_STANDS),
         (Flaw::NeedsAll, LEFTOVER_REFUTED),

@@ -50,7 +50,8 @@ pub fn safe_config() -> Config {
     Config { enable_leader_restore: Some(false), ..raft_config() }
 }
 
-/// Returns the settings for a test in which a follower's log goes back. A debug build of openraft would panic.
+/// Returns the settings for a test in which a follower's log goes back. A debug build of openraft would
+/// panic.
 pub fn reverting_config() -> Config {
     Config { allow_log_reversion: Some(true), ..safe_config() }
 }
@@ -64,7 +65,8 @@ pub fn metrics(raft: &Raft) -> RaftMetrics<Types> {
     raft.metrics().borrow_watched().clone()
 }
 
-/// Returns whether `raft` is a leader that has committed an entry. Only then does it accept writes and changes of membership.
+/// Returns whether `raft` is a leader that has committed an entry. Only then does it accept writes and
+/// changes of membership.
 pub fn leads(raft: &Raft) -> bool {
     let metrics = metrics(raft);
     raft.is_leader()

@@ -65,7 +65,8 @@ pub async fn may_read(raft: &Raft) -> bool {
     raft.ensure_linearizable().await.is_ok()
 }
 
-/// Makes the idle leader `raft` fall silent until another node has campaigned. It cannot choose its successor.
+/// Makes the idle leader `raft` fall silent until another node has campaigned. It cannot choose its
+/// successor.
 #[expect(clippy::unused_async, reason = "it is async on 0.10")]
 pub async fn give_way(raft: &Raft, _successor: u128) {
     raft.runtime_config().heartbeat(false);

@@ -1,6 +1,7 @@
 //! The storage traits of openraft 0.9.
 //!
-//! As some real stores do, the state machine ignores the data that `install_snapshot` gets, and needs a `snapshot_id`.
+//! As some real stores do, the state machine ignores the data that `install_snapshot` gets, and needs a
+//! `snapshot_id`.
 
 use std::ops::RangeBounds;
 

@@ -1,4 +1,5 @@
-//! Servers that keep their records, and add nodes with openraft's own `add_learner`. The test is host 0, and leads.
+//! Servers that keep their records, and add nodes with openraft's own `add_learner`. The test is host 0, and
+//! leads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

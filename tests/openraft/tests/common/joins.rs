@@ -184,7 +184,8 @@ fn a_joiner_is_added_once_although_the_leader_changes() {
     }
 }
 
-/// Each node replaces the one before it, so the later ones replay memberships that lack both them and their leader.
+/// Each node replaces the one before it, so the later ones replay memberships that lack both them and their
+/// leader.
 #[test]
 fn a_joiner_replays_a_log_whose_founders_have_left() {
     let mut sim = simulation();

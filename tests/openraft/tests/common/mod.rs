@@ -1,4 +1,5 @@
-//! The tests that run on both versions, with real `Raft`s and real nodes. All but `real_sockets` use turmoil's network and clock.
+//! The tests that run on both versions, with real `Raft`s and real nodes. All but `real_sockets` use
+//! turmoil's network and clock.
 //!
 //! Each test binary says what `openraft`, `adapter` and `crate::version` are.
 

@@ -1,4 +1,5 @@
-//! Servers with two groups and the directory `InConfig`, which change their members with openraft's own calls. The test is host 9.
+//! Servers with two groups and the directory `InConfig`, which change their members with openraft's own
+//! calls. The test is host 9.
 
 use std::collections::BTreeMap;
 
@@ -252,7 +253,8 @@ fn the_check_of_another_groups_empty_log_leaves_the_replicas_serving() {
             let found = server.network.group(2).check_empty_log(&node_id(n), SECOND).await;
             assert_eq!(found.unwrap(), Discovery::NoCluster);
         };
-        // A replica whose check has ended answers no more until its `Raft` runs, so only the first result is certain.
+        // A replica whose check has ended answers no more until its `Raft` runs, so only the first result is
+        // certain.
         tokio::select! {
             () = check(0) => {}
             () = check(1) => {}

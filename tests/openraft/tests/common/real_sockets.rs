@@ -72,7 +72,8 @@ impl Node {
         Self::start(n, file.clone(), options, Disk::default()).await.serve()
     }
 
-    /// Joins through node 0. The node gets only the version of its join, so the adapter must make the first `follow_log`.
+    /// Joins through node 0. The node gets only the version of its join, so the adapter must make the first
+    /// `follow_log`.
     #[expect(deprecated, reason = "tests the deprecated option")]
     async fn join(n: u8, file: &Config) -> Self {
         let (listener, address) = listen();
@@ -95,7 +96,8 @@ impl Node {
         to.campaign().await;
     }
 
-    /// A leader refuses changes while no majority has answered it recently, so this and [`Node::change`] retry.
+    /// A leader refuses changes while no majority has answered it recently, so this and [`Node::change`]
+    /// retry.
     async fn write(&self, line: &str) {
         while self.raft.client_write(line.to_owned()).await.is_err() {
             sleep(LATENCY).await;
@@ -109,7 +111,8 @@ impl Node {
     }
 }
 
-/// Founds a cluster of three voters, which node 0 leads. Returns their file, the first two, and the listener of the third.
+/// Founds a cluster of three voters, which node 0 leads. Returns their file, the first two, and the listener
+/// of the third.
 async fn found_without_third() -> (Config, [Node; 2], TcpListener) {
     let [zero, one, two] = [listen(), listen(), listen()];
     let file = config(0).node(ReplicaId(0), zero.1).node(ReplicaId(1), one.1).node(ReplicaId(2), two.1);

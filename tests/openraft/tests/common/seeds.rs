@@ -1,8 +1,9 @@
-//! Random partitions, crashes and replacements of members, under writes and reads whose history must be linearizable.
+//! Random partitions, crashes and replacements of members, under writes and reads whose history must be
+//! linearizable.
 //!
-//! `REPLINK_SEEDS` sets the number of seeds, and `REPLINK_SEED` selects a single one. A seed fixes the faults, the
-//! latencies and the election timeouts. It does not fix the order in which tokio wakes the receivers of a `watch`
-//! channel, so repeating a failure may take several runs.
+//! `REPLINK_SEEDS` sets the number of seeds, and `REPLINK_SEED` selects a single one. A seed fixes the
+//! faults, the latencies and the election timeouts. It does not fix the order in which tokio wakes the
+//! receivers of a `watch` channel, so repeating a failure may take several runs.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -73,7 +74,8 @@ struct World {
 
 type Shared = Rc<RefCell<World>>;
 
-/// Gives a joiner the slot of the node that it replaces, which is in its ID. replink would propose an unused one.
+/// Gives a joiner the slot of the node that it replaces, which is in its ID. replink would propose an unused
+/// one.
 struct ThreeSlots;
 
 impl Directory<Types> for ThreeSlots {
@@ -307,8 +309,9 @@ impl Run {
         }
     }
 
-    /// Starts a new node once a removal has committed. It takes the removed node's host and address, or the spare
-    /// host. In that case the removed node runs until it learns of its removal, with the same slot as its successor.
+    /// Starts a new node once a removal has committed. It takes the removed node's host and address, or the
+    /// spare host. In that case the removed node runs until it learns of its removal, with the same slot
+    /// as its successor.
     fn replace_removed_node(&mut self) {
         let is_removed = self.world.borrow().removed == self.world.borrow().retired;
         let Some(slot) = self.leaving.take_if(|_| is_removed) else { return };
@@ -361,7 +364,8 @@ impl Run {
 
     fn run(mut self) -> turmoil::Result<Shared> {
         self.run_until("the first election", Self::has_three_voters)?;
-        // Every seed replaces a member, and the log is purged by then, so that its successor needs a snapshot.
+        // Every seed replaces a member, and the log is purged by then, so that its successor needs a
+        // snapshot.
         self.run_until("the first snapshot", |run| {
             run.world.borrow().nodes.iter().flatten().all(|node| node.disk.machine.lines.borrow().len() > 5)
         })?;

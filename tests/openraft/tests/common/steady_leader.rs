@@ -1,6 +1,8 @@
-//! Faults that must not cost a leader its term, and faults that must. The three voters have openraft's default timers.
+//! Faults that must not cost a leader its term, and faults that must. The three voters have openraft's
+//! default timers.
 //!
-//! Node 0 leads. It dials the others, each through a relay that can close its connections. The test is host 9.
+//! Node 0 leads. It dials the others, each through a relay that can close its connections. The test is host
+//! 9.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -42,7 +44,8 @@ struct Node {
     cluster: Cluster,
     /// The relay's connections.
     connections: Rc<RefCell<JoinSet<()>>>,
-    /// While this is set, the node refuses an append with [`NEW_COMMAND`], as an earlier release of a server would.
+    /// While this is set, the node refuses an append with [`NEW_COMMAND`], as an earlier release of a server
+    /// would.
     is_outdated: Rc<Cell<bool>>,
     /// Asks the node's host for a new `Raft`.
     restarts: mpsc::UnboundedSender<oneshot::Sender<Raft>>,
@@ -168,7 +171,8 @@ fn keeps_term(fault: impl AsyncFnOnce(&[Node; 3]) + Copy + 'static) {
     }
 }
 
-/// Lets `follower` miss a line that the leader then purges, and restarts it. Returns while it installs the snapshot.
+/// Lets `follower` miss a line that the leader then purges, and restarts it. Returns while it installs the
+/// snapshot.
 async fn stall_installation(leader: &Node, follower: &Node) {
     follower.raft().shutdown().await.unwrap();
     follower.disk.machine.is_stalled.send_replace(true);
@@ -206,7 +210,8 @@ fn a_leader_keeps_its_term_and_soon_replicates_again_after_resets() {
 #[test]
 fn a_leader_keeps_its_term_while_its_followers_flush_slowly() {
     keeps_term(async |[leader, blocked, unflushed]| {
-        // The longer stall outlasts an append's time limit, after which the repeated append acts as a heartbeat.
+        // The longer stall outlasts an append's time limit, after which the repeated append acts as a
+        // heartbeat.
         for stall in [2 * SECOND, STALL] {
             let count = leader.count();
             // Nothing commits meanwhile, so no commit causes a heartbeat.

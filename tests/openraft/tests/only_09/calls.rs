@@ -212,7 +212,8 @@ fn the_pauses_start_short_and_grow_for_appends_and_for_snapshots() {
         let mut pauses = unserved.backoff();
         assert_eq!(pauses.next(), Some(2 * LATENCY));
         assert_eq!(pauses.nth(20), Some(SECOND / 2));
-        // This call has not failed, and a long pause would delay the heartbeat that comes with its repetition.
+        // This call has not failed, and a long pause would delay the heartbeat that comes with its
+        // repetition.
         abandon(&mut unserved, append(0..1)).await;
         assert_eq!(pauses.next(), Some(2 * LATENCY));
 

@@ -13,7 +13,8 @@ use crate::node::{
     simulation, until,
 };
 
-/// Lets the leader lose power before it has flushed the line "lost", and then write "kept". Returns the follower's lines.
+/// Lets the leader lose power before it has flushed the line "lost", and then write "kept". Returns the
+/// follower's lines.
 fn lines_after_power_loss(reports_flush_early: bool) -> Vec<String> {
     let mut sim = simulation();
     let follower = Disk::default();
@@ -57,7 +58,8 @@ fn replicas_diverge_if_the_log_reports_a_flush_early() {
     assert_eq!(lines_after_power_loss(true), ["lost"]);
 }
 
-/// Only nodes 0 and 2 store the line, and node 2 loses its disk. If it voted now, node 1 could be elected without the line.
+/// Only nodes 0 and 2 store the line, and node 2 loses its disk. If it voted now, node 1 could be elected
+/// without the line.
 #[test]
 fn a_wiped_founder_waits_until_a_majority_has_the_restored_leaders_log() {
     const LINE: &str = "acknowledged";

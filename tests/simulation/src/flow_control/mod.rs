@@ -1,10 +1,11 @@
-//! The scenario of flow control: two servers that follow the manual. They pause lanes, send through `queue_async` or `queue_when_ready`, and resend by the
-//! rule under "Resending". So a rule of the manual that is wrong fails a seed.
+//! The scenario of flow control: two servers that follow the manual. They pause lanes, send through
+//! `queue_async` or `queue_when_ready`, and resend by the rule under "Resending". So a rule of the manual
+//! that is wrong fails a seed.
 //!
 //! It runs on the threads of [`pace`](crate::pace), with the default timeouts.
 //!
-//! The seed mixes that with paces, rotations, `link_max_age`, moves, resets and hand-offs. Every frame must arrive and be acknowledged in the end, and
-//! `is_connected` must keep its promise.
+//! The seed mixes that with paces, rotations, `link_max_age`, moves, resets and hand-offs. Every frame must
+//! arrive and be acknowledged in the end, and `is_connected` must keep its promise.
 
 mod connection;
 #[cfg(test)]

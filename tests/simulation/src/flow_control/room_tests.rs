@@ -1,4 +1,5 @@
-//! Who gets the room in a send queue that a slow peer empties. The queues have their default size, unless a test says otherwise.
+//! Who gets the room in a send queue that a slow peer empties. The queues have their default size, unless a
+//! test says otherwise.
 
 use std::task::Poll;
 
@@ -87,7 +88,8 @@ impl Leader {
         }
     }
 
-    /// Calls `step` once in each millisecond until it returns `true`. That must take less time than four full queues do.
+    /// Calls `step` once in each millisecond until it returns `true`. That must take less time than four full
+    /// queues do.
     #[track_caller]
     fn run_until(&mut self, mut step: impl FnMut(&Self) -> bool) {
         for _ in 0..4 * QUEUE_FRAMES {

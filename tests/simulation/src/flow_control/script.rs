@@ -17,7 +17,8 @@ use crate::rules::{Broken, broken};
 /// Longer than a node needs to notice a reset behind waiting frames, or to redial.
 const NOTICE_TIME: u64 = 8 * SECOND;
 
-/// The seconds within which all frames must arrive. A link on a retired key may hold up its lane for a minute.
+/// The seconds within which all frames must arrive. A link on a retired key may hold up its lane for a
+/// minute.
 const HEALING_SECONDS: usize = 90;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +39,8 @@ pub(crate) struct Script {
     pair: PacedPair<Server>,
     random: Random,
     lanes: u16,
-    /// Whether `link_max_age` is set. A paused lane can then use up its renewals, and a rotation ends such a lane.
+    /// Whether `link_max_age` is set. A paused lane can then use up its renewals, and a rotation ends such a
+    /// lane.
     has_max_age: bool,
     /// Whether this round has had its rotation.
     has_rotated: bool,
@@ -143,7 +145,8 @@ impl Script {
             }
             Fault::CancelledSend => self.pair.server(id).lanes.iter_mut().for_each(Lane::cancel_send),
             Fault::Reset => cut(&network, &mut self.random),
-            // After a rotation, a paused acceptor may stay between two links for the minute of the retired key.
+            // After a rotation, a paused acceptor may stay between two links for the minute of the retired
+            // key.
             Fault::Rotation | Fault::Outage if self.has_rotated => {}
             Fault::Rotation => {
                 record(&network, "rotation");

@@ -113,7 +113,8 @@ impl<E: Endpoint> Application<E> {
         Ok(())
     }
 
-    /// Sends urgent items on each link of the subject. An endpoint that keeps refusing them silences its replica too.
+    /// Sends urgent items on each link of the subject. An endpoint that keeps refusing them silences its
+    /// replica too.
     fn send_heartbeats(&mut self, around: &mut Surroundings<'_>) -> Result<(), Broken> {
         let host = self.host;
         let subject = around.plan.subject;

@@ -1,4 +1,5 @@
-//! [`Ledger`]: the items that are on their way between healthy replicas, and the time by which each must arrive.
+//! [`Ledger`]: the items that are on their way between healthy replicas, and the time by which each must
+//! arrive.
 
 use std::collections::BTreeMap;
 

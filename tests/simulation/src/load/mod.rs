@@ -1,5 +1,5 @@
-//! The scenarios about time. Three replicas send without pause and answer late, as servers that wait for a disk do. One of
-//! them, the *subject*, then hands off, shuts down, or serves a snapshot.
+//! The scenarios about time. Three replicas send without pause and answer late, as servers that wait for a
+//! disk do. One of them, the *subject*, then hands off, shuts down, or serves a snapshot.
 //!
 //! ```text
 //!   Script ───► Process ─► Application ─► Endpoint ─► the layer of a `Cluster`, or a `Messenger`
@@ -7,10 +7,11 @@
 //!               each node  each shard
 //! ```
 //!
-//! The network has no faults. The [`Ledger`](ledger::Ledger) therefore expects every item, and each urgent one in time.
+//! The network has no faults. The [`Ledger`](ledger::Ledger) therefore expects every item, and each urgent
+//! one in time.
 //!
-//! An answer is up to 700 ms late, and a snapshot is 12 MiB of replies. In some runs a bulk queue is always full, or a third replica is
-//! frozen.
+//! An answer is up to 700 ms late, and a snapshot is 12 MiB of replies. In some runs a bulk queue is always
+//! full, or a third replica is frozen.
 
 mod application;
 mod endpoint;

@@ -83,7 +83,8 @@ impl Plan {
         if host == self.subject { self.partner } else { self.subject }
     }
 
-    /// Returns the time between two ordered requests. Several are always in flight, unless they are answered at once.
+    /// Returns the time between two ordered requests. Several are always in flight, unless they are answered
+    /// at once.
     pub(super) fn request_interval(&self) -> u64 {
         (self.answer_time / 4).max(8 * MILLISECOND)
     }

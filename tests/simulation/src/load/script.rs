@@ -117,7 +117,8 @@ impl<E: Endpoint> Script<E> {
         self.ledger.excuse(self.plan.subject);
         let grace = Duration::from_nanos(self.plan.grace());
         self.subject()[0].endpoint.shut_down(grace);
-        // The node may wait much longer for the goodbye of a frozen replica, so this looks at the link to the partner.
+        // The node may wait much longer for the goodbye of a frozen replica, so this looks at the link to the
+        // partner.
         let partner = ReplicaId(self.plan.partner.0);
         self.wait_for_drain(deadline, |subject| {
             subject.endpoint.thread().shard.handle().link(partner, 0).is_none()

@@ -65,7 +65,8 @@ impl Clients {
         self.floods.push(Flood::new(world, (KEYLESS, OUTSIDER, step), target, requests, period));
     }
 
-    /// Starts a flood from a key holder. It forges rosters only if `is_settled`, or where it must not succeed.
+    /// Starts a flood from a key holder. It forges rosters only if `is_settled`, or where it must not
+    /// succeed.
     pub(super) fn flood_with_key(
         &mut self,
         cluster: &mut Cluster,
@@ -138,8 +139,8 @@ impl Clients {
     }
 }
 
-/// Returns the id whose pair secrets the key holder gets. A stale replica trusts a removed voter, so those count only
-/// if `is_settled`.
+/// Returns the id whose pair secrets the key holder gets. A stale replica trusts a removed voter, so those
+/// count only if `is_settled`.
 fn compromise(cluster: &mut Cluster, target: ReplicaId, is_settled: bool) -> ReplicaId {
     let World { log, plan, .. } = &cluster.world;
     if plan.has(Defect::VoterSecretsLeak) && log.leader != target {

@@ -18,8 +18,8 @@ use crate::rules::{Broken, broken};
 
 /// How late followers may learn of a commit.
 ///
-/// A replica that asks its voters about a newer roster waits only so long for them. This delay is several times as long, so that
-/// some of those inquiries end before the voters know the roster.
+/// A replica that asks its voters about a newer roster waits only so long for them. This delay is several
+/// times as long, so that some of those inquiries end before the voters know the roster.
 const LATE_COMMIT: u64 = 4 * SECOND;
 
 /// The poll of one process.
@@ -177,8 +177,8 @@ impl Cluster {
 
     /// Kills all members, which keep their logs but forget how much of them is committed.
     ///
-    /// While a wiped replica gets the log again, the leader keeps its commit index. That replica's copy is gone, so the others
-    /// might not be a majority that could establish the index again.
+    /// While a wiped replica gets the log again, the leader keeps its commit index. That replica's copy is
+    /// gone, so the others might not be a majority that could establish the index again.
     pub(super) fn restart_all(&mut self) {
         let has_wiped = self.members().any(|replica| replica.replay.is_some());
         for index in 0..self.replicas.len() {
@@ -213,7 +213,8 @@ impl Cluster {
 
     /// Commits a roster in which `id` has this `entry`, or none.
     ///
-    /// The voters that the leader reaches store it first, which I-10 relies on. The leader applies it at once.
+    /// The voters that the leader reaches store it first, which I-10 relies on. The leader applies it at
+    /// once.
     pub(super) fn commit(&mut self, id: ReplicaId, entry: Option<Member>) {
         let voters = voters_of(self.world.log.latest());
         let mut storing = self.leader().unwrap().reachable();

@@ -1,4 +1,5 @@
-//! The scenario of membership: a cluster whose membership changes, with embedders that call `follow_log` or `set_roster`.
+//! The scenario of membership: a cluster whose membership changes, with embedders that call `follow_log` or
+//! `set_roster`.
 //!
 //! ```text
 //!   Script ─┬─► Cluster ─┬─► Replica ─► Node
@@ -8,12 +9,13 @@
 //!           └─► Clients ─────────────┴─► Call
 //! ```
 //!
-//! The [`Log`](log::Log) stands in for consensus. A majority of the voters stores each entry before it commits. A
-//! replica learns of the commit only over a link, and only from the leader.
+//! The [`Log`](log::Log) stands in for consensus. A majority of the voters stores each entry before it
+//! commits. A replica learns of the commit only over a link, and only from the leader.
 //!
-//! A third of the processes call `follow_log`, a third call `set_roster`, and a third start with only their file and call `set_roster` later.
-//! A run has a shared key or pair secrets, and may have a named history, a migrating replica and one that answers no introductions. It ends
-//! with either the flood, or the hand-off and the restore.
+//! A third of the processes call `follow_log`, a third call `set_roster`, and a third start with only their
+//! file and call `set_roster` later. A run has a shared key or pair secrets, and may have a named history, a
+//! migrating replica and one that answers no introductions. It ends with either the flood, or the hand-off
+//! and the restore.
 //!
 //! A run has these phases:
 //!
@@ -29,9 +31,10 @@
 //!   as a new founding with the same name and key. Some join the new history and replay the old one. A
 //!   leftover process announces a newer roster of the discarded history, which may lack a member.
 //!
-//! The scenario leaves these out: rosters have no host names, a member that loses its log keeps its id, the leader never loses its log, and
-//! a leftover is never at the address of a restored member. Rule 33 exempts a removed replica that knows no present member and has links
-//! with a majority of its voters, which were all removed too.
+//! The scenario leaves these out: rosters have no host names, a member that loses its log keeps its id, the
+//! leader never loses its log, and a leftover is never at the address of a restored member. Rule 33 exempts a
+//! removed replica that knows no present member and has links with a majority of its voters, which were all
+//! removed too.
 
 mod call;
 mod clients;

@@ -92,7 +92,8 @@ impl Operator {
 
     /// Wipes the log of the member at `index`, or restores it from a backup. Its embedder does not know.
     ///
-    /// Consensus tolerates that in a minority. So every other replica must be a member that has the whole log.
+    /// Consensus tolerates that in a minority. So every other replica must be a member that has the whole
+    /// log.
     pub(super) fn roll_back(cluster: &mut Cluster, index: usize) {
         let Cluster { replicas, world, .. } = cluster;
         let is_current =
@@ -121,8 +122,8 @@ impl Operator {
 
     /// Wipes the log of the member at `index`, whose embedder then says that it is catching up.
     ///
-    /// Such replicas may be a majority of an old roster, alone or together. They rely on a leader that knows the whole log
-    /// to be committed, because they may also be too many for it to establish that again.
+    /// Such replicas may be a majority of an old roster, alone or together. They rely on a leader that knows
+    /// the whole log to be committed, because they may also be too many for it to establish that again.
     pub(super) fn wipe(cluster: &mut Cluster, index: usize) {
         if !cluster.can_commit() {
             return;
@@ -246,14 +247,16 @@ impl Operator {
             |replica: &&mut Replica| !plan.in_pairs && !replica.is_member(log) && !replica.is_told;
         for replica in cluster.replicas.iter_mut().filter(needs_contact) {
             let is_answering = |node: &NodeConfig| {
-                // A node never asks the address that the roster has for its own id, even if a member is now there.
+                // A node never asks the address that the roster has for its own id, even if a member is now
+                // there.
                 let members = log.latest().members().iter();
                 node.id != replica.member.id
                     && members
                         .filter(|member| plan.legacy != Some(member.id))
                         .any(|member| member.address == node.address)
             };
-            // The members that a stored entry drops do not count. The replica forgets them when it applies that entry.
+            // The members that a stored entry drops do not count. The replica forgets them when it applies
+            // that entry.
             let known = log.after(replica.stored).nodes();
             if replica.is_replaying() || !known.iter().any(is_answering) {
                 cluster.world.count("a file gets a present address");

@@ -39,8 +39,8 @@ pub(super) struct Plan {
     pub(super) in_pairs: bool,
     /// A founder that answers no introductions, and calls `set_nodes` instead.
     pub(super) legacy: Option<ReplicaId>,
-    /// A founder that stays a voter at its address, and that is never more than one entry behind. Pair secrets and a
-    /// legacy replica both need one.
+    /// A founder that stays a voter at its address, and that is never more than one entry behind. Pair
+    /// secrets and a legacy replica both need one.
     pub(super) anchor: Option<ReplicaId>,
     /// The replica that also accepts links without a key.
     pub(super) migrating: Option<ReplicaId>,

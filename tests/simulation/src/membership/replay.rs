@@ -15,7 +15,8 @@ pub(super) struct Replay {
     pub(super) until: usize,
     /// The number of entries that a leader has offered.
     pub(super) offered: usize,
-    /// Whether it has returned under its old id, so that only its embedder knows of the replay. Otherwise it has joined.
+    /// Whether it has returned under its old id, so that only its embedder knows of the replay. Otherwise it
+    /// has joined.
     pub(super) is_wiped: bool,
 }
 

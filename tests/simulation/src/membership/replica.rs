@@ -72,7 +72,8 @@ pub(super) struct Replica {
     pub(super) file: Vec<NodeConfig>,
     /// How many steps of key rotations it has taken.
     pub(super) key_step: u32,
-    /// How many entries of the log it has on its disk, how many it knows to be committed, and how many it has applied.
+    /// How many entries of the log it has on its disk, how many it knows to be committed, and how many it
+    /// has applied.
     pub(super) stored: usize,
     pub(super) received: usize,
     pub(super) applied: usize,
@@ -226,7 +227,8 @@ impl Replica {
         LogRosters::new(latest, committed).catching_up(is_catching_up)
     }
 
-    /// Sometimes applies entries that it has received. During a replay, each entry needs a link with the leader.
+    /// Sometimes applies entries that it has received. During a replay, each entry needs a link with the
+    /// leader.
     pub(super) fn advance_log(&mut self, world: &mut World) {
         if let Some(replay) = self.replay {
             let is_offered = self.applied < replay.offered && self.reachable().contains(&world.log.leader);
@@ -235,7 +237,8 @@ impl Replica {
             }
             return;
         }
-        // A roster is appended only after the previous one has committed, so only the last commit can be unknown.
+        // A roster is appended only after the previous one has committed, so only the last commit can be
+        // unknown.
         let is_late = world.now() < self.apply_at;
         let known = self.received.min(self.stored.saturating_sub(usize::from(is_late)));
         if self.applied < known && world.random.once_in(8) {
@@ -287,7 +290,8 @@ impl Replica {
         self.node.iter_mut().for_each(Node::schedule);
     }
 
-    /// Only the leader sends the log. A legacy replica cannot find the leader, so it gets the log from anyone.
+    /// Only the leader sends the log. A legacy replica cannot find the leader, so it gets the log from
+    /// anyone.
     fn replicate(&self, peer: ReplicaId, world: &World) {
         if let Some(node) = &self.node
             && (self.is_leader(&world.log) || world.plan.legacy == Some(peer))
@@ -296,8 +300,8 @@ impl Replica {
         }
     }
 
-    /// Returns the latest stored roster. A caller of `set_roster` adds, as standbys, the members that it drops from the
-    /// applied one.
+    /// Returns the latest stored roster. A caller of `set_roster` adds, as standbys, the members that it
+    /// drops from the applied one.
     pub(super) fn linked(&self, log: &Log) -> Vec<NodeConfig> {
         let mut linked = log.after(self.stored).nodes();
         if self.start == Start::Log {

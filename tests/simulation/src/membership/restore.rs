@@ -56,7 +56,8 @@ impl Restore {
         let has_removal = cluster.world.random.once_in(2);
         restore.start_leftover(cluster, key_step, has_removal);
         restore.replace_disks(cluster);
-        // A minority that is alone with the leftover believes it. It recovers, unless it has reported its own removal.
+        // A minority that is alone with the leftover believes it. It recovers, unless it has reported its own
+        // removal.
         if kind != Kind::PlainCopy || !has_removal {
             for replica in &mut cluster.replicas {
                 replica.restart_at =
@@ -124,8 +125,8 @@ impl Restore {
         if self.kind == Kind::PlainCopy { Rule::Leftovers } else { Rule::Histories }
     }
 
-    /// Checks that the members keep nothing of the leftover's roster and report it. If they have a history of their
-    /// own, the leftover must report them too.
+    /// Checks that the members keep nothing of the leftover's roster and report it. If they have a history of
+    /// their own, the leftover must report them too.
     pub(super) fn check(&self, cluster: &Cluster) -> Result<(), Broken> {
         let rule = self.rule();
         let stats_of = |node: &Node| node.handle.stats().membership;

@@ -235,8 +235,8 @@ impl Script {
         }
     }
 
-    /// Whether `replica` knows no present address, and asks none from its file because it links with a majority of
-    /// other removed voters.
+    /// Whether `replica` knows no present address, and asks none from its file because it links with a
+    /// majority of other removed voters.
     fn has_stale_majority(&self, replica: &Replica) -> bool {
         let Some(node) = &replica.node else { return false };
         let (roster, peers) = (node.handle.config().nodes, node.links());
@@ -299,7 +299,8 @@ impl Script {
         restore.check(&self.cluster)
     }
 
-    /// Floods one member with introductions, and resets one of its links meanwhile. No other link may be affected.
+    /// Floods one member with introductions, and resets one of its links meanwhile. No other link may be
+    /// affected.
     fn flood(&mut self) -> Result<(), Broken> {
         let (target, key_step) = (self.cluster.draw_contact(), self.operator.key_step);
         self.cluster.world.network.lock().note(format_args!("replica {} is flooded", target.id));

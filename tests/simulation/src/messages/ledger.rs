@@ -347,8 +347,8 @@ impl Ledger {
         }
     }
 
-    /// Returns the size of the items in flight that the ordered and bulk windows need not cover: urgent ones, and
-    /// requests, which a peer may send before it has credit.
+    /// Returns the size of the items in flight that the ordered and bulk windows need not cover: urgent ones,
+    /// and requests, which a peer may send before it has credit.
     pub(super) fn outside_windows(&self, from: HostId, to: HostId) -> u64 {
         let items = self.items.iter().filter(|item| (item.route.from, item.route.to) == (from, to));
         let outside = items.filter(|item| item.call.is_some() || item.route.class == Class::Urgent);

@@ -6,10 +6,12 @@
 //!    faults                         └─► Shell ───────────────┘
 //! ```
 //!
-//! The applications tell the [`Ledger`](ledger::Ledger) what they did and saw. It judges the layer only by that.
+//! The applications tell the [`Ledger`](ledger::Ledger) what they did and saw. It judges the layer only by
+//! that.
 //!
-//! Each layer is driven as `Cluster` drives it. The applications send, broadcast, request, stream, push, cancel, stall and reply late. They
-//! retry an operation only when the layer wakes it. All layers have the same release, and no command policy.
+//! Each layer is driven as `Cluster` drives it. The applications send, broadcast, request, stream, push,
+//! cancel, stall and reply late. They retry an operation only when the layer wakes it. All layers have the
+//! same release, and no command policy.
 //!
 //! A run has these phases:
 //!

@@ -13,8 +13,8 @@ use replink_transport::mesh::{DownReason, LinkId, Loss, Role};
 
 const PAYLOAD_MAX: usize = 16 << 20;
 
-/// The layers of replicas 0 and 1 in virtual time. Their links share 1 Gbit/s in each direction, and take every frame
-/// at once, like sockets with large buffers. A test plays the part of the nodes.
+/// The layers of replicas 0 and 1 in virtual time. Their links share 1 Gbit/s in each direction, and take
+/// every frame at once, like sockets with large buffers. A test plays the part of the nodes.
 #[derive(Debug)]
 pub struct Pair {
     layers: [Layer; 2],
@@ -185,7 +185,8 @@ impl Pair {
         self.layer(replica).handle_down(ReplicaId(1 - replica), link, Some(reason), now);
     }
 
-    /// Hands a replica's links off without a grace period, to a successor with `options`. Returns the old layer.
+    /// Hands a replica's links off without a grace period, to a successor with `options`. Returns the old
+    /// layer.
     pub fn hand_off(&mut self, replica: u8, options: Options) -> Layer {
         let (index, now) = (usize::from(replica), self.now());
         let layer = &mut self.layers[index];
@@ -208,8 +209,8 @@ impl Pair {
         std::mem::replace(layer, successor)
     }
 
-    /// Runs for at most `time`. Calls `step` whenever a layer may have changed, and stops if it returns `true`.
-    /// Returns whether it did.
+    /// Runs for at most `time`. Calls `step` whenever a layer may have changed, and stops if it returns
+    /// `true`. Returns whether it did.
     pub fn run(&mut self, time: Duration, mut step: impl FnMut(&mut Self) -> bool) -> bool {
         let deadline = self.now() + time;
         loop {

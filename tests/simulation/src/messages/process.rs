@@ -134,7 +134,8 @@ impl Process {
         peers.map(|peer| (HostId(peer), self.shell.layer.usage(ReplicaId(peer))))
     }
 
-    /// Checks the invariants and the memory limits. If `is_status_late`, peers may have used their initial credit.
+    /// Checks the invariants and the memory limits. If `is_status_late`, peers may have used their initial
+    /// credit.
     pub(super) fn check(&self, plan: &Plan, ledger: &Ledger, is_status_late: bool) -> Result<(), Broken> {
         self.shell.check_invariants();
         let (lanes, frame) = (u64::from(plan.lanes), plan.len_max as u64);

@@ -1,4 +1,5 @@
-//! [`Task`]: one operation of an application, as a future would run it. It continues only when the layer wakes it.
+//! [`Task`]: one operation of an application, as a future would run it. It continues only when the layer
+//! wakes it.
 
 use std::fmt;
 use std::task::Poll;

@@ -1,4 +1,5 @@
-//! [`Testbed`]: nodes with a message layer on a network without faults, for tests that script the applications.
+//! [`Testbed`]: nodes with a message layer on a network without faults, for tests that script the
+//! applications.
 
 use std::time::{Duration, Instant};
 
@@ -61,8 +62,8 @@ impl Testbed {
         self.shells[usize::from(replica)].handle.reload(config).unwrap();
     }
 
-    /// Runs for at most `time`. Calls `step` whenever a node may have changed, and stops if it returns `true`.
-    /// Returns whether it did.
+    /// Runs for at most `time`. Calls `step` whenever a node may have changed, and stops if it returns
+    /// `true`. Returns whether it did.
     pub fn run(&mut self, time: Duration, mut step: impl FnMut(&mut Self) -> bool) -> bool {
         let deadline = self.network.lock().now() + nanos(time);
         loop {

@@ -175,9 +175,11 @@ impl Ledger {
         Ok(id)
     }
 
-    /// Checks that `item` has not been overtaken at its receiver, and that any gap before it was reported there.
+    /// Checks that `item` has not been overtaken at its receiver, and that any gap before it was reported
+    /// there.
     fn check_order(&self, item: &Item, (at, downs): (Endpoint, u32)) -> Result<(), Broken> {
-        // Without moves, a sender reaches the same shard after a reconnect, so that shard must report the gap too.
+        // Without moves, a sender reaches the same shard after a reconnect, so that shard must report the gap
+        // too.
         let spans_reconnects = !self.has_moves && self.lanes > 1;
         let stream = self.items.iter().filter(|other| {
             other.stream == item.stream

@@ -1,5 +1,5 @@
-//! The scenario of [`Messenger`](replink_requests::Messenger): three nodes with random numbers of shards and lanes,
-//! whose applications use only its public API.
+//! The scenario of [`Messenger`](replink_requests::Messenger): three nodes with random numbers of shards and
+//! lanes, whose applications use only its public API.
 //!
 //! ```text
 //!   Script ───► Cluster ─► Process ─► Worker ─► Messenger
@@ -7,10 +7,11 @@
 //!    faults                           each shard
 //! ```
 //!
-//! The workers tell the [`Ledger`](ledger::Ledger) what they did and saw. It judges the messengers only by that.
+//! The workers tell the [`Ledger`](ledger::Ledger) what they did and saw. It judges the messengers only by
+//! that.
 //!
-//! A run has one to three lanes, and each start of a replica has one to three shards. Under rule 21, an item must also arrive on the shard
-//! that its lane gives, while no link has moved.
+//! A run has one to three lanes, and each start of a replica has one to three shards. Under rule 21, an item
+//! must also arrive on the shard that its lane gives, while no link has moved.
 //!
 //! A run has these phases:
 //!

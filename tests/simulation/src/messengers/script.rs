@@ -14,7 +14,8 @@ use crate::rules::Broken;
 /// The time between two checks of a condition that the run waits for.
 const CHECK_INTERVAL: u64 = 100 * MILLISECOND;
 
-/// How long the run waits for a condition. It is much shorter than [`AMPLE_GRACE`], so a drain must end by itself.
+/// How long the run waits for a condition. It is much shorter than [`AMPLE_GRACE`], so a drain must end by
+/// itself.
 const WAIT_MAX: u64 = 20 * SECOND;
 
 /// Longer than a busy shard or a request lasts, and than a peer needs to notice silence.

@@ -109,7 +109,8 @@ impl Worker {
         }
     }
 
-    /// Sends a few items to one peer, as another task of the thread would: between two polls, and without a flush.
+    /// Sends a few items to one peer, as another task of the thread would: between two polls, and without a
+    /// flush.
     pub(super) fn send_burst(&mut self, around: &mut Surroundings<'_>) -> Result<(), Broken> {
         if self.thread.shard.is_stopped() || self.thread.busy_until > around.now {
             return Ok(());

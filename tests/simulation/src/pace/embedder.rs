@@ -11,7 +11,8 @@ use crate::rules::Broken;
 /// How each shard of a server is polled. Times are in nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pace {
-    /// The time from the start of one poll to that of the next. With zero, the server polls whenever the shard has work.
+    /// The time from the start of one poll to that of the next. With zero, the server polls whenever the
+    /// shard has work.
     pub(crate) tick: u64,
     /// The time that the server spends on each frame as it takes it.
     pub(crate) frame_time: u64,
@@ -56,7 +57,8 @@ pub(crate) trait Embedder: 'static {
         0
     }
 
-    /// Runs the server's other tasks, after each step of any thread. Returns the first rule that has been broken since the last call.
+    /// Runs the server's other tasks, after each step of any thread. Returns the first rule that has been
+    /// broken since the last call.
     fn run_tasks(&mut self) -> Result<(), Broken>;
 
     /// Goes on in the successor of a hand-off, whose node has that `handle`.

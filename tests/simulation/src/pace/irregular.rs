@@ -1,8 +1,9 @@
 //! The scenario of an irregular pace: one server takes a steady stream, while its polls come late.
 //!
-//! The seed chooses that server's tick, jitter and stalls, its time for a frame, and whether it stores each batch after the poll. All stay
-//! within the limits of "Polling" in `docs/embedding.md`. The key is rotated during the stalls, and no link may end (rule 48). A server with a
-//! tick needs at most half of its time for the stream, and must catch up after its last stall (rule 52). One without a tick may be overloaded.
+//! The seed chooses that server's tick, jitter and stalls, its time for a frame, and whether it stores each
+//! batch after the poll. All stay within the limits of "Polling" in `docs/embedding.md`. The key is rotated
+//! during the stalls, and no link may end (rule 48). A server with a tick needs at most half of its time for
+//! the stream, and must catch up after its last stall (rule 52). One without a tick may be overloaded.
 
 use replink_sim::Random;
 use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
@@ -18,13 +19,15 @@ use crate::rules::{Broken, broken};
 /// The peer produces the stream's frames in steps of this length.
 const STEP: u64 = 20 * MILLISECOND;
 
-/// How often a server with a tick stalls and must catch up. The effect of a stall depends on which poll it follows.
+/// How often a server with a tick stalls and must catch up. The effect of a stall depends on which poll it
+/// follows.
 const ROUNDS: usize = 4;
 
 /// How long a server may take to catch up.
 const CATCH_UP_MAX: u64 = 60 * SECOND;
 
-/// The frames of a short poll, if each takes one or two milliseconds. The shard does not read the clock for each frame.
+/// The frames of a short poll, if each takes one or two milliseconds. The shard does not read the clock for
+/// each frame.
 const SHORT_POLL_FRAMES: u64 = 21;
 
 pub(crate) struct Script {
@@ -131,7 +134,8 @@ impl Script {
         self.pair.server(self.receiver).delays.set_stalls(stalls);
     }
 
-    /// Drops the old key at one end, and only after the time for a renewal at the other. The sender polls at a pace of its own meanwhile.
+    /// Drops the old key at one end, and only after the time for a renewal at the other. The sender polls at
+    /// a pace of its own meanwhile.
     fn rotate_during_the_stream(&mut self) -> Result<(), Broken> {
         let sender = self.sender();
         self.pair.server(sender).pace.tick = self.random.pick(&[0, 100, 600]) * MILLISECOND;

@@ -1,14 +1,16 @@
-//! The scenario of the server's pace: two nodes with the default timeouts, whose servers poll seldom, take long for each frame, store
-//! each batch after its poll, or leave their events for later. Unlike in the other scenarios, time passes within a poll.
+//! The scenario of the server's pace: two nodes with the default timeouts, whose servers poll seldom, take
+//! long for each frame, store each batch after its poll, or leave their events for later. Unlike in the other
+//! scenarios, time passes within a poll.
 //!
-//! The seed gives each server a pace within the limits of "Polling" in `docs/embedding.md`. The servers rotate their key under load, sometimes
-//! through a proxy that passes no half-close, and no link may end (rule 48). A close or a hand-off follows, which must report exactly whether
-//! it has lost frames (rule 19).
+//! The seed gives each server a pace within the limits of "Polling" in `docs/embedding.md`. The servers
+//! rotate their key under load, sometimes through a proxy that passes no half-close, and no link may end
+//! (rule 48). A close or a hand-off follows, which must report exactly whether it has lost frames (rule 19).
 //!
 //! These paces are regular. [`irregular`] is a scenario of its own, whose polls come late.
 //!
-//! `tests.rs` checks each limit by itself. `end_tests.rs` checks what a link's end reports when a shard is busy, or when a hand-off meets a
-//! renewal. `behind_tests.rs` checks what a server that holds back its input still notices.
+//! `tests.rs` checks each limit by itself. `end_tests.rs` checks what a link's end reports when a shard is
+//! busy, or when a hand-off meets a renewal. `behind_tests.rs` checks what a server that holds back its input
+//! still notices.
 
 #[cfg(test)]
 mod behind_tests;

@@ -51,7 +51,8 @@ impl<S: Embedder> PacedPair<S> {
         shards: usize,
         new_server: impl Fn(Handle) -> S,
     ) -> Self {
-        // An operation that is late by a millisecond would cost a whole tick. A kernel completes it at once if its data is there.
+        // An operation that is late by a millisecond would cost a whole tick. A kernel completes it at once
+        // if its data is there.
         network.lock().conditions.lateness = (0, 0);
         network.lock().conditions.drivers_pause = false;
         network.lock().set_capacity(256 * 1024);
@@ -143,8 +144,8 @@ impl<S: Embedder> PacedPair<S> {
         self.set_keys(id, &[self.key]);
     }
 
-    /// Hands the links of a replica to a successor with one shard, which starts once the old process has stopped. Returns whether the
-    /// hand-off has reported a loss.
+    /// Hands the links of a replica to a successor with one shard, which starts once the old process has
+    /// stopped. Returns whether the hand-off has reported a loss.
     pub(crate) fn hand_off(&mut self, id: ReplicaId, random: &mut Random) -> Result<bool, Broken> {
         let network = self.network.clone();
         let handle = self.server(id).handle().clone();

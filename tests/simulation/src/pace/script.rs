@@ -1,4 +1,5 @@
-//! [`Script`]: rotations between servers whose paces the seed chooses, and then a close or a hand-off that may lose frames.
+//! [`Script`]: rotations between servers whose paces the seed chooses, and then a close or a hand-off that
+//! may lose frames.
 
 use replink_sim::Random;
 use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
@@ -51,7 +52,8 @@ impl Script {
         if self.random.once_in(2) { self.close(id) } else { self.hand_off_during_a_drain(id) }
     }
 
-    /// Shuts a replica down, or removes its peer. It must report a loss if it misses frames, and none on an idle link.
+    /// Shuts a replica down, or removes its peer. It must report a loss if it misses frames, and none on an
+    /// idle link.
     fn close(&mut self, id: ReplicaId) -> Result<(), Broken> {
         self.choose_paces();
         let peer = self.pair.server(id).peer();
@@ -74,7 +76,8 @@ impl Script {
         if missing > 0 {
             self.pair.network.lock().trace.count("a close loses frames");
         }
-        // A peer that is behind keeps pinging, and a ping that has arrived in part looks like the start of a frame.
+        // A peer that is behind keeps pinging, and a ping that has arrived in part looks like the start of a
+        // frame.
         let is_wrong = if server.has_lost_a_link() { frames + own_frames == 0 } else { missing > 0 };
         if is_wrong {
             return Err(broken!(
@@ -86,7 +89,8 @@ impl Script {
         Ok(())
     }
 
-    /// The result must report a gap, and no loss without one. The successor must see a lost link before any frame beyond the gap.
+    /// The result must report a gap, and no loss without one. The successor must see a lost link before any
+    /// frame beyond the gap.
     fn hand_off_during_a_drain(&mut self, id: ReplicaId) -> Result<(), Broken> {
         let peer = self.pair.server(id).peer();
         self.pair.server(id).pace = Pace { frame_time: 50 * MILLISECOND, ..Pace::PROMPT };

@@ -14,8 +14,8 @@ use replink_sim::Random;
 use replink_sim::internals::network::EndId;
 use replink_tests::raw_peer::at;
 
-/// The plaintext handshake bytes sent by the dialer and by the acceptor. The KEM records that may follow are watched and
-/// tampered with like all others.
+/// The plaintext handshake bytes sent by the dialer and by the acceptor. The KEM records that may follow are
+/// watched and tampered with like all others.
 const CLEAR: [usize; 2] = [512, 256];
 
 /// How many of the bytes that a socket did not accept are kept, to check that the retry is identical.

@@ -1,16 +1,19 @@
 //! The scenario of the room in a send queue: several senders share one lane, and none may starve (rule 53).
 //!
-//! The seed chooses how each one sends, the sizes of their frames, the queue's two limits and the link's rate. One sender always streams, so the
-//! link is never idle. Those that call `queue`, which does not wait its turn, together take less than a quarter of the link.
+//! The seed chooses how each one sends, the sizes of their frames, the queue's two limits and the link's
+//! rate. One sender always streams, so the link is never idle. Those that call `queue`, which does not wait
+//! its turn, together take less than a quarter of the link.
 //!
-//! All waits are measured in the bytes that the link writes. A *turnover* is the most bytes that the queue has held in the run.
+//! All waits are measured in the bytes that the link writes. A *turnover* is the most bytes that the queue
+//! has held in the run.
 //!
 //! | A wait for | Must end within |
 //! |---|---|
 //! | `Drained` | Four turnovers |
 //! | `queue_async` or `queue_when_ready` | Four turnovers for each task that uses these calls, because all of them may be in the lane's line |
 //!
-//! A waiting send is overdue after two turnovers. The queue then takes four thirds of one to empty, and the rest allows for whole frames.
+//! A waiting send is overdue after two turnovers. The queue then takes four thirds of one to empty, and the
+//! rest allows for whole frames.
 
 mod plan;
 mod sender;

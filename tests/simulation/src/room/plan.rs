@@ -49,8 +49,8 @@ impl Plan {
         if random.once_in(4) { Self::snapshot(random) } else { Self::free_mix(random) }
     }
 
-    /// A stream of large frames fills a queue that takes many writes to empty, while `queue` adds small frames and a few large ones.
-    /// That is common in a server, but rare in the free mix.
+    /// A stream of large frames fills a queue that takes many writes to empty, while `queue` adds small
+    /// frames and a few large ones. That is common in a server, but rare in the free mix.
     fn snapshot(random: &mut Random) -> Self {
         let chunk = SMALLEST * random.pick(&[100, 200]);
         let small = SMALLEST * random.pick(&[1, 2]);

@@ -1,4 +1,5 @@
-//! [`Server`]: runs the senders and measures their waits. The follower has no senders, and takes frames at the link's rate.
+//! [`Server`]: runs the senders and measures their waits. The follower has no senders, and takes frames at
+//! the link's rate.
 
 use std::mem;
 
@@ -63,7 +64,8 @@ impl Server {
         self.senders.drain(..).map(|sender| sender.sent).sum()
     }
 
-    /// Returns whether a sender still waits that began to do so before the link had `written` that many bytes.
+    /// Returns whether a sender still waits that began to do so before the link had `written` that many
+    /// bytes.
     pub(super) fn has_wait_from_before(&self, written: u64) -> bool {
         self.senders.iter().filter_map(|sender| sender.waits_since).any(|since| since < written)
     }

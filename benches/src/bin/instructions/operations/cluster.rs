@@ -1,7 +1,7 @@
 //! End-to-end operations: sealed traffic between [`Cluster`]s with default settings, over loopback.
 //!
-//! A count covers all replicas, and tokio. The replicas share one thread, so their tasks always run in the same order
-//! and form the same batches.
+//! A count covers all replicas, and tokio. The replicas share one thread, so their tasks always run in the
+//! same order and form the same batches.
 
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -17,8 +17,8 @@ use super::counted;
 const LEADER: ReplicaId = ReplicaId(0);
 const FOLLOWER: ReplicaId = ReplicaId(1);
 
-/// The messages that a stream sends before it waits for the receiver. They fit a new socket's buffer, so the count does
-/// not depend on how fast the kernel grows that buffer.
+/// The messages that a stream sends before it waits for the receiver. They fit a new socket's buffer, so the
+/// count does not depend on how fast the kernel grows that buffer.
 const BURST: usize = 512;
 
 /// Replicates a 128 B entry to two followers, and waits for the first acknowledgement.
@@ -112,8 +112,8 @@ impl Replica {
     }
 }
 
-/// Starts `count` replicas, and runs `follow` on all but the leader. Calls `lead` with a number of iterations, first to
-/// warm up and then inside [`counted`].
+/// Starts `count` replicas, and runs `follow` on all but the leader. Calls `lead` with a number of
+/// iterations, first to warm up and then inside [`counted`].
 fn run<F: Future<Output = ()> + Send + 'static>(
     times: usize,
     count: u8,

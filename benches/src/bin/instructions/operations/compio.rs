@@ -1,7 +1,8 @@
-//! End-to-end operations: sealed frames between two links of `replink-compio` with default settings, over loopback.
+//! End-to-end operations: sealed frames between two links of `replink-compio` with default settings, over
+//! loopback.
 //!
-//! A count covers both ends, and compio. The ends share one thread, so their tasks always run in the same order and form
-//! the same batches. The runtime uses compio's polling driver, which every machine has.
+//! A count covers both ends, and compio. The ends share one thread, so their tasks always run in the same
+//! order and form the same batches. The runtime uses compio's polling driver, which every machine has.
 
 use std::hint::black_box;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,8 +20,8 @@ use replink_transport::memory::OwnMemory;
 
 use super::counted;
 
-/// The bytes that a stream sends before it waits for the receiver. They fit a new socket's buffer, so the count does not
-/// depend on how fast the kernel grows that buffer.
+/// The bytes that a stream sends before it waits for the receiver. They fit a new socket's buffer, so the
+/// count does not depend on how fast the kernel grows that buffer.
 const BURST_SIZE: usize = 32 << 10;
 
 /// Sends a frame with 128 B, and waits for an answer of the same size.

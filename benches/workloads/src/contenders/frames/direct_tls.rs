@@ -1,7 +1,8 @@
 //! rustls without an async wrapper, on either runtime.
 //!
-//! Its records go from its own queue to the socket with a [direct write](DirectWrite). A received frame is copied straight
-//! out of its plaintext. That saves a copy in each direction, and on compio an operation for each write.
+//! Its records go from its own queue to the socket with a [direct write](DirectWrite). A received frame is
+//! copied straight out of its plaintext. That saves a copy in each direction, and on compio an operation for
+//! each write.
 
 use std::cell::RefCell;
 use std::io::{self, BufRead, IoSlice, Write};

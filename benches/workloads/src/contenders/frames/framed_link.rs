@@ -39,7 +39,8 @@ impl Transport for FramedLinks {
     }
 }
 
-/// A link that both directions borrow only while they poll it. Its futures are cancel safe, so each poll makes a new one.
+/// A link that both directions borrow only while they poll it. Its futures are cancel safe, so each poll
+/// makes a new one.
 #[derive(Clone)]
 pub(super) struct SharedLink {
     link: Rc<RefCell<FramedLink<TokioSocket>>>,

@@ -1,6 +1,7 @@
 //! Frames on a byte stream, as a careful user of TLS or plain TCP would write them.
 //!
-//! Small frames share large reads and writes. A large body is written from the caller's buffer, and read into the frame's.
+//! Small frames share large reads and writes. A large body is written from the caller's buffer, and read into
+//! the frame's.
 
 use std::io::IoSlice;
 use std::mem;

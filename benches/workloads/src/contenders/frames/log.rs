@@ -11,8 +11,8 @@ use crate::job::Workload;
 
 /// Has no file, and stores nothing, unless the workload [syncs](crate::job::Shape::syncs).
 ///
-/// An error ends the process on the spot. Returning it would close the follower's connections first, and the leader
-/// could then end the process with "connection reset" before the cause is printed.
+/// An error ends the process on the spot. Returning it would close the follower's connections first, and the
+/// leader could then end the process with "connection reset" before the cause is printed.
 pub(super) struct Log(Option<File>);
 
 impl Log {

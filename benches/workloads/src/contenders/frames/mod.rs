@@ -1,7 +1,7 @@
 //! The contenders that carry whole frames on connections of their own, as a thread-per-core server would.
 //!
-//! All carry the same frames: a 256-byte header and a body. Each received frame gets a `Vec` of its own, from the default
-//! allocator.
+//! All carry the same frames: a 256-byte header and a body. Each received frame gets a `Vec` of its own, from
+//! the default allocator.
 
 mod direct_tls;
 mod framed_link;

@@ -24,10 +24,12 @@ use crate::meter::METER;
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed};
 
-/// The number of replicas that have all their links. The traffic waits for them, so that no handshake falls into the window.
+/// The number of replicas that have all their links. The traffic waits for them, so that no handshake falls
+/// into the window.
 static MESHED: AtomicUsize = AtomicUsize::new(0);
 
-/// The difference between two sequence numbers of one task on a shared lane. So their lowest byte names the task.
+/// The difference between two sequence numbers of one task on a shared lane. So their lowest byte names the
+/// task.
 const TASK_STEP: u16 = 256;
 
 pub(super) fn start<P: Poller>(testbed: &Testbed, Job { workload, tasks, tuning, .. }: Job) -> Result<()> {

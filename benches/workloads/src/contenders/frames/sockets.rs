@@ -28,7 +28,8 @@ pub(super) trait Socket: Sized + 'static {
     type ReadHalf: Source;
     type WriteHalf: DirectWrite;
 
-    /// Runs `work` as a task on a new thread of `end`. A task is cheaper to wake than the future of `block_on`.
+    /// Runs `work` as a task on a new thread of `end`. A task is cheaper to wake than the future of
+    /// `block_on`.
     fn spawn_thread<F>(testbed: &Testbed, end: End, work: impl FnOnce() -> F + Send + 'static)
     where
         F: Future<Output = Result<()>> + 'static;
@@ -53,7 +54,8 @@ pub(super) trait Source: 'static {
     async fn read_at(&mut self, buffer: Vec<u8>, offset: usize) -> Result<(usize, Vec<u8>)>;
 }
 
-/// Writes with a plain system call, as a link does for a lone frame. The runtime has work only if the socket is full.
+/// Writes with a plain system call, as a link does for a lone frame. The runtime has work only if the socket
+/// is full.
 pub(super) trait DirectWrite: 'static {
     /// Fails with `WouldBlock` if the socket is full.
     fn write_now(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;

@@ -1,7 +1,7 @@
 //! rustls behind the usual async wrapper of each runtime.
 //!
-//! compio's `TlsStream` is futures-rustls on an `AsyncStream` with buffers of 8 KiB. [`CompioTls`] joins the same two parts
-//! itself, because only then can it enlarge those buffers.
+//! compio's `TlsStream` is futures-rustls on an `AsyncStream` with buffers of 8 KiB. [`CompioTls`] joins the
+//! same two parts itself, because only then can it enlarge those buffers.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -32,7 +32,8 @@ pub(super) struct CompioTls(TlsConfigs);
 
 impl CompioTls {
     fn buffered(socket: CompioSocket) -> Pin<Box<AsyncStream<CompioSocket>>> {
-        // `AsyncStream` writes once two thirds of its buffer are full, so this lets a whole batch leave in one write.
+        // `AsyncStream` writes once two thirds of its buffer are full, so this lets a whole batch leave in
+        // one write.
         Box::pin(AsyncStream::with_capacity(2 * TUNED_BUFFER_SIZE, socket))
     }
 }

@@ -315,7 +315,8 @@ async fn acknowledge_from_inbox<T: Transport>((mut sender, receiver): Connection
     }
 }
 
-/// Pairs each frame of `receiver` with `follower`. The stream keeps its pending read, which compio cannot drop without loss.
+/// Pairs each frame of `receiver` with `follower`. The stream keeps its pending read, which compio cannot
+/// drop without loss.
 fn frames(follower: usize, receiver: impl Receiver) -> impl Stream<Item = (usize, Result<Frame>)> {
     stream::unfold(Box::new(receiver), move |mut receiver| async move {
         Some(((follower, receiver.receive().await), receiver))

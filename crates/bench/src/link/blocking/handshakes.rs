@@ -39,12 +39,13 @@ pub(crate) fn dial(dialer: &Endpoint, address: SocketAddr, run: &Run) -> Result<
     Ok(counter.finish())
 }
 
-/// Accepts handshakes until one fails after the window has ended. The dialer's [`WakeAcceptor`] causes that failure.
+/// Accepts handshakes until one fails after the window has ended. The dialer's [`WakeAcceptor`] causes that
+/// failure.
 fn accept(acceptor: &Endpoint, listener: &TcpListener, run: &Run) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(run);
     loop {
-        // This call advances the counter to the run's phase, which starts and stops its measurement. The result is
-        // ignored, because the dialer may still need an answer after the window has ended.
+        // This call advances the counter to the run's phase, which starts and stops its measurement. The
+        // result is ignored, because the dialer may still need an answer after the window has ended.
         counter.is_running();
         let (stream, _) = listener.accept()?;
         let link = Link::new(stream)?;

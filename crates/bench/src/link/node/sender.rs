@@ -91,8 +91,8 @@ pub(super) fn queue(
     Ok(Queued { bytes: queued as usize * frames.size(), is_full })
 }
 
-/// Polls `shard` once, waiting at most [`POLL_TIMEOUT`]. Calls `on_frame` with the header, peer and lane of each
-/// frame received.
+/// Polls `shard` once, waiting at most [`POLL_TIMEOUT`]. Calls `on_frame` with the header, peer and lane of
+/// each frame received.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! Runs each procedure in `docs/operating.md` as written, and checks its effect on real replicas under traffic.
+//! Runs each procedure in `docs/operating.md` as written, and checks its effect on real replicas under
+//! traffic.
 #![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
 use std::collections::BTreeSet;
@@ -69,7 +70,8 @@ fn start_cluster(operator: &mut Operator) {
     }
 }
 
-/// Asserts that every replica has a sealed link on each lane to each of the others, and expects no further peer.
+/// Asserts that every replica has a sealed link on each lane to each of the others, and expects no further
+/// peer.
 #[track_caller]
 fn assert_linked(operator: &Operator, replicas: u8) {
     for replica in 0..replicas {

@@ -1,4 +1,5 @@
-//! Runs the procedures on clusters that cannot spare a replica, and checks that the running replicas stay ready.
+//! Runs the procedures on clusters that cannot spare a replica, and checks that the running replicas stay
+//! ready.
 
 use replink_tests::shard_threads::wait_until;
 
@@ -43,7 +44,8 @@ fn a_replica_is_added_and_removed_while_another_is_down() {
     });
 }
 
-/// The new replica dials, and waits for `reconnect_max` after each refusal. So its links come up well after the reload.
+/// The new replica dials, and waits for `reconnect_max` after each refusal. So its links come up well after
+/// the reload.
 #[test]
 #[ignore = "slow: .ci/run full runs it"]
 fn a_replica_with_the_lowest_id_is_added_while_another_is_down() {

@@ -7,7 +7,8 @@ use crate::support::operator::{Operator, SERVER_SETTINGS, Setup};
 
 const REPLICAS: [&str; 3] = ["replica 0", "replica 1", "replica 2"];
 
-/// Gives each replica one of the `styles` as its `[cluster.auth]`, and rotates. `HERE/` stands for the replica's directory.
+/// Gives each replica one of the `styles` as its `[cluster.auth]`, and rotates. `HERE/` stands for the
+/// replica's directory.
 fn rotate(operator: &mut Operator, styles: [&str; 3]) {
     for (name, style) in REPLICAS.into_iter().zip(styles) {
         let auth = style.replace("HERE/", operator.path(name, "").to_str().unwrap());

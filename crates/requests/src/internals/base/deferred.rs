@@ -16,8 +16,8 @@ pub(crate) enum Warning {
     Denied { command: Command, suppressed: u64 },
 }
 
-/// Payloads to drop, and records to log. A payload's destructor or a log writer may call the layer's shell, so the shell
-/// must release its lock before it calls [`Deferred::run`].
+/// Payloads to drop, and records to log. A payload's destructor or a log writer may call the layer's shell,
+/// so the shell must release its lock before it calls [`Deferred::run`].
 #[must_use = "the warnings are logged only by `run`"]
 #[derive(Default)]
 pub struct Deferred {

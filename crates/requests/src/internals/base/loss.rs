@@ -3,7 +3,8 @@
 use replink_transport::SendCause;
 use thiserror::Error;
 
-/// Why accepted items cannot be delivered. Every cause leads to `Peer::restart_session`, which reports it at both ends.
+/// Why accepted items cannot be delivered. Every cause leads to `Peer::restart_session`, which reports it at
+/// both ends.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Loss {
     #[error(

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// The largest payload of an urgent item, and of the reply to an urgent request that keeps its priority (M-49).
+/// The largest payload of an urgent item, and of the reply to an urgent request that keeps its priority
+/// (M-49).
 pub(crate) const URGENT_PAYLOAD_MAX: usize = 16 * 1024;
 
 pub(crate) const URGENT_WINDOW: u64 = 256 * 1024;

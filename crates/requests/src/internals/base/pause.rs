@@ -1,6 +1,7 @@
 //! [`Pause`]: the stages of the drain before a hand-off, and the time that each may take (M-55).
 //!
-//! Each stage stops more of the peers' traffic than the one before. The waits that can be long therefore come first.
+//! Each stage stops more of the peers' traffic than the one before. The waits that can be long therefore come
+//! first.
 //!
 //! | Stage | The peers send | The layer waits for | With 8 s of grace, it ends by |
 //! |---|---|---|---|
@@ -39,7 +40,8 @@ pub(crate) struct Pause {
     pub(crate) stage_began: Instant,
     /// The requests of either direction that began before the pause have lower tokens.
     pub(crate) first_token: Token,
-    /// Whether the hand-off follows at once, so that the application does not expect to send after the drain.
+    /// Whether the hand-off follows at once, so that the application does not expect to send after the
+    /// drain.
     pub(crate) precedes_hand_off: bool,
 }
 
@@ -49,8 +51,9 @@ impl Pause {
         Self { deadline, grace, stage_began: now, first_token, precedes_hand_off }
     }
 
-    /// Returns when the pause stops waiting for a stalled peer, and stops queueing beyond a peer's credit. The other half
-    /// of the grace period is for the requests that the healthy peers have sent meanwhile, and for the queues.
+    /// Returns when the pause stops waiting for a stalled peer, and stops queueing beyond a peer's credit.
+    /// The other half of the grace period is for the requests that the healthy peers have sent meanwhile,
+    /// and for the queues.
     pub(crate) fn halfway(&self) -> Instant {
         self.deadline.checked_sub(self.grace / 2).expect("the pause began earlier")
     }

@@ -45,7 +45,8 @@ pub enum Phase {
     Exporting,
     /// A shutdown finishes the work that began before it.
     Draining(Instant),
-    /// A shutdown finishes the remaining work, and waits for the peers to confirm that they have received everything.
+    /// A shutdown finishes the remaining work, and waits for the peers to confirm that they have received
+    /// everything.
     Confirming(Instant),
     /// The node is closing its links.
     Closing,
@@ -98,8 +99,8 @@ impl Phase {
         )
     }
 
-    /// Returns whether `Drained` events reach the layer, and will continue to. Otherwise it passes all that it can
-    /// to the links.
+    /// Returns whether `Drained` events reach the layer, and will continue to. Otherwise it passes all that
+    /// it can to the links.
     pub(crate) fn keeps_link_queues_short(self) -> bool {
         matches!(
             self,

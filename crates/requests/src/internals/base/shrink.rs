@@ -6,7 +6,8 @@ use rustc_hash::FxHashMap;
 
 use super::token::Token;
 
-/// The number of entries for which a collection keeps its memory. Steady traffic needs no more, so it never reallocates.
+/// The number of entries for which a collection keeps its memory. Steady traffic needs no more, so it never
+/// reallocates.
 const RETAINED: usize = 4096;
 
 #[inline]

@@ -4,7 +4,8 @@ use std::num::NonZeroU64;
 
 use replink_frame::ReplicaId;
 
-/// Identifies something that the application can wait for: a request in either direction, or a place in a wait queue.
+/// Identifies something that the application can wait for: a request in either direction, or a place in a
+/// wait queue.
 ///
 /// Tokens are never reused. Those of one peer increase, and their lowest byte is that peer's ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -9,8 +9,8 @@ use crate::internals::base::Token;
 /// The number of stale entries that are always tolerated.
 const SLACK: usize = 64;
 
-/// An entry stays when its call ends or gets another deadline, because most calls end long before theirs, and finding the
-/// entry would cost more. The owner therefore checks each one that expires.
+/// An entry stays when its call ends or gets another deadline, because most calls end long before theirs, and
+/// finding the entry would cost more. The owner therefore checks each one that expires.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines(BinaryHeap<Reverse<(Instant, Token)>>);
 

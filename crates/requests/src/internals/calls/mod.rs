@@ -85,7 +85,8 @@ impl Conversations {
         }
     }
 
-    /// Advances the wait queues, and gives free slots to calls. Returns whether there may be new items to send.
+    /// Advances the wait queues, and gives free slots to calls. Returns whether there may be new items to
+    /// send.
     #[inline]
     pub(crate) fn admit_waiters(&mut self, lanes: &mut Lanes, cx: &mut Context, now: Instant) -> bool {
         (lanes.has_waiters() || self.calls.has_waiters()) && self.advance_waiters(lanes, cx, now)
@@ -101,8 +102,8 @@ impl Conversations {
         has_advanced || has_filled_slots
     }
 
-    /// Fails a queued request that the peer has turned out not to accept, if its caller still waits. Returns whether
-    /// there was one.
+    /// Fails a queued request that the peer has turned out not to accept, if its caller still waits. Returns
+    /// whether there was one.
     pub(crate) fn fail_oversized_call(&mut self, lane: u16, lanes: &mut Lanes, cx: &mut Context) -> bool {
         let Some(session) = lanes.session_mut(lane) else { return false };
         let Some(call) = session.remove_oversized_request(|call| self.calls.is_accepted(call), cx) else {
@@ -112,7 +113,8 @@ impl Conversations {
         true
     }
 
-    /// Makes the reader of `call` count its window in parts, for a responder whose status lacks the flag *extended*.
+    /// Makes the reader of `call` count its window in parts, for a responder whose status lacks the flag
+    /// *extended*.
     pub(crate) fn window_by_parts(&mut self, call: Token) {
         self.streams.window_by_parts(call);
     }
@@ -260,7 +262,8 @@ impl Conversations {
 
     // Inspection.
 
-    /// Returns whether a reply or a grant can give a flush work here: a free slot to fill, or a time limit to move.
+    /// Returns whether a reply or a grant can give a flush work here: a free slot to fill, or a time limit to
+    /// move.
     #[inline]
     pub(crate) fn reacts_to_replies(&self) -> bool {
         self.calls.has_waiters() || self.calls.has_streams()

@@ -4,8 +4,9 @@
 //!   (new) ──► NoSlot ──► Waiting ──► Accepted ──► Ended
 //! ```
 //!
-//! A call skips the stages in which it need not wait, and can end in any stage. The peer's application can get the
-//! request only from `Accepted` on. An ended call stays until the application has taken its result or cancelled it.
+//! A call skips the stages in which it need not wait, and can end in any stage. The peer's application can
+//! get the request only from `Accepted` on. An ended call stays until the application has taken its result or
+//! cancelled it.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
@@ -27,7 +28,8 @@ use crate::internals::wire::{Class, Item, Mode, Tag};
 use crate::mark::Key;
 use crate::{ErrorKind, PeerError};
 
-/// How soon a reader or writer must answer the wake-up at its time limit, if the shell cannot tell whether it still waits.
+/// How soon a reader or writer must answer the wake-up at its time limit, if the shell cannot tell whether it
+/// still waits.
 const PRESENCE_MAX: Duration = Duration::from_millis(250);
 
 /// Returns the time after `duration`. A duration that could overflow counts as a year.
@@ -70,14 +72,16 @@ enum Wait {
     Tracked,
     /// The application polls the stream directly, and may have given up.
     Untracked,
-    /// The time limit of an untracked wait ended at this time. The call fails only if the application comes back for that.
+    /// The time limit of an untracked wait ended at this time. The call fails only if the application comes
+    /// back for that.
     Expired(Instant),
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// Too many other calls are in flight, or the peer may not accept a body. The request is in `Calls::without_slot`.
-    /// Unless it has a stream, it has a place in its wait queue already, under the token of the call.
+    /// Too many other calls are in flight, or the peer may not accept a body. The request is in
+    /// `Calls::without_slot`. Unless it has a stream, it has a place in its wait queue already, under the
+    /// token of the call.
     NoSlot,
     /// The request has this place in a wait queue.
     Waiting(Token),
@@ -153,7 +157,8 @@ impl Calls {
             self.take_slot(mode);
             call.enqueue(queue, request, waits, lanes, cx);
         } else {
-            // A stream takes its place only with its slot. Others may stay open for good, and would stop the whole queue.
+            // A stream takes its place only with its slot. Others may stay open for good, and would stop the
+            // whole queue.
             if mode == Mode::Single {
                 session.outbox_mut()[queue].wait_for_slot(token, request.item.cost());
             }
@@ -292,7 +297,8 @@ impl Calls {
 
     /// Ends and forgets a call, if it is one (M-47). A request that was accepted is still delivered.
     ///
-    /// Returns `true` if no stream and no queue is affected, as for a request that was not needed for a quorum.
+    /// Returns `true` if no stream and no queue is affected, as for a request that was not needed for a
+    /// quorum.
     #[inline]
     pub(crate) fn cancel(
         &mut self,
@@ -609,7 +615,8 @@ impl Call {
     }
 }
 
-/// Stops a stream that the responder has opened for a call that had already ended, or that a predecessor made (M-43).
+/// Stops a stream that the responder has opened for a call that had already ended, or that a predecessor made
+/// (M-43).
 fn stop_late_stream(lane: u16, item: &Item, lanes: &mut Lanes, cx: &mut Context) {
     // A responder with the flag *extended* got a stop when the call ended, unless this is its first part.
     let is_extended = lanes.session(lane).is_some_and(|session| session.peer_limits().is_extended);

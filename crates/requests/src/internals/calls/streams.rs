@@ -20,8 +20,9 @@ use crate::{ErrorKind, PeerError};
 /// The window with which a stream starts, in bytes.
 pub(crate) const STREAM_WINDOW: u64 = 256 * 1024;
 
-/// The time after which the reader of a body grants credit for any part that is read (M-46). The caller's time limit starts
-/// again with each grant, and a quarter of a grown window can take a slow reader much longer.
+/// The time after which the reader of a body grants credit for any part that is read (M-46). The caller's
+/// time limit starts again with each grant, and a quarter of a grown window can take a slow reader much
+/// longer.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a stream carries.
@@ -126,8 +127,8 @@ impl Streams {
         self.insert_reader(call, wire_id, Content::Reply).granted = STREAM_WINDOW;
     }
 
-    /// Makes the reader of a reply count its window in parts, and not in bytes. A responder whose status lacks the flag *extended*
-    /// understands only that (M-9).
+    /// Makes the reader of a reply count its window in parts, and not in bytes. A responder whose status
+    /// lacks the flag *extended* understands only that (M-9).
     pub(crate) fn window_by_parts(&mut self, call: Token) {
         if let Some(reader) = self.readers.get_mut(&call) {
             self.growth -= reader.growth();
@@ -209,7 +210,8 @@ impl Streams {
         }
     }
 
-    /// Forgets a stream that the application has dropped, and tells the peer if it belongs to the peer's request.
+    /// Forgets a stream that the application has dropped, and tells the peer if it belongs to the peer's
+    /// request.
     pub(crate) fn close(&mut self, token: Token, lanes: &mut Lanes, cx: &mut Context) {
         self.abort_served(token, ErrorKind::Dropped, lanes, cx);
         shrink_table(&mut self.readers);
@@ -256,8 +258,8 @@ impl Streams {
 
     // Reading.
 
-    /// Adds a part or, with `None`, only checks the index of a last part without a payload. Returns `false` if the
-    /// part is out of order or beyond the window, or the stream has ended (M-42).
+    /// Adds a part or, with `None`, only checks the index of a last part without a payload. Returns `false`
+    /// if the part is out of order or beyond the window, or the stream has ended (M-42).
     pub(crate) fn handle_part(
         &mut self,
         token: Token,

@@ -1,10 +1,11 @@
 //! [`Lane`]: one of the parallel connections to a peer, and what outlives its reconnects.
 //!
-//! A *link* is one authenticated TCP connection. A [`Session`] is the message layer's state on it: the send queues, and the
-//! counts that reveal a lost item. The two ends exchange those counts, and grant each other credit, in *status* frames.
+//! A *link* is one authenticated TCP connection. A [`Session`] is the message layer's state on it: the send
+//! queues, and the counts that reveal a lost item. The two ends exchange those counts, and grant each other
+//! credit, in *status* frames.
 //!
-//! A *renewal* replaces a link gracefully, for example to rotate a key, and the session continues on the new link. If a link
-//! ends in any other way, so does its session:
+//! A *renewal* replaces a link gracefully, for example to rotate a key, and the session continues on the new
+//! link. If a link ends in any other way, so does its session:
 //!
 //! ```text
 //!   links      ├──── 1 ────┤                   ├──── 3 ────
@@ -92,7 +93,8 @@ impl Lane {
         true
     }
 
-    /// Forgets a link that has ended. If the session was on it, returns the session, whose losses the caller must report.
+    /// Forgets a link that has ended. If the session was on it, returns the session, whose losses the caller
+    /// must report.
     pub(crate) fn handle_down(&mut self, link: LinkId, cx: &mut Context) -> Option<Box<Session>> {
         if let Some(position) = self.next_links.iter().position(|next| next.link() == link) {
             self.next_links.remove(position).close(cx);
@@ -102,7 +104,8 @@ impl Lane {
         Some(session)
     }
 
-    /// Removes the oldest link that waits for the end of a session. The caller passes it to [`Lane::handle_up`] again.
+    /// Removes the oldest link that waits for the end of a session. The caller passes it to
+    /// [`Lane::handle_up`] again.
     pub(crate) fn take_next_link(&mut self, cx: &mut Context) -> Option<LinkId> {
         let link = self.next_links.first()?.link();
         self.next_links.remove(0).close(cx);
@@ -154,7 +157,8 @@ impl Lane {
         true
     }
 
-    /// Counts `count` ordered messages that have arrived and go to the inbox. Returns `false` if the lane has no session.
+    /// Counts `count` ordered messages that have arrived and go to the inbox. Returns `false` if the lane has
+    /// no session.
     #[inline]
     pub(crate) fn count_messages(&mut self, count: usize, cost: u64) -> bool {
         let Some(session) = &mut self.session else { return false };
@@ -170,7 +174,8 @@ impl Lane {
         self.credit.count_queued(class.into(), cost);
     }
 
-    /// Counts an item that the application has taken. Returns whether that frees enough credit to tell the peer.
+    /// Counts an item that the application has taken. Returns whether that frees enough credit to tell the
+    /// peer.
     #[inline]
     pub(crate) fn count_taken(&mut self, class: Class, cost: u64) -> bool {
         self.credit.count_taken(class.into(), cost)
@@ -189,15 +194,15 @@ impl Lane {
         self.session().is_some_and(|session| session.would_lose_in_hand_off(&self.credit))
     }
 
-    /// Returns whether the lane is in the middle of something that a hand-off would turn into a loss: a renewal, or an item
-    /// in pieces.
+    /// Returns whether the lane is in the middle of something that a hand-off would turn into a loss: a
+    /// renewal, or an item in pieces.
     pub(crate) fn must_keep_reading(&self) -> bool {
         !self.next_links.is_empty()
             || self.session().is_some_and(|session| session.would_cut_item(&self.credit))
     }
 
-    /// Returns whether the link may go to a successor. It may not during a renewal, or while a status is unsent, because
-    /// that status may be the peer's only way to learn of a loss (M-30).
+    /// Returns whether the link may go to a successor. It may not during a renewal, or while a status is
+    /// unsent, because that status may be the peer's only way to learn of a loss (M-30).
     pub(crate) fn is_exportable(&self) -> bool {
         self.next_links.is_empty() && self.session().is_none_or(Session::is_announced)
     }

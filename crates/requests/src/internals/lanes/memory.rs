@@ -1,4 +1,5 @@
-//! [`Memory`]: all that a lane remembers of its ended sessions. [`Memory::record`] is where it learns from each.
+//! [`Memory`]: all that a lane remembers of its ended sessions. [`Memory::record`] is where it learns from
+//! each.
 
 use crate::internals::session::{Prior, Session};
 
@@ -8,10 +9,12 @@ pub(crate) struct Memory {
     pub(super) prior: Prior,
     /// Whether the next session must begin by telling the peer that items were lost.
     pub(super) must_announce_loss: bool,
-    /// Whether a shard of the peer sent its ordered items on this lane, according to the last status that arrived here.
+    /// Whether a shard of the peer sent its ordered items on this lane, according to the last status that
+    /// arrived here.
     pub(crate) was_peers_main: bool,
-    /// Whether a session has ended without a `PeerDown` for the application, because the lane seemed to carry only bulk.
-    /// If the next status shows that it carries ordered items, the `PeerDown` is due then (M-38).
+    /// Whether a session has ended without a `PeerDown` for the application, because the lane seemed to
+    /// carry only bulk. If the next status shows that it carries ordered items, the `PeerDown` is due
+    /// then (M-38).
     pub(crate) has_unreported_end: bool,
 }
 
@@ -29,9 +32,9 @@ impl Memory {
     pub(super) fn record(&mut self, ended: &Session, lane: u16) {
         let had_status = ended.peer_status().is_some();
 
-        // M-37: in two cases, the peer would not report this loss by itself. It may still expect a hand-off, and take the
-        // next session for the successor. Or it never saw this link come up, and has counted this replica as up all
-        // along because of lane 0.
+        // M-37: in two cases, the peer would not report this loss by itself. It may still expect a hand-off,
+        // and take the next session for the successor. Or it never saw this link come up, and has
+        // counted this replica as up all along because of lane 0.
         let may_be_unnoticed = !had_status && lane != 0 && ended.is_main_lane() && ended.unconfirmed() > 0;
         self.must_announce_loss = ended.peer_may_expect_successor() || may_be_unnoticed;
 

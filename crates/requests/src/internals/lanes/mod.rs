@@ -45,8 +45,8 @@ impl Waiter {
         self.token
     }
 
-    /// If set, the next attempt only takes the sender's place, even if the queue has capacity. The shell can then let
-    /// other tasks run, and try again without waiting for the token.
+    /// If set, the next attempt only takes the sender's place, even if the queue has capacity. The shell can
+    /// then let other tasks run, and try again without waiting for the token.
     #[inline]
     pub fn set_must_yield(&mut self, must_yield: bool) {
         self.must_yield = must_yield;
@@ -58,7 +58,8 @@ impl Waiter {
         self.token.is_none() && !self.must_yield
     }
 
-    /// Makes the sender wait for `token`, without a place in any queue. A stream's writer waits for credit in this way.
+    /// Makes the sender wait for `token`, without a place in any queue. A stream's writer waits for credit in
+    /// this way.
     pub(crate) fn wait_for(&mut self, token: Token) {
         self.token = Some(token);
         self.session = None;
@@ -130,7 +131,8 @@ impl Lanes {
         self.all.iter_mut().find(|lane| lane.has_link(link))
     }
 
-    /// Returns the indices of the matching lanes, so that the caller can change the lanes while it visits them.
+    /// Returns the indices of the matching lanes, so that the caller can change the lanes while it visits
+    /// them.
     pub(crate) fn indices_where(&self, matches: impl Fn(&Lane) -> bool) -> Vec<u16> {
         self.all.iter().filter(|lane| matches(lane)).map(Lane::index).collect()
     }
@@ -156,7 +158,8 @@ impl Lanes {
         self.all.iter_mut().filter_map(Lane::session_mut)
     }
 
-    /// Returns whether `poll` holds for every session. It calls `poll` for all, so that their round trips overlap.
+    /// Returns whether `poll` holds for every session. It calls `poll` for all, so that their round trips
+    /// overlap.
     pub(crate) fn poll_sessions(&mut self, mut poll: impl FnMut(&mut Session) -> bool) -> bool {
         let mut holds = true;
         for session in self.sessions_mut() {
@@ -179,8 +182,8 @@ impl Lanes {
 
     /// Chooses the main lane of a peer that is down. Returns whether the peer has thereby come up.
     ///
-    /// That is the default lane or, if another shard owns that, the lowest lane on this shard. The choice holds until
-    /// the link leaves, because items on two lanes have no order.
+    /// That is the default lane or, if another shard owns that, the lowest lane on this shard. The choice
+    /// holds until the link leaves, because items on two lanes have no order.
     pub(crate) fn choose_main(&mut self, cx: &Context) -> bool {
         if self.main.is_some() {
             return false;
@@ -221,7 +224,8 @@ impl Lanes {
     #[inline]
     pub(crate) fn select(&self, prefers_bulk_lane: bool, cx: &Context) -> u16 {
         let main = self.main(cx);
-        // If that lane is a main lane at the peer, it leads to another shard, whose small items bulk would delay.
+        // If that lane is a main lane at the peer, it leads to another shard, whose small items bulk would
+        // delay.
         let uses_bulk_lane = prefers_bulk_lane
             && main == 0
             && cx.may_use_bulk_lane()
@@ -247,8 +251,8 @@ impl Lanes {
         }
     }
 
-    /// Offers a queue an item whose payload has `len` bytes. `make_item` is called only if the queue accepts it, so
-    /// the sender keeps its payload otherwise.
+    /// Offers a queue an item whose payload has `len` bytes. `make_item` is called only if the queue accepts
+    /// it, so the sender keeps its payload otherwise.
     ///
     /// If the queue is full, a sender with a `waiter` joins its wait queue, and any other gets `QueueFull`.
     #[inline]
@@ -267,7 +271,8 @@ impl Lanes {
         let has_lost_session =
             |waiter: &Waiter| waiter.session.is_some_and(|(lane, id)| lane == to.lane && id != session_id);
         if waiter.as_deref().is_some_and(has_lost_session) {
-            // Items that were queued behind this sender were lost with that session. This one must not arrive in their place.
+            // Items that were queued behind this sender were lost with that session. This one must not arrive
+            // in their place.
             return Poll::Ready(Err(ErrorKind::PeerDown));
         }
         let limits = session.peer_limits();
@@ -336,8 +341,8 @@ impl Lanes {
         self.sessions().any(|session| session.outbox().has_waiters())
     }
 
-    /// Advances every wait queue, and adds the requests that have left one to `admissions`. Returns whether there may
-    /// be new items to send.
+    /// Advances every wait queue, and adds the requests that have left one to `admissions`. Returns whether
+    /// there may be new items to send.
     #[inline]
     pub(crate) fn admit_waiters(
         &mut self,

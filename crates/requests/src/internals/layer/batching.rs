@@ -1,14 +1,16 @@
 //! [`Batching`]: decides whether an item is written at once, or together with those that follow it.
 //!
-//! Writing at once saves the hop to the shard's task. If more items follow, though, it splits their batch into two
-//! packets. The last batch predicts the next: an item goes at once only if that batch had a single item.
+//! Writing at once saves the hop to the shard's task. If more items follow, though, it splits their batch
+//! into two packets. The last batch predicts the next: an item goes at once only if that batch had a single
+//! item.
 //!
-//! A sender also writes a batch that is full. Its bytes are then still in that core's cache, and the sender need not stop
-//! for the shard's task.
+//! A sender also writes a batch that is full. Its bytes are then still in that core's cache, and the sender
+//! need not stop for the shard's task.
 
 use crate::internals::wire::CHUNK_SIZE;
 
-/// The payload bytes of a full batch. They fit in three packs, and stay below the backlog at which a sender waits.
+/// The payload bytes of a full batch. They fit in three packs, and stay below the backlog at which a sender
+/// waits.
 const FULL_BYTES: usize = 3 * (CHUNK_SIZE - 4096);
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! [`Export`]: prepares the links of one peer for a successor (M-29, M-30).
 //!
-//! The successor inherits the links, but none of the layer's state. Whatever the pause has not finished must therefore
-//! end now, and the peer must learn of each loss from this process.
+//! The successor inherits the links, but none of the layer's state. Whatever the pause has not finished must
+//! therefore end now, and the peer must learn of each loss from this process.
 
 use std::time::Instant;
 
@@ -54,8 +54,8 @@ impl<'a> Export<'a> {
         self.peer.flush(self.cx, self.now);
     }
 
-    /// A link that is too congested to take such a report is closed instead. The application at the other end sees only
-    /// the main lane, so that lane reports the loss.
+    /// A link that is too congested to take such a report is closed instead. The application at the other end
+    /// sees only the main lane, so that lane reports the loss.
     fn report_withheld_links(&mut self) {
         if !self.peer.lanes().all().iter().all(Lane::is_exportable) {
             self.peer.restart_session(self.peer.lanes().main(self.cx), Loss::HandOff, self.cx, self.now);

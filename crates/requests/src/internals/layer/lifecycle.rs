@@ -1,9 +1,9 @@
 //! The transitions between the [`Phase`]s of a layer, and what each means for the peers.
 //!
-//! - A *round* waits for the work with one peer that had begun when the phase began, and for none that begins later. So it ends even
-//!   under steady load. `peer/round.rs` has its steps.
-//! - An item is *doubtful* if it may be lost although its link goes to a successor. Either the link has not taken it yet, or the
-//!   peer is late in confirming it.
+//! - A *round* waits for the work with one peer that had begun when the phase began, and for none that begins
+//!   later. So it ends even under steady load. `peer/round.rs` has its steps.
+//! - An item is *doubtful* if it may be lost although its link goes to a successor. Either the link has not
+//!   taken it yet, or the peer is late in confirming it.
 
 use std::mem::discriminant;
 use std::time::Instant;
@@ -72,7 +72,8 @@ pub(super) fn enter(phase: Phase, peers: &mut Peers, cx: &mut Context, now: Inst
             for peer in peers.iter_mut() {
                 links.extend(Export::new(peer, cx, now).prepare());
                 undelivered += peer.undelivered(cx);
-                // An item that an exported link has taken is not lost, unless the node fails to transfer that link.
+                // An item that an exported link has taken is not lost, unless the node fails to transfer that
+                // link.
                 for session in peer.lanes().sessions().filter(|session| links.contains(&session.link())) {
                     let in_flight = session.unconfirmed() - session.doubtful_in_hand_off();
                     undelivered -= in_flight;

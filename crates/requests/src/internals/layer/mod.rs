@@ -56,16 +56,17 @@ pub enum Delivery {
 
 /// The messages, requests and streams between one shard and its peers.
 ///
-/// A layer has no socket, clock, lock or waker. The code that supplies those is its *shell*. The methods are of five
-/// kinds, and appear in this order:
+/// A layer has no socket, clock, lock or waker. The code that supplies those is its *shell*. The methods are
+/// of five kinds, and appear in this order:
 ///
 /// 1. **Events** (`handle_*`) say what has happened on the shard's links.
-/// 2. **Outputs** say what the shell must do. After a call of any other kind, it calls [`flush`](Self::flush) soon if
-///    [`needs_flush`](Self::needs_flush), and in any case at [`timeout`](Self::timeout). It writes the links from
-///    [`take_unwritten`](Self::take_unwritten), and wakes the operations from [`take_ready`](Self::take_ready).
-///    Last, and without any lock, it runs [`take_deferred`](Self::take_deferred).
-/// 3. **Operations** are the application's: sending, receiving, and streams. A `poll_*` method that returns `Pending`
-///    must be called again when its [`Token`] is ready.
+/// 2. **Outputs** say what the shell must do. After a call of any other kind, it calls [`flush`](Self::flush)
+///    soon if [`needs_flush`](Self::needs_flush), and in any case at [`timeout`](Self::timeout). It writes
+///    the links from [`take_unwritten`](Self::take_unwritten), and wakes the operations from
+///    [`take_ready`](Self::take_ready). Last, and without any lock, it runs
+///    [`take_deferred`](Self::take_deferred).
+/// 3. **Operations** are the application's: sending, receiving, and streams. A `poll_*` method that returns
+///    `Pending` must be called again when its [`Token`] is ready.
 /// 4. **The lifecycle** moves the layer from one [`Phase`] to another.
 /// 5. **Inspection** changes nothing.
 #[derive(Debug)]
@@ -75,8 +76,8 @@ pub struct Layer {
 }
 
 impl Layer {
-    /// Creates a layer whose ordered items use `main_lane`. `random` must differ between the layers of a replica,
-    /// including those of other processes.
+    /// Creates a layer whose ordered items use `main_lane`. `random` must differ between the layers of a
+    /// replica, including those of other processes.
     pub fn new(host: Box<dyn Host>, options: Options, main_lane: u16, random: u64, now: Instant) -> Self {
         let mut layer = Self { cx: Context::new(host, options, main_lane, random), peers: Peers::default() };
         layer.apply_settings(now);
@@ -169,8 +170,9 @@ impl Layer {
 
     /// Records that the shell has passed on the frames that had arrived by `time`.
     ///
-    /// From now on, a call whose limit ends later does not time out before the next such record, because its reply may
-    /// be in a socket. That matters after the shell's thread has been blocked. With `None`, the clock alone decides.
+    /// From now on, a call whose limit ends later does not time out before the next such record, because its
+    /// reply may be in a socket. That matters after the shell's thread has been blocked. With `None`, the
+    /// clock alone decides.
     #[inline]
     pub fn handle_input_read(&mut self, time: Option<Instant>) {
         self.cx.set_read_until(time);
@@ -207,7 +209,8 @@ impl Layer {
     /// Runs the timers, passes frames to the links, and ends a drain that is over.
     pub fn flush(&mut self, now: Instant) {
         self.refresh(now);
-        // The timeout does not say whose timer has expired. During a pause, no event says which link has drained.
+        // The timeout does not say whose timer has expired. During a pause, no event says which link has
+        // drained.
         let has_timer_expired = self.cx.take_expired_timeout(now);
         if has_timer_expired || self.cx.phase().is_paused() {
             self.peers.mark_all_dirty();
@@ -224,7 +227,8 @@ impl Layer {
         self.cx.end_flush();
     }
 
-    /// Returns whether [`Layer::flush`] has work now, or [`Layer::timeout`] is earlier than it was after the last flush.
+    /// Returns whether [`Layer::flush`] has work now, or [`Layer::timeout`] is earlier than it was after the
+    /// last flush.
     #[inline]
     pub fn needs_flush(&self) -> bool {
         self.peers.has_dirty() || self.needs_immediate_flush() || self.cx.has_earlier_timeout()
@@ -236,7 +240,8 @@ impl Layer {
         self.cx.has_stale_settings()
     }
 
-    /// Returns whether accepted items should be written at once, because they fill a batch or no other is likely to follow.
+    /// Returns whether accepted items should be written at once, because they fill a batch or no other is
+    /// likely to follow.
     #[inline]
     pub fn needs_immediate_flush(&self) -> bool {
         self.peers.has_immediate()
@@ -298,7 +303,8 @@ impl Layer {
 
     // Operations: sending.
 
-    /// Queues a message. If that succeeds, it has taken or copied `payload`. Without a `waiter`, a full queue is an error.
+    /// Queues a message. If that succeeds, it has taken or copied `payload`. Without a `waiter`, a full queue
+    /// is an error.
     #[expect(clippy::inline_always, reason = "the call would add a fifth to the cost of packing a message")]
     #[inline(always)]
     pub fn poll_send(
@@ -315,7 +321,8 @@ impl Layer {
         self.offer_message(id, class, payload, waiter)
     }
 
-    /// Accepts a message by copying it, if it is small and ordered, and nothing holds it up. Most messages are.
+    /// Accepts a message by copying it, if it is small and ordered, and nothing holds it up. Most messages
+    /// are.
     #[expect(clippy::inline_always, reason = "the call would add a fifth to the cost of packing a message")]
     #[inline(always)]
     fn try_pack(&mut self, id: ReplicaId, class: Class, payload: &[u8], can_wait: bool) -> bool {
@@ -392,8 +399,8 @@ impl Layer {
         errors
     }
 
-    /// Starts a request. The application must [close](Layer::close) it, unless [`Layer::take_result`] has returned its
-    /// result.
+    /// Starts a request. The application must [close](Layer::close) it, unless [`Layer::take_result`] has
+    /// returned its result.
     #[inline]
     pub fn request(
         &mut self,
@@ -487,9 +494,11 @@ impl Layer {
         })
     }
 
-    /// Returns the next messages of the inbox, if several follow each other. A shell can then pass them on without its lock.
+    /// Returns the next messages of the inbox, if several follow each other. A shell can then pass them on
+    /// without its lock.
     ///
-    /// It must call [`Layer::end_run`] before it takes anything else, and as soon as [`Layer::may_continue_run`] is `false`.
+    /// It must call [`Layer::end_run`] before it takes anything else, and as soon as
+    /// [`Layer::may_continue_run`] is `false`.
     #[inline]
     pub fn begin_run(&mut self) -> Option<Run> {
         self.cx.inbox_mut().begin_run()
@@ -574,7 +583,8 @@ impl Layer {
         }
     }
 
-    /// Stops holding back the requests of each class whose replies fill less than half a queue. Returns whether there was one.
+    /// Stops holding back the requests of each class whose replies fill less than half a queue. Returns
+    /// whether there was one.
     #[inline]
     pub fn release_requests(&mut self) -> bool {
         let has_capacity =
@@ -643,8 +653,9 @@ impl Layer {
         conversations.cancel_wait(stream, &mut self.cx, now);
     }
 
-    /// Records that the shell cannot see whether the application cancels the read or write that is pending. At the time
-    /// limit, the token becomes ready, and the stream fails only if it is then polled promptly.
+    /// Records that the shell cannot see whether the application cancels the read or write that is pending.
+    /// At the time limit, the token becomes ready, and the stream fails only if it is then polled
+    /// promptly.
     pub fn untrack_wait(&mut self, stream: Token) {
         let (conversations, _) = self.peers.get_or_insert(stream.peer()).conversations_mut();
         conversations.untrack_wait(stream);
@@ -668,8 +679,8 @@ impl Layer {
         self.begin_pause(deadline, false, now);
     }
 
-    /// Like [`Layer::pause`], for a shell that calls [`Layer::begin_hand_off`] as soon as it can. The layer then refuses
-    /// the last requests, whose replies it would not read.
+    /// Like [`Layer::pause`], for a shell that calls [`Layer::begin_hand_off`] as soon as it can. The layer
+    /// then refuses the last requests, whose replies it would not read.
     pub fn pause_for_hand_off(&mut self, deadline: Instant, now: Instant) {
         self.begin_pause(deadline, true, now);
     }
@@ -693,7 +704,8 @@ impl Layer {
         }
     }
 
-    /// Stops accepting messages and requests, before the node's hand-off starts. Returns `false` unless paused.
+    /// Stops accepting messages and requests, before the node's hand-off starts. Returns `false` unless
+    /// paused.
     pub fn begin_hand_off(&mut self, now: Instant) -> bool {
         let is_paused = self.cx.phase() == Phase::Paused;
         if is_paused {
@@ -728,8 +740,8 @@ impl Layer {
         self.cx.phase()
     }
 
-    /// Returns whether accepted items wait only for a link or the rate limit, so that delaying a hand-off would
-    /// lose fewer of them.
+    /// Returns whether accepted items wait only for a link or the rate limit, so that delaying a hand-off
+    /// would lose fewer of them.
     pub fn is_writing(&self) -> bool {
         self.peers.iter().flat_map(|peer| peer.lanes().sessions()).any(Session::is_writing)
     }
@@ -752,7 +764,8 @@ impl Layer {
         self.cx.settings().members.iter().copied().filter(|&(id, _)| id != self.cx.replica())
     }
 
-    /// Returns the voters of the committed roster, which may include this replica. There are none without `follow_log`.
+    /// Returns the voters of the committed roster, which may include this replica. There are none without
+    /// `follow_log`.
     pub fn committed_voters(&self) -> &[ReplicaId] {
         &self.cx.settings().committed_voters
     }
@@ -785,7 +798,8 @@ impl Layer {
         sessions.map(Session::payload_max).min().unwrap_or(self.cx.settings().payload_max)
     }
 
-    /// Returns the peers to which the last drain has not delivered everything for certain, with the number of items.
+    /// Returns the peers to which the last drain has not delivered everything for certain, with the number of
+    /// items.
     pub fn undelivered(&self) -> impl Iterator<Item = (ReplicaId, u64)> + '_ {
         let peers = self.peers.iter().map(|peer| (peer.id(), peer.undelivered(&self.cx)));
         peers.filter(|&(_, items)| items > 0)

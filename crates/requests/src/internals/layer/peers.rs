@@ -8,7 +8,8 @@ use super::batching::Batching;
 use crate::internals::context::Context;
 use crate::internals::peer::Peer;
 
-/// A peer is *dirty* if something has happened that may give its links a frame to send. A flush serves only those.
+/// A peer is *dirty* if something has happened that may give its links a frame to send. A flush serves only
+/// those.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     /// Indexed by replica ID.
@@ -27,7 +28,8 @@ struct PeerEntry {
 }
 
 impl PeerEntry {
-    /// Counts a message that waits for the next flush. Returns whether its sender should write the batch instead.
+    /// Counts a message that waits for the next flush. Returns whether its sender should write the batch
+    /// instead.
     #[inline]
     fn fills_batch(&mut self, len: usize, cx: &Context) -> bool {
         self.batching.count_bytes(len) && !self.peer.is_draining(cx)
@@ -40,8 +42,8 @@ impl Peers {
         Some(&self.entries.get(usize::from(id.0))?.as_ref()?.peer)
     }
 
-    /// Returns a peer, which is added if it is new. If the caller gives it something to send, it must also call
-    /// [`Peers::mark_dirty`].
+    /// Returns a peer, which is added if it is new. If the caller gives it something to send, it must also
+    /// call [`Peers::mark_dirty`].
     #[inline]
     pub(super) fn get_or_insert(&mut self, id: ReplicaId) -> &mut Peer {
         &mut Self::entry(&mut self.entries, id).peer

@@ -125,8 +125,8 @@ impl Drain {
         }
     }
 
-    /// Applies backpressure near the end of a pause. An application that sends without pause would otherwise refill the
-    /// queues that the pause has emptied, and the hand-off would lose those items.
+    /// Applies backpressure near the end of a pause. An application that sends without pause would otherwise
+    /// refill the queues that the pause has emptied, and the hand-off would lose those items.
     #[cold]
     pub(super) fn limit_queues(&self, lanes: &mut Lanes, cx: &Context, now: Instant) {
         let is_ending = match cx.phase() {
@@ -171,7 +171,8 @@ impl Drain {
             Stage::Backlog | Stage::Quiet | Stage::Announce if is_stalled && cx.pause().halfway() <= now => {
                 true
             }
-            // This stage delays no other peer, so it waits for a stalled one as long as that may lack anything.
+            // This stage delays no other peer, so it waits for a stalled one as long as that may lack
+            // anything.
             Stage::Backlog if is_stalled => {
                 is_clear
                     && conversations.is_idle()

@@ -59,7 +59,8 @@ impl<'a> Intake<'a> {
         self.finish()
     }
 
-    /// Puts a pack into the inbox as it is, if all its items are ordered messages that will be delivered. Otherwise returns it.
+    /// Puts a pack into the inbox as it is, if all its items are ordered messages that will be delivered.
+    /// Otherwise returns it.
     #[inline]
     pub(super) fn try_keep_pack(&mut self, body: Bytes, cx: &mut Context) -> Result<(), Bytes> {
         let peer = self.to.lanes.peer();

@@ -1,12 +1,12 @@
 //! [`Peer`]: one other replica. It connects what happens on its lanes with its requests and with the inbox.
 //!
-//! A session ends in one of three ways: its link goes down, the peer starts a new session, or this end finds that items
-//! cannot be delivered and calls [`Peer::restart_session`]. Each fails the requests in flight and reports `PeerDown`.
-//! Nothing else discards an accepted item, except the command policy (which says what each role may send) and an
-//! application that has dropped its receiver.
+//! A session ends in one of three ways: its link goes down, the peer starts a new session, or this end finds
+//! that items cannot be delivered and calls [`Peer::restart_session`]. Each fails the requests in flight and
+//! reports `PeerDown`. Nothing else discards an accepted item, except the command policy (which says what
+//! each role may send) and an application that has dropped its receiver.
 //!
-//! A *successor* is the process that takes over the links in a hot upgrade. IDs such as M-10 name the rules in section 8
-//! of `docs/internals/cluster-protocol.md`.
+//! A *successor* is the process that takes over the links in a hot upgrade. IDs such as M-10 name the rules
+//! in section 8 of `docs/internals/cluster-protocol.md`.
 
 mod drain;
 mod intake;
@@ -38,8 +38,8 @@ pub(crate) struct Peer {
     drain: Drain,
     parked: Parked,
     pacer: Pacer,
-    /// The position of the lane that is flushed first. It follows the last that sent bulk, so that the lanes share the
-    /// pacer's allowance (M-52).
+    /// The position of the lane that is flushed first. It follows the last that sent bulk, so that the lanes
+    /// share the pacer's allowance (M-52).
     first_lane: usize,
     loss_log: Throttle,
     denial_log: Throttle,
@@ -111,8 +111,8 @@ impl Peer {
         if !is_member {
             return self.begin_drain();
         }
-        // This end has discarded messages while the peer was not a member. Closing the link would have reported that loss.
-        // The link now stays up, so a restart must report it.
+        // This end has discarded messages while the peer was not a member. Closing the link would have
+        // reported that loss. The link now stays up, so a restart must report it.
         for lane in self.lanes.indices_where(|lane| lane.session().is_some_and(Session::has_refused_message))
         {
             self.restart_session(lane, Loss::Readmitted, cx, now);
@@ -121,7 +121,8 @@ impl Peer {
 
     // Losses.
 
-    /// Ends the session on `lane` because items cannot be delivered, and starts the next (M-10). Both ends report it.
+    /// Ends the session on `lane` because items cannot be delivered, and starts the next (M-10). Both ends
+    /// report it.
     pub(crate) fn restart_session(&mut self, lane: u16, loss: Loss, cx: &mut Context, now: Instant) {
         if self.lanes.session(lane).is_none() {
             return;
@@ -129,7 +130,8 @@ impl Peer {
         if let Some(suppressed) = self.loss_log.admit(now) {
             cx.warn(self.id(), Warning::Lost { loss, suppressed });
         }
-        // Ending a request may queue a notice for the peer. Do it first, so that the restart discards those notices too.
+        // Ending a request may queue a notice for the peer. Do it first, so that the restart discards those
+        // notices too.
         self.conversations.end_all(lane, ErrorKind::PeerDown, &mut self.lanes, cx);
         let discarded = self.lanes.session_mut(lane).map_or(0, |session| session.restart(cx));
         self.report_reconnect(discarded, cx);
@@ -192,7 +194,8 @@ impl Peer {
         let error = if is_stopping { ErrorKind::Stopped } else { ErrorKind::PeerDown };
         self.conversations.end_all(index, error, &mut self.lanes, cx);
 
-        // The application sees only the main lane go down. The end of another shows as a reconnect, if it lost anything.
+        // The application sees only the main lane go down. The end of another shows as a reconnect, if it
+        // lost anything.
         let has_peer_left = matches!(reason, Some(DownReason::Left(_)));
         if self.lanes.clear_main(index) {
             cx.inbox_mut().push_down(self.id());
@@ -202,8 +205,9 @@ impl Peer {
         } else if has_messages_at_risk && !is_stopping && self.is_member() {
             self.restart_session(self.lanes.main(cx), Loss::Lane(index), cx, now);
         } else if was_peers_main && !is_stopping && !has_peer_left {
-            // M-38: each shard of the peer has a main lane of its own. The application on the shard that used this lane
-            // got `PeerDown`, and may have lost messages to this end, so this application must get one too.
+            // M-38: each shard of the peer has a main lane of its own. The application on the shard that used
+            // this lane got `PeerDown`, and may have lost messages to this end, so this
+            // application must get one too.
             self.report_reconnect(0, cx);
         } else if let Some(lane) = self.lanes.get_mut(index) {
             lane.memory_mut().has_unreported_end = true;
@@ -217,7 +221,8 @@ impl Peer {
     /// Discards the items of a session whose link has ended, and counts those that a drain has thereby lost.
     fn discard_session(&mut self, mut session: Session, reason: Option<DownReason>, cx: &mut Context) {
         if let Some(DownReason::Left(_)) = reason {
-            // A peer of an older release confirms nothing. It sent a goodbye, so assume that it read every written frame.
+            // A peer of an older release confirms nothing. It sent a goodbye, so assume that it read every
+            // written frame.
             session.confirm_written();
         }
         let lost = match reason {
@@ -286,7 +291,8 @@ impl Peer {
         !self.poll_settled(lane, cx)
     }
 
-    /// Prepares for a frame of a peer that is down. Returns `None` if `lane` carries only items that have no order.
+    /// Prepares for a frame of a peer that is down. Returns `None` if `lane` carries only items that have no
+    /// order.
     #[cold]
     fn begin_parking(&self, lane: u16, cx: &Context) -> Option<InboxEnd> {
         let session = self.lanes.session(lane)?;
@@ -320,7 +326,8 @@ impl Peer {
             Continuity::Unchanged if has_unreported_end && is_peers_main => self.report_reconnect(0, cx),
             Continuity::Unchanged => {}
             Continuity::HandedOff => self.conversations.handle_hand_off(index, &mut self.lanes, cx),
-            // Unsent items are kept. The peer has already reported its loss, and would not report a second one.
+            // Unsent items are kept. The peer has already reported its loss, and would not report a second
+            // one.
             Continuity::Restarted { unconfirmed } => {
                 self.conversations.end_all(index, ErrorKind::PeerDown, &mut self.lanes, cx);
                 self.report_reconnect(unconfirmed, cx);
@@ -393,7 +400,8 @@ impl Peer {
         }
     }
 
-    /// Passes frames to the links. That frees capacity for waiting senders, so this repeats until none is admitted.
+    /// Passes frames to the links. That frees capacity for waiting senders, so this repeats until none is
+    /// admitted.
     #[expect(clippy::inline_always, reason = "a call costs a tenth of a flush")]
     #[inline(always)]
     fn flush_lanes(&mut self, cx: &mut Context, now: Instant) {
@@ -406,7 +414,8 @@ impl Peer {
                 }
             }
             if self.is_draining(cx) {
-                // The lanes may have spent credit, and a pause accepts only what the rest of it covers (M-55).
+                // The lanes may have spent credit, and a pause accepts only what the rest of it covers
+                // (M-55).
                 self.drain.limit_queues(&mut self.lanes, cx, now);
             }
             if !self.conversations.admit_waiters(&mut self.lanes, cx, now) {
@@ -424,8 +433,8 @@ impl Peer {
         if self.pacer.take_spent() {
             self.first_lane = position + 1;
         }
-        // An older release counts a stream's credit in parts, and not in bytes. If a request for a stream has just gone to
-        // one, this end must grant credit for the reply in the same unit.
+        // An older release counts a stream's credit in parts, and not in bytes. If a request for a stream has
+        // just gone to one, this end must grant credit for the reply in the same unit.
         while let Some(call) =
             lane.session_mut().and_then(|session| session.outbox_mut().pop_windowed_by_parts())
         {
@@ -487,7 +496,8 @@ impl Peer {
         self.conversations.is_idle() && self.lanes.all().iter().all(Lane::is_idle)
     }
 
-    /// Returns whether the peer is idle and has received everything. Use it only once nothing new is accepted.
+    /// Returns whether the peer is idle and has received everything. Use it only once nothing new is
+    /// accepted.
     ///
     /// The first call that finds the peer idle asks it to confirm, so a flush must follow.
     pub(crate) fn poll_drained(&mut self) -> bool {

@@ -1,8 +1,8 @@
 //! [`Parked`]: the ordered and urgent items that arrive while their sender counts as down (M-60).
 //!
-//! A peer with more shards than this replica sends such items on several lanes, but only this end's main lane decides whether
-//! the peer is up. The application must get each item between a `PeerUp` and a `PeerDown`, or it could not tell where
-//! a gap is. Parked items keep their credit, which bounds them.
+//! A peer with more shards than this replica sends such items on several lanes, but only this end's main lane
+//! decides whether the peer is up. The application must get each item between a `PeerUp` and a `PeerDown`, or
+//! it could not tell where a gap is. Parked items keep their credit, which bounds them.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
 //! [`Round`]: waits for the work with one peer that has begun, and for none that begins later (M-56).
 //!
-//! Under steady load a peer is never idle. Each step therefore notes what is unfinished when the step begins, and waits
-//! only for that. A pause makes one round in each stage in which it reads, and a shutdown makes one before it stops
-//! accepting items.
+//! Under steady load a peer is never idle. Each step therefore notes what is unfinished when the step begins,
+//! and waits only for that. A pause makes one round in each stage in which it reads, and a shutdown makes one
+//! before it stops accepting items.
 
 use crate::internals::base::{Phase, Stage, Token};
 use crate::internals::calls::Conversations;
@@ -13,7 +13,8 @@ use crate::internals::session::Session;
 /// What the round waits for. The steps follow each other in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(super) enum Round {
-    /// The answer to a ping. It arrives behind everything that the peer sent before it saw the flags of this stage.
+    /// The answer to a ping. It arrives behind everything that the peer sent before it saw the flags of this
+    /// stage.
     Pong,
     /// The rest of an item that is arriving in pieces. It may be a request.
     Pieces,
@@ -68,8 +69,9 @@ impl Round {
 fn awaits_requests(end: Token, conversations: &Conversations, cx: &Context) -> bool {
     let awaits_calls = match cx.phase() {
         Phase::Pausing(Stage::Backlog) => conversations.has_call_before(cx.pause().first_token),
-        // The peer holds its requests back now, and its reply to a new call may depend on one: a leader commits a
-        // forwarded write by appending it here. Only a new stream is worth that risk, because it cannot end in a hurry.
+        // The peer holds its requests back now, and its reply to a new call may depend on one: a leader
+        // commits a forwarded write by appending it here. Only a new stream is worth that risk,
+        // because it cannot end in a hurry.
         Phase::Pausing(Stage::Quiet) => {
             conversations.has_call_before(cx.pause().first_token)
                 || conversations.has_streaming_call_before(end)

@@ -10,8 +10,8 @@ use super::window::Window;
 use crate::internals::base::{Options, URGENT_WINDOW};
 use crate::internals::wire::{Account, CHUNK_SIZE, INITIAL_CREDIT, Totals};
 
-/// The shortest time over which a window's rate is measured. After a brief stall, a receiver reads a whole window at
-/// once. Over one short round trip, that would look like a faster path.
+/// The shortest time over which a window's rate is measured. After a brief stall, a receiver reads a whole
+/// window at once. Over one short round trip, that would look like a faster path.
 const SAMPLE_PERIOD_MIN: Duration = Duration::from_millis(20);
 
 /// The receiver's totals. They outlive a session, so that reconnecting does not give a peer more credit.
@@ -25,10 +25,12 @@ pub(crate) struct ReceiveCredit {
     queued: Totals,
     /// The limits in the last status.
     announced: Totals,
-    /// Whether the session is measuring the round trip of a new link. A pong that waits behind a whole window of pieces
-    /// would make the path look long, and double that window. The sender therefore gets one piece at a time (M-48).
+    /// Whether the session is measuring the round trip of a new link. A pong that waits behind a whole
+    /// window of pieces would make the path look long, and double that window. The sender therefore gets
+    /// one piece at a time (M-48).
     is_measuring: bool,
-    /// `false` if no limit can have grown enough for a status. It saves most flushes from computing the limits.
+    /// `false` if no limit can have grown enough for a status. It saves most flushes from computing the
+    /// limits.
     may_have_grown: bool,
 }
 

@@ -1,7 +1,7 @@
 //! [`Inbox`]: the items and link events that wait for the application, and the order in which it gets them.
 //!
-//! The inbox has no limit of its own. Each peer's credit bounds its items, and link events that cancel each other
-//! out are removed.
+//! The inbox has no limit of its own. Each peer's credit bounds its items, and link events that cancel each
+//! other out are removed.
 
 use std::collections::VecDeque;
 
@@ -48,7 +48,8 @@ enum Next {
     Event,
 }
 
-/// Serves the peers in turn, one entry at a time (M-53). Urgent items have turns of their own, which come first.
+/// Serves the peers in turn, one entry at a time (M-53). Urgent items have turns of their own, which come
+/// first.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     /// Indexed by replica ID.
@@ -80,7 +81,8 @@ impl Inbox {
         self.len
     }
 
-    /// Holds back the peer's next request of `class`, and the entries that must not pass it. They keep their credit.
+    /// Holds back the peer's next request of `class`, and the entries that must not pass it. They keep their
+    /// credit.
     pub(crate) fn hold_requests(&mut self, id: ReplicaId, class: Class) {
         let Some(peer) = self.peers.get_mut(usize::from(id.0)) else { return };
         peer.classes[class as usize].holds_requests = true;
@@ -89,7 +91,8 @@ impl Inbox {
         }
     }
 
-    /// Ends the hold of each peer and class for which `may_release` returns `true`. Returns whether there was one.
+    /// Ends the hold of each peer and class for which `may_release` returns `true`. Returns whether there was
+    /// one.
     #[inline]
     pub(crate) fn release_requests(&mut self, mut may_release: impl FnMut(ReplicaId, Class) -> bool) -> bool {
         let count = self.holding.len();
@@ -150,8 +153,8 @@ impl Inbox {
         self.peers.get(usize::from(id.0)).map_or(0, |peer| peer.classes[class as usize].items.len())
     }
 
-    /// Removes a peer's entries of `class` but for the first `count`, and appends them to `into`. No link event may
-    /// follow them.
+    /// Removes a peer's entries of `class` but for the first `count`, and appends them to `into`. No link
+    /// event may follow them.
     pub(crate) fn withdraw(&mut self, id: ReplicaId, class: Class, count: usize, into: &mut Vec<Arrival>) {
         let Some(peer) = self.peers.get_mut(usize::from(id.0)) else { return };
         let items = peer.classes[class as usize].items.drain(count..);
@@ -202,7 +205,8 @@ impl Inbox {
         Some((id, Entry::Item(arrival)))
     }
 
-    /// Returns the next messages, if they are the rest of a pack, and no other peer or class has a turn in between.
+    /// Returns the next messages, if they are the rest of a pack, and no other peer or class has a turn in
+    /// between.
     #[inline]
     pub(crate) fn begin_run(&mut self) -> Option<Run> {
         if self.len == 0 || self.turns.len() != 1 || !self.urgent_turns.is_empty() {
@@ -333,8 +337,8 @@ impl PeerInbox {
         self.events.push_back(LinkEvent { is_up, position: self.position() });
     }
 
-    /// Removes the last event if it is an `Up` after which nothing arrived, and an earlier `Down` still reports the
-    /// loss. Returns whether it did.
+    /// Removes the last event if it is an `Up` after which nothing arrived, and an earlier `Down` still
+    /// reports the loss. Returns whether it did.
     fn cancel_last_up(&mut self) -> bool {
         let position = self.position();
         let is_redundant = self.events.len() >= 2
@@ -387,8 +391,8 @@ impl ClassInbox {
 mod tests {
     use super::*;
 
-    /// Adds entries for `peer`: `+` and `-` are link events, and `o`, `b` and `u` are items of the three classes.
-    /// `p` is a pack of three ordered messages.
+    /// Adds entries for `peer`: `+` and `-` are link events, and `o`, `b` and `u` are items of the three
+    /// classes. `p` is a pack of three ordered messages.
     fn fill(inbox: &mut Inbox, peer: u8, entries: &str) {
         for entry in entries.chars() {
             let arrival =

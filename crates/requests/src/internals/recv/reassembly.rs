@@ -17,7 +17,8 @@ pub(crate) enum Assembled {
     /// More pieces follow, or the sender starts the item again.
     Incomplete,
     Complete(Item),
-    /// This was the last piece of an item that is too large, or whose earlier pieces went to another session (M-25).
+    /// This was the last piece of an item that is too large, or whose earlier pieces went to another session
+    /// (M-25).
     Lost,
 }
 
@@ -44,7 +45,8 @@ impl Reassembly {
         }
     }
 
-    /// Makes [`Reassembly::is_marked`] hold until the current item, if there is one, is complete or discarded.
+    /// Makes [`Reassembly::is_marked`] hold until the current item, if there is one, is complete or
+    /// discarded.
     pub(crate) fn mark(&mut self) {
         self.is_marked = self.length > 0;
     }

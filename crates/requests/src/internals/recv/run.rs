@@ -37,8 +37,8 @@ impl Run {
 
     /// Takes the next message, which must [exist](Run::has_message).
     ///
-    /// The result is not wrapped in an `Option` or a tuple. Each wrapper is one more copy of a value that has just been written,
-    /// which stalls the CPU.
+    /// The result is not wrapped in an `Option` or a tuple. Each wrapper is one more copy of a value that has
+    /// just been written, which stalls the CPU.
     #[inline]
     pub fn take_message(&mut self) -> Bytes {
         let len = wire::unpack_message_prefix(&mut self.rest);

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-/// The window's target, as a multiple of the bytes that are consumed in one round trip. A sender that is limited by
-/// the window fills most of it in each round trip, so any factor well above 1 makes such a window grow.
+/// The window's target, as a multiple of the bytes that are consumed in one round trip. A sender that is
+/// limited by the window fills most of it in each round trip, so any factor well above 1 makes such a window
+/// grow.
 const GAIN: u128 = 2;
 
 /// How far a sender may run ahead of the consumer, in bytes.
@@ -12,7 +13,8 @@ pub(crate) struct Window {
     size: u64,
     /// The bytes consumed since `sampled_at`.
     consumed: u64,
-    /// The fewest bytes that have waited for the consumer since then. A burst makes even a fast consumer lag briefly.
+    /// The fewest bytes that have waited for the consumer since then. A burst makes even a fast consumer lag
+    /// briefly.
     least_backlog: u64,
     sampled_at: Option<Instant>,
 }
@@ -38,10 +40,11 @@ impl Window {
         self.size = self.size.max(size);
     }
 
-    /// Moves the size towards its target, within `min..=max`, at most once per round trip and per `period_min`.
+    /// Moves the size towards its target, within `min..=max`, at most once per round trip and per
+    /// `period_min`.
     ///
-    /// `round_trip` must be the shortest one seen. A window that is too large lengthens the others, and would keep
-    /// growing.
+    /// `round_trip` must be the shortest one seen. A window that is too large lengthens the others, and would
+    /// keep growing.
     pub(crate) fn tune(
         &mut self,
         (min, max): (u64, u64),

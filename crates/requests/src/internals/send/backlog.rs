@@ -1,7 +1,7 @@
 //! [`ReplyBacklog`]: how much of the unsent replies each class of requests has caused (M-59).
 //!
-//! The size of a reply decides its queue, so one queue holds replies of several classes. This records only the replies that
-//! join a long queue. The usual reply therefore costs nothing here.
+//! The size of a reply decides its queue, so one queue holds replies of several classes. This records only
+//! the replies that join a long queue. The usual reply therefore costs nothing here.
 
 use std::collections::VecDeque;
 

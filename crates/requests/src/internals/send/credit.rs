@@ -37,7 +37,8 @@ impl SendCredit {
         self.sent[account] < INITIAL_CREDIT
     }
 
-    /// Returns whether another frame may be sent (M-20). That frame may cross the limit, so no item is too large.
+    /// Returns whether another frame may be sent (M-20). That frame may cross the limit, so no item is too
+    /// large.
     #[inline]
     pub(crate) fn is_open(&self, account: Account) -> bool {
         self.sent[account] < self.limits[account]
@@ -47,8 +48,8 @@ impl SendCredit {
         self.limits[account].saturating_sub(self.sent[account])
     }
 
-    /// Returns whether a window has closed since the last status (M-16). A receiver without the flag *extended* then needs
-    /// the totals, because it does not count the items that it discards.
+    /// Returns whether a window has closed since the last status (M-16). A receiver without the flag
+    /// *extended* then needs the totals, because it does not count the items that it discards.
     pub(crate) fn has_run_out(&self) -> bool {
         let has_closed = |account| !self.is_open(account) && self.sent[account] != self.announced[account];
         has_closed(Account::Ordered) || has_closed(Account::Bulk)

@@ -1,4 +1,5 @@
-//! The sending side. An item goes from a [`Queue`] of the [`Outbox`], through the [`Transmitter`], to the link.
+//! The sending side. An item goes from a [`Queue`] of the [`Outbox`], through the [`Transmitter`], to the
+//! link.
 
 mod backlog;
 mod credit;

@@ -55,7 +55,8 @@ impl QueueId {
     #[inline]
     fn class(self, support: Support) -> Class {
         match self {
-            // The class must not wait for the peer's status, or later urgent items would overtake the first ones.
+            // The class must not wait for the peer's status, or later urgent items would overtake the first
+            // ones.
             Self::Urgent if support != Support::Basic => Class::Urgent,
             Self::Control | Self::Urgent | Self::Replies | Self::Ordered => Class::Ordered,
             Self::Parts | Self::Bulk => Class::Bulk,
@@ -84,8 +85,8 @@ pub(crate) enum Restraint {
     None,
     /// The peer is pausing, so new requests and bulk wait for its successor (M-57).
     PeerPauses,
-    /// This end is handing off, and the peer has the flag *extended*. If both ends kept their messages for the other's
-    /// successor, neither would ever drain (M-51).
+    /// This end is handing off, and the peer has the flag *extended*. If both ends kept their messages for
+    /// the other's successor, neither would ever drain (M-51).
     CannotAwaitSuccessor,
 }
 
@@ -167,8 +168,8 @@ impl Outbox {
         self.marks.iter().zip(&self.items_sent).all(|(mark, sent)| mark <= sent)
     }
 
-    /// Accepts ordered and urgent items only up to the credit that is left. A layer that is about to stop reading would
-    /// lose anything more.
+    /// Accepts ordered and urgent items only up to the credit that is left. A layer that is about to stop
+    /// reading would lose anything more.
     pub(crate) fn limit_to_credit(&mut self, support: Support) {
         let has_limits = support.has_credit() || support == Support::HandingOff;
         for id in [QueueId::Urgent, QueueId::Ordered] {
@@ -317,7 +318,8 @@ impl Outbox {
         self.queues.iter_mut().for_each(|queue| queue.clear(cx));
     }
 
-    /// Removes a request that is first in its queue, exceeds `payload_max`, and whose call `is_awaited`. Returns that call.
+    /// Removes a request that is first in its queue, exceeds `payload_max`, and whose call `is_awaited`.
+    /// Returns that call.
     pub(crate) fn remove_oversized_request(
         &mut self,
         payload_max: usize,
@@ -374,7 +376,8 @@ impl Outbox {
         Ok(false)
     }
 
-    /// Sends the first item of a queue, or a pack with as many as fit. Returns the size of that frame, if there is one.
+    /// Sends the first item of a queue, or a pack with as many as fit. Returns the size of that frame, if
+    /// there is one.
     #[inline]
     fn send_small(
         &mut self,
@@ -482,7 +485,8 @@ impl Outbox {
         if in_pieces && !self.credit.is_open(Account::Pieces) {
             return Ok(None);
         }
-        // The abort of a stream is not a counted item, so a hand-off that left it behind would report no loss.
+        // The abort of a stream is not a counted item, so a hand-off that left it behind would report no
+        // loss.
         let skips_pacer = cx.phase().is_handing_off() && !self[id].items()[0].item.tag.is_counted();
         if !skips_pacer && !framing.pacer.is_open(cx, framing.now) {
             return Ok(None);
@@ -600,7 +604,8 @@ impl Outbox {
                     remaining.as_secs() * 1000 + u64::from(remaining.subsec_nanos().div_ceil(1_000_000));
                 item.value = u32::try_from(millis).unwrap_or(u32::MAX);
             }
-            // The time limit of a stream starts again with each wait, so the caller cannot say when it gives up.
+            // The time limit of a stream starts again with each wait, so the caller cannot say when it gives
+            // up.
             Some(_) if framing.support == Support::Extended || item.tag == Tag::PushRequest => {
                 item.value = u32::MAX;
             }

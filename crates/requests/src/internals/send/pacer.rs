@@ -1,7 +1,8 @@
 //! [`Pacer`]: one peer's share of the node's rate limit for bulk traffic (M-52).
 //!
-//! The node's time is divided into slots, and each slot is worth its share of the rate. A peer with bulk to send
-//! reserves the next free slot, and only one at a time. Busy peers therefore take turns, whichever shard has them.
+//! The node's time is divided into slots, and each slot is worth its share of the rate. A peer with bulk to
+//! send reserves the next free slot, and only one at a time. Busy peers therefore take turns, whichever shard
+//! has them.
 
 use std::time::{Duration, Instant};
 
@@ -31,8 +32,8 @@ impl Pacer {
         let slot_bytes = i64::try_from(rate / SLOTS_PER_SECOND).unwrap_or(i64::MAX).max(1);
         self.allowance = self.allowance.min(slot_bytes); // A reload may have lowered the rate.
         while self.allowance <= 0 {
-            // Unused slots since the last frame can pay for it. Otherwise, starting one slot early makes up for a timer
-            // that fires late.
+            // Unused slots since the last frame can pay for it. Otherwise, starting one slot early makes up
+            // for a timer that fires late.
             let overdrawn_at = self.opened_at.filter(|_| self.allowance + slot_bytes <= 0);
             let recent = now.checked_sub(SLOT).unwrap_or(now);
             let earliest = overdrawn_at.map_or(recent, |overdrawn_at| overdrawn_at.min(recent));

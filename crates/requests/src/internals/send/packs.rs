@@ -32,7 +32,8 @@ pub(super) struct Packs {
     /// The pack that takes new messages. It is empty only if there is no other.
     open: Pack,
     messages: usize,
-    /// The length of the last pack. It predicts that of the next, so that an idle link keeps no large buffer.
+    /// The length of the last pack. It predicts that of the next, so that an idle link keeps no large
+    /// buffer.
     last_len: usize,
 }
 
@@ -80,7 +81,8 @@ impl Packs {
         }
     }
 
-    /// Returns the only pack, if its buffer is worth keeping for the next. [`Packs::clear_reusable`] then removes it.
+    /// Returns the only pack, if its buffer is worth keeping for the next. [`Packs::clear_reusable`] then
+    /// removes it.
     #[inline]
     pub(super) fn reusable(&self) -> Option<&Pack> {
         (self.full.is_empty() && self.open.body.capacity() <= REUSED_MAX).then_some(&self.open)

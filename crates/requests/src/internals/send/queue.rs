@@ -1,18 +1,19 @@
 //! [`Queue`]: one send queue of an outbox, and the wait queue in front of it.
 //!
-//! - An *item* is one unit of the message layer, such as a message, a request or a reply. It is *accepted* once the queue has promised to send it.
+//! - An *item* is one unit of the message layer, such as a message, a request or a reply. It is *accepted*
+//!   once the queue has promised to send it.
 //! - Its *cost* is the length of its payload plus 64 bytes. Every capacity here is a sum of costs.
 //! - A [*pack*](super::packs) is a frame's body into which several small messages have been copied.
 //! - Only so many requests may be in flight, and each of them holds a *slot*.
 //!
-//! This file defines the order of items. An item takes its *place* with the first attempt to send it, whether or not
-//! there is capacity, and items are sent in the order of their places. An item that is accepted while an earlier sender
-//! still waits therefore stays in the wait queue, behind that sender.
+//! This file defines the order of items. An item takes its *place* with the first attempt to send it, whether
+//! or not there is capacity, and items are sent in the order of their places. An item that is accepted while
+//! an earlier sender still waits therefore stays in the wait queue, behind that sender.
 //!
-//! A waiting sender keeps its payload, so that cancelling it sends nothing. It must come back to fill its place. A
-//! future that is kept but never polled again does not, and it must not block the queue for good. So there is one
-//! exception to the order: accepted items pass a sender that has held them up for [`BLOCK_MAX`]. That sender is
-//! accepted as soon as it returns.
+//! A waiting sender keeps its payload, so that cancelling it sends nothing. It must come back to fill its
+//! place. A future that is kept but never polled again does not, and it must not block the queue for good. So
+//! there is one exception to the order: accepted items pass a sender that has held them up for [`BLOCK_MAX`].
+//! That sender is accepted as soon as it returns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -33,7 +34,8 @@ pub(crate) const WAIT_THRESHOLD: u64 = 256 * 1024;
 /// The cost of accepted items above which senders that cannot wait are refused.
 pub(crate) const QUEUE_MAX: u64 = 8 << 20;
 
-/// How long capacity stays reserved for a sender that was notified. After that, the next senders are notified too.
+/// How long capacity stays reserved for a sender that was notified. After that, the next senders are notified
+/// too.
 const RESERVATION_MAX: Duration = Duration::from_millis(250);
 
 /// How long accepted items wait behind a sender that was notified and has not returned.
@@ -92,11 +94,12 @@ pub(crate) struct PeerLimits {
 }
 
 impl PeerLimits {
-    /// Returns whether an item must wait for the peer's first status, which has its limits (M-18). `request` is `None`
-    /// for any other item.
+    /// Returns whether an item must wait for the peer's first status, which has its limits (M-18). `request`
+    /// is `None` for any other item.
     #[inline]
     pub(crate) fn holds(self, cost: u64, request: Option<&Item>) -> bool {
-        // A `TimedRequest`, which has no streamed parts, need not wait. If it turns out to be too large, only its own call fails.
+        // A `TimedRequest`, which has no streamed parts, need not wait. If it turns out to be too large, only
+        // its own call fails.
         self.awaits_status
             && request.map_or(cost > cost_of(PACKED_PAYLOAD_MAX), |request| request.tag != Tag::TimedRequest)
     }
@@ -114,7 +117,8 @@ impl PeerLimits {
     }
 }
 
-/// The end of a request's wait: its queue has accepted it, or has failed it because it breaks the peer's limits.
+/// The end of a request's wait: its queue has accepted it, or has failed it because it breaks the peer's
+/// limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admission {
     pub(crate) call: Token,
@@ -169,11 +173,13 @@ pub(crate) struct Queue {
     places_cost: u64,
     /// The accepted items in `places`.
     accepted_places: Total,
-    /// The number of accepted items that the message layer has made itself, such as refusals and flow control. [`Queue::counted`] omits them (M-33).
+    /// The number of accepted items that the message layer has made itself, such as refusals and flow
+    /// control. [`Queue::counted`] omits them (M-33).
     signals: usize,
     /// The senders that later items have passed.
     overtaken: BTreeSet<Token>,
-    /// If accepted items wait only for the return of the first sender: that sender, and since when they wait.
+    /// If accepted items wait only for the return of the first sender: that sender, and since when they
+    /// wait.
     blocked: Option<(Token, Instant)>,
     /// Whether a sender was refused, and has not been notified of new capacity.
     has_refused: bool,
@@ -232,8 +238,8 @@ impl Queue {
         self.items_cost + self.places_cost < self.capacity.wait_at
     }
 
-    /// Returns whether a sender that cannot wait must be refused. If so, the peer's capacity token becomes ready
-    /// later.
+    /// Returns whether a sender that cannot wait must be refused. If so, the peer's capacity token becomes
+    /// ready later.
     #[inline]
     pub(crate) fn refuses(&mut self) -> bool {
         let is_full = self.accepted().1 >= self.capacity.refuse_at;
@@ -252,8 +258,8 @@ impl Queue {
         }
     }
 
-    /// Accepts a message by copying it into a pack of at most `len_max` bytes. Returns `false` if it is too large, if
-    /// the queue is full for its sender, or if it would pass another item.
+    /// Accepts a message by copying it into a pack of at most `len_max` bytes. Returns `false` if it is too
+    /// large, if the queue is full for its sender, or if it would pass another item.
     #[inline]
     pub(crate) fn try_pack(
         &mut self,
@@ -271,7 +277,8 @@ impl Queue {
         is_accepted
     }
 
-    /// Moves the small messages that directly follow the packs into them, so that [`Queue::try_pack`] succeeds again.
+    /// Moves the small messages that directly follow the packs into them, so that [`Queue::try_pack`]
+    /// succeeds again.
     pub(crate) fn pack_leading(&mut self, len_max: usize, pool: &BufferPool, cx: &mut Context) {
         while let Some(Queued { item, .. }) = self.items.front()
             && item.tag == Tag::Message
@@ -289,8 +296,8 @@ impl Queue {
         self.packs.first_len()
     }
 
-    /// Passes the only pack to `copy`, and removes it if that returns `true`. Does nothing unless the pack is small.
-    /// Returns the number of its messages and the length of its body.
+    /// Passes the only pack to `copy`, and removes it if that returns `true`. Does nothing unless the pack is
+    /// small. Returns the number of its messages and the length of its body.
     #[inline]
     pub(super) fn copy_out_pack(&mut self, copy: impl FnOnce(&[u8]) -> bool) -> Option<(usize, usize)> {
         let pack = self.packs.reusable().filter(|pack| copy(&pack.body))?;
@@ -336,7 +343,8 @@ impl Queue {
         self.insert(token, Place::Notified { cost, since: None });
     }
 
-    /// Gives the last place to a request that must wait for a slot. [`Queue::wait_with_request`] fills that place.
+    /// Gives the last place to a request that must wait for a slot. [`Queue::wait_with_request`] fills that
+    /// place.
     pub(crate) fn wait_for_slot(&mut self, token: Token, cost: u64) {
         self.insert(token, Place::NoSlot(cost));
     }
@@ -372,8 +380,8 @@ impl Queue {
         if let Place::Request(request) = place { Some(request.item.payload) } else { None }
     }
 
-    /// Notifies the senders for which there is capacity, and accepts such requests. Returns whether there may be new
-    /// items to send.
+    /// Notifies the senders for which there is capacity, and accepts such requests. Returns whether there may
+    /// be new items to send.
     ///
     /// Each request that is accepted, or that the peer would not accept, is added to `admissions`.
     pub(crate) fn advance(
@@ -389,7 +397,8 @@ impl Queue {
         let mut rejected = Vec::new();
         for (&token, place) in &mut self.places {
             let cost = place.cost();
-            // A lowered capacity must not strand accepted items behind a waiting sender. It does apply to later senders.
+            // A lowered capacity must not strand accepted items behind a waiting sender. It does apply to
+            // later senders.
             let wait_at = if accepted_behind > 0 { WAIT_THRESHOLD } else { self.capacity.wait_at };
             match place {
                 Place::Notified { since, .. } => {
@@ -442,8 +451,9 @@ impl Queue {
         !rejected.is_empty() || self.items.len() > count
     }
 
-    /// If the first sender has held up accepted items for [`BLOCK_MAX`], lets those pass it and every other sender that
-    /// has been absent for as long. Returns whether it did. Otherwise sets the timer for that.
+    /// If the first sender has held up accepted items for [`BLOCK_MAX`], lets those pass it and every other
+    /// sender that has been absent for as long. Returns whether it did. Otherwise sets the timer for
+    /// that.
     fn overtake_absent_senders(&mut self, cx: &mut Context, now: Instant) -> bool {
         let first = match self.places.first_key_value() {
             Some((&first, Place::Notified { .. })) if self.accepted_places.count > 0 => first,

@@ -1,7 +1,7 @@
 //! [`FairShare`]: shares a link between several sources of frames, by bytes.
 
-/// The source that has sent the fewest bytes goes next. One that had nothing to send saves up no more than one turn of
-/// another.
+/// The source that has sent the fewest bytes goes next. One that had nothing to send saves up no more than
+/// one turn of another.
 #[derive(Debug)]
 pub(super) struct FairShare<const N: usize> {
     sent: [u64; N],
@@ -14,7 +14,8 @@ impl<const N: usize> Default for FairShare<N> {
 }
 
 impl<const N: usize> FairShare<N> {
-    /// Returns the source that goes next among the `candidates`. Of two that are equal, that is the lower index.
+    /// Returns the source that goes next among the `candidates`. Of two that are equal, that is the lower
+    /// index.
     #[inline]
     pub(super) fn next(&self, candidates: [bool; N]) -> Option<usize> {
         (0..N).filter(|&source| candidates[source]).min_by_key(|&source| self.sent[source])

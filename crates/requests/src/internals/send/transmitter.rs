@@ -12,7 +12,8 @@ use crate::internals::base::Loss;
 use crate::internals::context::Context;
 use crate::internals::wire::Outgoing;
 
-/// The bytes in the link's send queue above which ordinary frames stay in the outbox, where urgent ones can pass.
+/// The bytes in the link's send queue above which ordinary frames stay in the outbox, where urgent ones can
+/// pass.
 const BACKLOG_MAX: u64 = 256 * 1024;
 
 pub(crate) struct Transmitter {
@@ -77,7 +78,8 @@ impl Transmitter {
         self.appended + self.unsent.as_ref().map_or(0, Outgoing::size)
     }
 
-    /// Returns about how many bytes before an earlier [`Transmitter::position`] the peer's host has not acknowledged.
+    /// Returns about how many bytes before an earlier [`Transmitter::position`] the peer's host has not
+    /// acknowledged.
     ///
     /// The result is too high by what the link has added since, such as heartbeats and the tags of records.
     pub(crate) fn unacknowledged_before(&self, position: u64) -> u64 {

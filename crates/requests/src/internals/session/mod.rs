@@ -24,8 +24,8 @@ use watchdog::{Health, WATCH_INTERVAL, Watchdog};
 
 pub(crate) use remote::Prior;
 
-/// The most items in a queue of refusals and flow control. They cannot wait, and only a peer that keeps sending
-/// without reading can cause this many.
+/// The most items in a queue of refusals and flow control. They cannot wait, and only a peer that keeps
+/// sending without reading can cause this many.
 const SIGNALS_MAX: usize = 160_000;
 
 /// The part of [`Session::patience`] that does not depend on the round trip.
@@ -52,8 +52,8 @@ struct Flags {
     refusing: bool,
 }
 
-/// The flag *handing off* as the peer knows it. A peer that saw it last takes a new session for a successor, and
-/// reports no loss.
+/// The flag *handing off* as the peer knows it. A peer that saw it last takes a new session for a successor,
+/// and reports no loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum HandOffFlag {
     /// The last status of this replica had the flag.
@@ -256,7 +256,8 @@ impl Session {
         self.probe.request();
     }
 
-    /// Forgets an earlier pause. If the new one `waits`, the peer must confirm the items that have been accepted so far.
+    /// Forgets an earlier pause. If the new one `waits`, the peer must confirm the items that have been
+    /// accepted so far.
     pub(crate) fn begin_pause(&mut self, waits: bool) {
         self.watchdog = Watchdog::default();
         self.receipts.before_pause = if waits { self.outbox.items_sent() + self.outbox.counted() } else { 0 };
@@ -286,7 +287,8 @@ impl Session {
         cx.wake_at(now + WATCH_INTERVAL);
     }
 
-    /// Returns whether the peer has left a ping of this pause unanswered, and has stopped making progress (M-58).
+    /// Returns whether the peer has left a ping of this pause unanswered, and has stopped making progress
+    /// (M-58).
     pub(crate) fn is_stalled(&self) -> bool {
         self.watchdog.health() == Health::Stalled
     }
@@ -302,7 +304,8 @@ impl Session {
 
     /// Returns the number of items that may be lost although the link goes to a successor (M-29).
     ///
-    /// The successor cannot count the items in the link, so those that the pause has waited for in vain count here.
+    /// The successor cannot count the items in the link, so those that the pause has waited for in vain count
+    /// here.
     pub(crate) fn doubtful_in_hand_off(&self) -> u64 {
         let is_silent = self.watchdog.health() >= Health::Silent;
         let is_overdue = is_silent || self.receipts.confirmed < self.receipts.before_pause;
@@ -314,8 +317,8 @@ impl Session {
         self.outbox.is_empty() && self.transmitter.is_open() && self.ended_id.is_none()
     }
 
-    /// Returns whether the peer has received everything that was sent up to the first call in this drain (M-11).
-    /// That call asks the peer to confirm, so a flush must follow it.
+    /// Returns whether the peer has received everything that was sent up to the first call in this drain
+    /// (M-11). That call asks the peer to confirm, so a flush must follow it.
     pub(crate) fn poll_confirmed(&mut self) -> bool {
         self.confirm_written();
         let Receipts { confirmed, awaited, .. } = &mut self.receipts;
@@ -337,7 +340,8 @@ impl Session {
         self.outbox.counted() + self.outbox.items_sent() - self.receipts.confirmed
     }
 
-    /// Like [`Session::unconfirmed`], but a predecessor's unconfirmed items count as one, because their number is unknown.
+    /// Like [`Session::unconfirmed`], but a predecessor's unconfirmed items count as one, because their
+    /// number is unknown.
     pub(crate) fn lost_with_link(&self) -> u64 {
         self.unconfirmed().max(u64::from(self.receipts.has_inherited && !self.remote.lacks_extension()))
     }
@@ -351,7 +355,8 @@ impl Session {
         self.receipts.has_carried_message && may_be_in_flight || is_changing_hands
     }
 
-    /// Returns whether the link takes frames, and the peer sends only those that any successor understands (M-28).
+    /// Returns whether the link takes frames, and the peer sends only those that any successor understands
+    /// (M-28).
     pub(crate) fn is_ready_for_hand_off(&self) -> bool {
         self.transmitter.is_open()
             && match self.remote.status() {
@@ -360,7 +365,8 @@ impl Session {
             }
     }
 
-    /// Returns whether an item waits only for the link or for the rate limit. A stalled peer's link may never take it.
+    /// Returns whether an item waits only for the link or for the rate limit. A stalled peer's link may never
+    /// take it.
     pub(crate) fn is_writing(&self) -> bool {
         !self.is_stalled()
             && (self.transmitter.has_unsent() || self.outbox.has_sendable(self.remote.support()))
@@ -376,7 +382,8 @@ impl Session {
         self.outbox.counted() > 0 || self.would_cut_item(credit)
     }
 
-    /// Returns whether a hand-off now would lose an item of which only some pieces have been sent or received.
+    /// Returns whether a hand-off now would lose an item of which only some pieces have been sent or
+    /// received.
     pub(crate) fn would_cut_item(&self, credit: &ReceiveCredit) -> bool {
         // M-29: a peer that lacks the credit to finish its item sends it again to the successor.
         let finishable = credit.outstanding(Account::Pieces).saturating_add(CHUNK_SIZE as u64);
@@ -406,7 +413,8 @@ impl Session {
         }
     }
 
-    /// Passes the status and as many items as possible to the link. `refusing` says that the peer is not in the roster.
+    /// Passes the status and as many items as possible to the link. `refusing` says that the peer is not in
+    /// the roster.
     pub(crate) fn flush(
         &mut self,
         credit: &mut ReceiveCredit,
@@ -450,11 +458,13 @@ impl Session {
         {
             self.outbox.forget_idle_queues();
         }
-        // Sending makes a status due only if it uses up a basic peer's credit, or completes an item before a hand-off.
+        // Sending makes a status due only if it uses up a basic peer's credit, or completes an item before a
+        // hand-off.
         if support == Support::Extended { Ok(()) } else { self.flush_status(credit, refusing, cx, now) }
     }
 
-    /// Returns whether the items that have just arrived leave nothing for a flush: no refusal, and no new credit.
+    /// Returns whether the items that have just arrived leave nothing for a flush: no refusal, and no new
+    /// credit.
     #[inline]
     pub(crate) fn poll_settled(&self, credit: &mut ReceiveCredit) -> bool {
         self.remote.support() == Support::Extended && self.outbox.is_unused() && !credit.poll_update_due()
@@ -471,7 +481,8 @@ impl Session {
         self.transmitter.finish(waiting, cx);
     }
 
-    /// Removes a queued request that has turned out to be too large, if its call `is_awaited`. Returns that call.
+    /// Removes a queued request that has turned out to be too large, if its call `is_awaited`. Returns that
+    /// call.
     pub(crate) fn remove_oversized_request(
         &mut self,
         is_awaited: impl Fn(Token) -> bool,
@@ -663,7 +674,8 @@ impl Session {
         }
     }
 
-    /// Like [`Session::count_received`], for `count` ordered messages with a total of `cost` that go to the inbox.
+    /// Like [`Session::count_received`], for `count` ordered messages with a total of `cost` that go to the
+    /// inbox.
     #[inline]
     pub(crate) fn count_messages(&mut self, count: usize, cost: u64, credit: &mut ReceiveCredit) {
         self.items_received = self.items_received.wrapping_add(count as u64);

@@ -1,8 +1,10 @@
-//! [`Probe`]: asks the peer for a status, to learn what it has received and how long a round trip takes (M-11, M-16).
+//! [`Probe`]: asks the peer for a status, to learn what it has received and how long a round trip takes
+//! (M-11, M-16).
 
 use std::time::{Duration, Instant};
 
-/// The number of round trips that a session measures when it starts. One alone may be inflated by a busy machine.
+/// The number of round trips that a session measures when it starts. One alone may be inflated by a busy
+/// machine.
 const FIRST_SAMPLES: u32 = 3;
 
 #[derive(Debug)]

@@ -61,7 +61,8 @@ impl Remote {
         }
     }
 
-    /// Returns whether the peer is known to lack the flag *extended*. A silent one may only be slow (M-45, M-50).
+    /// Returns whether the peer is known to lack the flag *extended*. A silent one may only be slow (M-45,
+    /// M-50).
     #[inline]
     pub(crate) fn lacks_extension(&self) -> bool {
         matches!(self, Self::Plain | Self::Known(Status { extension: None, .. }))
@@ -69,8 +70,8 @@ impl Remote {
 
     /// Handles a request or reply. Unless a status precedes it, the peer is plain (M-17).
     ///
-    /// There are two exceptions, in which the peer's session has begun on an earlier link. This process may have
-    /// inherited the link (M-28). Or the peer has completed a renewal that this end saw fail.
+    /// There are two exceptions, in which the peer's session has begun on an earlier link. This process may
+    /// have inherited the link (M-28). Or the peer has completed a renewal that this end saw fail.
     #[inline]
     pub(crate) fn handle_marked_item(&mut self) {
         if matches!(self, Self::Silent | Self::Awaited { prior: Prior::Unknown, .. }) {

@@ -1,7 +1,8 @@
 //! [`Watchdog`]: tells a stalled peer from a slow one during a pause (M-58).
 //!
-//! On a slow link, the answer to a ping waits behind the earlier bytes of both directions. The peer therefore makes
-//! *progress* whenever something arrives from it, and whenever its host acknowledges bytes that are ahead of the ping.
+//! On a slow link, the answer to a ping waits behind the earlier bytes of both directions. The peer therefore
+//! makes *progress* whenever something arrives from it, and whenever its host acknowledges bytes that are
+//! ahead of the ping.
 
 use std::time::{Duration, Instant};
 
@@ -66,11 +67,11 @@ impl Watchdog {
         self.progress = None;
     }
 
-    /// Records that the peer owes an answer, and looks for progress. `input` is any number that changes when a part of an
-    /// item arrives.
+    /// Records that the peer owes an answer, and looks for progress. `input` is any number that changes when
+    /// a part of an item arrives.
     ///
-    /// Only the time up to `read_until` counts against the peer, because the answer may be in a socket that the shell has
-    /// not read.
+    /// Only the time up to `read_until` counts against the peer, because the answer may be in a socket that
+    /// the shell has not read.
     pub(super) fn watch(
         &mut self,
         input: u64,
@@ -79,7 +80,8 @@ impl Watchdog {
         read_until: Instant,
         now: Instant,
     ) {
-        // The position stays, because the host of a frozen process acknowledges later bytes until its buffer is full.
+        // The position stays, because the host of a frozen process acknowledges later bytes until its buffer
+        // is full.
         let ping_position = self.progress.as_ref().map_or(output.position(), |last| last.ping_position);
         let ahead = output.unacknowledged_before(ping_position);
         match &mut self.progress {

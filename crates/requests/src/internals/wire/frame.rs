@@ -12,11 +12,12 @@ use crate::mark::{self, MARK_OFFSET};
 /// The largest body of a pack (M-5). Pieces are sent in this size too.
 pub(crate) const CHUNK_SIZE: usize = 64 * 1024;
 
-/// The largest payload that is copied into a pack when it leaves its queue. Above this, a header of its own adds little.
+/// The largest payload that is copied into a pack when it leaves its queue. Above this, a header of its own
+/// adds little.
 pub(crate) const PACKED_PAYLOAD_MAX: usize = 4096;
 
-/// The largest message that shares the buffer of its pack with the others. A larger one is copied when the application takes
-/// it, because it would keep the whole buffer alive.
+/// The largest message that shares the buffer of its pack with the others. A larger one is copied when the
+/// application takes it, because it would keep the whole buffer alive.
 const SHARED_PAYLOAD_MAX: usize = 4096;
 
 /// The size of the length and kind that precede an item in a pack.
@@ -277,7 +278,8 @@ fn payload_len(prefix: [u8; PREFIX_SIZE]) -> usize {
     (u32::from_le_bytes(prefix) & 0x00ff_ffff) as usize
 }
 
-/// Returns the number of items in the body of a pack, if that is well formed and has only messages, and at least one.
+/// Returns the number of items in the body of a pack, if that is well formed and has only messages, and at
+/// least one.
 #[inline]
 pub(crate) fn count_messages(mut pack: &[u8]) -> Option<usize> {
     let mut count = 0;
@@ -304,7 +306,8 @@ pub(crate) fn unpack_message(pack: &mut Bytes) -> Bytes {
     unpack_payload(pack, len)
 }
 
-/// Like [`unpack_message`], but removes only the prefix, and returns the length of the payload that follows it.
+/// Like [`unpack_message`], but removes only the prefix, and returns the length of the payload that follows
+/// it.
 #[inline]
 pub(crate) fn unpack_message_prefix(pack: &mut Bytes) -> usize {
     let prefix = *pack.first_chunk().expect("the pack was checked when it arrived");

@@ -34,7 +34,8 @@ pub enum Class {
     Ordered = 0,
     /// For large payloads. It delays no small item, and is not ordered.
     Bulk = 1,
-    /// For votes and heartbeats of at most 16 KiB. It overtakes the other classes, and is ordered within its own.
+    /// For votes and heartbeats of at most 16 KiB. It overtakes the other classes, and is ordered within its
+    /// own.
     Urgent = 2,
 }
 
@@ -59,8 +60,8 @@ impl Kind {
     }
 }
 
-/// The meaning of an item, and of its `value` (M-7, M-12, M-13). Only a peer with the flag *extended* gets the tags after
-/// `Refusal`.
+/// The meaning of an item, and of its `value` (M-7, M-12, M-13). Only a peer with the flag *extended* gets
+/// the tags after `Refusal`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tag {
     Message,
@@ -76,7 +77,8 @@ pub(crate) enum Tag {
     LastPart,
     /// The value is the reason.
     Refusal,
-    /// This and the next two are requests whose value is the caller's remaining time in milliseconds, or `u32::MAX`.
+    /// This and the next two are requests whose value is the caller's remaining time in milliseconds, or
+    /// `u32::MAX`.
     TimedRequest,
     /// The caller accepts a streamed reply, with a window in bytes.
     StreamRequest,

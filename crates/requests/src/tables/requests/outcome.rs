@@ -68,8 +68,8 @@ pub enum Reply<'a, T> {
 #[expect(clippy::exhaustive_structs, reason = "it only returns the caller's value")]
 pub struct TooMany<T>(pub T);
 
-/// The counters of [`Requests`](crate::tables::Requests). A started request that is in none of the six outcome
-/// counters is outstanding.
+/// The counters of [`Requests`](crate::tables::Requests). A started request that is in none of the six
+/// outcome counters is outstanding.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct RequestStats {

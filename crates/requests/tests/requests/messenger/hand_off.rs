@@ -81,7 +81,8 @@ fn hand_off_drains_every_shard_and_the_peer_notices_nothing() {
     });
 }
 
-/// The hand-off closes a link whose key is retired, and a paused shard must still read the peer's answer to that goodbye.
+/// The hand-off closes a link whose key is retired, and a paused shard must still read the peer's answer to
+/// that goodbye.
 #[test]
 fn hand_off_just_after_a_reload_loses_nothing() {
     // The link is on shard 1 of A, and on shard 0 of B.

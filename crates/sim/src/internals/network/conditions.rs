@@ -28,7 +28,8 @@ pub struct Conditions {
     pub lateness: (usize, usize),
     /// Whether a driver may keep a completion back until its next call.
     pub drivers_pause: bool,
-    /// Whether every driver reads a link when its shard asks for more input, as the system's drivers do. Otherwise that may take a wait.
+    /// Whether every driver reads a link when its shard asks for more input, as the system's drivers do.
+    /// Otherwise that may take a wait.
     pub receives_on_demand: bool,
     /// If not, the end of one direction also ends the other, as it does behind some proxies.
     pub passes_half_close: bool,

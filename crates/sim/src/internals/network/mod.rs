@@ -57,7 +57,8 @@ use crate::Random;
 #[derive(Clone, Debug)]
 pub struct Network(Arc<Mutex<State>>);
 
-/// The clock and the state of all hosts. Tests set faults in the public fields, and read observations from them.
+/// The clock and the state of all hosts. Tests set faults in the public fields, and read observations from
+/// them.
 #[derive(Debug)]
 pub struct State {
     timeline: Timeline,
@@ -331,7 +332,8 @@ impl State {
         tcp.kill(env, *drivers, process, silently);
     }
 
-    /// Simulates acknowledgements on all established connections. Otherwise only those with keepalive have them.
+    /// Simulates acknowledgements on all established connections. Otherwise only those with keepalive have
+    /// them.
     pub fn track_acknowledgements(&mut self) {
         for connection in self.established() {
             for side in 0..2 {

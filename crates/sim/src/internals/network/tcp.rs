@@ -166,7 +166,8 @@ impl Tcp {
         self.connections.iter().filter(|(_, connection)| whole(connection)).map(|(&id, _)| id).collect()
     }
 
-    /// Reports the readiness of `end` to `registration` from now on. Returns the registration that it replaces.
+    /// Reports the readiness of `end` to `registration` from now on. Returns the registration that it
+    /// replaces.
     pub(super) fn register(&mut self, end: EndId, registration: Registration) -> Option<Registration> {
         self.connections.get_mut(&end.connection)?.ends[end.side].registered_as.replace(registration)
     }
@@ -704,7 +705,8 @@ impl Tcp {
         owed.then(|| Duration::from_nanos(now - keepalive.last))
     }
 
-    /// Returns the bytes from `end` that have not entered the peer's receive buffer. Their acknowledgements take no time.
+    /// Returns the bytes from `end` that have not entered the peer's receive buffer. Their acknowledgements
+    /// take no time.
     pub(crate) fn unacknowledged_bytes(&self, end: EndId) -> u64 {
         let Some(connection) = self.connections.get(&end.connection) else { return 0 };
         let pipe = &connection.pipes[end.side];

@@ -6,8 +6,9 @@ use super::CodecError;
 
 /// The types that the replicas of a [`Cluster`](super::Cluster) exchange, and their encoding.
 ///
-/// Use [`Raw`] for bytes, `Cbor` or `Postcard` for serde types, or implement this trait for another format. An
-/// error affects only the payload that caused it. The decoders get bytes from a peer, so they must not panic.
+/// Use [`Raw`] for bytes, `Cbor` or `Postcard` for serde types, or implement this trait for another format.
+/// An error affects only the payload that caused it. The decoders get bytes from a peer, so they must not
+/// panic.
 #[expect(clippy::missing_errors_doc, reason = "each codec defines its own errors")]
 pub trait Codec: 'static {
     /// A one-way message.
@@ -33,8 +34,9 @@ pub trait Codec: 'static {
 
 /// The codec whose messages, requests and replies are [`Bytes`].
 ///
-/// Payloads of up to 4 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for long. The link
-/// reuses the buffers of payloads up to about 1 MiB, so converting one to a `Vec` or a `BytesMut` copies it.
+/// Payloads of up to 4 KiB that arrive together share a buffer of about 64 KiB. Copy one that you keep for
+/// long. The link reuses the buffers of payloads up to about 1 MiB, so converting one to a `Vec` or a
+/// `BytesMut` copies it.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Raw;

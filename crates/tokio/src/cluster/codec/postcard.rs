@@ -19,13 +19,14 @@ use crate::internals::{Decoded, check_round_trip_cached};
 /// The codec for serde types in the compact [postcard](https://docs.rs/postcard) format. Prefer `Cbor`, unless size
 /// or speed matters and the types never change.
 ///
-/// postcard identifies fields and variants by position, so **a payload of another type can decode to a wrong value**.
-/// To stay compatible with running replicas, add variants only at the end and leave existing ones unchanged. A payload
-/// with leftover bytes is delivered, because a field may have been appended to the outermost struct, but it is logged
-/// as a warning. Avoid recursive types: postcard does not limit the depth, so a faulty peer could overflow the stack.
+/// postcard identifies fields and variants by position, so **a payload of another type can decode to a wrong
+/// value**. To stay compatible with running replicas, add variants only at the end and leave existing ones
+/// unchanged. A payload with leftover bytes is delivered, because a field may have been appended to the
+/// outermost struct, but it is logged as a warning. Avoid recursive types: postcard does not limit the depth,
+/// so a faulty peer could overflow the stack.
 ///
-/// A value that its own type would not decode unchanged fails at the sender, by the same check as in `Cbor`. That
-/// applies to a field that `skip_serializing_if` omits, and to tagged, untagged and flattened types.
+/// A value that its own type would not decode unchanged fails at the sender, by the same check as in `Cbor`.
+/// That applies to a field that `skip_serializing_if` omits, and to tagged, untagged and flattened types.
 #[derive(Debug)]
 pub struct Postcard<Message, Request = (), Reply = ()>(PhantomData<(Message, Request, Reply)>);
 

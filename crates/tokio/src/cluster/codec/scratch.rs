@@ -1,7 +1,7 @@
 //! The buffer into which a thread encodes its payloads.
 //!
-//! A serializer does not know its length in advance. A new `Vec` would be reallocated six times on the way to 300 bytes,
-//! which costs as much as the encoding. One copy out of a reused buffer is cheaper.
+//! A serializer does not know its length in advance. A new `Vec` would be reallocated six times on the way to
+//! 300 bytes, which costs as much as the encoding. One copy out of a reused buffer is cheaper.
 
 use std::cell::Cell;
 
@@ -22,7 +22,8 @@ thread_local! {
 /// Passes an empty buffer to `write`, and returns its contents. They retain at most twice their size.
 #[inline]
 pub(super) fn encode<E>(write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<Bytes, E> {
-    // The buffer is taken and not borrowed, because `write` runs the application's code, which may encode too.
+    // The buffer is taken and not borrowed, because `write` runs the application's code, which may encode
+    // too.
     let mut buffer = BUFFER.try_with(Cell::take).unwrap_or_default();
     if buffer.capacity() == 0 {
         buffer.reserve_exact(NEXT_CAPACITY.take());

@@ -5,8 +5,8 @@ use std::fmt::Error;
 
 use serde::ser::{Impossible, Serialize, Serializer};
 
-/// Returns the `u8` that `value` serializes as. A newtype or an option around one does not count, because ciborium cannot read
-/// those from a byte string.
+/// Returns the `u8` that `value` serializes as. A newtype or an option around one does not count, because
+/// ciborium cannot read those from a byte string.
 #[inline]
 pub(super) fn as_byte(value: &impl Serialize) -> Option<u8> {
     value.serialize(ByteProbe).ok()

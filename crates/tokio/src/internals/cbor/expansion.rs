@@ -8,14 +8,16 @@ const TEXT: u8 = 3 << 5;
 const ARRAY: u8 = 4 << 5;
 const TAG: u8 = 6 << 5;
 
-/// The lower five bits of that byte. They hold a number below [`ONE_BYTE`], or say how long the number after them is.
+/// The lower five bits of that byte. They hold a number below [`ONE_BYTE`], or say how long the number after
+/// them is.
 const INFO_BITS: u8 = 0x1f;
 const ONE_BYTE: u8 = 24;
 const EIGHT_BYTES: u8 = 27;
 const INDEFINITE: u8 = 31;
 
-/// Returns `cbor`, which holds any number of values, with each typed array replaced by the list that it stands for. The result
-/// is at most twice as long. Returns `None` if there is no typed array, or if an item is cut off or has a reserved form.
+/// Returns `cbor`, which holds any number of values, with each typed array replaced by the list that it
+/// stands for. The result is at most twice as long. Returns `None` if there is no typed array, or if an item
+/// is cut off or has a reserved form.
 #[cold]
 pub fn expand_typed_arrays(mut cbor: &[u8]) -> Option<Vec<u8>> {
     let mut expanded = Vec::with_capacity(cbor.len());

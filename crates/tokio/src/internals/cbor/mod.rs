@@ -1,15 +1,16 @@
 //! Writes and reads the application's values as CBOR.
 //!
-//! serde presents a `Vec<u8>` as a list of numbers, which ciborium writes and reads one by one. So the sender writes a long list
-//! of `u8` as a *typed array* where it can: tag 64 of [RFC 8746](https://www.rfc-editor.org/rfc/rfc8746), and then a byte string.
-//! When a type asks for a list, ciborium skips the tag and passes it the bytes as that list. Every release can therefore read
-//! typed arrays.
+//! serde presents a `Vec<u8>` as a list of numbers, which ciborium writes and reads one by one. So the sender
+//! writes a long list of `u8` as a *typed array* where it can: tag 64 of [RFC 8746](https://www.rfc-editor.org/rfc/rfc8746), and then a byte string.
+//! When a type asks for a list, ciborium skips the tag and passes it the bytes as that list. Every release
+//! can therefore read typed arrays.
 //!
-//! That fails for a type that lets the data decide what it reads, as an untagged enum does. The sender finds such types by
-//! decoding, once for each shape (see `digest.rs`), and writes their lists as numbers.
+//! That fails for a type that lets the data decide what it reads, as an untagged enum does. The sender finds
+//! such types by decoding, once for each shape (see `digest.rs`), and writes their lists as numbers.
 //!
-//! The sender cannot see the receiver's type, which may have gained an untagged enum. The tag makes serde fail there, where it
-//! might take a bare byte string for text. The receiver then [expands](expand_typed_arrays) the typed arrays, and tries again.
+//! The sender cannot see the receiver's type, which may have gained an untagged enum. The tag makes serde
+//! fail there, where it might take a bare byte string for text. The receiver then
+//! [expands](expand_typed_arrays) the typed arrays, and tries again.
 
 mod byte_probe;
 mod expansion;
@@ -67,8 +68,8 @@ pub fn write<T: Serialize + DeserializeOwned + 'static>(
     choose_form(buffer, start, value, &typed)
 }
 
-/// Checks `value`, whose `typed` form is in `buffer` from `start`. Replaces that form with the plain one if it is incomplete, or
-/// if it does not suit every value of these shapes.
+/// Checks `value`, whose `typed` form is in `buffer` from `start`. Replaces that form with the plain one if
+/// it is incomplete, or if it does not suit every value of these shapes.
 #[inline(never)]
 fn choose_form<T: Serialize + DeserializeOwned + 'static>(
     buffer: &mut Vec<u8>,
@@ -93,7 +94,8 @@ fn choose_form<T: Serialize + DeserializeOwned + 'static>(
     Ok(())
 }
 
-/// Returns the copy of `value` that a receiver would decode. Unlike [`write()`], this always decodes, and compares all contents.
+/// Returns the copy of `value` that a receiver would decode. Unlike [`write()`], this always decodes, and
+/// compares all contents.
 ///
 /// # Errors
 ///
@@ -101,7 +103,8 @@ fn choose_form<T: Serialize + DeserializeOwned + 'static>(
 pub fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> Result<T, CodecError> {
     let typed = TypedArrays::new(value);
     let mut buffer = Vec::new();
-    // A digest takes a typed array as a whole, so it is fast. It differs for a reordered set, which the plain check accepts.
+    // A digest takes a typed array as a whole, so it is fast. It differs for a reordered set, which the plain
+    // check accepts.
     if ciborium::into_writer(&typed, &mut buffer).is_ok()
         && typed.longest() > 0
         && let Some(copy) = read_typed::<T>(&buffer)
@@ -121,7 +124,8 @@ fn encode_plain(value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
     Ok(plain)
 }
 
-/// Decodes the sender's own `payload` with typed arrays. Returns `None` if that fails, or might for other contents.
+/// Decodes the sender's own `payload` with typed arrays. Returns `None` if that fails, or might for other
+/// contents.
 fn read_typed<T: DeserializeOwned>(payload: &[u8]) -> Option<T> {
     let copy: Decoded<T> = read_all(payload).ok()?;
     (!copy.depends_on_content).then_some(copy.value)
@@ -131,7 +135,8 @@ fn read_typed<T: DeserializeOwned>(payload: &[u8]) -> Option<T> {
 ///
 /// The sender's checks use this, so it must not expand typed arrays: replicas up to 0.1.3 do not.
 pub(crate) fn read_all<T: DeserializeOwned>(mut payload: &[u8]) -> Result<T, CodecError> {
-    // A type that only borrows its text or bytes, such as a URL, fails to decode unless they fit in the scratch buffer.
+    // A type that only borrows its text or bytes, such as a URL, fails to decode unless they fit in the
+    // scratch buffer.
     let value = match payload.len() {
         ..=DEFAULT_SCRATCH_LEN => ciborium::from_reader(&mut payload),
         len => ciborium::de::from_reader_with_buffer(&mut payload, &mut vec![0; len]),

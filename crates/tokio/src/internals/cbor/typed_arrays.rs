@@ -9,10 +9,12 @@ use serde::ser::{self, Error, Serialize, Serializer};
 use super::TYPED_ARRAY_TAG;
 use super::byte_probe::as_byte;
 
-/// The length of the shortest typed array. For a shorter list, the allocations would cost more than they save.
+/// The length of the shortest typed array. For a shorter list, the allocations would cost more than they
+/// save.
 const LEN_MIN: usize = 16;
 
-/// Serializes as `value` does, apart from the lists of `u8` that it passes to `collect_seq`, as all of `std`'s collections do.
+/// Serializes as `value` does, apart from the lists of `u8` that it passes to `collect_seq`, as all of
+/// `std`'s collections do.
 ///
 /// Serialization fails if a long list begins with a `u8` and goes on with something else.
 pub(super) struct TypedArrays<'a, T> {
@@ -45,7 +47,8 @@ impl Serialize for ByteString<'_> {
     }
 }
 
-/// Forwards to `inner`, which is a value or a serializer. It wraps each nested one, to see `collect_seq` at any depth.
+/// Forwards to `inner`, which is a value or a serializer. It wraps each nested one, to see `collect_seq` at
+/// any depth.
 struct Wrapper<'a, T> {
     inner: T,
     longest: &'a Cell<usize>,

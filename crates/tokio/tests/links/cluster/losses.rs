@@ -408,7 +408,8 @@ fn reply_that_is_already_in_the_socket_beats_its_timeout() {
                 timed_out("the request expired before it arrived")
             };
 
-            // The requester's runtime is blocked from before the reply is sent until its time limit has passed.
+            // The requester's runtime is blocked from before the reply is sent until its time limit has
+            // passed.
             let written = || b.stats().links[0].sent.written_bytes;
             let before = written();
             let reply = tokio::task::unconstrained(responder.reply(&numbered(1, REPLY_LEN)));

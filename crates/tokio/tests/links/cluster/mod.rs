@@ -618,8 +618,8 @@ fn command_policy_applies_to_packed_requests() {
     });
 }
 
-/// Runs `node` as a peer that knows only `replink-requests`. It echoes requests, and counts the other frames that
-/// have a body.
+/// Runs `node` as a peer that knows only `replink-requests`. It echoes requests, and counts the other frames
+/// that have a body.
 fn spawn_plain_peer(node: Node) -> Arc<AtomicUsize> {
     let (mut shard, unknown) = (into_shards(node, 1).unwrap().remove(0), Arc::new(AtomicUsize::new(0)));
     let (handle, counter) = (shard.handle(), Arc::clone(&unknown));
@@ -812,8 +812,8 @@ mod hand_off {
         });
     }
 
-    /// A hand-off through the node's handle bypasses the cluster, so it stands in for a renewal that only one end
-    /// saw succeed.
+    /// A hand-off through the node's handle bypasses the cluster, so it stands in for a renewal that only one
+    /// end saw succeed.
     #[test]
     fn peer_that_loses_its_session_is_reported_down_and_up() {
         run(|| async {

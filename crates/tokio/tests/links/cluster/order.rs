@@ -6,7 +6,8 @@ use tokio::task::coop::consume_budget;
 use super::losses::fill;
 use super::*;
 
-/// Longer than a blocking `fsync` usually takes. Later items wait this long for a sender that has a place before them.
+/// Longer than a blocking `fsync` usually takes. Later items wait this long for a sender that has a place
+/// before them.
 const LATE: Duration = Duration::from_millis(600);
 
 /// Starts two replicas, and waits until the first knows what the second supports.

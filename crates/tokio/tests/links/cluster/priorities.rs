@@ -147,7 +147,8 @@ fn majority_counts_only_voters_that_agree() {
         let error = tokio::join!(a.request_all(&entry).majority(|peer, _| peer != B), decide).0.unwrap_err();
         assert_eq!((error.agreed, error.voters, error.errors[0].peer()), (1, 3, C));
 
-        // A standby has no vote of its own. With one voter down and one disagreeing, it need not wait for the third.
+        // A standby has no vote of its own. With one voter down and one disagreeing, it need not wait for the
+        // third.
         c.shutdown(Duration::ZERO).await;
         let error = standby.request_all(&entry).majority(|_, _| false).await.unwrap_err();
         assert_eq!((error.agreed, error.errors.len()), (0, 1));

@@ -1,4 +1,5 @@
-//! Tests that a payload's destructor and a log subscriber may call the cluster. A deadlock fails by the watchdog.
+//! Tests that a payload's destructor and a log subscriber may call the cluster. A deadlock fails by the
+//! watchdog.
 
 use replink_tests::warnings::Warnings;
 use tracing::span::{Attributes, Id, Record};

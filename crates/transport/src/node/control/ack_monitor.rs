@@ -31,7 +31,8 @@ impl AckMonitor {
         self.next_check
     }
 
-    /// Returns the links whose host has vanished. It checks when that is due, or as soon as there is a link to watch.
+    /// Returns the links whose host has vanished. It checks when that is due, or as soon as there is a link
+    /// to watch.
     pub(super) fn poll_vanished<S: Socket>(
         &mut self,
         links: &mut LinkTable<S>,

@@ -164,7 +164,8 @@ impl Diagnostics {
         self.events.push_back(Event::Membership(event));
     }
 
-    /// Counts an announcement. A failure is not logged as a warning, because the absent member is reported already.
+    /// Counts an announcement. A failure is not logged as a warning, because the absent member is reported
+    /// already.
     pub(super) fn announced(&self, contact: &Contact, error: Option<&CallError>) {
         self.counters.announcements.count(match error {
             None => "answered",
@@ -256,8 +257,9 @@ impl Diagnostics {
         }
     }
 
-    /// Counts an introduction that this node does not answer (I-1). That is normal until the embedder has read its log,
-    /// so it is no refusal, which would raise an alert. A joiner or a probe reports the failure itself.
+    /// Counts an introduction that this node does not answer (I-1). That is normal until the embedder has
+    /// read its log, so it is no refusal, which would raise an alert. A joiner or a probe reports the
+    /// failure itself.
     fn declined_introduction(&self, address: SocketAddr) {
         self.counters.broken.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(replica = %self.replica, %address, "{}", AcceptFailure::DeclinedIntroduction);
@@ -315,7 +317,8 @@ impl Diagnostics {
             }
             AcceptFailure::Refused(refused) => self.closed_unread(origin, address, refused, now),
             AcceptFailure::Entropy(error) => tracing::error!(%address, "connection closed: {error}"),
-            // The mesh checks a node's links against the present settings, so its handshakes do not end this way.
+            // The mesh checks a node's links against the present settings, so its handshakes do not end this
+            // way.
             outdated @ AcceptFailure::Outdated(_) => {
                 tracing::debug!(%address, "connection closed: {outdated}");
             }
@@ -475,7 +478,8 @@ pub(super) fn is_port_check(error: &StreamError) -> bool {
     }
 }
 
-/// Counts and logs the end of a link of `replica`. Control calls this, or the link's owner if that has settled the reason.
+/// Counts and logs the end of a link of `replica`. Control calls this, or the link's owner if that has
+/// settled the reason.
 pub(in crate::node) fn report_down(
     counters: &Counters,
     replica: ReplicaId,

@@ -1,7 +1,7 @@
 //! [`HandOff`]: control's part in passing the links to another process.
 //!
-//! The thread that called `hand_over` waits at a [`Collector`] until every link has been exported, or it runs out of time. Control
-//! tells that collector what to wait for, and which lanes lose frames:
+//! The thread that called `hand_over` waits at a [`Collector`] until every link has been exported, or it runs
+//! out of time. Control tells that collector what to wait for, and which lanes lose frames:
 //!
 //! ```text
 //!  new                      begin_export                        handle_leftovers,
@@ -27,11 +27,12 @@ use crate::os::driver::Socket;
 use crate::proto::mesh::{MeshSettings, UnfinishedLanes};
 use crate::proto::peer_lane::PeerLane;
 
-/// The longest time that control waits for handshakes that the peer may already consider complete. The caller has waited for
-/// those that had got so far before.
+/// The longest time that control waits for handshakes that the peer may already consider complete. The caller
+/// has waited for those that had got so far before.
 const HANDSHAKE_GRACE_MAX: Duration = Duration::from_millis(500);
 
-/// How often control checks whether the leftovers have finished. No report says that a queue has been written.
+/// How often control checks whether the leftovers have finished. No report says that a queue has been
+/// written.
 const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct HandOff<S> {
@@ -78,7 +79,8 @@ impl<S: Socket> HandOff<S> {
         matches!(self.phase, Phase::AwaitingLeftovers { .. })
     }
 
-    /// Returns whether it is time for [`HandOff::begin_export`], given whether a peer may consider an unfinished handshake complete.
+    /// Returns whether it is time for [`HandOff::begin_export`], given whether a peer may consider an
+    /// unfinished handshake complete.
     pub(super) fn is_export_due(&self, has_handshakes: bool, now: Instant) -> bool {
         matches!(self.phase, Phase::AwaitingHandshakes { deadline } if deadline <= now || !has_handshakes)
     }
@@ -88,8 +90,9 @@ impl<S: Socket> HandOff<S> {
         !self.awaits_handshakes() && self.collector.is_over()
     }
 
-    /// Announces the number of `links` that the shards will export, and the lanes that are `unfinished` so far. The collector
-    /// must know both before any shard exports a link. Control has cancelled the handshakes of `cut_lanes`.
+    /// Announces the number of `links` that the shards will export, and the lanes that are `unfinished` so
+    /// far. The collector must know both before any shard exports a link. Control has cancelled the
+    /// handshakes of `cut_lanes`.
     pub(super) fn begin_export(
         &mut self,
         links: usize,

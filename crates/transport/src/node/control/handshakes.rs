@@ -1,4 +1,5 @@
-//! Connections that are not links: dials, incoming handshakes, rejects that are being sent, and introductions.
+//! Connections that are not links: dials, incoming handshakes, rejects that are being sent, and
+//! introductions.
 //!
 //! The sans-I/O [`exchange`](crate::exchange) types hold the protocol. This module performs the I/O that they
 //! ask for, and returns an [`Outcome`] when one finishes.
@@ -50,7 +51,8 @@ pub(super) enum Outcome<S> {
     Dialed(Authenticated<S>, Connection),
     /// A dial has failed. `address` is the last one tried.
     DialFailed { target: PeerLane, address: Option<SocketAddr>, failure: DialFailure },
-    /// A Hello in the name of `target` offers to continue a link. Call [`Handshakes::answer_renewal`] at once.
+    /// A Hello in the name of `target` offers to continue a link. Call [`Handshakes::answer_renewal`] at
+    /// once.
     RenewalOffered { token: Token, target: PeerLane },
     /// An incoming peer has authenticated. Pass it to [`Handshakes::admit`] or [`Candidate::reject`].
     Verified(Candidate<S>),
@@ -273,7 +275,8 @@ impl<S: Socket> Handshakes<S> {
         Ok(self.advance(token, Handshake { stage, registration, began }, endpoint, driver))
     }
 
-    /// Answers an [`Outcome::RenewalOffered`] with the `newest` link of its lane, unless the `lane` or the gate takes no link.
+    /// Answers an [`Outcome::RenewalOffered`] with the `newest` link of its lane, unless the `lane` or the
+    /// gate takes no link.
     pub(super) fn answer_renewal(
         &mut self,
         token: Token,
@@ -488,7 +491,8 @@ impl<S: Socket> Handshakes<S> {
         self.in_flight.values().any(|(_, handshake)| handshake.stage.may_be_complete_for_peer())
     }
 
-    /// Returns the lanes of those handshakes, in no order. Their peers may have given up an older link, and sent frames on the new one.
+    /// Returns the lanes of those handshakes, in no order. Their peers may have given up an older link, and
+    /// sent frames on the new one.
     ///
     /// Probes and introductions carry no frames, and `settings` have no place for their lane.
     pub(super) fn lanes_complete_for_peer(&self, settings: &MeshSettings) -> impl Iterator<Item = PeerLane> {
@@ -594,7 +598,8 @@ impl<S: Socket> Handshakes<S> {
         None
     }
 
-    /// Parses the request of an introduction. If it is valid, keeps the connection until its reply or its deadline.
+    /// Parses the request of an introduction. If it is valid, keeps the connection until its reply or its
+    /// deadline.
     fn await_reply(&mut self, token: Token, handshake: Handshake<S>) -> Introduction {
         let Stage::Answering(exchange) = &handshake.stage else { unreachable!("only an acceptor answers") };
         let from = *exchange.peer();

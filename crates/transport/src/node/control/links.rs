@@ -118,8 +118,8 @@ impl<S: Socket> LinkTable<S> {
 
     /// Returns whether an authenticated renewal may come up on `target`.
     ///
-    /// An optional one, such as for age, gets only half of the places. The dialer cannot see that links wait here for the embedder, and
-    /// would leave no place for a rotation.
+    /// An optional one, such as for age, gets only half of the places. The dialer cannot see that links wait
+    /// here for the embedder, and would leave no place for a rotation.
     pub(super) fn has_capacity_for_renewal(&self, target: PeerLane, is_optional: bool) -> bool {
         self.order.count(target, true) < if is_optional { QUEUED_LINKS_MAX / 2 } else { QUEUED_LINKS_MAX }
     }
@@ -328,7 +328,8 @@ impl DeliveryOrder {
         self.count(target, authenticated) < QUEUED_LINKS_MAX
     }
 
-    /// Returns the number of links that count against a new one. Only authenticated links count against an `authenticated` one.
+    /// Returns the number of links that count against a new one. Only authenticated links count against an
+    /// `authenticated` one.
     fn count(&self, target: PeerLane, authenticated: bool) -> usize {
         let queue = self.0.get(&target).into_iter().flatten();
         queue.filter(|link| link.authenticated || !authenticated).count()

@@ -67,7 +67,8 @@ pub(super) fn sync_activity<S: Socket>(
     }
 }
 
-/// Keeps the mesh from counting time as silence during which no shard watched a link (C-1). The mesh's timer is `late_by` this much.
+/// Keeps the mesh from counting time as silence during which no shard watched a link (C-1). The mesh's timer
+/// is `late_by` this much.
 pub(super) fn discount_unobserved_silence<S: Socket>(
     mesh: &mut Mesh,
     link: &SharedLink<S>,

@@ -1,7 +1,8 @@
-//! Decides which of control's failures and reminders are reported, so that a flood can neither fill the disk nor hide a real problem.
+//! Decides which of control's failures and reminders are reported, so that a flood can neither fill the disk
+//! nor hide a real problem.
 //!
-//! [`RefusalLimiter`] covers incoming connections, [`Outages`] failed dials, and [`MigrationReminder`] the warning of a node that still
-//! admits peers without a key.
+//! [`RefusalLimiter`] covers incoming connections, [`Outages`] failed dials, and [`MigrationReminder`] the
+//! warning of a node that still admits peers without a key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

@@ -5,9 +5,9 @@ use std::time::Instant;
 use crate::proto::live::drain::ACKNOWLEDGED_CHECK_INTERVAL;
 use crate::proto::mesh::LinkId;
 
-/// The links whose owners have written and read everything. Control tells the mesh of their end only once the peer's host has
-/// acknowledged their frames, because closing the socket earlier could lose those (D-14). No operation completes at that moment, so
-/// control checks them periodically.
+/// The links whose owners have written and read everything. Control tells the mesh of their end only once the
+/// peer's host has acknowledged their frames, because closing the socket earlier could lose those (D-14). No
+/// operation completes at that moment, so control checks them periodically.
 #[derive(Default)]
 pub(super) struct WrittenLinks {
     links: Vec<LinkId>,

@@ -16,8 +16,9 @@ pub(in crate::node) struct ExportedLink<S> {
     pub(in crate::node) shared: Arc<SharedLink<S>>,
     pub(in crate::node) inbound: Inbound,
     pub(in crate::node) outbound: Outbound,
-    /// Whether an older link of its lane has not delivered its frames. This link's connection must then end before the successor reads
-    /// it. The successor still gets the link, so that its embedder sees a `Down` before any later frame.
+    /// Whether an older link of its lane has not delivered its frames. This link's connection must then end
+    /// before the successor reads it. The successor still gets the link, so that its embedder sees a
+    /// `Down` before any later frame.
     pub(in crate::node) follows_gap: bool,
 }
 

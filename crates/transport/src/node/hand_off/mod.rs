@@ -1,7 +1,7 @@
 //! Passes a node's links to another process.
 //!
-//! The shards export their links to the `collector`. `transfer` then sends them over a Unix socket, and `simulated` does the
-//! same in memory.
+//! The shards export their links to the `collector`. `transfer` then sends them over a Unix socket, and
+//! `simulated` does the same in memory.
 
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),

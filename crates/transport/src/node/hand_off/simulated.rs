@@ -71,7 +71,8 @@ enum Stage<S> {
 }
 
 impl<S: Socket> SimulatedExport<S> {
-    /// Lets each `Messenger` of `node` drain for at most `grace`. Returns `None` if the node is already stopping.
+    /// Lets each `Messenger` of `node` drain for at most `grace`. Returns `None` if the node is already
+    /// stopping.
     fn begin(node: &Handle<S>, grace: Duration) -> Option<Self> {
         if node.is_stopped() || node.shared.lifecycle.is_stopping() {
             return None;
@@ -83,7 +84,8 @@ impl<S: Socket> SimulatedExport<S> {
         Some(export)
     }
 
-    /// Starts the next step if the message layers are ready for it. Returns whether every link has been exported.
+    /// Starts the next step if the message layers are ready for it. Returns whether every link has been
+    /// exported.
     pub fn is_complete(&self) -> bool {
         self.advance();
         match &*lock(&self.stage) {
@@ -107,7 +109,8 @@ impl<S: Socket> SimulatedExport<S> {
         }
     }
 
-    /// Takes the links that have been exported. If the message layers are late, the node stops without exporting any.
+    /// Takes the links that have been exported. If the message layers are late, the node stops without
+    /// exporting any.
     fn take_links(&self) -> Collected<S> {
         match &*lock(&self.stage) {
             Stage::Exporting(collector) => return collector.take(),
@@ -119,8 +122,9 @@ impl<S: Socket> SimulatedExport<S> {
 
     /// Serializes each exported link for the process that chose `nonce`, and passes it to `send`.
     ///
-    /// `socket_id` must identify a socket uniquely and identically in both processes. If `send` fails, that link
-    /// is closed. Returns the number of links that live on in the successor, and the errors of the others.
+    /// `socket_id` must identify a socket uniquely and identically in both processes. If `send` fails, that
+    /// link is closed. Returns the number of links that live on in the successor, and the errors of the
+    /// others.
     pub fn give(
         self,
         nonce: &[u8; 32],
@@ -139,8 +143,9 @@ impl<S: Socket> SimulatedExport<S> {
                 send(socket, &Zeroizing::new(parts.concat()))
             });
             match taken {
-                // An older link of this lane has lost frames, so this one must deliver none. The successor gets it
-                // only so that its server sees a `Down`, and resends. `lost` already names the lane.
+                // An older link of this lane has lost frames, so this one must deliver none. The successor
+                // gets it only so that its server sees a `Down`, and resends. `lost`
+                // already names the lane.
                 Ok(()) if follows_gap => socket.shutdown(),
                 Ok(()) => given += 1,
                 Err(error) => {
@@ -201,8 +206,8 @@ impl<S: Socket> SimulatedImport<S> {
         }
     }
 
-    /// Starts the node like [`with_drivers`](crate::node::with_drivers). The links come up when the shards are
-    /// polled.
+    /// Starts the node like [`with_drivers`](crate::node::with_drivers). The links come up when the shards
+    /// are polled.
     ///
     /// # Errors
     ///

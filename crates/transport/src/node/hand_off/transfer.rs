@@ -2,8 +2,8 @@
 //!
 //! [`Handle::hand_over`] and [`Node::take_over`] do this over a Unix socket.
 //!
-//! A *layer* is a `Messenger` or `Cluster` on one of the node's shards. It holds messages that are in no link's queue yet, so
-//! it must write them before the links leave.
+//! A *layer* is a `Messenger` or `Cluster` on one of the node's shards. It holds messages that are in no
+//! link's queue yet, so it must write them before the links leave.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,8 +34,8 @@ use crate::proto::mesh::{MeshSettings, UnfinishedLanes};
 /// File descriptors kept free for the shards while inherited links are received.
 const RESERVED_DESCRIPTORS: usize = 64;
 
-/// The longest wait for the message layers to write what they have accepted after their drain, and again for them to
-/// prepare their links.
+/// The longest wait for the message layers to write what they have accepted after their drain, and again for
+/// them to prepare their links.
 const LAYER_STEP_MAX: Duration = Duration::from_secs(2);
 
 /// The result of [`Handle::hand_over`].
@@ -44,12 +44,12 @@ const LAYER_STEP_MAX: Duration = Duration::from_secs(2);
 pub struct HandedOver {
     /// The number of links that the successor has taken.
     pub links: usize,
-    /// One error for each link that was closed instead, or lane whose new link was, and that may have lost frames. The peers
-    /// reconnect those.
+    /// One error for each link that was closed instead, or lane whose new link was, and that may have lost
+    /// frames. The peers reconnect those.
     pub lost: Vec<HandOffError>,
-    /// The number of messages, requests and replies that a `Messenger` or `Cluster` had accepted, and that may not
-    /// arrive. That includes those in the link to a peer that has fallen silent or is too slow for the drain, which
-    /// arrive if it catches up. A peer that misses any sees a reconnect.
+    /// The number of messages, requests and replies that a `Messenger` or `Cluster` had accepted, and that
+    /// may not arrive. That includes those in the link to a peer that has fallen silent or is too slow
+    /// for the drain, which arrive if it catches up. A peer that misses any sees a reconnect.
     pub undelivered: u64,
 }
 
@@ -123,24 +123,29 @@ impl Handle {
     /// Passes the node's listener and links to the process that calls [`Node::take_over`] at the other
     /// end of `stream`.
     ///
-    /// Apart from the links in [`HandedOver::lost`], the peers notice nothing and no frame is lost. The successor gets all input not yet yielded and all
-    /// frames not yet written. **`stream` must be private, because session keys pass over it.**
+    /// Apart from the links in [`HandedOver::lost`], the peers notice nothing and no frame is lost. The
+    /// successor gets all input not yet yielded and all frames not yet written. **`stream` must be
+    /// private, because session keys pass over it.**
     ///
     /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
-    /// shard emits [`Event::Stopped`](crate::node::Event::Stopped). The embedder must pass on its own state, such
-    /// as its log position, before the successor handles any frame. Links that a reload has retired close with a goodbye instead.
+    /// shard emits [`Event::Stopped`](crate::node::Event::Stopped). The embedder must pass on its own state,
+    /// such as its log position, before the successor handles any frame. Links that a reload has retired
+    /// close with a goodbye instead.
     ///
-    /// An answer that this process can no longer queue is left to the successor: see [`Node::take_over`](crate::Node::take_over).
+    /// An answer that this process can no longer queue is left to the successor: see
+    /// [`Node::take_over`](crate::Node::take_over).
     ///
-    /// Two things cannot move, so this first waits for them, for at most half of the time. If one does not finish, its lane is lost
-    /// ([`HandOffError::Unfinished`]):
+    /// Two things cannot move, so this first waits for them, for at most half of the time. If one does not
+    /// finish, its lane is lost ([`HandOffError::Unfinished`]):
     ///
-    /// - A link that is still draining after a renewal. The successor then sees that lane's link go down without a frame.
-    /// - A handshake that the peer may already consider complete. It gets up to half a second more, as does one that comes so far only
-    ///   afterwards. Other handshakes are cancelled, which loses nothing.
+    /// - A link that is still draining after a renewal. The successor then sees that lane's link go down
+    ///   without a frame.
+    /// - A handshake that the peer may already consider complete. It gets up to half a second more, as does
+    ///   one that comes so far only afterwards. Other handshakes are cancelled, which loses nothing.
     ///
-    /// This does not wait for frames that a renewed link has written to its socket. They outlive the hand-off only for as long as the
-    /// kernel keeps a closed socket, which is a few minutes if the peer reads nothing. The result does not report their loss.
+    /// This does not wait for frames that a renewed link has written to its socket. They outlive the hand-off
+    /// only for as long as the kernel keeps a closed socket, which is a few minutes if the peer reads
+    /// nothing. The result does not report their loss.
     ///
     /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
     /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
@@ -148,11 +153,11 @@ impl Handle {
     /// that case exit the process once the other shards have stopped, because a stuck shard 0 keeps accepting
     /// connections.
     ///
-    /// If shards have a `Messenger`, that half of the time goes to their drain instead, and a handshake gets only the half second. The successor waits
-    /// meanwhile, so its deadline must allow for that.
+    /// If shards have a `Messenger`, that half of the time goes to their drain instead, and a handshake gets
+    /// only the half second. The successor waits meanwhile, so its deadline must allow for that.
     ///
-    /// Afterwards, drop every [`LinkSender`](crate::node::LinkSender) or exit soon. A sender keeps its connection
-    /// open, so the peer would not notice if the successor died.
+    /// Afterwards, drop every [`LinkSender`](crate::node::LinkSender) or exit soon. A sender keeps its
+    /// connection open, so the peer would not notice if the successor died.
     ///
     /// # Errors
     ///
@@ -165,8 +170,8 @@ impl Handle {
         let mut predecessor =
             Predecessor::begin(stream, &initial.endpoint, deadline).map_err(HandOverError::NotBegun)?;
 
-        // The drain gets half of the time, and each of the layers' two further steps at most an eighth. That leaves
-        // a quarter or more for the links, however slow the layers are.
+        // The drain gets half of the time, and each of the layers' two further steps at most an eighth. That
+        // leaves a quarter or more for the links, however slow the layers are.
         let now = Instant::now();
         let time_left = deadline.saturating_duration_since(now);
         let drain_until = now + time_left / 2;
@@ -178,10 +183,12 @@ impl Handle {
             let has_unfinished_link = || self.shared.has_unfinished_link.load(Ordering::Acquire);
             wait_until(drain_until, || !has_unfinished_link() && !has_draining_link(&self.shared));
         }
-        // The layers drain before the listener is sent, so the node keeps running if the successor fails meanwhile.
+        // The layers drain before the listener is sent, so the node keeps running if the successor fails
+        // meanwhile.
         let layers = LayerHandOff::begin(&self.shared, drain_until).ok_or(HandOverError::Stopping)?;
         wait_until(drain_until + step_max, || layers.is_step_over());
-        // Duplicate the listener only now. A copy held while waiting would keep the port open through a shutdown.
+        // Duplicate the listener only now. A copy held while waiting would keep the port open through a
+        // shutdown.
         let listener = self.shared.listener.try_clone().map_err(HandOverError::Listener)?;
         if let Some(listener) = &listener {
             predecessor.listener(listener).map_err(HandOverError::NotBegun)?;
@@ -224,7 +231,8 @@ fn end_and_discard(link: &Link) {
     let _ = io::copy(&mut link.stream(), &mut io::sink());
 }
 
-/// Aborts each of the `expected` links that is still open although its shard has not exported it. Returns an error for each.
+/// Aborts each of the `expected` links that is still open although its shard has not exported it. Returns an
+/// error for each.
 ///
 /// That shard is stuck. The successor's new link to the peer would otherwise wait for the old one to end.
 fn abort_late_links(
@@ -244,7 +252,8 @@ fn abort_late_links(
     lost
 }
 
-/// Sends `links` to the successor with the keys of `endpoint`, and ends the transfer. Adds each link's outcome to `done`.
+/// Sends `links` to the successor with the keys of `endpoint`, and ends the transfer. Adds each link's
+/// outcome to `done`.
 fn send_links<'a>(
     node: &Shared<Link>,
     mut predecessor: Predecessor<'a>,
@@ -264,7 +273,8 @@ fn send_links<'a>(
             }
         };
         match given {
-            // The successor would have refused a dead socket. It reads no link before the transfer has finished.
+            // The successor would have refused a dead socket. It reads no link before the transfer has
+            // finished.
             Ok(()) if follows_gap => end_and_discard(shared.socket()),
             Ok(()) => {
                 done.links += 1;

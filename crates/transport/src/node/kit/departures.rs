@@ -10,7 +10,8 @@ use crate::node::settings::Settings;
 use crate::proto::mesh::{MeshSettings, Role};
 use crate::proto::peer_lane::PeerLane;
 
-/// The members that the roster has lost, but that the mesh still counts. They cannot complete a new handshake.
+/// The members that the roster has lost, but that the mesh still counts. They cannot complete a new
+/// handshake.
 #[derive(Default)]
 pub(in crate::node) struct Departures(BTreeMap<ReplicaId, Departure>);
 
@@ -26,7 +27,8 @@ struct Departure {
 }
 
 impl Departures {
-    /// Starts a departure for each member of `before` that `after` lacks. Ends those of members that are back.
+    /// Starts a departure for each member of `before` that `after` lacks. Ends those of members that are
+    /// back.
     pub(in crate::node) fn reconfigure(
         &mut self,
         before: &Settings,
@@ -65,7 +67,8 @@ impl Departures {
         }
     }
 
-    /// Ends the departures that are out of time, or whose links are all released or down. Returns whether any ended.
+    /// Ends the departures that are out of time, or whose links are all released or down. Returns whether any
+    /// ended.
     pub(in crate::node) fn poll_ended(&mut self, up: impl Iterator<Item = PeerLane>, now: Instant) -> bool {
         let count = self.0.len();
         if count > 0 {

@@ -2,12 +2,13 @@
 //!
 //! A *layer* is the `Messenger` or `Cluster` on one shard. Its *items* are messages, requests and replies.
 //!
-//! Here, a *pause* is how a layer prepares for a hand-off: it finishes the work in flight, and then its shard stops reading.
-//! That has nothing to do with `Handle::pause`, with which a server holds back one lane. A pause goes through numbered
-//! *stages*, each of which stops more of the peers' traffic. `Stage` in `replink-requests` defines them.
+//! Here, a *pause* is how a layer prepares for a hand-off: it finishes the work in flight, and then its shard
+//! stops reading. That has nothing to do with `Handle::pause`, with which a server holds back one lane. A
+//! pause goes through numbered *stages*, each of which stops more of the peers' traffic. `Stage` in
+//! `replink-requests` defines them.
 //!
-//! No method blocks, and only [`LinkQueue::write`] encrypts or writes. The layer can therefore call the others
-//! while its caller holds a lock.
+//! No method blocks, and only [`LinkQueue::write`] encrypts or writes. The layer can therefore call the
+//! others while its caller holds a lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,8 +45,8 @@ pub trait Host: Send + Sync {
     /// Returns the settings of the last accepted reload.
     fn settings(&self) -> HostSettings;
 
-    /// Returns a number that changes whenever [`Host::settings`] may have, and when another shard adopts a link on the
-    /// default lane of this layer's shard.
+    /// Returns a number that changes whenever [`Host::settings`] may have, and when another shard adopts a
+    /// link on the default lane of this layer's shard.
     fn settings_version(&self) -> u64;
 
     // Links.
@@ -56,8 +57,8 @@ pub trait Host: Send + Sync {
     /// Returns whether any link may still accept frames.
     fn has_links(&self) -> bool;
 
-    /// Returns the shard that owns the link to `peer` on `lane`, if that is not this layer's shard. The default suits a
-    /// host with one shard.
+    /// Returns the shard that owns the link to `peer` on `lane`, if that is not this layer's shard. The
+    /// default suits a host with one shard.
     fn other_owner(&self, _peer: ReplicaId, _lane: u16) -> Option<usize> {
         None
     }
@@ -76,21 +77,21 @@ pub trait Host: Send + Sync {
 
     // A hand-off to another process.
 
-    /// Records that this layer is ready to enter the given stage of its pause. Returns whether the layers of all shards
-    /// are. If not, the last of them wakes this one.
+    /// Records that this layer is ready to enter the given stage of its pause. Returns whether the layers of
+    /// all shards are. If not, the last of them wakes this one.
     ///
-    /// A layer that went ahead would keep its peers waiting until the slowest shard had drained. The default suits a
-    /// host with one shard.
+    /// A layer that went ahead would keep its peers waiting until the slowest shard had drained. The default
+    /// suits a host with one shard.
     fn reach_stage(&self, _stage: u8) -> bool {
         true
     }
 
-    /// Makes a hand-off pass on only `links`, and close the other links of this layer's shard. `undelivered` is the
-    /// number of accepted items that the hand-off may lose.
+    /// Makes a hand-off pass on only `links`, and close the other links of this layer's shard. `undelivered`
+    /// is the number of accepted items that the hand-off may lose.
     fn restrict_hand_off(&self, links: Vec<LinkId>, undelivered: u64);
 
-    /// Records that `items` more are undelivered if the hand-off fails to transfer `link`. The default suits a host whose
-    /// transfers never fail.
+    /// Records that `items` more are undelivered if the hand-off fails to transfer `link`. The default suits
+    /// a host whose transfers never fail.
     fn count_in_flight(&self, _link: LinkId, _items: u64) {}
 
     // A shutdown.
@@ -105,7 +106,8 @@ pub trait Host: Send + Sync {
     fn is_stopping(&self) -> bool;
 }
 
-/// The shard beneath a layer whose loop the application runs. Such a layer cannot decide when the shard is polled.
+/// The shard beneath a layer whose loop the application runs. Such a layer cannot decide when the shard is
+/// polled.
 pub trait ShardHost: Send + Sync {
     /// Returns whether the node has taken its links over from another process.
     fn is_successor(&self) -> bool;
@@ -126,8 +128,8 @@ pub trait ShardHost: Send + Sync {
     fn unconfirmed(&self) -> Arc<Unconfirmed>;
 }
 
-/// The number of items that one shard's layer has accepted, and that their peers have not confirmed. A hand-off reads it if
-/// the shard's thread is stuck.
+/// The number of items that one shard's layer has accepted, and that their peers have not confirmed. A
+/// hand-off reads it if the shard's thread is stuck.
 ///
 /// Only that thread writes it, so it needs no atomic addition. It has cache lines of its own.
 #[derive(Default, Debug)]
@@ -154,7 +156,8 @@ impl Unconfirmed {
     }
 }
 
-/// What a hand-off asks of the layers. It starts a step when all have finished the one before, or time has run out.
+/// What a hand-off asks of the layers. It starts a step when all have finished the one before, or time has
+/// run out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_enums, reason = "a layer must handle every step")]
 pub enum HandOffStep {
@@ -172,7 +175,8 @@ pub struct HostSettings {
     pub members: Vec<(ReplicaId, Role)>,
     /// The members that only a peer's roster has. They exchange items, but are in no broadcast or quorum.
     pub learned: Vec<ReplicaId>,
-    /// The voters of the committed roster, if the embedder has set one. A quorum needs a majority of these too.
+    /// The voters of the committed roster, if the embedder has set one. A quorum needs a majority of these
+    /// too.
     pub committed_voters: Vec<ReplicaId>,
     /// The largest body that a new link carries.
     pub payload_max: usize,
@@ -205,18 +209,21 @@ pub trait LinkQueue: Send + Sync {
         0
     }
 
-    /// Returns the pool for the bodies that the layer builds. The link frees its buffers when they are no longer used.
+    /// Returns the pool for the bodies that the layer builds. The link frees its buffers when they are no
+    /// longer used.
     fn pool(&self) -> BufferPool {
         BufferPool::default()
     }
 
     /// Adds a frame. It is written after the next [`LinkQueue::write`] or [`LinkQueue::request_write`].
     ///
-    /// This never drops `body`, whose destructor may be the application's. It takes it, or leaves it to the caller.
+    /// This never drops `body`, whose destructor may be the application's. It takes it, or leaves it to the
+    /// caller.
     ///
     /// # Errors
     ///
-    /// Returns why the link refuses the frame, and leaves `body` unchanged. After backpressure, the link's shard emits `Drained`.
+    /// Returns why the link refuses the frame, and leaves `body` unchanged. After backpressure, the link's
+    /// shard emits `Drained`.
     fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause>;
 
     /// Like [`LinkQueue::append`], with a copy of `body`. A small one then needs no allocation.

@@ -20,13 +20,14 @@ use crate::os::driver::{Socket, Token};
 /// The most authenticated incoming introductions at a time (I-3).
 const INCOMING_MAX: usize = 16;
 
-/// With pair secrets, the most incoming introductions from one replica. A removed replica that used up [`INCOMING_MAX`] would
-/// keep the members from finding each other.
+/// With pair secrets, the most incoming introductions from one replica. A removed replica that used up
+/// [`INCOMING_MAX`] would keep the members from finding each other.
 const INCOMING_PER_REPLICA_MAX: usize = 4;
 
 /// Feeds the membership [`Tracker`] with what arrives under an accepted key, and carries out its actions.
 ///
-/// Control owns the connections and the events, so the actions that need them become [`IntroductionCommand`]s.
+/// Control owns the connections and the events, so the actions that need them become
+/// [`IntroductionCommand`]s.
 ///
 /// Input is ignored while the settings have no membership. After `set_nodes` has ended the introductions,
 /// those in flight therefore time out.

@@ -8,7 +8,8 @@ use crate::proto::mesh::MeshSettings;
 
 /// Links that wait for the embedder's first `follow_log`, which may add their peers (I-11).
 ///
-/// They are neither read nor written, so an embedder that has removed a peer from its file gets no frame from it.
+/// They are neither read nor written, so an embedder that has removed a peer from its file gets no frame from
+/// it.
 pub(in crate::node) struct ParkedLinks<S: Socket> {
     links: Vec<OpenLink<S>>,
     /// When the peers will have given up on the silent links.

@@ -8,8 +8,8 @@ use super::Lane;
 
 /// Measures how long a frame has been ready without the embedder taking any from the lane.
 ///
-/// A renewal can leave two links with a ready frame. Taking one from either starts the time again. Times are nanoseconds since the node's
-/// epoch.
+/// A renewal can leave two links with a ready frame. Taking one from either starts the time again. Times are
+/// nanoseconds since the node's epoch.
 #[derive(Default)]
 pub(in crate::node) struct FrameWait {
     /// The number of [`ReadyFrame`]s.

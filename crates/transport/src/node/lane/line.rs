@@ -1,7 +1,8 @@
 //! [`Line`]: the sends that wait on one lane, in order of arrival.
 //!
-//! Only the first send watches the lane's link, and it wakes the next when it leaves. So no event wakes more than one task of a lane. That
-//! matters on compio, where a thread that wakes many tasks of another thread waits for that thread.
+//! Only the first send watches the lane's link, and it wakes the next when it leaves. So no event wakes more
+//! than one task of a lane. That matters on compio, where a thread that wakes many tasks of another thread
+//! waits for that thread.
 
 use std::collections::VecDeque;
 use std::sync::PoisonError;
@@ -80,7 +81,8 @@ impl Line {
         }
     }
 
-    /// Moves the replies that the lane's new link cannot carry to the front, where they fail one after the other.
+    /// Moves the replies that the lane's new link cannot carry to the front, where they fail one after the
+    /// other.
     pub(in crate::node) fn handle_new_link(&self, carries_reply_to: impl Fn(LinkId) -> bool) {
         let mut state = self.state();
         // The sort is stable, so all other sends keep their order.
@@ -94,7 +96,8 @@ impl Line {
 }
 
 impl State {
-    /// A send is usually polled when it has just joined, or has become the first. So the search starts at both ends.
+    /// A send is usually polled when it has just joined, or has become the first. So the search starts at
+    /// both ends.
     fn index_of(&self, ticket: Ticket) -> usize {
         if self.sends.back().is_some_and(|last| last.ticket == ticket) {
             return self.sends.len() - 1;

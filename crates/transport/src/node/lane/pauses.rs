@@ -1,6 +1,7 @@
 //! [`Pauses`]: whether a lane may deliver frames.
 //!
-//! Control does not know of pauses. It sees only a frame that waits for the embedder (C-2), so a pause extends no time limit.
+//! Control does not know of pauses. It sees only a frame that waits for the embedder (C-2), so a pause
+//! extends no time limit.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,8 @@ type Resume = Box<dyn FnOnce() + Send>;
 #[derive(Default)]
 pub(in crate::node) struct Pauses {
     count: AtomicUsize,
-    /// Set while a link has stopped for a pause. The links of a lane deliver one after the other (C-3), so a later one replaces it.
+    /// Set while a link has stopped for a pause. The links of a lane deliver one after the other (C-3), so a
+    /// later one replaces it.
     resume: Mutex<Option<Resume>>,
 }
 
@@ -40,7 +42,8 @@ impl Pauses {
 
     /// Returns whether the lane is still paused. If so, the thread that ends the pause calls `resume`.
     pub(in crate::node) fn wait(&self, resume: impl FnOnce() + Send + 'static) -> bool {
-        // The last pause takes this lock after its decrement. So either it finds `resume`, or this finds no pause.
+        // The last pause takes this lock after its decrement. So either it finds `resume`, or this finds no
+        // pause.
         let mut waiting = self.lock();
         let is_paused = self.is_paused();
         if is_paused {

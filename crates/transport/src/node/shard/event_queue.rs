@@ -13,11 +13,13 @@ const DIAGNOSTICS_MAX: usize = 256;
 
 /// A queue that stays bounded while the embedder takes nothing from it.
 ///
-/// It never drops an event of a link. Those are bounded because a lane has a limited number of links whose final event is untaken.
+/// It never drops an event of a link. Those are bounded because a lane has a limited number of links whose
+/// final event is untaken.
 #[derive(Default)]
 pub(super) struct EventQueue(VecDeque<Event<'static>>);
 
-/// The kinds of event that other hosts can cause without end. Each has its own limit, so that a flood of one hides no other.
+/// The kinds of event that other hosts can cause without end. Each has its own limit, so that a flood of one
+/// hides no other.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Diagnostic {
     Rejected,
@@ -57,7 +59,8 @@ impl EventQueue {
         self.0.pop_front()
     }
 
-    /// Appends `event`. At the limit of its kind, it displaces the oldest one, because the newest describes the present.
+    /// Appends `event`. At the limit of its kind, it displaces the oldest one, because the newest describes
+    /// the present.
     pub(super) fn push(&mut self, event: Event<'static>) {
         if let Some(kind) = Diagnostic::of(&event) {
             let mut same_kind = (0..self.0.len()).filter(|&at| Diagnostic::of(&self.0[at]) == Some(kind));
@@ -68,7 +71,8 @@ impl EventQueue {
         self.0.push_back(event);
     }
 
-    /// Appends [`Event::Drained`], unless one for `link` still waits. That one also reaches the embedder after the latest refusal.
+    /// Appends [`Event::Drained`], unless one for `link` still waits. That one also reaches the embedder
+    /// after the latest refusal.
     pub(super) fn push_drained(&mut self, link: LinkId, PeerLane { peer, lane }: PeerLane) {
         if !self.0.iter().any(|event| matches!(*event, Event::Drained { link: other, .. } if other == link)) {
             self.0.push_back(Event::Drained { link, peer, lane });

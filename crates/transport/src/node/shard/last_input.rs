@@ -1,7 +1,8 @@
 //! A shard's last look at a link that the mesh has ended while the shard was busy.
 //!
-//! Such a link has an [open reason](SharedLink::open_reason), which depends on its input (D-14). The shard reads that input before it
-//! drops the link or emits its `Down`, whichever comes first. It delivers no frame meanwhile, and never waits.
+//! Such a link has an [open reason](SharedLink::open_reason), which depends on its input (D-14). The shard
+//! reads that input before it drops the link or emits its `Down`, whichever comes first. It delivers no frame
+//! meanwhile, and never waits.
 
 use super::Shard;
 use crate::node::control::report_down;
@@ -41,7 +42,8 @@ impl<D: Driver> Shard<D> {
         report_down(&self.shared.counters, self.shared.replica, link.peer(), link.address, reason);
     }
 
-    /// Decodes a link up to its next frame for the embedder, or to the end of what has arrived. Returns whether it got that far.
+    /// Decodes a link up to its next frame for the embedder, or to the end of what has arrived. Returns
+    /// whether it got that far.
     fn read_last_input(&mut self, link: &SharedLink<D::Socket>) -> bool {
         self.needs_poll = true; // These polls may consume a wake-up, or find work for other links.
         let mut quiet_polls = 0;

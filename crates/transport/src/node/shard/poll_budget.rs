@@ -1,48 +1,54 @@
 //! [`PollBudget`]: divides a shard's time between the embedder's frames and the shard's own work.
 //!
-//! A poll delivers frames for one *slice*. An embedder that polls again at once loses nothing by that. One that polls once in each
-//! tick would use only a slice of that tick, and fall behind. So an *absence*, the time for which the embedder leaves frames waiting, earns
-//! its next poll more slices. The shard does its own work between them.
+//! A poll delivers frames for one *slice*. An embedder that polls again at once loses nothing by that. One
+//! that polls once in each tick would use only a slice of that tick, and fall behind. So an *absence*, the
+//! time for which the embedder leaves frames waiting, earns its next poll more slices. The shard does its own
+//! work between them.
 //!
-//! This is the one place where the node guesses what its server does. [`Events::next`](super::Events::next) has the whole rule as a table.
+//! This is the one place where the node guesses what its server does. [`Events::next`](super::Events::next)
+//! has the whole rule as a table.
 
 use std::time::{Duration, Instant};
 
-/// How long the embedder may work on frames while handshakes, timers and commands wait. A limit on receives is not enough, because
-/// one holds hundreds of small frames.
+/// How long the embedder may work on frames while handshakes, timers and commands wait. A limit on receives
+/// is not enough, because one holds hundreds of small frames.
 const SLICE: Duration = Duration::from_millis(20);
 
-/// A poll may last this many times as long as the embedder stayed away, so that about nine tenths of its time can go to frames.
+/// A poll may last this many times as long as the embedder stayed away, so that about nine tenths of its time
+/// can go to frames.
 const CATCH_UP_FACTOR: u32 = 10;
 
 /// The longest that any poll delivers frames. An overloaded embedder must still get to its own timers.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
-/// The longest absence that the manual allows. If an absence is shorter than the usual one by more than this, the usual one was a stall.
+/// The longest absence that the manual allows. If an absence is shorter than the usual one by more than this,
+/// the usual one was a stall.
 const ABSENCE_MAX: Duration = Duration::from_millis(600);
 
 /// The most frames between two readings of the clock.
 const STRIDE_MAX: u8 = 16;
 
-/// Reads the clock before the second frame of a slice, and then at growing intervals. So a poll with one frame never reads
-/// it, a fast stream rarely does, and a slow embedder is noticed at once.
+/// Reads the clock before the second frame of a slice, and then at growing intervals. So a poll with one
+/// frame never reads it, a fast stream rarely does, and a slow embedder is noticed at once.
 pub(super) struct PollBudget {
     /// The frames that may be delivered before the next reading.
     unchecked: u8,
     stride: u8,
     state: PollState,
-    /// Since when the embedder is behind, or the shard has not read ahead if that is later. `None` while the embedder keeps up.
+    /// Since when the embedder is behind, or the shard has not read ahead if that is later. `None` while the
+    /// embedder keeps up.
     unattended_since: Option<Instant>,
     growth: Growth,
 }
 
 /// How long the polls of the present backlog may last.
 ///
-/// An absence need not be a pause. An embedder that stores the frames of a poll afterwards stays away longer after a longer poll, and
-/// would earn ever longer ones. So the polls grow step by step, and start again from one slice whenever the absence has grown with them.
+/// An absence need not be a pause. An embedder that stores the frames of a poll afterwards stays away longer
+/// after a longer poll, and would earn ever longer ones. So the polls grow step by step, and start again from
+/// one slice whenever the absence has grown with them.
 ///
-/// A single stall looks the same, so nothing that an absence has shown may last. A smaller step back would not do: only a poll of one slice
-/// corrects a `usual_absence` that was itself a short stall.
+/// A single stall looks the same, so nothing that an absence has shown may last. A smaller step back would
+/// not do: only a poll of one slice corrects a `usual_absence` that was itself a short stall.
 struct Growth {
     /// The most that an absence can earn now.
     limit: Duration,
@@ -102,7 +108,8 @@ impl PollBudget {
         }
     }
 
-    /// Starts the poll that follows the one at `polled_at`. It calls `clock` only if that one ran out of time.
+    /// Starts the poll that follows the one at `polled_at`. It calls `clock` only if that one ran out of
+    /// time.
     #[inline]
     pub(super) fn begin_poll(&mut self, polled_at: Instant, clock: impl FnOnce() -> Instant) {
         self.begin_slice();
@@ -120,7 +127,8 @@ impl PollBudget {
         };
     }
 
-    /// Records that the embedder has asked for its next poll. It calls `clock` only if the last one ran out of time.
+    /// Records that the embedder has asked for its next poll. It calls `clock` only if the last one ran out
+    /// of time.
     #[inline]
     pub(super) fn end_absence(&mut self, clock: impl FnOnce() -> Instant) {
         if let PollState::OutOfTime { at } = self.state {
@@ -140,7 +148,8 @@ impl PollBudget {
         self.stride = 1;
     }
 
-    /// Returns whether another frame fits into the slice, and counts it if so. `elapsed` returns the time since the last wait.
+    /// Returns whether another frame fits into the slice, and counts it if so. `elapsed` returns the time
+    /// since the last wait.
     #[inline]
     pub(super) fn take_frame(&mut self, elapsed: impl FnOnce() -> Duration) -> bool {
         if self.unchecked == 0 && !self.renew(elapsed) {
@@ -169,9 +178,11 @@ impl PollBudget {
         goes_on
     }
 
-    /// Records that the shard has found no further event. Returns whether the poll goes on with another slice.
+    /// Records that the shard has found no further event. Returns whether the poll goes on with another
+    /// slice.
     ///
-    /// A poll that catches up ends only after a slice without frames, because the driver may need a wait to find more input.
+    /// A poll that catches up ends only after a slice without frames, because the driver may need a wait to
+    /// find more input.
     #[inline]
     pub(super) fn handle_no_event(&mut self, clock: impl FnOnce() -> Instant) -> bool {
         match self.state {
@@ -201,8 +212,8 @@ impl PollBudget {
         has_time
     }
 
-    /// Returns true once in each slice of time while the embedder is behind. Its calls then do not reach every link, so the shard must
-    /// read ahead.
+    /// Returns true once in each slice of time while the embedder is behind. Its calls then do not reach
+    /// every link, so the shard must read ahead.
     #[inline]
     pub(super) fn take_read_ahead(&mut self, now: Instant) -> bool {
         let is_due = self.unattended_since.is_some_and(|since| since + SLICE <= now);
@@ -228,8 +239,8 @@ mod tests {
         assert_eq!(frames, [1, 5, 21]);
     }
 
-    /// Returns the slices of eight polls under a backlog. After a poll of so many slices, the embedder stays away for `absence`, and then
-    /// waits for its runtime. All times are in milliseconds.
+    /// Returns the slices of eight polls under a backlog. After a poll of so many slices, the embedder stays
+    /// away for `absence`, and then waits for its runtime. All times are in milliseconds.
     fn slices_of_polls(mut absence: impl FnMut(u32) -> u32, runtime_wait: u32) -> [u32; 8] {
         let (mut budget, mut now) = (PollBudget::new(), Instant::now());
         std::array::from_fn(|_| {

@@ -1,4 +1,5 @@
-//! [`ClosingLinks`]: the links that accept no more frames and have not finished, for the statistics and a hand-off.
+//! [`ClosingLinks`]: the links that accept no more frames and have not finished, for the statistics and a
+//! hand-off.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

@@ -27,7 +27,8 @@ impl<S: Socket> Flusher<S> {
         }
     }
 
-    /// Makes the replacement of `link` owe the `Drained` that `link` owes. Call it once the embedder has taken `Renewed`.
+    /// Makes the replacement of `link` owe the `Drained` that `link` owes. Call it once the embedder has
+    /// taken `Renewed`.
     pub(in crate::node) fn handle_renewed(&self, link: &SharedLink<S>) {
         if link.room.handle_renewed() {
             self.pass_on_drained(link);

@@ -1,7 +1,8 @@
 //! [`SendSlices`]: makes a task that keeps calling `Handle::queue_async` give up its thread.
 //!
-//! If another thread keeps the send queue empty, such a task never has to wait. So each thread may send for one *slice* of time, and its next call yields.
-//! Each node stores a slice for each thread. A thread-local slice would not do, because a simulation gives each node a virtual clock.
+//! If another thread keeps the send queue empty, such a task never has to wait. So each thread may send for
+//! one *slice* of time, and its next call yields. Each node stores a slice for each thread. A thread-local
+//! slice would not do, because a simulation gives each node a virtual clock.
 
 use std::future::poll_fn;
 use std::mem;
@@ -17,8 +18,9 @@ const STRIDE_MAX: u32 = 16;
 
 /// The yields that a thread leaves out after one was dropped.
 ///
-/// Suppose that a loop has `queue_async` in a `select`. If the call yields while another branch is ready, the `select` drops the call, and its frame is not
-/// queued. In a loop with a steady rhythm, the next slice would end at the same sender's call again, so that sender would never queue a frame.
+/// Suppose that a loop has `queue_async` in a `select`. If the call yields while another branch is ready, the
+/// `select` drops the call, and its frame is not queued. In a loop with a steady rhythm, the next slice would
+/// end at the same sender's call again, so that sender would never queue a frame.
 const SKIPPED_YIELDS: u32 = 16;
 
 /// Further threads share the slices of earlier ones. Their yields are then less regular.
@@ -57,8 +59,8 @@ impl SendSlices {
         Self((0..THREADS_MAX).map(|_| Slice::default()).collect())
     }
 
-    /// Counts a call, and returns whether it must yield. It reads `clock`, in nanoseconds, at growing intervals. So a fast stream rarely
-    /// pays for that, and a slow one is noticed at once.
+    /// Counts a call, and returns whether it must yield. It reads `clock`, in nanoseconds, at growing
+    /// intervals. So a fast stream rarely pays for that, and a slow one is noticed at once.
     #[inline]
     pub(in crate::node) fn is_over(&self, clock: impl FnOnce() -> u64) -> bool {
         let slice = self.of_this_thread();

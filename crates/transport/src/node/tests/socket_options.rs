@@ -13,7 +13,8 @@ use crate::config::{Config, DriverChoice};
 use crate::node::{Node, NodeOptions, ReloadError, Shard};
 use crate::os::driver::{Completion, Driver, SystemDriver, Token};
 
-/// The low-water mark, and the sizes of the send and receive buffers. All are below the kernel's default limits.
+/// The low-water mark, and the sizes of the send and receive buffers. All are below the kernel's default
+/// limits.
 type Sizes = [u32; 3];
 
 const FIRST: Sizes = [30_000, 50_000, 70_000];
@@ -93,7 +94,8 @@ fn drivers_set_the_options_before_a_connection_exists() {
     }
 }
 
-/// A connection copies the listener's options when it enters the backlog, which may be before the node exists.
+/// A connection copies the listener's options when it enters the backlog, which may be before the node
+/// exists.
 #[cfg(feature = "blocking")]
 #[test]
 fn a_connection_from_before_the_start_gets_every_option() {

@@ -268,8 +268,8 @@ pub trait Socket: GatherWrite + Send + Sync + 'static {
     /// silent.
     fn unacknowledged_for(&self) -> Option<Duration>;
 
-    /// Returns the written bytes that the peer's host has not acknowledged, or 0 if the system cannot tell, which is the
-    /// default. A hand-off uses this to tell a slow peer from a stalled one.
+    /// Returns the written bytes that the peer's host has not acknowledged, or 0 if the system cannot tell,
+    /// which is the default. A hand-off uses this to tell a slow peer from a stalled one.
     fn unacknowledged_bytes(&self) -> u64 {
         0
     }

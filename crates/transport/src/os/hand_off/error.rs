@@ -76,8 +76,9 @@ pub enum HandOffError {
     /// The link's shard was not polled in time to release it. The link is closed and the transfer continues.
     #[error("the link's shard was busy for too long")]
     Late,
-    /// A link that was closing, as after a key rotation, did not deliver its backlog in time, and its replacement is closed. Or the
-    /// handshake of a new link did not finish in time, although the peer may have begun to send on it. The transfer continues.
+    /// A link that was closing, as after a key rotation, did not deliver its backlog in time, and its
+    /// replacement is closed. Or the handshake of a new link did not finish in time, although the peer
+    /// may have begun to send on it. The transfer continues.
     #[error(
         "a closing link or a handshake with replica {peer} on lane {lane} did not finish in time, so frames may be lost"
     )]

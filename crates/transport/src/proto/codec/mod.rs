@@ -1,8 +1,8 @@
 //! The sans-I/O codecs of an established link.
 //!
-//! A handshake yields an [`Authenticated`](crate::handshake::Authenticated) session, whose two halves are the only
-//! way to create the codecs. [`Inbound`] decodes bytes into frames, and [`Outbound`] queues frames and yields
-//! the bytes to write.
+//! A handshake yields an [`Authenticated`](crate::handshake::Authenticated) session, whose two halves are the
+//! only way to create the codecs. [`Inbound`] decodes bytes into frames, and [`Outbound`] queues frames and
+//! yields the bytes to write.
 
 pub(crate) mod inbound;
 pub(crate) mod outbound;

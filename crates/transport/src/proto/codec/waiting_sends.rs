@@ -9,8 +9,9 @@ use super::{Outbound, SendCause};
 
 /// Reserves room in a send queue for each waiting send.
 ///
-/// A frame may be queued only if it leaves room for all sends that began to wait before it. So a task that streams cannot
-/// starve another. A send that is no longer polled keeps its own room, but later ones pass it while there is more.
+/// A frame may be queued only if it leaves room for all sends that began to wait before it. So a task that
+/// streams cannot starve another. A send that is no longer polled keeps its own room, but later ones pass it
+/// while there is more.
 #[derive(Debug, Default)]
 pub struct WaitingSends {
     /// Sorted by `place`.
@@ -38,7 +39,8 @@ impl WaitingSends {
         self.sends.is_empty()
     }
 
-    /// Checks whether `outbound` can take a frame from the send at `place`, or from a new one if that is `None`.
+    /// Checks whether `outbound` can take a frame from the send at `place`, or from a new one if that is
+    /// `None`.
     ///
     /// # Errors
     ///
@@ -61,7 +63,8 @@ impl WaitingSends {
         }
     }
 
-    /// Makes the send of a frame with this `header` wait, and returns its place. It keeps the `place` that it has.
+    /// Makes the send of a frame with this `header` wait, and returns its place. It keeps the `place` that it
+    /// has.
     pub fn wait(&mut self, place: Option<Place>, header: &GenericHeader, waker: &Waker) -> Place {
         if let Some(index) = place.and_then(|place| self.index_of(place)) {
             self.sends[index].waker = Some(waker.clone());

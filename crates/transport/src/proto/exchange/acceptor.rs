@@ -28,8 +28,8 @@ pub struct Accepting<L> {
     /// The shared key choice for version 1 dialers (K-2). `key_index` is the key used in this handshake.
     keys: Option<Arc<VersionOneKeys>>,
     key_index: usize,
-    /// Set while this node is migrating (H-12): the identity and roster with which it accepts a Hello without
-    /// a key.
+    /// Set while this node is migrating (H-12): the identity and roster with which it accepts a Hello
+    /// without a key.
     migrating: Option<(Local, Roster)>,
     /// What the Hello asks for, once this end has answered it.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes and endpoints record failures"))]
@@ -111,8 +111,8 @@ impl<L> Accepting<L> {
         Self::begin(link, endpoint, binding, deadline)
     }
 
-    /// Like [`Accepting::new`], for a connection that a [`Gate`](crate::gate::Gate) has admitted to `slot`. The
-    /// whole handshake must finish by the slot's deadline.
+    /// Like [`Accepting::new`], for a connection that a [`Gate`](crate::gate::Gate) has admitted to `slot`.
+    /// The whole handshake must finish by the slot's deadline.
     pub fn admitted(link: L, endpoint: &Endpoint, binding: ChannelBinding, slot: &Slot) -> Self {
         #[cfg(feature = "config")]
         if let Some(gate) = endpoint.gate() {
@@ -171,7 +171,8 @@ impl<L> Accepting<L> {
         };
     }
 
-    /// Returns the replica and the lane that the Hello claims, if it awaits its answer and offers to continue a link.
+    /// Returns the replica and the lane that the Hello claims, if it awaits its answer and offers to continue
+    /// a link.
     #[cfg(feature = "node")]
     pub(crate) fn renewal_target(&self) -> Option<(ReplicaId, u16)> {
         let State::AwaitingAnswer { incoming, .. } = &self.state else { return None };
@@ -209,7 +210,8 @@ impl<L> Accepting<L> {
         self.claim.map(|claim| (claim.replica, claim.lane))
     }
 
-    /// If the connection has stalled or ended after its Hello, returns whose it claims to be, and how far it got.
+    /// If the connection has stalled or ended after its Hello, returns whose it claims to be, and how far it
+    /// got.
     #[cfg(feature = "node")]
     pub(crate) fn unfinished(&self) -> Option<super::Unfinished> {
         let State::Done(Accepted::Failed(failure)) = &self.state else { return None };
@@ -226,8 +228,8 @@ impl<L> Accepting<L> {
         self.take_state().abort(Cause::TimedOut)
     }
 
-    /// Like [`Accepting::finish`], but refuses a peer that the `present` endpoint no longer accepts. Use it if the
-    /// configuration may have been reloaded since the exchange began ([C-4](crate::protocol#c-4)).
+    /// Like [`Accepting::finish`], but refuses a peer that the `present` endpoint no longer accepts. Use it
+    /// if the configuration may have been reloaded since the exchange began ([C-4](crate::protocol#c-4)).
     pub fn finish_under(self, present: &Endpoint, now: Instant) -> Accepted<L> {
         let deadline = self.deadline;
         match self.finish() {
@@ -321,7 +323,8 @@ impl<L> Accepting<L> {
                 // H-9: the dialer already counts the link as up, so it gets a late reject.
                 self.reject(rejected, now)
             }
-            // I-1: this end has not opted in to introductions, which says nothing about the settings of its links.
+            // I-1: this end has not opted in to introductions, which says nothing about the settings of its
+            // links.
             Err(AcceptFailed::RejectedByPeer { reject, .. })
                 if reject.status == Status::POLICY_MISMATCH && declined.contains(Flags::INTRODUCTION) =>
             {

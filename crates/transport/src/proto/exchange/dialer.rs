@@ -131,9 +131,10 @@ impl<L> Dialing<L> {
     /// Starts a handshake on an existing connection. The first failure ends the attempt, since it cannot
     /// reconnect.
     ///
-    /// `endpoint` and its clones remember a refusal after which [`Dialing::new`] would have reconnected. The next call for the
-    /// same peer and lane, and only that one, then offers the next key ([K-2](crate::protocol#k-2)), no key during a migration
-    /// ([H-12](crate::protocol#h-12)), or sealing inside TLS ([S-6](crate::protocol#s-6)).
+    /// `endpoint` and its clones remember a refusal after which [`Dialing::new`] would have reconnected. The
+    /// next call for the same peer and lane, and only that one, then offers the next key
+    /// ([K-2](crate::protocol#k-2)), no key during a migration ([H-12](crate::protocol#h-12)), or sealing
+    /// inside TLS ([S-6](crate::protocol#s-6)).
     pub fn on(
         link: L,
         endpoint: &Endpoint,
@@ -296,7 +297,8 @@ impl<L> Dialing<L> {
             Status::POLICY_MISMATCH if is_proved_by(reject, self.target.peer) => {
                 self.withholds_sealing().then_some(Offer::KeyAndSealing(index))
             }
-            // The peer appears not to authenticate. An authenticated reject would show that it has a key (H-12).
+            // The peer appears not to authenticate. An authenticated reject would show that it has a key
+            // (H-12).
             Status::POLICY_MISMATCH | Status::AUTH_REQUIRED => {
                 let has_no_key = reject.from == self.target.peer && !reject.authenticated;
                 (self.migrating && has_no_key).then_some(Offer::NoKey)
@@ -305,7 +307,8 @@ impl<L> Dialing<L> {
         }
     }
 
-    /// Whether this end supports sealing, but a first Hello on the current connection does not offer it (S-6).
+    /// Whether this end supports sealing, but a first Hello on the current connection does not offer it
+    /// (S-6).
     fn withholds_sealing(&self) -> bool {
         let Some(dialer) = &self.dialer else { return false };
         let flags = dialer.config().flags;

@@ -109,8 +109,9 @@ pub enum DialFailure {
     /// The operating system provided no random bytes.
     #[error(transparent)]
     Entropy(#[from] EntropyError),
-    /// The handshake succeeded, but this replica's present configuration [refuses](crate::Endpoint::refusal) the link.
-    /// With `duplicate_replica`, the link has no key while the peer has an authenticated one ([H-12](crate::protocol#h-12)).
+    /// The handshake succeeded, but this replica's present configuration [refuses](crate::Endpoint::refusal)
+    /// the link. With `duplicate_replica`, the link has no key while the peer has an authenticated one
+    /// ([H-12](crate::protocol#h-12)).
     #[error("{}; if that has just changed, dial again", why_outdated(*.0))]
     Outdated(Status),
 }
@@ -145,7 +146,8 @@ pub enum AcceptFailure {
     Refused(Refused),
     /// A peer without a key was accepted, but the configuration was reloaded meanwhile, and now
     /// [refuses](crate::Endpoint::refusal) it. A peer with a key is [rejected](Self::Rejected) instead.
-    /// With `duplicate_replica`, that replica already has an authenticated link ([H-12](crate::protocol#h-12)).
+    /// With `duplicate_replica`, that replica already has an authenticated link
+    /// ([H-12](crate::protocol#h-12)).
     #[error("{}", why_outdated(*.0))]
     Outdated(Status),
 }

@@ -13,7 +13,8 @@ pub(super) enum Cause {
     Failed(io::Error),
 }
 
-/// A frame or a KEM record being received. Bytes after it are never requested, because they belong to the link's codec.
+/// A frame or a KEM record being received. Bytes after it are never requested, because they belong to the
+/// link's codec.
 pub(super) struct Incoming<const LEN: usize = HEADER_SIZE> {
     pub(super) step: Step,
     bytes: [u8; LEN],

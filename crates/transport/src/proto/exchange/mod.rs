@@ -1,4 +1,5 @@
-//! The steps of a handshake, without I/O. They work with readiness polling, completions, blocking calls or async code.
+//! The steps of a handshake, without I/O. They work with readiness polling, completions, blocking calls or
+//! async code.
 //!
 //! A [`Dialing`] or an [`Accepting`] owns a connection and runs the handshake over it. [`Exchange::want`]
 //! returns the next operation: connect, write these bytes, or read up to so many. The caller performs it,
@@ -116,10 +117,11 @@ pub enum Want<'a, L> {
         /// The address to connect to.
         address: SocketAddr,
     },
-    /// Write `bytes`, or a prefix of them, and flush the connection. Report the count with [`Exchange::written`].
+    /// Write `bytes`, or a prefix of them, and flush the connection. Report the count with
+    /// [`Exchange::written`].
     ///
-    /// The exchange may wait for the peer's answer next. Without the flush, a stream that buffers, such as a TLS
-    /// session, would never send the bytes.
+    /// The exchange may wait for the peer's answer next. Without the flush, a stream that buffers, such as a
+    /// TLS session, would never send the bytes.
     Write {
         /// The connection to write to.
         link: &'a mut L,
@@ -159,8 +161,8 @@ pub enum Want<'a, L> {
 ///
 /// A report that does not match the wanted operation is ignored, because an operation may complete after the
 /// exchange has moved on. But never report a completion from a connection that the exchange has dropped: it
-/// would be attributed to the next connection. A caller that uses completions should give each connection its own
-/// token.
+/// would be attributed to the next connection. A caller that uses completions should give each connection its
+/// own token.
 ///
 /// An exchange drops a connection as soon as it is useless, because a peer that has sent a reject waits for
 /// the close and may serve only one connection at a time.

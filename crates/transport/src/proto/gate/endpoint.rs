@@ -8,8 +8,9 @@ use super::{Gate, Slot, Terms};
 
 /// The gate that the clones of an endpoint share.
 ///
-/// The blocking API knows each connection's address, and admits it here. Other handshakes work on any stream, so
-/// their caller needs a gate of its own. For those, this type only warns if a configured limit is bypassed.
+/// The blocking API knows each connection's address, and admits it here. Other handshakes work on any stream,
+/// so their caller needs a gate of its own. For those, this type only warns if a configured limit is
+/// bypassed.
 #[derive(Debug)]
 pub(crate) struct EndpointGate {
     gate: Mutex<Gate>,
@@ -26,7 +27,8 @@ impl EndpointGate {
         self.gate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Warns if a connection bypasses a limit that the operator has set. `slot` is its slot in the caller's gate.
+    /// Warns if a connection bypasses a limit that the operator has set. `slot` is its slot in the caller's
+    /// gate.
     pub(crate) fn warn_if_bypassed(&self, slot: Option<&Slot>) {
         if self.has_warned.load(Ordering::Relaxed) {
             return;
@@ -44,7 +46,8 @@ impl EndpointGate {
     }
 }
 
-/// Returns the keys that differ from their defaults, and that were not applied to a connection with this `slot`.
+/// Returns the keys that differ from their defaults, and that were not applied to a connection with this
+/// `slot`.
 fn bypassed_keys(terms: &Terms, slot: Option<&Slot>) -> Vec<&'static str> {
     let defaults = Terms::new();
     let mut keys = Vec::new();

@@ -1,4 +1,5 @@
-//! Detects a vanished peer host from missing TCP acknowledgements, on links whose heartbeats are off or cannot be heard.
+//! Detects a vanished peer host from missing TCP acknowledgements, on links whose heartbeats are off or
+//! cannot be heard.
 
 use std::time::{Duration, Instant};
 

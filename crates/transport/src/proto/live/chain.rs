@@ -1,14 +1,15 @@
 //! [`Chain`]: which links of one lane continue which (R-2, R-3).
 //!
-//! A renewal spreads one ordered stream of frames over several links. Each link has one [`Tie`] to the link before it:
+//! A renewal spreads one ordered stream of frames over several links. Each link has one [`Tie`] to the link
+//! before it:
 //!
 //! ```text
 //! link 1 ──Named── link 2 ──Named── link 3 ──None── link 4 ──Assumed── link 5
 //! '────────────── one stream ────────────'          '──── another stream ───'
 //! ```
 //!
-//! A link's *name* is a value that only its two ends can derive from its session keys (R-1). A handshake in which both refer to that name
-//! proves that the new link continues that very link.
+//! A link's *name* is a value that only its two ends can derive from its session keys (R-1). A handshake in
+//! which both refer to that name proves that the new link continues that very link.
 //!
 //! A node's `Mesh` and an endpoint's `Registry` each keep one chain for every peer and lane.
 
@@ -54,8 +55,8 @@ impl Names {
 pub(crate) struct Chain<Id> {
     /// The oldest is first.
     links: Vec<ChainLink<Id>>,
-    /// The link that the next one may continue, unless it has failed. It stays after a graceful end, because the two ends do
-    /// not see that end at the same moment, and a handshake may be in progress.
+    /// The link that the next one may continue, unless it has failed. It stays after a graceful end, because
+    /// the two ends do not see that end at the same moment, and a handshake may be in progress.
     newest: Option<ChainLink<Id>>,
 }
 
@@ -89,11 +90,13 @@ impl<Id> Default for Chain<Id> {
 }
 
 impl<Id: Copy + Eq> Chain<Id> {
-    /// Returns what a handshake on this lane offers to continue. `is_unheard` says whether a link is open and has received nothing.
+    /// Returns what a handshake on this lane offers to continue. `is_unheard` says whether a link is open and
+    /// has received nothing.
     #[cfg(feature = "node")]
     pub(crate) fn newest_link(&self, is_unheard: impl FnOnce(Id) -> bool) -> NewestLink {
         let Some(ChainLink { id, peer, name: Some(name), .. }) = self.newest else { return NewestLink::None };
-        // The acceptor may not have read that link's last handshake message yet, and would then name the link before it (R-2).
+        // The acceptor may not have read that link's last handshake message yet, and would then name the link
+        // before it (R-2).
         if peer.side == Side::Dialer && is_unheard(id) {
             NewestLink::Unconfirmed { name, incarnation: peer.incarnation }
         } else {
@@ -101,16 +104,16 @@ impl<Id: Copy + Eq> Chain<Id> {
         }
     }
 
-    /// Returns whether a handshake has named a link that has failed or been replaced since. It must yield no link, because the
-    /// peer would take that for a renewal (R-2).
+    /// Returns whether a handshake has named a link that has failed or been replaced since. It must yield no
+    /// link, because the peer would take that for a renewal (R-2).
     pub(crate) fn is_stale(&self, predecessor: Option<LinkName>) -> bool {
         predecessor.is_some() && predecessor != self.newest.and_then(|newest| newest.name)
     }
 
     /// Returns whether to keep a dialed link although a reload during its handshake has ruled it out (C-4).
     ///
-    /// The acceptor has begun to close the link that this one renews, so dropping this one would lose frames. That excuses only
-    /// a link that is no worse than the one which this end still has.
+    /// The acceptor has begun to close the link that this one renews, so dropping this one would lose frames.
+    /// That excuses only a link that is no worse than the one which this end still has.
     #[cfg(feature = "node")]
     pub(crate) fn excuses(&self, peer: &Peer, predecessor: Option<LinkName>, standing: Standing) -> bool {
         // `RENEWAL` is no protection, so a new link without that flag is no worse.
@@ -159,7 +162,8 @@ impl<Id: Copy + Eq> Chain<Id> {
         self.newest.take_if(|newest| newest.id == id);
     }
 
-    /// Records that a link has lost frames. Returns the later links that are tied to it `at_least` so firmly, and must be aborted (R-3).
+    /// Records that a link has lost frames. Returns the later links that are tied to it `at_least` so firmly,
+    /// and must be aborted (R-3).
     pub(crate) fn fail(&mut self, id: Id, at_least: Tie) -> Vec<Id> {
         let Some(&failed) = self.link(id) else { return Vec::new() };
         self.newest.take_if(|newest| failed.tie(newest) >= at_least);

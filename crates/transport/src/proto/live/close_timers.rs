@@ -7,7 +7,8 @@
 //! | [`Linger`](Timer::Linger) | at the peer's last frame | as `Close` after a goodbye, and [`LINGER_TIME_MAX`] after a fault | after a goodbye | The link ends for the peer's reason. |
 //! | [`Grace`](Timer::Grace) | once, if the caller was not receiving when one of the first two expired | [`LINGER_TIME_MAX`] | it stops | As for that timer. |
 //!
-//! The link's [`Drain`] decides how far progress moves a timer. Its *cutoff* comes from the settings, and limits every timer.
+//! The link's [`Drain`] decides how far progress moves a timer. Its *cutoff* comes from the settings, and
+//! limits every timer.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,8 @@ impl Timer {
 #[derive(Debug)]
 pub(super) struct CloseTimers {
     deadlines: [Option<Instant>; Timer::COUNT],
-    /// When the caller last asked for input, or the deadline that it is waiting for. It decides on [`Timer::Grace`].
+    /// When the caller last asked for input, or the deadline that it is waiting for. It decides on
+    /// [`Timer::Grace`].
     attended_at: Option<Instant>,
     pub(super) drain: Drain,
 }
@@ -120,7 +122,8 @@ impl CloseTimers {
         }
     }
 
-    /// Returns whether the settings have refused the link for so long that it must deliver nothing more (D-14).
+    /// Returns whether the settings have refused the link for so long that it must deliver nothing more
+    /// (D-14).
     #[cold]
     pub(super) fn is_cut_off(&self, now: Instant) -> bool {
         self.drain.cutoff().is_some_and(|at| at <= now)

@@ -1,7 +1,7 @@
 //! [`Drain`]: how long a closing link may go on delivering its backlog (C-3, D-14).
 //!
-//! Every close gets `leave_max`, which is `heartbeat_timeout`. Whether [`Progress`] gives it more depends on the settings, and
-//! on the link's *replacement*, the link that is up on its lane:
+//! Every close gets `leave_max`, which is `heartbeat_timeout`. Whether [`Progress`] gives it more depends on
+//! the settings, and on the link's *replacement*, the link that is up on its lane:
 //!
 //! | The settings | The replacement | Progress extends the close |
 //! |---|---|---|
@@ -12,8 +12,8 @@
 //! | refuse its key, version or flags | does not vouch for it | as if they accepted it, but the link ends a minute after the reload |
 //! | have removed its peer | | not at all, and the link ends `leave_max` after the reload |
 //!
-//! A replacement *vouches* for a link if the peer has proved, under a key that is still accepted, that it holds that very link.
-//! The holder of a leaked key cannot do that.
+//! A replacement *vouches* for a link if the peer has proved, under a key that is still accepted, that it
+//! holds that very link. The holder of a leaked key cannot do that.
 
 use std::time::{Duration, Instant};
 
@@ -23,33 +23,38 @@ use replink_handshake::Peer;
 use super::chain::Tie;
 use crate::proto::standing::Standing;
 
-/// The longest that a link lasts once the settings no longer accept it, unless its replacement vouches for it.
+/// The longest that a link lasts once the settings no longer accept it, unless its replacement vouches for
+/// it.
 const RETIRED_MAX: Duration = Duration::from_secs(60);
 
 /// The longest that progress extends a close while no link continues the closing one.
 const UNREPLACED_MAX: Duration = Duration::from_secs(60);
 
-/// How long a stream may take to accept more bytes. A socket reports a slow reader's progress only in large steps.
+/// How long a stream may take to accept more bytes. A socket reports a slow reader's progress only in large
+/// steps.
 const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// How often a link that has written everything checks whether the peer's host has acknowledged it.
 pub(crate) const ACKNOWLEDGED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns whether a close with `goodbye` only changes the connection. Both ends are still there, and want the backlog.
+/// Returns whether a close with `goodbye` only changes the connection. Both ends are still there, and want
+/// the backlog.
 pub(crate) fn is_for_key(goodbye: GoodbyeReason) -> bool {
     matches!(goodbye, GoodbyeReason::KEY_RETIRED | GoodbyeReason::SUPERSEDED)
 }
 
 /// Returns whether the last `unacknowledged_bytes` of a closing link's socket hold more than its goodbye.
 ///
-/// A replaced link stays open while they do. Linux resets a closed socket whose peer takes nothing for a few minutes.
+/// A replaced link stays open while they do. Linux resets a closed socket whose peer takes nothing for a few
+/// minutes.
 #[cfg(feature = "node")]
 pub(crate) fn holds_frames(unacknowledged_bytes: u64) -> bool {
     // The goodbye is one header. Its record, a layer such as TLS and the FIN together add less than another.
     unacknowledged_bytes >= 2 * replink_frame::HEADER_SIZE as u64
 }
 
-/// Returns whether the peer's host acknowledges data or advertises a zero window, given what `Link::unacknowledged_for` returns.
+/// Returns whether the peer's host acknowledges data or advertises a zero window, given what
+/// `Link::unacknowledged_for` returns.
 #[cfg(feature = "node")]
 pub(crate) fn is_host_answering(unacknowledged_for: Option<Duration>, leave_max: Duration) -> bool {
     unacknowledged_for.is_none_or(|silence| silence < leave_max)
@@ -70,8 +75,8 @@ impl Replacement {
 /// Evidence that a close is still getting somewhere.
 #[derive(Clone, Copy)]
 pub(crate) enum Progress {
-    /// Evidence that recurs well within `leave_max`: the peer's data or pings, frames that wait for the application, or the
-    /// answers of the peer's host to unsent frames.
+    /// Evidence that recurs well within `leave_max`: the peer's data or pings, frames that wait for the
+    /// application, or the answers of the peer's host to unsent frames.
     Steady,
     /// The stream has accepted bytes after the peer's goodbye, when the peer sends nothing more.
     Written,
@@ -196,7 +201,8 @@ impl Drain {
         self.is_continued() || self.close == Close::ForKey
     }
 
-    /// Returns the deadline that `progress` at that time earns the close, if any. The [cutoff](Self::cutoff) still applies.
+    /// Returns the deadline that `progress` at that time earns the close, if any. The [cutoff](Self::cutoff)
+    /// still applies.
     pub(crate) fn extension(&self, progress: Progress, leave_max: Duration, at: Instant) -> Option<Instant> {
         let earned = match progress {
             Progress::Steady => at + leave_max,

@@ -26,8 +26,8 @@ pub enum LinkEnd {
     /// The peer violated the protocol, or sent a late reject.
     #[error(transparent)]
     Violation(#[from] InboundError),
-    /// The connection failed. That includes a close for a new key that has left frames unsent, and a renewal whose older link
-    /// has failed ([R-3](crate::protocol#r-3)).
+    /// The connection failed. That includes a close for a new key that has left frames unsent, and a renewal
+    /// whose older link has failed ([R-3](crate::protocol#r-3)).
     #[error("connection failed: {0}")]
     Io(#[from] io::Error),
     /// The peer was pinged, but stayed silent for `heartbeat_timeout`.
@@ -38,8 +38,8 @@ pub enum LinkEnd {
         .0.as_secs_f64()
     )]
     Silent(Duration),
-    /// This end began to close, and the peer's goodbye did not arrive in time: within `heartbeat_timeout`, unless
-    /// [D-14](crate::protocol#d-14) allows more.
+    /// This end began to close, and the peer's goodbye did not arrive in time: within `heartbeat_timeout`,
+    /// unless [D-14](crate::protocol#d-14) allows more.
     #[error("peer did not answer our goodbye within {0:?}")]
     Unanswered(Duration),
     /// An earlier call already returned the reason.
@@ -50,7 +50,8 @@ pub enum LinkEnd {
 impl LinkEnd {
     /// Returns whether the peer has left with a goodbye that reports no fault ([C-3](crate::protocol#c-3)).
     ///
-    /// After a goodbye such as `frame_too_large`, the peer has discarded a frame of this end and all that followed it.
+    /// After a goodbye such as `frame_too_large`, the peer has discarded a frame of this end and all that
+    /// followed it.
     pub fn is_graceful(&self) -> bool {
         matches!(self, Self::Left(reason) if !reports_fault(*reason))
     }
@@ -58,7 +59,8 @@ impl LinkEnd {
     /// Returns the reason of the goodbye that the peer is owed before the link closes
     /// ([C-3](crate::protocol#c-3)), or `None` if no goodbye is needed or the peer can no longer receive one.
     ///
-    /// Only users of `blocking::open` need this. A [`LiveLink`](super::LiveLink) has already sent the goodbye.
+    /// Only users of `blocking::open` need this. A [`LiveLink`](super::LiveLink) has already sent the
+    /// goodbye.
     pub fn owed(&self) -> Option<GoodbyeReason> {
         match self {
             Self::Violation(error) => owed_for(error),

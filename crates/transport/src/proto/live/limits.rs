@@ -6,8 +6,8 @@ use std::time::Duration;
 pub const LEAVE_MAX: Duration = Duration::from_secs(5);
 
 /// The longest time between two pings while a frame is arriving, whatever `heartbeat_interval` is
-/// ([C-2](crate::protocol#c-2)). The peer's own pings are queued behind that frame, so it needs these to know that this
-/// end is alive.
+/// ([C-2](crate::protocol#c-2)). The peer's own pings are queued behind that frame, so it needs these to know
+/// that this end is alive.
 pub const ARRIVING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of unanswered pings remembered per link. Older ones are forgotten.

@@ -1,4 +1,5 @@
-//! [`Losses`]: whether a link has lost frames, and whether its close may be reported as graceful (D-14).
+//! [`Losses`]: whether a link has lost frames, and whether its close may be reported as graceful
+//! (D-14).
 //!
 //! Every kind of link records its facts here, and takes the answers from here:
 //!
@@ -11,8 +12,8 @@
 //! | The peer's frames are unread or still arriving | yes | lost | lost |
 //! | The peer's goodbye reports a fault | yes | lost | lost |
 //!
-//! A link that has *failed* is continued by no other. A close *for a key* only changes the connection, so it promises more than a
-//! shutdown or a removal does, whose peer may well be dead.
+//! A link that has *failed* is continued by no other. A close *for a key* only changes the connection, so it
+//! promises more than a shutdown or a removal does, whose peer may well be dead.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,8 @@ pub(crate) struct Losses {
 pub(crate) struct Unsent {
     /// Set until the link is closing, and its queue holds nothing but the goodbye.
     pub(crate) in_queue: bool,
-    /// Set from the link's replacement until the peer's host has acknowledged the last frame, if the caller can see that.
+    /// Set from the link's replacement until the peer's host has acknowledged the last frame, if the caller
+    /// can see that.
     pub(crate) in_socket: bool,
 }
 
@@ -146,8 +148,9 @@ impl Losses {
 
     /// Returns the weakest tie by which a later link fails with this one.
     ///
-    /// An assumed renewal may really be a reconnection, which must survive the dead link before it. But a link that has brought the peer's
-    /// goodbye, or frames to discard, may look graceful. The application then has no other way to learn of the loss.
+    /// An assumed renewal may really be a reconnection, which must survive the dead link before it. But a
+    /// link that has brought the peer's goodbye, or frames to discard, may look graceful. The application
+    /// then has no other way to learn of the loss.
     pub(crate) fn failing_tie(&self) -> Tie {
         if self.peer_goodbye().is_some() || self.input == InputState::Discarded {
             Tie::Assumed
@@ -156,8 +159,8 @@ impl Losses {
         }
     }
 
-    /// Returns the goodbye with which this end began the close, if that is the reason to report. Otherwise the caller reports whatever
-    /// has ended the link.
+    /// Returns the goodbye with which this end began the close, if that is the reason to report. Otherwise
+    /// the caller reports whatever has ended the link.
     pub(crate) fn graceful_reason(&self) -> Option<GoodbyeReason> {
         self.own_goodbye.filter(|&goodbye| match self.peer {
             _ if is_for_key(goodbye) => self.is_answered() && !self.has_unsent_frames(),
@@ -166,8 +169,9 @@ impl Losses {
         })
     }
 
-    /// Returns whether the peer's goodbye must not be reported, because the close was for a key and has left frames unsent. After a
-    /// graceful end, the application would go on with its next frame on another link.
+    /// Returns whether the peer's goodbye must not be reported, because the close was for a key and has left
+    /// frames unsent. After a graceful end, the application would go on with its next frame on another
+    /// link.
     pub(crate) fn has_lost_backlog(&self) -> bool {
         let mut goodbyes = self.own_goodbye.into_iter().chain(self.peer_goodbye());
         self.is_answered() && self.has_unsent_frames() && goodbyes.any(is_for_key)
@@ -192,13 +196,14 @@ impl Losses {
     }
 }
 
-/// Returns for how long after its last frame a peer counts as still sending (D-14). The frames of the first half of a close may have been
-/// on their way when it began.
+/// Returns for how long after its last frame a peer counts as still sending (D-14). The frames of the first
+/// half of a close may have been on their way when it began.
 fn arriving_window(leave_max: Duration) -> Duration {
     leave_max / 2
 }
 
-/// Returns whether `end` shows that all frames of `peer` have arrived, and that it has refused none of this end's.
+/// Returns whether `end` shows that all frames of `peer` have arrived, and that it has refused none of this
+/// end's.
 pub fn is_answer(end: &LinkEnd, peer: &Peer) -> bool {
     let mut losses = Losses::new(peer);
     match *end {
@@ -216,7 +221,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the three columns of the module's table for a link that has written everything, and then sees `events`.
+    /// Returns the three columns of the module's table for a link that has written everything, and then sees
+    /// `events`.
     fn row(version: Version, events: impl Fn(&mut Losses)) -> [bool; 3] {
         let peer =
             Peer::new(ReplicaId(1), Side::Dialer, version, Authentication::PreSharedKey(KeyId([1; 8])));

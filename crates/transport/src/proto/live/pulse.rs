@@ -7,11 +7,12 @@ use replink_frame::Version;
 use super::limits::{ARRIVING_INTERVAL, LEAVE_MAX};
 use crate::proto::heartbeat::Heartbeat;
 
-/// Returns the time between two pings on a link of `version`, or `None` if this end sends none. `configured` is its
-/// `heartbeat_interval`.
+/// Returns the time between two pings on a link of `version`, or `None` if this end sends none. `configured`
+/// is its `heartbeat_interval`.
 ///
-/// `is_stuck` means that this end cannot see the peer's pings: they wait behind a frame, or this end is not reading. The
-/// peer may have a faster heartbeat, and then relies on pongs. So this end pings in their place (C-2).
+/// `is_stuck` means that this end cannot see the peer's pings: they wait behind a frame, or this end is not
+/// reading. The peer may have a faster heartbeat, and then relies on pongs. So this end pings in their place
+/// (C-2).
 pub(crate) fn ping_interval(version: Version, configured: Duration, is_stuck: bool) -> Option<Duration> {
     if version != Version::V2 {
         None // Version 1 has no pings (H-13).
@@ -41,11 +42,11 @@ pub(super) struct Pulse {
     ping_at: Option<Instant>,
     /// Whether the peer's pings wait behind a frame that has not fully arrived, or has not been taken.
     is_stuck: bool,
-    /// The next ping that stands in for pongs. It outlasts a moment in which no frame is partly received, because more
-    /// frames may lie between that moment and the peer's ping.
+    /// The next ping that stands in for pongs. It outlasts a moment in which no frame is partly received,
+    /// because more frames may lie between that moment and the peer's ping.
     stand_in_at: Option<Instant>,
-    /// When the peer last showed liveness (C-1). `None` until this end first waits for input: before that, the peer's bytes
-    /// cannot get through.
+    /// When the peer last showed liveness (C-1). `None` until this end first waits for input: before that,
+    /// the peer's bytes cannot get through.
     heard_at: Option<Instant>,
     /// Whether the peer has had more time since then; see `extend_if_not_pinged`.
     is_extended: bool,
@@ -130,8 +131,8 @@ impl Pulse {
         self.silent_at().filter(|&at| at <= now).and(self.heard_at).map(|at| now - at)
     }
 
-    /// If this end did not run, it sent no ping and read nothing, and the peer's silence means nothing. In that case this
-    /// gives the peer its usual time to answer the next ping, once.
+    /// If this end did not run, it sent no ping and read nothing, and the peer's silence means nothing. In
+    /// that case this gives the peer its usual time to answer the next ping, once.
     fn extend_if_not_pinged(&mut self, now: Instant) {
         let interval = self.heartbeat.interval();
         let time_to_answer = self.heartbeat.timeout().saturating_sub(interval);

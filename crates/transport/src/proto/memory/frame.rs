@@ -93,7 +93,8 @@ impl FrameBuffer {
         Self { len: len.min(memory.len()), memory, begin: 0, alignment: 1 }
     }
 
-    /// Returns the application's own buffer and the length of the frame in it, if that buffer has the type `B`.
+    /// Returns the application's own buffer and the length of the frame in it, if that buffer has the type
+    /// `B`.
     pub(crate) fn into_owner<B: Any>(self) -> Result<(B, usize), Self> {
         match self.memory.into_owner() {
             Ok(owner) => Ok((owner, self.len)),
@@ -278,7 +279,8 @@ impl BodyMemory {
         if is_all { shared } else { shared.slice(body) }
     }
 
-    /// Like [`BodyMemory::into_shared`], but memory that the codec has allocated goes to `pool` after its use.
+    /// Like [`BodyMemory::into_shared`], but memory that the codec has allocated goes to `pool` after its
+    /// use.
     pub(crate) fn into_pooled(self, pool: &BufferPool) -> Bytes {
         match self.memory {
             Storage::Heap(memory) if self.alignment.is_none() => {

@@ -4,8 +4,8 @@
 //! owned values, so an asynchronous operation can hold one for as long as it needs, and a connection cannot
 //! have two receives or two sends in flight.
 //!
-//! [`FrameMemory`] lets the application supply the buffers in which received frames are stored. With [`OwnMemory`],
-//! those buffers have the application's own type.
+//! [`FrameMemory`] lets the application supply the buffers in which received frames are stored. With
+//! [`OwnMemory`], those buffers have the application's own type.
 
 mod frame;
 mod own;

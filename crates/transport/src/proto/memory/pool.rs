@@ -1,7 +1,7 @@
 //! [`BufferPool`]: reuses the buffers of a link's large bodies.
 //!
-//! A busy link allocates such buffers in bursts, and often frees them on another thread. glibc then returns the memory
-//! to the kernel between two bursts, and the next one takes a page fault for every 4 KiB.
+//! A busy link allocates such buffers in bursts, and often frees them on another thread. glibc then returns
+//! the memory to the kernel between two bursts, and the next one takes a page fault for every 4 KiB.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -21,7 +21,8 @@ impl BufferPool {
     /// The sizes that a pool reuses. The largest holds 1 MiB of data with the application's own headers.
     pub const SIZES: RangeInclusive<usize> = 16 * 1024..=(1024 + 64) * 1024;
 
-    /// Removes a free buffer whose capacity is between `len` and twice that. It still has its old length and contents.
+    /// Removes a free buffer whose capacity is between `len` and twice that. It still has its old length and
+    /// contents.
     pub(crate) fn reuse(&self, len: usize) -> Option<Vec<u8>> {
         if Self::SIZES.contains(&len) { lock(&self.0).remove(len) } else { None }
     }
@@ -33,8 +34,8 @@ impl BufferPool {
         buffer
     }
 
-    /// Converts `buffer` without a copy. If it has one of the [sizes](Self::SIZES), it joins the pool when the last
-    /// reference to it is dropped, on whichever thread.
+    /// Converts `buffer` without a copy. If it has one of the [sizes](Self::SIZES), it joins the pool when
+    /// the last reference to it is dropped, on whichever thread.
     pub fn share(&self, buffer: Vec<u8>) -> Bytes {
         if Self::SIZES.contains(&buffer.capacity()) {
             Bytes::from_owner(Pooled { buffer, home: Arc::downgrade(&self.0) })
@@ -57,8 +58,8 @@ impl BufferPool {
 
     /// Clears the pool if this is the third call in a row without a request for a buffer.
     ///
-    /// The link calls this for each ping and each pong that it receives. A ping and a pong may arrive together, so it takes
-    /// three calls to span a whole heartbeat interval.
+    /// The link calls this for each ping and each pong that it receives. A ping and a pong may arrive
+    /// together, so it takes three calls to span a whole heartbeat interval.
     #[cfg(any(feature = "node", test))]
     pub(crate) fn clear_if_unused(&self) {
         let mut list = lock(&self.0);

@@ -116,8 +116,9 @@ impl ReceiveMemory {
 
     /// Returns the two buffers by value, in order, for operations that own their buffer until they complete.
     ///
-    /// A buffer of an [`OwnMemory`](super::OwnMemory) is no `Vec`. It gets a substitute, from which the codec copies.
-    /// To avoid that copy, let the operation own this whole value, and fill its [slices](ReceiveMemory::slices).
+    /// A buffer of an [`OwnMemory`](super::OwnMemory) is no `Vec`. It gets a substitute, from which the codec
+    /// copies. To avoid that copy, let the operation own this whole value, and fill its
+    /// [slices](ReceiveMemory::slices).
     ///
     /// ```
     /// use replink_transport::memory::ReceiveMemory;

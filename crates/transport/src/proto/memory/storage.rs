@@ -38,8 +38,8 @@ impl Storage {
         Self::Own(Box::new(Wrapped { owner: Box::new(owner), withheld: 0, shelf: Weak::new() }))
     }
 
-    /// Makes sure that the server does not see the first `len` bytes until [`Storage::disclose`]. Returns a shelf if the
-    /// buffer is the server's.
+    /// Makes sure that the server does not see the first `len` bytes until [`Storage::disclose`]. Returns a
+    /// shelf if the buffer is the server's.
     pub(crate) fn withhold(&mut self, len: usize) -> Option<Shelf> {
         let Self::Own(wrapped) = self else { return None };
         let slot = Arc::default();

@@ -1,8 +1,9 @@
 //! The outputs of a [`Mesh`](super::Mesh): actions for the caller, admission verdicts and operator warnings.
 //!
-//! The mesh decides when a node dials, pings and ends its links, and does no I/O. Its *caller*, the node's `control`, carries that out and reports back
-//! through the methods of `Mesh` that are named here. For other crates, `released.rs` has `handle_established` in place of `add_link`, and
-//! `handle_closed` in place of `handle_closed_with`. The *embedder* is the server that runs the node.
+//! The mesh decides when a node dials, pings and ends its links, and does no I/O. Its *caller*, the node's
+//! `control`, carries that out and reports back through the methods of `Mesh` that are named here. For other
+//! crates, `released.rs` has `handle_established` in place of `add_link`, and `handle_closed` in place of
+//! `handle_closed_with`. The *embedder* is the server that runs the node.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -43,12 +44,13 @@ pub enum Action {
         link: LinkId,
     },
     /// Close a link gracefully: send the queued frames, then a `LinkGoodbye`, then nothing more
-    /// ([C-3](crate::protocol#c-3)). A version 1 link has no goodbye, and only shuts down its sending direction.
+    /// ([C-3](crate::protocol#c-3)). A version 1 link has no goodbye, and only shuts down its sending
+    /// direction.
     ///
     /// Keep delivering incoming frames until [`Action::Down`]. The mesh emits it when the caller reports the
     /// peer's goodbye or the end of the stream, or right away if nothing more may be delivered. Call
-    /// `handle_closed_with` once both ends have sent a goodbye or the stream has ended. If that takes longer than
-    /// [`leave_max`](super::MeshSettings::leave_max), an [`Action::Close`] follows.
+    /// `handle_closed_with` once both ends have sent a goodbye or the stream has ended. If that takes longer
+    /// than [`leave_max`](super::MeshSettings::leave_max), an [`Action::Close`] follows.
     Goodbye {
         /// The link to close.
         link: LinkId,
@@ -105,7 +107,8 @@ pub enum Action {
     Warn(MeshWarning),
 }
 
-/// The decision of `Mesh::handle_candidate` on a peer that has dialed this node, and has completed the handshake.
+/// The decision of `Mesh::handle_candidate` on a peer that has dialed this node, and has completed the
+/// handshake.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use = "send a refused peer its reject, and report an admitted peer's link to the mesh"]
@@ -145,9 +148,9 @@ pub enum MeshWarning {
         /// The address of the process that was refused.
         refused: SocketAddr,
     },
-    /// Two processes with the same incarnation, the random id of a process, keep taking a link from each other, from two addresses. A copy
-    /// of a process or of its machine is running alongside the original. A link that its own dialer renews
-    /// does not count, even if a NAT changes its address.
+    /// Two processes with the same incarnation, the random id of a process, keep taking a link from each
+    /// other, from two addresses. A copy of a process or of its machine is running alongside the
+    /// original. A link that its own dialer renews does not count, even if a NAT changes its address.
     Cloned {
         /// The replica id that both claim.
         peer: ReplicaId,

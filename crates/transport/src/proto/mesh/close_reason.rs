@@ -1,7 +1,9 @@
-//! [`CloseReason`]: the reason to report for a link that this end was closing, and that ends before the peer's goodbye is known.
+//! [`CloseReason`]: the reason to report for a link that this end was closing, and that ends before the
+//! peer's goodbye is known.
 //!
-//! That reason depends on the link's input (D-14), which only the link's owner can read. The mesh does not wait for an owner that is busy.
-//! It ends the link on time, and leaves the reason *open*. The owner then reads what has arrived, and [settles](CloseReason::settle) it.
+//! That reason depends on the link's input (D-14), which only the link's owner can read. The mesh does not
+//! wait for an owner that is busy. It ends the link on time, and leaves the reason *open*. The owner then
+//! reads what has arrived, and [settles](CloseReason::settle) it.
 
 use std::time::{Duration, Instant};
 
@@ -79,8 +81,9 @@ impl CloseReason {
         self.losses.graceful_reason().map_or(failure, down_reason)
     }
 
-    /// Returns the reason that holds if the unseen input is only the peer's answer. Returns `None` if that input cannot change the
-    /// reason: the peer's goodbye is known, or the link has lost frames in any case.
+    /// Returns the reason that holds if the unseen input is only the peer's answer. Returns `None` if that
+    /// input cannot change the reason: the peer's goodbye is known, or the link has lost frames in any
+    /// case.
     pub(super) fn best_case(mut self) -> Option<DownReason> {
         if self.losses.peer_goodbye().is_some() {
             return None;

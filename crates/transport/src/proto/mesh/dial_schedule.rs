@@ -1,7 +1,7 @@
 //! [`DialSchedule`]: the [`Redial`] of every lane that this replica dials.
 //!
-//! A dead peer fails a dial on each of its lanes, again and again. So the schedule keeps counts and indexes, and neither a
-//! failure nor the search for the next dial visits all lanes.
+//! A dead peer fails a dial on each of its lanes, again and again. So the schedule keeps counts and indexes,
+//! and neither a failure nor the search for the next dial visits all lanes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -22,7 +22,8 @@ struct PeerDials {
     index: DialIndex,
 }
 
-/// A summary of one peer's lanes. A lane is removed from it before each change, and inserted again afterwards.
+/// A summary of one peer's lanes. A lane is removed from it before each change, and inserted again
+/// afterwards.
 #[derive(Default)]
 struct DialIndex {
     /// The lanes that are backing off, in the order in which their waits end.
@@ -100,14 +101,16 @@ impl DialSchedule {
 
     /// Returns when [`Self::start_due`] can next start a dial.
     pub(super) fn next_due(&self, dials_at_once: usize) -> Option<Instant> {
-        // A dial that waits for another to finish is overdue, but waking up for it would only make the caller spin.
+        // A dial that waits for another to finish is overdue, but waking up for it would only make the caller
+        // spin.
         let below_limit = self.peers.values().filter(|dials| dials.index.dials_in_flight < dials_at_once);
         below_limit.filter_map(|dials| dials.index.next_due()).min()
     }
 
     /// Calls `dial` for the lanes whose waits have ended, the lowest first.
     ///
-    /// A peer limits the unauthenticated connections from one address, so it gets only `dials_at_once` at a time.
+    /// A peer limits the unauthenticated connections from one address, so it gets only `dials_at_once` at a
+    /// time.
     pub(super) fn start_due(
         &mut self,
         dials_at_once: usize,

@@ -1,11 +1,13 @@
 //! [`LinkFacts`]: what only the mesh's caller knows about a link's frames.
 //!
-//! The mesh keeps no copy of these facts. Each report that can end a link comes with a function that returns them, and the mesh
-//! calls it for the link that it is ending.
+//! The mesh keeps no copy of these facts. Each report that can end a link comes with a function that returns
+//! them, and the mesh calls it for the link that it is ending.
 //!
-//! A link's *owner*, the shard that reads it, may be too busy to have seen all of its input. The mesh still ends that link on time, with an
-//! *open reason*: one that the unseen input can still change. Its `Down` action carries the *best case*, which holds if that input is only the peer's
-//! goodbye. The owner later *settles* the reason: it reads the input, and passes what it has found to `CloseReason::settle`. The embedder sees only that result.
+//! A link's *owner*, the shard that reads it, may be too busy to have seen all of its input. The mesh still
+//! ends that link on time, with an *open reason*: one that the unseen input can still change. Its `Down`
+//! action carries the *best case*, which holds if that input is only the peer's goodbye. The owner later
+//! *settles* the reason: it reads the input, and passes what it has found to `CloseReason::settle`. The
+//! embedder sees only that result.
 
 use std::time::Instant;
 
@@ -46,8 +48,8 @@ pub(crate) struct Step<'a> {
     pub(super) now: Instant,
     pub(super) jitter: Jitter,
     pub(super) facts: Facts<'a>,
-    /// The links that this step has ended with unseen input. Their `Down` actions carry the best case, and the caller must have
-    /// these reasons settled.
+    /// The links that this step has ended with unseen input. Their `Down` actions carry the best case, and
+    /// the caller must have these reasons settled.
     pub(crate) open_reasons: Vec<(LinkId, CloseReason)>,
 }
 

@@ -6,7 +6,8 @@ use replink_frame::ReplicaId;
 
 use super::LinkId;
 
-/// The lanes on which a hand-off loses frames, each with the exported link that would continue beyond that gap.
+/// The lanes on which a hand-off loses frames, each with the exported link that would continue beyond that
+/// gap.
 #[cfg(feature = "node")]
 pub(crate) type UnfinishedLanes = BTreeMap<(ReplicaId, u16), Option<LinkId>>;
 

@@ -49,7 +49,8 @@ pub(super) struct MeshLink {
     began: Instant,
     phase: LinkPhase,
     pub(super) drain: Drain,
-    /// How each end has finished. Its answers are valid only with the caller's facts: see [`MeshLink::losses`].
+    /// How each end has finished. Its answers are valid only with the caller's facts: see
+    /// [`MeshLink::losses`].
     goodbyes: Losses,
     liveness: Liveness,
     pings: Pings,
@@ -145,7 +146,8 @@ impl MeshLink {
         jitter: &mut Jitter,
     ) -> Self {
         let mut drain = Drain::new();
-        // If a reload during the handshake has retired the link, its time must not count from after that reload.
+        // If a reload during the handshake has retired the link, its time must not count from after that
+        // reload.
         drain.set_standing(settings.link_standing(&peer), &peer, settings.leave_max(), began);
         Self {
             drain,
@@ -257,8 +259,8 @@ impl MeshLink {
         }
     }
 
-    /// Records that the connection has ended, for `reason`. Returns whether to take the link down. If not, it is kept until
-    /// its replacement arrives.
+    /// Records that the connection has ended, for `reason`. Returns whether to take the link down. If not, it
+    /// is kept until its replacement arrives.
     pub(super) fn handle_disconnect(&mut self, reason: DownReason, facts: LinkFacts) -> bool {
         if reason == DownReason::Lost(Loss::Ended) {
             self.goodbyes.handle_end_of_stream();
@@ -315,7 +317,8 @@ impl MeshLink {
         losses
     }
 
-    /// Returns whether the frames in the socket count as unsent until the peer's host has acknowledged them (D-14).
+    /// Returns whether the frames in the socket count as unsent until the peer's host has acknowledged them
+    /// (D-14).
     #[cfg(feature = "node")]
     pub(super) fn awaits_acknowledgements(&self) -> bool {
         self.goodbyes.peer_goodbye().is_some() && self.drain.is_continued()

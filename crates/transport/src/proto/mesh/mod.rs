@@ -1,8 +1,8 @@
 //! Link management for one replica: which peers to dial and when, which of two links to keep, and when a link
 //! is dead.
 //!
-//! A node makes these decisions in its *mesh*, which does no I/O. This module has the mesh's settings, and the types that
-//! appear in the node's events.
+//! A node makes these decisions in its *mesh*, which does no I/O. This module has the mesh's settings, and
+//! the types that appear in the node's events.
 //!
 //! # Life of a link
 //!
@@ -18,7 +18,8 @@
 //! A *closing* link ("leaving" in the protocol) sends nothing new but may still deliver frames. Its lane is
 //! free for a *replacement*, a newer link of the same peer and lane. To *renew* a link is to establish its
 //! replacement first and close the old link afterwards, so that no frame is lost.
-//! A closing link may take longer than `heartbeat_timeout` to deliver its backlog ([D-14](crate::protocol#d-14)).
+//! A closing link may take longer than `heartbeat_timeout` to deliver its backlog
+//! ([D-14](crate::protocol#d-14)).
 
 mod action;
 mod close;
@@ -109,8 +110,8 @@ pub type Warning = MeshWarning;
 ///
 /// Each `random` argument is a uniformly distributed `u64`. It adds jitter to waits and need not be secret.
 ///
-/// Each report that can end a link exists twice. A node calls the method in this file, which takes a `Step` with the link's facts. Its public
-/// twin in `released.rs` passes none.
+/// Each report that can end a link exists twice. A node calls the method in this file, which takes a `Step`
+/// with the link's facts. Its public twin in `released.rs` passes none.
 ///
 /// A report about an unknown link is ignored, because the caller may have queued it before it saw the action
 /// that removed the link.
@@ -142,13 +143,14 @@ pub struct Mesh {
     lanes: LaneMonitor,
     warnings: PeerWarnings,
     actions: VecDeque<Action>,
-    /// When a reload last enabled additional protection flags. A handshake that began earlier offered too few, so its
-    /// link is renewed.
+    /// When a reload last enabled additional protection flags. A handshake that began earlier offered too
+    /// few, so its link is renewed.
     offers_more_since: Option<Instant>,
-    /// When [`Mesh::renew_links`] was last called. A handshake that began earlier yields a link that is outdated too.
+    /// When [`Mesh::renew_links`] was last called. A handshake that began earlier yields a link that is
+    /// outdated too.
     outdated_before: Option<Instant>,
-    /// When the handshake began that `handle_candidate` has just admitted. `add_link` needs that time, and has
-    /// no argument for it.
+    /// When the handshake began that `handle_candidate` has just admitted. `add_link` needs that time, and
+    /// has no argument for it.
     admitted_began: Option<Instant>,
 }
 
@@ -286,7 +288,8 @@ impl Mesh {
         if self.links.is_stopping() {
             return Verdict::Refuse { status: Status::DRAINING, retry_after_ms: DRAINING_RETRY_MS };
         }
-        // The handshake has checked the roster (H-1), the key (K-2) and the terms, but a reload may have changed them since.
+        // The handshake has checked the roster (H-1), the key (K-2) and the terms, but a reload may have
+        // changed them since.
         if let Some(status) = self.settings.standing(peer).refusal(peer) {
             return refuse(status);
         }
@@ -316,8 +319,8 @@ impl Mesh {
 
     /// Returns whether a lane has so many closing links that it takes no further link.
     ///
-    /// Each holds a descriptor and a send queue. Without a limit, a peer that keeps reconnecting and never answers a goodbye
-    /// could exhaust both.
+    /// Each holds a descriptor and a send queue. Without a limit, a peer that keeps reconnecting and never
+    /// answers a goodbye could exhaust both.
     pub(crate) fn is_lane_full(&self, peer: ReplicaId, lane: u16) -> bool {
         let links = self.chain(peer, lane).into_iter().flat_map(Chain::ids);
         links.filter(|&id| self.is_leaving(id)).count() >= CLOSING_LINKS_MAX
@@ -338,8 +341,8 @@ impl Mesh {
 
     /// Returns whether the same process already has a link on this lane from a later handshake (D-15).
     ///
-    /// The dialer keeps that later link. If the delayed Finish replaced it here, each end would close the link that
-    /// the other keeps.
+    /// The dialer keeps that later link. If the delayed Finish replaced it here, each end would close the
+    /// link that the other keeps.
     fn is_overtaken(&self, peer: &Peer, began: Instant) -> bool {
         self.links.up().any(|(_, link)| {
             let is_same_process = peer.version == Version::V2 && link.peer().incarnation == peer.incarnation;
@@ -380,7 +383,8 @@ impl Mesh {
         self.chain(peer.replica, peer.lane).is_some_and(|chain| chain.is_stale(predecessor))
     }
 
-    /// Returns whether something during its handshake has ruled out a link that this end has dialed (C-4, R-2).
+    /// Returns whether something during its handshake has ruled out a link that this end has dialed (C-4,
+    ///
     ///
     /// If the chain excuses a link that the settings refuse, [`Mesh::add_link`] renews it again.
     #[cfg(feature = "node")]
@@ -394,8 +398,8 @@ impl Mesh {
     /// Reports that an [`Action::Dial`] produced no link. `error` is the handshake error, if the attempt got
     /// that far.
     ///
-    /// An authenticated refusal other than `draining` delays the next attempt by at least `reconnect_max`. Any other failure could
-    /// be forged and gets the normal backoff. The mesh never stops retrying.
+    /// An authenticated refusal other than `draining` delays the next attempt by at least `reconnect_max`.
+    /// Any other failure could be forged and gets the normal backoff. The mesh never stops retrying.
     pub fn handle_dial_failure(
         &mut self,
         peer: ReplicaId,
@@ -413,8 +417,8 @@ impl Mesh {
 
     /// Like [`Mesh::handle_dial_failure`], for a dial that got no connection.
     ///
-    /// Such a dial costs the peer nothing, and a replica that starts may depose its leader if it waits long for its links. So the
-    /// lane is soon dialed again (D-16).
+    /// Such a dial costs the peer nothing, and a replica that starts may depose its leader if it waits long
+    /// for its links. So the lane is soon dialed again (D-16).
     #[cfg(feature = "node")]
     pub(crate) fn handle_peer_absent(&mut self, peer: ReplicaId, lane: u16, now: Instant, random: u64) {
         let absent_before = self.redials.absent_lanes();
@@ -424,7 +428,8 @@ impl Mesh {
         });
     }
 
-    /// Calls `start_wait` if the lane has a dial in flight. A reload or a shutdown may have removed the lane meanwhile.
+    /// Calls `start_wait` if the lane has a dial in flight. A reload or a shutdown may have removed the lane
+    /// meanwhile.
     fn end_dial(&mut self, lane_key: (ReplicaId, u16), start_wait: impl FnOnce(&mut Redial, &MeshSettings)) {
         self.redials.update(lane_key, |redial| {
             if redial.is_dialing() {
@@ -433,8 +438,9 @@ impl Mesh {
         });
     }
 
-    /// Reports a completed handshake: either a dialed link, or an accepted one that [`Mesh::handle_candidate`] has just
-    /// admitted, with no other report in between. `link` must be a new id, and `names` says which link it continues.
+    /// Reports a completed handshake: either a dialed link, or an accepted one that
+    /// [`Mesh::handle_candidate`] has just admitted, with no other report in between. `link` must be a
+    /// new id, and `names` says which link it continues.
     ///
     /// Emits [`Action::Up`] and closes the links that the new one replaces. Links of another process go down
     /// before the `Up`; links that are being renewed are closed after it. Frames of a closing link on the
@@ -605,13 +611,15 @@ impl Mesh {
             .any(|(_, link)| !link.is_up() && link.due(&self.settings).is_some_and(|due| due <= now))
     }
 
-    /// Reports that a link can no longer be written, although it still has frames to deliver (D-14). It may be held behind an older one.
+    /// Reports that a link can no longer be written, although it still has frames to deliver (D-14). It may
+    /// be held behind an older one.
     #[cfg(feature = "node")]
     pub(crate) fn handle_write_failure(&mut self, link: LinkId, is_held: bool, step: &mut Step<'_>) {
         self.change_links(step, |links, cx| links.handle_write_failure(link, is_held, cx));
     }
 
-    /// Returns whether the frames in the socket of `link` count as unsent until the peer's host has acknowledged them (D-14).
+    /// Returns whether the frames in the socket of `link` count as unsent until the peer's host has
+    /// acknowledged them (D-14).
     #[cfg(feature = "node")]
     pub(crate) fn awaits_acknowledgements(&self, link: LinkId) -> bool {
         self.links.get(link).is_some_and(MeshLink::awaits_acknowledgements)
@@ -633,9 +641,9 @@ impl Mesh {
         }
     }
 
-    /// Reports a pong for the ping with counter `echo`. It counts as [`Self::handle_activity`], and proves that the
-    /// peer was alive when that ping was sent ([C-1](crate::protocol#c-1)). A pong that matches no unanswered
-    /// ping is ignored.
+    /// Reports a pong for the ping with counter `echo`. It counts as [`Self::handle_activity`], and proves
+    /// that the peer was alive when that ping was sent ([C-1](crate::protocol#c-1)). A pong that matches
+    /// no unanswered ping is ignored.
     pub fn handle_pong(&mut self, link: LinkId, echo: u64, now: Instant) {
         let Some(state) = self.links.get_mut(link) else { return };
         let OtherProcesses { rival, replacement } = state.handle_pong(echo, now);
@@ -729,7 +737,8 @@ impl Mesh {
     ///
     /// A change of address proves nothing, because a NAT may give each connection of one process a different
     /// address. So the old link is pinged before its goodbye is sent. A dialer that is renewing the link has
-    /// queued its own goodbye by then and sends no pong. A clone does not know about the new link, and answers.
+    /// queued its own goodbye by then and sends no pong. A clone does not know about the new link, and
+    /// answers.
     fn watch_for_clones(&mut self, old: LinkId, peer: &Peer, address: SocketAddr, now: Instant) {
         let Some(link) = self.links.get_mut(old) else { return };
         let is_renewal = peer.side == Side::Dialer || link.awaits_replacement();
@@ -855,7 +864,8 @@ impl Mesh {
         }
     }
 
-    /// Runs a `change` that may close or end links, and then adapts the dial schedules and the lane monitor to it.
+    /// Runs a `change` that may close or end links, and then adapts the dial schedules and the lane monitor
+    /// to it.
     fn change_links<T>(
         &mut self,
         step: &mut Step<'_>,
@@ -880,8 +890,8 @@ impl Mesh {
         result
     }
 
-    /// Asserts the invariants that relate links and dial schedules, in debug builds. It takes more than linear
-    /// time, so only methods that already visit every link call it.
+    /// Asserts the invariants that relate links and dial schedules, in debug builds. It takes more than
+    /// linear time, so only methods that already visit every link call it.
     fn check_invariants(&self) {
         if !cfg!(debug_assertions) {
             return;

@@ -15,7 +15,8 @@ use crate::proto::exchange::is_proved_by;
 pub(super) struct Redial {
     /// Grows with each failed handshake, and with each link that does not stay up.
     backoff: Backoff,
-    /// Takes the place of `backoff` while the lane is absent. Failed connects say nothing about the peer's next process.
+    /// Takes the place of `backoff` while the lane is absent. Failed connects say nothing about the peer's
+    /// next process.
     absence: Option<Backoff>,
     phase: Phase,
     /// Whether a wait has been cut short since a link last stayed up, or a connect failed.
@@ -115,7 +116,8 @@ impl Redial {
         up
     }
 
-    /// Starts the wait after `link` has ended. A link that has stayed up makes the lane forget its earlier failures.
+    /// Starts the wait after `link` has ended. A link that has stayed up makes the lane forget its earlier
+    /// failures.
     pub(super) fn handle_link_end(
         &mut self,
         link: LinkId,
@@ -195,8 +197,8 @@ impl Redial {
         !self.expedited && matches!(self.phase, Phase::Waiting { slow: false, .. })
     }
 
-    /// Ends a normal wait now. This works only once until a link stays up or a connect fails; otherwise an attacker could
-    /// trigger handshakes at any rate.
+    /// Ends a normal wait now. This works only once until a link stays up or a connect fails; otherwise an
+    /// attacker could trigger handshakes at any rate.
     pub(super) fn expedite(&mut self, now: Instant) {
         if self.can_expedite() {
             self.expedited = true;

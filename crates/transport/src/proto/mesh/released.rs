@@ -1,7 +1,7 @@
 //! The methods of [`Mesh`] that exist only because they are released. A node calls none of them.
 //!
-//! Their callers supply no [facts](super::facts), so the mesh assumes that no link has unread or unsent frames. Each method is explained at
-//! the one that it calls.
+//! Their callers supply no [facts](super::facts), so the mesh assumes that no link has unread or unsent
+//! frames. Each method is explained at the one that it calls.
 
 use std::net::SocketAddr;
 use std::time::Instant;

@@ -15,9 +15,9 @@
 //! No transition leads back to `Idle`. The mesh drops the [`Renewal`] when this end closes the link, and the
 //! replacement gets one of its own.
 //!
-//! This file only decides when the first dial starts, and when to give up. If that dial fails, the mesh repeats it like any
-//! other, after the delay from `Redial::back_off` in `redial.rs`. IDs such as D-13 name the rules in
-//! `docs/internals/protocol.md`.
+//! This file only decides when the first dial starts, and when to give up. If that dial fails, the mesh
+//! repeats it like any other, after the delay from `Redial::back_off` in `redial.rs`. IDs such as D-13 name
+//! the rules in `docs/internals/protocol.md`.
 
 use std::time::{Duration, Instant};
 
@@ -166,8 +166,8 @@ impl Renewal {
         self.state = State::InProgress;
     }
 
-    /// Records that the peer has announced a replacement. The timers stop, because the wait for it has its own
-    /// deadline.
+    /// Records that the peer has announced a replacement. The timers stop, because the wait for it has its
+    /// own deadline.
     pub(super) fn await_replacement(&mut self) {
         self.state = State::InProgress;
         self.timers = Timers::default();
@@ -180,8 +180,8 @@ impl Renewal {
         self.timers.earliest()
     }
 
-    /// Puts off a renewal for age, because the link before this one is still closing (D-14). Otherwise a slow peer would collect
-    /// links, each with a full queue.
+    /// Puts off a renewal for age, because the link before this one is still closing (D-14). Otherwise a slow
+    /// peer would collect links, each with a full queue.
     pub(super) fn handle_older_link(&mut self, now: Instant) {
         if self.timers.is_expired(Timer::MaxAge, now) {
             self.timers.set(Timer::MaxAge, now + OLDER_LINK_CHECK_INTERVAL);
@@ -243,8 +243,8 @@ impl Renewal {
         }
     }
 
-    /// Starts [`Timer::Outdated`], unless it is running or a renewal is in progress. A link whose version has no goodbye
-    /// is left alone, because closing it could lose frames.
+    /// Starts [`Timer::Outdated`], unless it is running or a renewal is in progress. A link whose version has
+    /// no goodbye is left alone, because closing it could lose frames.
     pub(super) fn mark_outdated(
         &mut self,
         peer: &Peer,

@@ -38,7 +38,8 @@ pub struct MeshSettings {
     pub required: Flags,
     /// The lowest protocol version that an authenticated link may use.
     pub min_version: Version,
-    /// The maximum number of concurrent dials to one peer, so that a start with many lanes does not flood it.
+    /// The maximum number of concurrent dials to one peer, so that a start with many lanes does not flood
+    /// it.
     pub dials_at_once: usize,
     /// The time between pings. Zero turns heartbeats off: silence then never ends a link, and pings are sent
     /// only while a frame is arriving ([C-2](crate::protocol#c-2)).
@@ -47,7 +48,8 @@ pub struct MeshSettings {
     pub heartbeat_timeout: Duration,
     /// The upper bound of the first backoff after a link is lost.
     pub reconnect_min: Duration,
-    /// The upper bound of any normal backoff, and the minimum wait after an authenticated reject other than `draining`.
+    /// The upper bound of any normal backoff, and the minimum wait after an authenticated reject other than
+    /// `draining`.
     pub reconnect_max: Duration,
     /// The age at which a link is renewed, or zero for no limit.
     pub link_max_age: Duration,
@@ -90,9 +92,11 @@ impl MeshSettings {
         self.reconnect_max
     }
 
-    /// Returns the longest wait after a dial that got no connection, if that has happened on `absent_lanes` lanes (D-16).
+    /// Returns the longest wait after a dial that got no connection, if that has happened on `absent_lanes`
+    /// lanes (D-16).
     ///
-    /// With the defaults, this is 100 ms for every four lanes. So it adds at most 40 dials a second to those of the backoff.
+    /// With the defaults, this is 100 ms for every four lanes. So it adds at most 40 dials a second to those
+    /// of the backoff.
     #[cfg(feature = "node")]
     pub(super) fn absent_wait_max(&self, absent_lanes: usize) -> Duration {
         const LANES_PER_TURN: usize = 4;
@@ -129,7 +133,8 @@ impl MeshSettings {
         MissingProtection::of(self.flags, peer).map_or(Flags::NONE, MissingProtection::flags)
     }
 
-    /// Whether this end offers a flag that the link with `peer` does not have, even one that causes no warning.
+    /// Whether this end offers a flag that the link with `peer` does not have, even one that causes no
+    /// warning.
     pub(super) fn could_upgrade(&self, peer: &Peer) -> bool {
         MissingProtection::declined(self.flags, peer) != Flags::NONE
     }

@@ -139,7 +139,8 @@ const NEXT_LANE_WAIT: Duration = Duration::from_secs(2);
 /// How long a peer may have no link before the first warning.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The same for a peer that has never had a link. Its roster may lack this replica, and then nothing else reports it.
+/// The same for a peer that has never had a link. Its roster may lack this replica, and then nothing else
+/// reports it.
 const FIRST_LINK_WAIT: Duration = Duration::from_secs(5);
 
 /// Tracks the peers that dial this replica and have fewer links than there are lanes.

@@ -79,8 +79,8 @@ impl ProvidedBlocks {
         if waiting >= wanted {
             return;
         }
-        // Picked blocks that are still being decoded soon return. Replacing them now would allocate in every burst, whereas a receive
-        // that finds no block only reads later, into one that it shares.
+        // Picked blocks that are still being decoded soon return. Replacing them now would allocate in every
+        // burst, whereas a receive that finds no block only reads later, into one that it shares.
         let (missing, in_pool) = (wanted - waiting, spare.len());
         let reused = missing.min(in_pool);
         for _ in 0..reused.max(missing.saturating_sub(spare.lent().saturating_sub(in_pool))) {

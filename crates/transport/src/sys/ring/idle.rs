@@ -1,18 +1,19 @@
 //! Lets an idle ring sleep without counting as iowait, on kernels before Linux 6.15.
 //!
-//! Those kernels treat every wait in a ring as a wait for a disk, so an idle shard would show as a core at 100 %
-//! iowait. An idle ring therefore waits in `ppoll` for the descriptors of its operations, and is entered once one
-//! is ready. The ring's own descriptor is no substitute, because deferred completions do not signal it.
+//! Those kernels treat every wait in a ring as a wait for a disk, so an idle shard would show as a core at
+//! 100 % iowait. An idle ring therefore waits in `ppoll` for the descriptors of its operations, and is
+//! entered once one is ready. The ring's own descriptor is no substitute, because deferred completions do not
+//! signal it.
 //!
-//! That costs two more system calls, and some time for each descriptor. A busy ring therefore waits in the ring
-//! first.
+//! That costs two more system calls, and some time for each descriptor. A busy ring therefore waits in the
+//! ring first.
 
 use std::os::fd::RawFd;
 use std::time::Duration;
 use std::{io, ptr};
 
-/// The longest wait in the ring. It is at least one tick of the kernel's clock, because an earlier timer makes the
-/// kernel reprogram the clock for each wait.
+/// The longest wait in the ring. It is at least one tick of the kernel's clock, because an earlier timer
+/// makes the kernel reprogram the clock for each wait.
 pub(super) const RING_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// A sleep is *short* if a completion ends it within this time.
@@ -24,8 +25,8 @@ const BUSY_SCORE: u8 = 16;
 /// Judges from its recent sleeps whether a ring is busy.
 #[derive(Default)]
 pub(super) struct Load {
-    /// Each short sleep adds one, up to twice [`BUSY_SCORE`], and any other sleep halves it. So a busy ring stays
-    /// busy through one pause, but not through two.
+    /// Each short sleep adds one, up to twice [`BUSY_SCORE`], and any other sleep halves it. So a busy ring
+    /// stays busy through one pause, but not through two.
     score: u8,
 }
 
@@ -46,8 +47,8 @@ impl Load {
 pub(super) struct PollSet(Vec<libc::pollfd>);
 
 impl PollSet {
-    /// Waits for one of the `awaited` descriptors to have one of its events. Returns `false` after a timeout or a
-    /// signal. Any other failure returns `true`, so that the caller waits in the ring instead.
+    /// Waits for one of the `awaited` descriptors to have one of its events. Returns `false` after a timeout
+    /// or a signal. Any other failure returns `true`, so that the caller waits in the ring instead.
     pub(super) fn wait(
         &mut self,
         awaited: impl IntoIterator<Item = (RawFd, libc::c_short)>,
@@ -62,8 +63,8 @@ impl PollSet {
             tv_nsec: timeout.subsec_nanos().into(),
         };
         let count = self.0.len() as libc::nfds_t;
-        // SAFETY: the first pointer is valid for `count` entries, `timeout` outlives the call, and the signal mask
-        // may be null.
+        // SAFETY: the first pointer is valid for `count` entries, `timeout` outlives the call, and the signal
+        // mask may be null.
         match unsafe { libc::ppoll(self.0.as_mut_ptr(), count, &raw const timeout, ptr::null()) } {
             -1 => io::Error::last_os_error().kind() != io::ErrorKind::Interrupted,
             ready => ready > 0,

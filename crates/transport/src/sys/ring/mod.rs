@@ -289,7 +289,8 @@ impl Ring {
         self.io_uring.submitter().submit_with_args_and_flags(1, arguments, flags)
     }
 
-    /// Like [`Ring::enter`], for a wait that may be long. The kernel counts the thread as idle, not as in iowait.
+    /// Like [`Ring::enter`], for a wait that may be long. The kernel counts the thread as idle, not as in
+    /// iowait.
     ///
     /// # Errors
     ///
@@ -318,15 +319,16 @@ impl Ring {
         !self.completed.is_empty() || !self.io_uring.completion().is_empty()
     }
 
-    /// Waits outside the ring until an operation may be able to complete. Returns `false` after a timeout or a signal.
+    /// Waits outside the ring until an operation may be able to complete. Returns `false` after a timeout or
+    /// a signal.
     fn wait_for_readiness(&mut self, timeout: Duration) -> bool {
         if !self.features.single_issuer {
             // The kernel completes operations without being entered, which makes the ring readable.
             return self.poll_set.wait([(self.io_uring.as_raw_fd(), libc::POLLIN)], timeout);
         }
         let operations = self.slots.iter().filter_map(|slot| slot.operation);
-        // SAFETY: each slot holds a live allocation to which no other reference exists. The kernel does not write
-        // to the field `work`, and `readiness` reads none of its buffers.
+        // SAFETY: each slot holds a live allocation to which no other reference exists. The kernel does not
+        // write to the field `work`, and `readiness` reads none of its buffers.
         let awaited = operations.filter_map(|operation| unsafe { (*operation.as_ptr()).work.readiness() });
         self.poll_set.wait(awaited, timeout)
     }
@@ -530,7 +532,8 @@ impl Ring {
             let index = u32::try_from(index).expect("slot indices fit in u32");
             let id = OperationId { index, generation: slot.generation };
             // SAFETY: the slot holds a live allocation to which no other reference exists. The call changes
-            // only `work`, which the kernel does not read, and it frees no buffer that the kernel may still use.
+            // only `work`, which the kernel does not read, and it frees no buffer that the kernel may still
+            // use.
             let has_memory = unsafe { (*operation.as_ptr()).release_socket() };
             if !has_memory {
                 self.finish(id);
@@ -592,8 +595,8 @@ impl Drop for Ring {
         // SAFETY: this is the only operation that drops `io_uring`, and the field is not used afterwards.
         unsafe { ManuallyDrop::drop(&mut self.io_uring) };
         if self.want_blocks == 0 {
-            // SAFETY: this is the only operation that drops `provided`. The ring's descriptor is closed, and no
-            // remaining operation can pick a block.
+            // SAFETY: this is the only operation that drops `provided`. The ring's descriptor is closed, and
+            // no remaining operation can pick a block.
             unsafe { ManuallyDrop::drop(&mut self.provided) };
         }
     }

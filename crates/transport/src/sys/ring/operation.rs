@@ -137,12 +137,14 @@ impl InFlight {
         }
     }
 
-    /// Drops the socket of a receive or send. A receive leaks its buffer, because the kernel may still fill it.
-    /// Returns whether the kernel may still use memory of the operation, in which case it must never be finished.
+    /// Drops the socket of a receive or send. A receive leaks its buffer, because the kernel may still fill
+    /// it. Returns whether the kernel may still use memory of the operation, in which case it must never
+    /// be finished.
     pub(super) fn release_socket(&mut self) -> bool {
         match std::mem::take(&mut self.work) {
-            // The batch holds the embedder's bodies, which must not leak. TCP copies data only while it holds the
-            // socket's lock and the write side is open, so it reads no more of the batch after this shutdown.
+            // The batch holds the embedder's bodies, which must not leak. TCP copies data only while it holds
+            // the socket's lock and the write side is open, so it reads no more of the batch
+            // after this shutdown.
             Work::Send { socket, batch } => match socket.shutdown(Shutdown::Write) {
                 Err(error) if error.kind() != io::ErrorKind::NotConnected => std::mem::forget(batch),
                 _ => drop(batch),

@@ -21,8 +21,8 @@ pub(super) const POLL_FIRST: u16 = 1;
 pub(crate) struct Features {
     /// Only one thread submits, and completion work is deferred until it enters the kernel. Linux 6.1.
     pub(crate) single_issuer: bool,
-    /// Any thread can post a message to the ring. Linux 6.13, but only used with `no_iowait`, because a message
-    /// does not end a sleep outside the ring.
+    /// Any thread can post a message to the ring. Linux 6.13, but only used with `no_iowait`, because a
+    /// message does not end a sleep outside the ring.
     pub(crate) messages: bool,
     /// A wait in the ring can be exempt from iowait accounting. Linux 6.15.
     pub(crate) no_iowait: bool,

@@ -29,7 +29,8 @@ pub(crate) async fn start(
     tokio::spawn(network.serve(incoming, move |received| drop(sender.try_send(received))));
 
     let raft = new_raft(slot.0.into(), settings(), group.clone()).await?;
-    // This is the last step that can fail, so a failed start uses up no ID. It must come before the node can vote.
+    // This is the last step that can fail, so a failed start uses up no ID. It must come before the node can
+    // vote.
     claim_id()?;
     // The peers' RPCs are refused until this call.
     group.serve(&raft);
@@ -63,8 +64,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_runs_with_a_reconnect_delay_below_the_election_timeout() {
         let (slot, too_long) = (ReplicaId(0), Duration::from_secs(5));
-        // The roster needs an address with a port. Nothing connects to port 7400, because the node has no peers and listens
-        // on a port that the OS chooses.
+        // The roster needs an address with a port. Nothing connects to port 7400, because the node has no
+        // peers and listens on a port that the OS chooses.
         let alone = || {
             Config::builder("lines")
                 .node(slot, SocketAddr::from((Ipv4Addr::LOCALHOST, 7400)))

@@ -62,7 +62,8 @@ pub(crate) fn run(driver: &str) -> Result<(), Failure> {
 
 struct Demo {
     config: PathBuf,
-    /// The demo keeps the listening sockets open, so that no other program takes the port of a killed replica.
+    /// The demo keeps the listening sockets open, so that no other program takes the port of a killed
+    /// replica.
     listeners: BTreeMap<ReplicaId, TcpListener>,
     processes: BTreeMap<ReplicaId, Process>,
     sender: Sender<Output>,

@@ -5,9 +5,9 @@
 //! vsr replica CONFIG ID new|recover    run one replica
 //! ```
 //!
-//! With `--metrics ADDRESS`, a replica serves the metrics that `replink status` and `replink rotate` read. With
-//! `--listener-on-stdin`, it inherits its listening socket instead of binding one. It logs to stderr, reloads CONFIG when that
-//! changes or on SIGHUP, and stops on SIGINT or SIGTERM.
+//! With `--metrics ADDRESS`, a replica serves the metrics that `replink status` and `replink rotate` read.
+//! With `--listener-on-stdin`, it inherits its listening socket instead of binding one. It logs to stderr,
+//! reloads CONFIG when that changes or on SIGHUP, and stops on SIGINT or SIGTERM.
 
 mod demo;
 mod operations;

@@ -22,7 +22,8 @@ use crate::report::{self, Reporter};
 
 const SHARDS: usize = 2;
 
-/// The wake-ups from other threads that a runtime can hold. It must exceed the number of tasks that other threads may wake.
+/// The wake-ups from other threads that a runtime can hold. It must exceed the number of tasks that other
+/// threads may wake.
 const SYNC_QUEUE_SIZE: usize = 1024;
 
 /// The time between two ticks of the protocol.
@@ -36,7 +37,8 @@ pub(crate) fn run(
     listener: Option<TcpListener>,
     operations: Operations,
 ) -> Result<(), Failure> {
-    // This is the default placement. It is a function only to show where the handshake ran, so a copy can leave it out.
+    // This is the default placement. It is a function only to show where the handshake ran, so a copy can
+    // leave it out.
     let placement = Placement::Function(Arc::new(|peer| {
         // If stdout has closed, the shard's next report fails too, and stops the replica.
         let _ = report::authenticated(peer);

@@ -4,9 +4,9 @@
 //! raft-writes [ROUNDS [MILLISECONDS]]
 //! ```
 //!
-//! Each network gets a cluster of three replicas on loopback, with their logs in memory. A round runs every cluster for
-//! `MILLISECONDS` in turn, so that a change in the machine's speed affects all of them. The table has the median and the range
-//! of the rounds.
+//! Each network gets a cluster of three replicas on loopback, with their logs in memory. A round runs every
+//! cluster for `MILLISECONDS` in turn, so that a change in the machine's speed affects all of them. The table
+//! has the median and the range of the rounds.
 #![allow(clippy::print_stdout, reason = "the output is the result")]
 
 mod cluster;

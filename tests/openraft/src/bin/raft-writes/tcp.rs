@@ -1,7 +1,8 @@
 //! The reference network: postcard over TCP, without authentication or encryption.
 //!
-//! Each client keeps one connection with `TCP_NODELAY`, and uses it from openraft's own task. A message is a length and a body,
-//! and takes one write. Both ends reuse their buffers. openraft 0.9 waits for each response, so there is nothing to pipeline.
+//! Each client keeps one connection with `TCP_NODELAY`, and uses it from openraft's own task. A message is a
+//! length and a body, and takes one write. Both ends reuse their buffers. openraft 0.9 waits for each
+//! response, so there is nothing to pipeline.
 
 use std::error::Error;
 use std::io;

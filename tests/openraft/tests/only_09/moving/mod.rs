@@ -23,7 +23,8 @@ use self::plain::OldNetwork;
 use crate::Runtime;
 use crate::node::{Disk, LATENCY, Raft, SECOND, config, host, leads, node_id, raft_config};
 
-/// The longest pause between two writes of one leader, in virtual time. It is below the shortest election timeout.
+/// The longest pause between two writes of one leader, in virtual time. It is below the shortest election
+/// timeout.
 const PAUSE_MAX: Duration = Duration::from_millis(450);
 
 /// The longest pause during which the leader changes. It allows for a split vote.
@@ -206,7 +207,8 @@ impl Operator {
         self.world.old_calls.get() > before
     }
 
-    /// Checks that every replica has every acknowledged write, and that only elections have paused the writes.
+    /// Checks that every replica has every acknowledged write, and that only elections have paused the
+    /// writes.
     fn check(mut self) {
         let count = self.world.writes.borrow().len();
         self.catch_up();

@@ -83,7 +83,8 @@ struct Delivery {
     outcome: Outcome,
     /// The `PeerDown`s for the receiver that the sender had got when it made the call.
     downs_at_call: usize,
-    /// The `PeerDown`s for the sender that the receiver had got when the item arrived. `None` until it arrives.
+    /// The `PeerDown`s for the sender that the receiver had got when the item arrived. `None` until it
+    /// arrives.
     downs_at_arrival: Option<usize>,
 }
 
@@ -111,7 +112,8 @@ pub(super) struct Ledger {
     trace: DefaultHasher,
 }
 
-/// Returns the payload of an item if `part` is 0, and otherwise a part of its reply or body. `len` is at least 8.
+/// Returns the payload of an item if `part` is 0, and otherwise a part of its reply or body. `len` is at
+/// least 8.
 pub(super) fn payload(id: ItemId, part: usize, len: usize) -> Bytes {
     let word = ((part as u64) << 32) | id as u64;
     // The period is odd, so that a piece at a wrong offset changes the payload.

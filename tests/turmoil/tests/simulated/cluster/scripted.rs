@@ -65,7 +65,8 @@ async fn relay(connections: Connections) -> turmoil::Result {
     }
 }
 
-/// Copies one direction of a connection. It is slow once a newer connection exists, so that a renewal takes a while.
+/// Copies one direction of a connection. It is slow once a newer connection exists, so that a renewal takes a
+/// while.
 async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -81,7 +82,8 @@ async fn forward(
     to.shutdown().await
 }
 
-/// Returns a roster in which `B` has the relay's address. A simulated replica listens on its own host regardless.
+/// Returns a roster in which `B` has the relay's address. A simulated replica listens on its own host
+/// regardless.
 fn relayed() -> ConfigBuilder {
     let relay: Address = format!("{}:{PORT}", host(1)).parse().unwrap();
     config(0).node(A, address(0)).node(B, relay)
@@ -108,11 +110,12 @@ fn blob(len: usize) -> Bytes {
     vec![7; len].into()
 }
 
-/// Lets `A` send bulk messages and a stream of small parts without end, while `B` runs `ask`. Fails unless `ask` ends
-/// within a few bulk messages.
+/// Lets `A` send bulk messages and a stream of small parts without end, while `B` runs `ask`. Fails unless
+/// `ask` ends within a few bulk messages.
 fn assert_answered_beside_bulk_and_a_stream(ask: impl AsyncFnOnce(&Cluster, &mut Incoming) + 'static) {
     const BULK_LEN: usize = 128 * 1024;
-    // An equal share of the bytes needs about four: for the answer, and for the small parts that are queued before it.
+    // An equal share of the bytes needs about four: for the answer, and for the small parts that are queued
+    // before it.
     const BULK_MESSAGES_MAX: usize = 32;
     simulate(|_| async {
         let config = relayed().bulk_rate(2 << 20).build().unwrap();
@@ -204,7 +207,8 @@ fn dropping_the_handles_does_not_shorten_a_shutdown() {
     });
 }
 
-/// Answers requests, and starts a push whenever the peer comes up. Counts the pushes that fail with `Unsupported`.
+/// Answers requests, and starts a push whenever the peer comes up. Counts the pushes that fail with
+/// `Unsupported`.
 async fn push_after_each_reconnect(cluster: Cluster, mut incoming: Incoming, unsupported: Rc<Cell<usize>>) {
     while let Some(received) = incoming.recv().await {
         match received {
@@ -228,7 +232,8 @@ fn peer_is_not_taken_for_an_old_release_after_a_cut_during_a_renewal() {
     const RENEWALS: usize = 3;
     simulate(|connections| async move {
         let renewals = Arc::new(AtomicUsize::new(0));
-        // The first end that finishes a renewal cuts the old connection, so that the other end cannot finish it.
+        // The first end that finishes a renewal cuts the old connection, so that the other end cannot finish
+        // it.
         let cut_old_connections = |options: ClusterOptions| {
             let connections = Arc::clone(&connections);
             let renewals = Arc::clone(&renewals);

@@ -1,12 +1,15 @@
 //! Three real `Cluster`s, with many tasks that send in every way, under random cuts and renewals.
 //!
-//! `REPLINK_SEEDS` sets the number of seeds, and `REPLINK_SEED` selects a single one. A seed always gives the same run.
+//! `REPLINK_SEEDS` sets the number of seeds, and `REPLINK_SEED` selects a single one. A seed always gives the
+//! same run.
 //!
-//! Three replicas each run six tasks, which make about 500 calls in all: `send`, `try_send`, `broadcast`, requests, `majority`,
-//! `Replies::next`, streams and pushes, and the urgent and bulk forms of messages and requests. A task may have used up its cooperative
-//! budget when it calls. It polls its futures in random order, leaves some unpolled for up to 600 ms, and drops others. Receivers stall,
-//! answer late and abandon requests. The seed also chooses one or two lanes, renewals, and cuts. The default of 8 seeds covers each
-//! combination of those three. A failure names the seed and one of the rules in `tests/simulation/src/rules.rs`:
+//! Three replicas each run six tasks, which make about 500 calls in all: `send`, `try_send`, `broadcast`,
+//! requests, `majority`, `Replies::next`, streams and pushes, and the urgent and bulk forms of messages and
+//! requests. A task may have used up its cooperative budget when it calls. It polls its futures in random
+//! order, leaves some unpolled for up to 600 ms, and drops others. Receivers stall, answer late and abandon
+//! requests. The seed also chooses one or two lanes, renewals, and cuts. The default of 8 seeds covers each
+//! combination of those three. A failure names the seed and one of the rules in
+//! `tests/simulation/src/rules.rs`:
 //!
 //! - **Rule 21:** Items arrive at most once and unchanged. Messages and requests arrive in the order of their
 //!   first polls, even if the next poll is late.

@@ -1,4 +1,5 @@
-//! A replica that is catching up neither campaigns nor votes. Each of the first three tests fails without that rule.
+//! A replica that is catching up neither campaigns nor votes. Each of the first three tests fails without
+//! that rule.
 
 use replink_tokio::{NotServing, ReplicaId, Role};
 
@@ -89,7 +90,8 @@ fn a_stale_voter_gets_no_vote_from_a_joiner_that_has_the_id_of_a_former_voter() 
     });
 }
 
-/// The rule asks whether the joiner has stored its roster. If it asked for the commit, this cluster would never have a leader.
+/// The rule asks whether the joiner has stored its roster. If it asked for the commit, this cluster would
+/// never have a leader.
 #[test]
 fn a_joiner_votes_although_it_has_forgotten_that_its_join_is_committed() {
     World::test(&[(1, "a")], |world| {

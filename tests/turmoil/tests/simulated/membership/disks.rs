@@ -136,7 +136,8 @@ fn a_cluster_whose_addresses_have_all_changed_keeps_its_history() {
     });
 }
 
-/// Lets "leftover" become the leader and remove "c". Then turns the founders off, and returns their earlier backups.
+/// Lets "leftover" become the leader and remove "c". Then turns the founders off, and returns their earlier
+/// backups.
 fn diverge_from_backups(world: &mut World) -> [Disk; 3] {
     let backups = HOSTS.map(|host| world.log(host).disk());
     world.add(9, "leftover");

@@ -1,7 +1,7 @@
 //! [`Election`]: how the toy log chooses its leader.
 //!
-//! A replica votes by adopting the candidate's term, so it votes once in each. A candidate votes last, which has the effect
-//! of Raft's pre-vote: a replica that cannot win keeps its term, and deposes nobody.
+//! A replica votes by adopting the candidate's term, so it votes once in each. A candidate votes last, which
+//! has the effect of Raft's pre-vote: a replica that cannot win keeps its term, and deposes nobody.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -58,7 +58,8 @@ fn a_replica_returns_after_every_other_member_was_replaced() {
     World::test(&[(2, "b"), (3, "c"), (1, "stale")], |world| {
         world.sim.crash("stale");
         replace_the_others(world);
-        // The members cannot announce themselves, because they do not reach this replica at the address that they know.
+        // The members cannot announce themselves, because they do not reach this replica at the address that
+        // they know.
         world.commit(|members, _| members[0].address = address("unreachable"));
         world.await_current(&["e", "f"]);
         world.sim.bounce("stale");

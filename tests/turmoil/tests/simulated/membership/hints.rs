@@ -1,4 +1,5 @@
-//! Whom a replica believes. No roster here names its history, so only the replica's voters can refute an outsider.
+//! Whom a replica believes. No roster here names its history, so only the replica's voters can refute an
+//! outsider.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! A toy log of rosters. It [elects](super::election) its leader, and keeps the rules of
 //! `docs/cluster/membership.md`.
 //!
-//! An entry reaches a follower only over a link. It commits once a majority of the previous roster's voters has stored it,
-//! and only then does the leader append the next one.
+//! An entry reaches a follower only over a link. It commits once a majority of the previous roster's voters
+//! has stored it, and only then does the leader append the next one.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,7 +34,8 @@ pub(crate) struct Disk {
     /// How many entries are known to be committed.
     committed: usize,
     term: u64,
-    /// The term of the last leader whose entries this replica has had in full. It takes the place of Raft's term per entry.
+    /// The term of the last leader whose entries this replica has had in full. It takes the place of Raft's
+    /// term per entry.
     log_term: u64,
 }
 
@@ -223,7 +224,8 @@ impl Log {
         self.0.borrow_mut().disk = disk;
     }
 
-    /// Keeps only what a log without a stored commit index can infer: that the last entry but one is committed.
+    /// Keeps only what a log without a stored commit index can infer: that the last entry but one is
+    /// committed.
     pub(crate) fn forget_commit_index(&self) {
         let disk = &mut self.0.borrow_mut().disk;
         disk.committed = disk.entries.len() - 1;
@@ -320,7 +322,8 @@ impl Process {
         self.lead_if_elected(disk);
     }
 
-    /// As in Raft, a replica votes even if its own roster has it as a standby. It may have missed its promotion.
+    /// As in Raft, a replica votes even if its own roster has it as a standby. It may have missed its
+    /// promotion.
     fn answer(
         &mut self,
         disk: &mut Disk,
@@ -427,8 +430,10 @@ fn now() -> Duration {
     turmoil::sim_elapsed().unwrap()
 }
 
-// The manual's third rule, as it quotes it. An older roster may list this id as a voter, but it means another replica.
-/// `latest` is the last roster that the log has stored, committed or not. An empty log has the default, with version 0.
+// The manual's third rule, as it quotes it. An older roster may list this id as a voter, but it means another
+// replica.
+/// `latest` is the last roster that the log has stored, committed or not. An empty log has the default, with
+/// version 0.
 fn may_campaign_or_vote(latest: &CommittedRoster, identity: &Identity) -> bool {
     latest.version() >= identity.roster().version()
 }

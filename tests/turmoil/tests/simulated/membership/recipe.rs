@@ -16,7 +16,8 @@ pub(crate) fn found(log: &Log, id: ReplicaId, address: Address) -> Result<(), Bo
     Ok(())
 }
 
-/// Runs the replica at `address` until it is removed. With an empty disk, it joins through the member at `contact`.
+/// Runs the replica at `address` until it is removed. With an empty disk, it joins through the member at
+/// `contact`.
 pub(crate) async fn run(
     log: &Log,
     config: Config,

@@ -63,7 +63,8 @@ pub(crate) async fn run(
     let options =
         ClusterOptions::new(member.id).joined_in(roster).roster(members_to_link(log), log.committed_roster());
     let (cluster, mut incoming) = Cluster::<Raw>::start(config, options).await?;
-    // Replicas of two histories can link. So the log names its history in each message, and drops those of any other.
+    // Replicas of two histories can link. So the log names its history in each message, and drops those of
+    // any other.
     log.replicate_over(cluster.clone(), history);
 
     // The log may have committed this replica's removal before the restart.
@@ -103,7 +104,8 @@ fn answer_joiner(log: &Log, request: JoinRequest, own_id: ReplicaId) {
     if leader != own_id {
         return request.redirect(leader);
     }
-    // Only an empty disk asks to join. A voter has then forgotten its votes, even if its promotion has not committed.
+    // Only an empty disk asks to join. A voter has then forgotten its votes, even if its promotion has not
+    // committed.
     let id = request.member().id;
     let is_promoted = log.latest_members().iter().any(|node| node.id == id && node.role == Role::Voter);
     if request.is_known() && (request.member().role == Role::Voter || is_promoted) {

@@ -62,7 +62,8 @@ impl Simulation for World {
 }
 
 impl World {
-    /// Runs `test` with each choice of recipes, on a cluster whose first roster has these voters. They elect the first.
+    /// Runs `test` with each choice of recipes, on a cluster whose first roster has these voters. They elect
+    /// the first.
     pub(crate) fn test(founders: &[(u8, &'static str)], test: impl Fn(&mut Self)) {
         for (seed, recipes) in [(0, Recipes::Current), (1, Recipes::Released), (2, Recipes::Mixed)] {
             let sim = network(seed);

@@ -1,4 +1,5 @@
-//! Tests that the sender stops decoding a shape that has passed, unless the contents decide whether a value arrives unchanged.
+//! Tests that the sender stops decoding a shape that has passed, unless the contents decide whether a value
+//! arrives unchanged.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Tests that `Cbor` sends a list of bytes as a typed array only if replink 0.1.3 reads the same value from it.
+//! Tests that `Cbor` sends a list of bytes as a typed array only if replink 0.1.3 reads the same value from
+//! it.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -12,7 +13,8 @@ use replink_tokio::{Cbor, Codec};
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// They lie on both sides of the shortest typed array, of the first sizes of a CBOR length, and of the decoder's scratch buffer.
+/// They lie on both sides of the shortest typed array, of the first sizes of a CBOR length, and of the
+/// decoder's scratch buffer.
 const LENGTHS: [usize; 10] = [0, 1, 15, 16, 23, 24, 255, 256, 4096, 4097];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -63,9 +65,11 @@ fn send<T: Message>(value: &T) -> Form {
     Form::Typed
 }
 
-/// Sends the values that `wrap` makes of lists of each length, and checks that those with a long list have the `expected` form.
+/// Sends the values that `wrap` makes of lists of each length, and checks that those with a long list have
+/// the `expected` form.
 ///
-/// The first lists are all zeros, which a faulty reader is likeliest to get right. The later ones then find their shapes known.
+/// The first lists are all zeros, which a faulty reader is likeliest to get right. The later ones then find
+/// their shapes known.
 #[track_caller]
 fn assert_form<T: Message>(expected: Form, wrap: impl Fn(Vec<u8>) -> T) {
     send(&wrap(vec![0; 16]));

@@ -1,7 +1,7 @@
 //! [`LayerHandOff`]: lets the message layers finish their work before a hand-off takes their links.
 //!
-//! A successor gets the links, but not the queued messages and open requests of a `Messenger`. So the thread that hands off asks the
-//! layer of every shard to take two steps, and waits after each:
+//! A successor gets the links, but not the queued messages and open requests of a `Messenger`. So the thread
+//! that hands off asks the layer of every shard to take two steps, and waits after each:
 //!
 //! | Step | Each layer | Can be cancelled |
 //! |---|---|---|
@@ -39,7 +39,8 @@ impl<S: Socket> LayerHandOff<S> {
         self.shared.layer.is_step_over() || self.shared.lifecycle.is_stopping()
     }
 
-    /// Asks the layers to prepare their links, which cannot be undone. Returns `false` if a shutdown came first.
+    /// Asks the layers to prepare their links, which cannot be undone. Returns `false` if a shutdown came
+    /// first.
     pub(in crate::node) fn begin_export(&self) -> bool {
         if self.shared.lifecycle.is_stopping() || !self.shared.layer.begin_export() {
             return false;

@@ -31,8 +31,8 @@ use crate::sync::lock;
 impl<S: Socket> Handle<S> {
     /// Prepares the node for a message layer on shard 0. The arguments of the first call apply to all shards.
     ///
-    /// Frames with `command` pass the node's command policy, because they carry items of several kinds. The layer
-    /// applies the policy to those. The links of a removed member stay up until the layer
+    /// Frames with `command` pass the node's command policy, because they carry items of several kinds. The
+    /// layer applies the policy to those. The links of a removed member stay up until the layer
     /// [releases](Host::release) them, or for at most `removal_grace`.
     #[doc(hidden)]
     pub fn attach_layer(&self, command: Command, removal_grace: Duration) -> Box<dyn Host> {
@@ -149,7 +149,8 @@ impl<S: Socket> Host for NodeHost<S> {
     }
 
     fn has_links(&self) -> bool {
-        // Control removes a route before another shard has exported its link, which accepts frames until then.
+        // Control removes a route before another shard has exported its link, which accepts frames until
+        // then.
         self.node.shared.layer.is_handing_off() || !self.node.shared.routes.all().is_empty()
     }
 
@@ -266,7 +267,8 @@ impl<S: Socket> LinkQueue for NodeLink<S> {
     }
 
     fn unacknowledged_bytes(&self) -> u64 {
-        // In this order, bytes that another thread is writing count twice. Missing them would look like progress.
+        // In this order, bytes that another thread is writing count twice. Missing them would look like
+        // progress.
         let queued = self.link.outbound.stats().queued_bytes;
         queued + self.link.socket().unacknowledged_bytes()
     }

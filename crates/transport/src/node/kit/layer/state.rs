@@ -37,7 +37,8 @@ struct ShardState {
     exportable: Mutex<Option<Vec<LinkId>>>,
 }
 
-/// The progress of a shutdown or a hand-off across the layers. One lock covers both, so that only one of them wins.
+/// The progress of a shutdown or a hand-off across the layers. One lock covers both, so that only one of them
+/// wins.
 #[derive(Default)]
 struct Drain {
     /// The deadline of the shutdown.
@@ -81,15 +82,16 @@ impl LayerState {
         lock(&self.drain).running += 1;
     }
 
-    /// Stops counting a layer if it `was_running`. Returns whether none is running now, and whether a shutdown
-    /// was announced.
+    /// Stops counting a layer if it `was_running`. Returns whether none is running now, and whether a
+    /// shutdown was announced.
     pub(in crate::node) fn leave(&self, was_running: bool) -> (bool, bool) {
         let mut drain = lock(&self.drain);
         drain.running -= usize::from(was_running);
         (drain.running == 0, drain.deadline.is_some())
     }
 
-    /// Asks all layers to drain by `deadline`, unless an earlier one was announced, or a hand-off is stopping the node.
+    /// Asks all layers to drain by `deadline`, unless an earlier one was announced, or a hand-off is stopping
+    /// the node.
     pub(in crate::node) fn announce_shutdown(&self, deadline: Instant) {
         let mut drain = lock(&self.drain);
         if drain.step == Some(HandOffStep::Export) {
@@ -192,7 +194,8 @@ impl LayerState {
         if self.is_handing_off() { lock(&self.drain).step } else { None }
     }
 
-    /// Starts the first step of a hand-off, if any shard has a host. Returns `false` if another hand-off is in progress.
+    /// Starts the first step of a hand-off, if any shard has a host. Returns `false` if another hand-off is
+    /// in progress.
     pub(in crate::node) fn begin_hand_off(&self, drain_until: Instant) -> bool {
         let mut drain = lock(&self.drain);
         if drain.step.is_some() {
@@ -213,7 +216,8 @@ impl LayerState {
         if drain.deadline.is_some() {
             return false;
         }
-        // The links of a layer that is late are closed, because their peers could not learn of a loss otherwise.
+        // The links of a layer that is late are closed, because their peers could not learn of a loss
+        // otherwise.
         for &shard in &drain.hosts {
             *lock(&self.shards[shard].exportable) = Some(Vec::new());
         }

@@ -255,8 +255,8 @@ impl<P: Poller> PollDriver<P> {
         }
     }
 
-    /// Tries the operations that wait for a runtime's report, which does not come while the shard keeps its thread. The connections in
-    /// `arrived` from the index `first` on are known to be readable.
+    /// Tries the operations that wait for a runtime's report, which does not come while the shard keeps its
+    /// thread. The connections in `arrived` from the index `first` on are known to be readable.
     #[cold]
     fn try_unreported(&mut self, arrived: &mut Vec<Token>, first: usize) {
         let readiness = |token, readable| Readiness { token, readable, writable: !readable, ended: false };
@@ -459,7 +459,8 @@ impl<P: Poller> Driver for PollDriver<P> {
 
     fn register(&mut self, token: Token, link: &Link) -> io::Result<Registration> {
         let mut connection = Connection::new(link.socket());
-        // A runtime reports a new socket only in its next turn, although the peer's first message may be there.
+        // A runtime reports a new socket only in its next turn, although the peer's first message may be
+        // there.
         connection.readable = self.poller.is_waited_for_elsewhere();
         self.insert(token, Registered::Connected(connection))
     }
@@ -514,8 +515,8 @@ impl<P: Poller> Driver for PollDriver<P> {
         } else {
             self.spin_then_wait(timeout, arrived)
         };
-        // A runtime that reports input has polled all sockets since the last wait. If that wait was long ago, the
-        // shard waits again at once.
+        // A runtime that reports input has polled all sockets since the last wait. If that wait was long ago,
+        // the shard waits again at once.
         if is_under_runtime && arrived.len() == before {
             self.report_unread(arrived);
         }
@@ -575,8 +576,8 @@ impl<P: Poller> Driver for PollDriver<P> {
     }
 }
 
-/// The descriptor becomes readable when the driver has work. It is also readable from the first request for it
-/// until the next wait.
+/// The descriptor becomes readable when the driver has work. It is also readable from the first request for
+/// it until the next wait.
 impl AsFd for PollDriver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.waker.set_outer_loop();

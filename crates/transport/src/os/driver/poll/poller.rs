@@ -68,7 +68,8 @@ pub trait Poller: Send + 'static {
         false
     }
 
-    /// Returns whether the runtime spins as `cluster.link.busy_poll` asks. If not, a node warns that the setting has no effect.
+    /// Returns whether the runtime spins as `cluster.link.busy_poll` asks. If not, a node warns that the
+    /// setting has no effect.
     #[doc(hidden)]
     fn honors_busy_poll(&self) -> bool {
         false

@@ -20,8 +20,8 @@ pub(super) const DIRECT_BODY_MIN: usize = 16 * 1024;
 const FREE_MIN: usize = BLOCK_SIZE / 4;
 const _: () = assert!(HEADER_SIZE + DIRECT_BODY_MIN <= FREE_MIN);
 
-/// The size of a read on an idle link, which holds no receive buffer. It fits a few control frames. So few bytes get an
-/// allocation of their own size, in place of a block.
+/// The size of a read on an idle link, which holds no receive buffer. It fits a few control frames. So few
+/// bytes get an allocation of their own size, in place of a block.
 pub const IDLE_READ_LEN: usize = 1024;
 
 /// A buffer whose received but unconsumed bytes are `bytes[start..end]`.
@@ -183,8 +183,8 @@ impl ReadAhead {
 }
 
 /// After a record of at least this size, the next is expected to be large too, and read-ahead is limited. Any
-/// part of a following large record would have to be moved before the rest of it could be received. For smaller
-/// records, that move costs less than a system call for each.
+/// part of a following large record would have to be moved before the rest of it could be received. For
+/// smaller records, that move costs less than a system call for each.
 const LARGE_RECORD_MIN: usize = 48 * 1024;
 
 /// The read-ahead after a large record. It covers control frames and other small records between two large
@@ -275,7 +275,8 @@ impl RecordReader {
                 if !tail.is_empty() {
                     plaintext.room_for(tail.len()).copy_from_slice(tail);
                     plaintext.received(tail.len());
-                    // These bytes belong to the next frame, which may yet be refused, and the buffer leaves the codec.
+                    // These bytes belong to the next frame, which may yet be refused, and the buffer leaves
+                    // the codec.
                     tail.fill(0);
                 }
             }

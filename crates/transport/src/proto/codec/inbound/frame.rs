@@ -65,8 +65,8 @@ impl<'a> Admitted<'a> {
         }
     }
 
-    /// Like [`Admitted::into_owned`], but does not copy the header, and the link reuses the buffer of a large body once
-    /// that is dropped. In return, converting such a body to a `Vec` copies it.
+    /// Like [`Admitted::into_owned`], but does not copy the header, and the link reuses the buffer of a large
+    /// body once that is dropped. In return, converting such a body to a `Vec` copies it.
     #[doc(hidden)]
     #[inline]
     pub fn into_parts(self) -> (&'a GenericHeader, Bytes) {
@@ -102,10 +102,11 @@ impl<'a> Admitted<'a> {
         }
     }
 
-    /// Returns the header and body in one buffer of the application's own type, which is exactly as long as they are.
+    /// Returns the header and body in one buffer of the application's own type, which is exactly as long as
+    /// they are.
     ///
-    /// If `memory` is also the allocator of the link, a large frame was received directly into that buffer and is not
-    /// copied.
+    /// If `memory` is also the allocator of the link, a large frame was received directly into that buffer
+    /// and is not copied.
     ///
     /// # Panics
     ///
@@ -163,8 +164,8 @@ impl OwnedFrame {
         Self { header, body }
     }
 
-    /// Splits a buffer that holds a header and its body, in order to send them. The body is not copied, and sending
-    /// never changes the buffer. The buffer is dropped with the last reference to the body.
+    /// Splits a buffer that holds a header and its body, in order to send them. The body is not copied, and
+    /// sending never changes the buffer. The buffer is dropped with the last reference to the body.
     ///
     /// # Errors
     ///

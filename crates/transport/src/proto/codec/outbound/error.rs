@@ -66,8 +66,8 @@ pub enum SendCause {
     /// A write to the connection failed.
     #[error("the connection failed while sending: {0}")]
     Failed(io::ErrorKind),
-    /// The frame is a reply for `To::back`, and its link has been replaced by one that does not continue it, as after a restart of the
-    /// peer. No retry can succeed, so drop the reply.
+    /// The frame is a reply for `To::back`, and its link has been replaced by one that does not continue it,
+    /// as after a restart of the peer. No retry can succeed, so drop the reply.
     #[error("the link of this reply has been replaced by one that does not continue it; drop the reply")]
     StaleReply,
 }
@@ -92,8 +92,9 @@ impl SendCause {
 
     /// Returns whether the link is not up or has ended.
     ///
-    /// That is also the case for a moment in some renewals, after which no `Down` follows. So keep the frame for the next link, unless
-    /// the cause is [`SendCause::StaleReply`]. Only a `Down` says that earlier frames may have been lost.
+    /// That is also the case for a moment in some renewals, after which no `Down` follows. So keep the frame
+    /// for the next link, unless the cause is [`SendCause::StaleReply`]. Only a `Down` says that earlier
+    /// frames may have been lost.
     pub fn is_gone(&self) -> bool {
         match self {
             Self::NotConnected

@@ -47,8 +47,8 @@ pub struct OutboundLimits {
     pub frame_size: u32,
     /// The most frames in the queue.
     pub queue_frames: u32,
-    /// The most bytes in the queue. An empty queue accepts any frame within `frame_size`. The value is capped
-    /// at `isize::MAX`, which is 2 GiB on 32-bit targets.
+    /// The most bytes in the queue. An empty queue accepts any frame within `frame_size`. The value is
+    /// capped at `isize::MAX`, which is 2 GiB on 32-bit targets.
     pub queue_bytes: u64,
 }
 
@@ -136,12 +136,13 @@ pub struct Outbound {
     /// The total frame bytes queued and written so far. The difference is the size of the queue.
     queued: u64,
     written: u64,
-    /// The end offset of each queued frame in the stream. A frame is complete when `written` reaches its end.
+    /// The end offset of each queued frame in the stream. A frame is complete when `written` reaches its
+    /// end.
     ends: VecDeque<u64>,
     /// The total number of frames queued so far.
     ever_queued: u64,
-    /// The numbers of the control frames, the oldest first. Those that have been written are dropped only when another is queued, so
-    /// that a write pays nothing for this list.
+    /// The numbers of the control frames, the oldest first. Those that have been written are dropped only
+    /// when another is queued, so that a write pays nothing for this list.
     control_frames: VecDeque<u64>,
     /// The end offset of the last frame that was fully written.
     last_end: u64,

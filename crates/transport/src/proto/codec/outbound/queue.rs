@@ -1,4 +1,5 @@
-//! [`Queue`]: the state behind the lock of a [`SharedOutbound`](super::SharedOutbound). It knows nothing of threads or sockets.
+//! [`Queue`]: the state behind the lock of a [`SharedOutbound`](super::SharedOutbound). It knows nothing of
+//! threads or sockets.
 
 use std::ops::{Deref, DerefMut};
 use std::{io, mem};

@@ -92,8 +92,8 @@ impl RecordWriter {
         self.records = batch.records;
     }
 
-    /// Marks `len` bytes of [`RecordWriter::waiting`] as written. Returns the frame bytes in the records that this
-    /// completes.
+    /// Marks `len` bytes of [`RecordWriter::waiting`] as written. Returns the frame bytes in the records that
+    /// this completes.
     #[inline]
     pub(super) fn advance(&mut self, len: usize) -> usize {
         if len > 0 {

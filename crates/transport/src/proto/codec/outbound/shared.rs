@@ -234,8 +234,8 @@ impl<W: GatherWrite> SharedOutbound<W> {
     /// Starts a graceful close: sends a `LinkGoodbye` after the queued frames, and refuses further frames. A
     /// version 1 link has no goodbye frame ([H-13](crate::protocol#h-13)) and only drains its queue.
     ///
-    /// When everything is written, the owner is asked to [close](OwnerRequest::Close) the link. Does nothing if
-    /// the link is already closing or has ended.
+    /// When everything is written, the owner is asked to [close](OwnerRequest::Close) the link. Does nothing
+    /// if the link is already closing or has ended.
     ///
     /// # Panics
     ///
@@ -765,8 +765,8 @@ impl<W> SharedOutbound<W> {
         queue.dropped_data_frames + queue.outbound.held().map_or(0, Outbound::queued_data_frames) as u64
     }
 
-    /// Returns whether anything but the goodbye is unwritten or was dropped. Even a ping counts, because it shows that the socket is
-    /// full or has failed.
+    /// Returns whether anything but the goodbye is unwritten or was dropped. Even a ping counts, because it
+    /// shows that the socket is full or has failed.
     #[cfg(feature = "node")]
     pub(crate) fn has_backlog(&self) -> bool {
         let queue = self.lock();

@@ -880,7 +880,8 @@ fn a_migrating_mesh_prefers_authenticated_links() {
         }
         assert_eq!(harness.mesh.links().map(|(link, _)| link).collect::<Vec<_>>(), [link]);
     }
-    // When the migration ends, an unauthenticated link delivers nothing more. It sends its queue until its replica has another link.
+    // When the migration ends, an unauthenticated link delivers nothing more. It sends its queue until its
+    // replica has another link.
     let mut harness = Harness::new(1, migrating.clone());
     harness.actions();
     let (open, _) = harness.establish(&unauthenticated, 1);

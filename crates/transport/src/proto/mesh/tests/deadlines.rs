@@ -1,4 +1,5 @@
-//! A node pings, finds silence and gives up a close neither early nor late (C-1 to C-3). Times are in milliseconds.
+//! A node pings, finds silence and gives up a close neither early nor late (C-1 to C-3). Times are in
+//! milliseconds.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use replink_handshake::Side;
 use super::harness::{Harness, changed, peer, settings};
 use crate::proto::mesh::{Action, LinkId};
 
-/// Returns a dialer and an acceptor with this `heartbeat_interval` and `heartbeat_timeout`, each with one link.
+/// Returns a dialer and an acceptor with this `heartbeat_interval` and `heartbeat_timeout`, each with one
+/// link.
 fn both_ends(interval: u64, timeout: u64) -> [(Harness, LinkId); 2] {
     [(0, Side::Dialer), (1, Side::Acceptor)].map(|(local, side)| {
         let settings = changed(settings(2), |settings| {

@@ -144,8 +144,8 @@ impl Harness {
         (link, self.actions())
     }
 
-    /// Like `establish`, but replaced links answer their pings, as a process does that knows nothing of the new
-    /// link. Returns all resulting actions.
+    /// Like `establish`, but replaced links answer their pings, as a process does that knows nothing of the
+    /// new link. Returns all resulting actions.
     pub(super) fn take_over(&mut self, peer: &Peer, from: u8) -> Vec<Action> {
         let (_, mut actions) = self.establish(peer, from);
         for action in &actions {

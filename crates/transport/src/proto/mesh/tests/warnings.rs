@@ -162,8 +162,8 @@ fn absence_is_counted_from_the_goodbye() {
     assert_eq!(warnings(harness.wait_ms(100).into_iter().map(|(_, action)| action)).len(), 1);
 }
 
-/// A NAT gives each connection the next of two addresses. The dialer's goodbye on the old link may arrive before the
-/// new link, or after it, or only after a long backlog.
+/// A NAT gives each connection the next of two addresses. The dialer's goodbye on the old link may arrive
+/// before the new link, or after it, or only after a long backlog.
 #[test]
 fn renewals_through_a_nat_with_two_addresses_are_not_clones() {
     enum Goodbye {

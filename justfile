@@ -10,7 +10,11 @@ test:
 quick *filter:
     CARGO_INCREMENTAL=1 cargo test -p replink-transport -p replink-tests --lib --test node -- {{filter}}
 
-# Run rustfmt and clippy.
+# Format the code, and wrap its comments.
+fmt:
+    .ci/fmt
+
+# Check the formatting, and run clippy.
 lint:
     .ci/run lint
 

@@ -68,9 +68,19 @@ impl Node {
 
 /// Reads the server's own settings, and has replink load the rest of `[cluster]` from the same file.
 pub(crate) fn load(path: &Path) -> Result<Settings, Failure> {
-    let File { server, cluster: Cluster { nodes } } = toml::from_str(&fs::read_to_string(path)?)?;
+    let File { server, cluster: Cluster { nodes } } = read(path)?;
     let entry = |node: &Node| NodeConfig::new(node.id(), node.replica_address(), Role::Voter);
     let roster: Vec<_> = nodes.iter().map(entry).collect();
     let cluster = Config::loader().own_keys(["cluster.nodes"]).default_nodes(&roster).load(path)?;
     Ok(Settings { server, nodes, cluster })
+}
+
+fn read(path: &Path) -> Result<File, Failure> {
+    let text = fs::read_to_string(path)?;
+    // The file may have a secret. The error's `Display` quotes a line, and its `Debug` the whole text.
+    toml::from_str(&text).map_err(|error| {
+        let offset = error.span().map_or(0, |span| span.start);
+        let line = 1 + text.bytes().take(offset).filter(|&byte| byte == b'\n').count();
+        format!("{}:{line}: {}", path.display(), error.message()).into()
+    })
 }

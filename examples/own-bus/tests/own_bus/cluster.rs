@@ -96,6 +96,14 @@ impl Cluster {
         fs::set_permissions(self.path(name), Permissions::from_mode(0o600)).unwrap();
     }
 
+    /// Replaces the file of each of the `replicas`, which never see half of it.
+    pub(crate) fn configure(&self, replicas: &[u8], text: &str) {
+        for replica in replicas {
+            self.write("next.toml", text.as_bytes());
+            fs::rename(self.path("next.toml"), self.path(&format!("{replica}.toml"))).unwrap();
+        }
+    }
+
     /// Starts the example as `replica`.
     pub(crate) fn start(&self, replica: u8) -> Server {
         let output = self.path(&format!("{replica}.out"));
@@ -156,9 +164,13 @@ impl Server {
         kill_process(Pid::from_child(&self.process), Signal::TERM).unwrap();
     }
 
+    pub(crate) fn printed(&self) -> String {
+        fs::read_to_string(&self.output).unwrap()
+    }
+
     /// Waits for the process to end, and returns all that it has printed.
     pub(crate) fn finish(mut self) -> String {
         self.process.wait().unwrap();
-        fs::read_to_string(self.output).unwrap()
+        self.printed()
     }
 }

@@ -5,6 +5,7 @@ mod cluster;
 mod node;
 mod roster;
 mod rotation;
+mod secrets;
 mod status;
 
 use std::process::Command;

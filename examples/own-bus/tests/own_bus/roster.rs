@@ -7,14 +7,6 @@ use replink_tests::watchdog::with_watchdog;
 
 use crate::cluster::{Cluster, OLD_KEY, REPLICAS, Server, Tuning, wait_until};
 
-/// Replaces the file of each of the `replicas`, which never see half of it.
-fn configure(cluster: &Cluster, replicas: &[u8], text: &str) {
-    for replica in replicas {
-        cluster.write("next.toml", text.as_bytes());
-        fs::rename(cluster.path("next.toml"), cluster.path(&format!("{replica}.toml"))).unwrap();
-    }
-}
-
 fn without_last_replica(text: &str) -> &str {
     text.rsplit_once("[[cluster.nodes]]").unwrap().0
 }
@@ -32,10 +24,10 @@ fn an_added_replica_is_dialed_and_gets_entries() {
     with_watchdog(|| {
         let cluster = Cluster::new(Tuning::default(), [OLD_KEY; 3]);
         let text = fs::read_to_string(cluster.path("0.toml")).unwrap();
-        configure(&cluster, &[0, 1], without_last_replica(&text));
+        cluster.configure(&[0, 1], without_last_replica(&text));
         let servers = REPLICAS.map(|replica| cluster.start(replica));
         wait_until("the first two are linked", || cluster.sum(0, "replink_peer_up{") == 1);
-        configure(&cluster, &[0, 1], &text);
+        cluster.configure(&[0, 1], &text);
         cluster.wait_for_links();
         assert_eq!(whole_streams(servers), 6);
     });
@@ -48,7 +40,7 @@ fn a_removed_replica_is_not_waited_for() {
         let text = fs::read_to_string(cluster.path("0.toml")).unwrap();
         let servers = [0, 1].map(|replica| cluster.start(replica));
         wait_until("the first two are linked", || cluster.sum(0, "replink_peer_up{") == 1);
-        configure(&cluster, &[0, 1], without_last_replica(&text));
+        cluster.configure(&[0, 1], without_last_replica(&text));
         assert_eq!(whole_streams(servers), 2);
     });
 }
@@ -61,7 +53,7 @@ fn a_moved_replica_needs_a_restart_and_its_peers_do_not() {
         let [_first, _second, third] = REPLICAS.map(|replica| cluster.start(replica));
         cluster.wait_for_links();
         let [old, new] = [cluster.addresses[2], free_addresses(1)[0]].map(|to| format!("= {},", to.port()));
-        configure(&cluster, &REPLICAS, &text.replace(&old, &new));
+        cluster.configure(&REPLICAS, &text.replace(&old, &new));
         wait_until("it refuses", || cluster.sum(2, "replink_reloads_total{result=\"failed\"}") > 0);
         drop(third);
         let _third = cluster.start(2);
@@ -76,9 +68,9 @@ fn a_replica_outlives_the_removal_of_all_its_peers() {
         let text = fs::read_to_string(cluster.path("0.toml")).unwrap();
         let _servers = REPLICAS.map(|replica| cluster.start(replica));
         cluster.wait_for_links();
-        configure(&cluster, &[0], without_last_replica(without_last_replica(&text)));
+        cluster.configure(&[0], without_last_replica(without_last_replica(&text)));
         wait_until("it has no peer", || cluster.sum(0, "replink_peer_up{") == 0);
-        configure(&cluster, &[0], &text);
+        cluster.configure(&[0], &text);
         cluster.wait_for_links();
     });
 }

@@ -5,7 +5,7 @@
 //! peer at most 20 times per lane in ten seconds (rule 9).
 //!
 //! Then one node at a time crashes or shuts down, and stays away for a while. It must have its links within
-//! 400 ms of its start (rule 7). The dials that it gets meanwhile have a limit of their own (rule 9).
+//! 400 ms of its start (rule 7). Dials that cost the peer no handshake have a higher limit (rule 9).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,12 +29,13 @@ use crate::faults::{cut, record};
 use crate::keys;
 use crate::rules::{Broken, broken};
 
-/// The most dials per peer and lane in [`DIAL_PERIOD`]. A link that stays up for two seconds resets the
-/// backoff, which allows about six short waits in a row.
+/// The most dials per lane that reach a peer in [`DIAL_PERIOD`]. A link that stays up for two seconds resets
+/// the backoff, which allows about six short waits in a row.
 const DIALS_MAX: usize = 20;
 const DIAL_PERIOD: u64 = 10 * SECOND;
 
-/// Like [`DIALS_MAX`], for a peer that is not running: one dial in 100 ms, and some shorter waits (D-16).
+/// Like [`DIALS_MAX`], but includes the dials that fail on their own machine, and those of a peer that is not
+/// running. It allows one dial in 100 ms, and some shorter waits (D-16).
 const ABSENT_DIALS_MAX: usize = 120;
 
 /// How long a node that starts may wait for its links.
@@ -59,8 +60,8 @@ pub(super) struct Script {
     /// The address of the node that is shutting down or not running.
     absent: Option<SocketAddr>,
     dialed: DialedAddresses,
-    /// The time of each dial, by process and destination.
-    dials: BTreeMap<(ProcessId, SocketAddr), Vec<u64>>,
+    /// The recent dials, by process and destination.
+    dials: BTreeMap<(ProcessId, SocketAddr), Vec<Dial>>,
 }
 
 #[derive(Debug)]
@@ -69,14 +70,19 @@ struct Node {
     thread: ShardThread,
 }
 
-/// Collects the destination of each dial.
+#[derive(Clone, Copy, Debug)]
+struct Dial {
+    at: u64,
+    reaches_peer: bool,
+}
+
+/// Collects the destination of each dial, and whether its connect has started.
 #[derive(Clone, Default, Debug)]
-struct DialedAddresses(Arc<Mutex<Vec<SocketAddr>>>);
+struct DialedAddresses(Arc<Mutex<Vec<(SocketAddr, bool)>>>);
 
 impl Hooks for DialedAddresses {
-    fn redirect(&self, address: SocketAddr) -> SocketAddr {
-        self.0.lock().unwrap().push(address);
-        address
+    fn observe_dial(&mut self, address: SocketAddr, has_started: bool) {
+        self.0.lock().unwrap().push((address, has_started));
     }
 }
 
@@ -184,7 +190,6 @@ impl Script {
         self.wait(absence_ms as u64 * MILLISECOND)?;
 
         self.absent = None;
-        self.dials.retain(|&(_, dialed), _| dialed != address);
         let node = self.start(handle.replica());
         self.nodes.insert(index, node);
         self.wait(START_TIME_MAX)?;
@@ -229,17 +234,19 @@ impl Script {
         let now = self.network.lock().now();
         let addresses = std::mem::take(&mut *self.dialed.0.lock().unwrap());
         let repeats = if self.defect == Some(Defect::DialsRepeated) { 10 } else { 1 };
-        for address in addresses {
+        for (address, has_started) in addresses {
             self.network.lock().note(format_args!("process {} dials {address}", process.0));
-            let times = self.dials.entry((process, address)).or_default();
-            times.retain(|&at| at + DIAL_PERIOD > now);
-            times.extend(std::iter::repeat_n(now, repeats));
-            let dials_max = if self.absent == Some(address) { ABSENT_DIALS_MAX } else { DIALS_MAX };
-            if times.len() > dials_max * usize::from(self.lanes) {
+            let reaches_peer = has_started && self.absent != Some(address);
+            let dials = self.dials.entry((process, address)).or_default();
+            dials.retain(|dial| dial.at + DIAL_PERIOD > now);
+            dials.extend(std::iter::repeat_n(Dial { at: now, reaches_peer }, repeats));
+            let reached = dials.iter().filter(|dial| dial.reaches_peer).count();
+            let lanes = usize::from(self.lanes);
+            if reached > DIALS_MAX * lanes || dials.len() > ABSENT_DIALS_MAX * lanes {
                 return Err(broken!(
                     Limits,
-                    "{process:?} dialed {address} {} times in ten seconds",
-                    times.len()
+                    "{process:?} dialed {address} {} times in ten seconds, and reached it {reached} times",
+                    dials.len()
                 ));
             }
         }

@@ -35,6 +35,9 @@ pub trait Hooks: Any + Debug + Send {
         address
     }
 
+    /// Reports that a shard dialed `address`. A connect that fails on its own machine has not started.
+    fn observe_dial(&mut self, address: SocketAddr, has_started: bool) {}
+
     /// Returns the length that the driver reports for a send of `taken` bytes at `end`.
     fn reported_len(&self, end: EndId, taken: usize) -> usize {
         taken

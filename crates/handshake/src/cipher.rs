@@ -11,7 +11,7 @@ pub(crate) const TAG_LEN: usize = 16;
 
 /// The longest record that is copied and then processed in place, with one call. The incremental interface
 /// needs no copy, but it moves its 448-byte state several times and then wipes it byte by byte.
-const IN_PLACE_MAX: usize = 2048;
+pub(crate) const IN_PLACE_MAX: usize = 2048;
 
 /// The key and the nonce of one record.
 ///

@@ -263,4 +263,22 @@ mod tests {
         assert_eq!(opener.open(ciphertext, tag, &mut plaintext), Err(RecordError::Numbers));
         assert_eq!(sealer.seal([&b"x"[..]], &mut record), Err(RecordError::Numbers));
     }
+
+    /// Short and long records take different paths through the cipher, and both must check the tag (S-2).
+    #[test]
+    fn a_changed_record_of_any_length_is_refused_and_zeroed() {
+        use crate::cipher::IN_PLACE_MAX;
+        let key = || KeyBytes::new(&[7; 32]);
+        for len in [1, IN_PLACE_MAX, IN_PLACE_MAX + 1, RECORD_CIPHERTEXT_MAX] {
+            let mut plaintext = alloc::vec![7; len];
+            let mut record = alloc::vec![0; RECORD_OVERHEAD + len];
+            RecordSealer::new(key()).seal([&plaintext[..]], &mut record).unwrap();
+            record[RECORD_HEAD_LEN] ^= 1;
+
+            let (ciphertext, tag) = record[RECORD_HEAD_LEN..].split_last_chunk().unwrap();
+            let opened = RecordOpener::new(key()).open(ciphertext, tag, &mut plaintext);
+            assert_eq!(opened, Err(RecordError::Tag), "{len} bytes");
+            assert!(plaintext.iter().all(|&byte| byte == 0), "{len} bytes");
+        }
+    }
 }

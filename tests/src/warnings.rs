@@ -9,20 +9,32 @@ use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
 /// A subscriber that records the text of each warning, in order.
 #[derive(Clone, Debug)]
-pub struct Warnings(Arc<Mutex<Vec<String>>>);
+pub struct Warnings {
+    texts: Arc<Mutex<Vec<String>>>,
+    after_each: Option<fn(&str)>,
+}
 
 impl Default for Warnings {
     fn default() -> Self {
         // While only one subscriber exists, `tracing` asks the current thread's subscriber whether a call
         // site is enabled and caches the answer. Another test's thread could then disable a warning
         // for this test.
-        static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Warnings(Arc::default())));
+        static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Warnings::empty()));
         LazyLock::force(&SECOND);
-        Self(Arc::default())
+        Self::empty()
     }
 }
 
 impl Warnings {
+    fn empty() -> Self {
+        Self { texts: Arc::default(), after_each: None }
+    }
+
+    /// Returns a subscriber that also passes each recorded warning to `fault`, which may block or panic.
+    pub fn with_fault(fault: fn(&str)) -> Self {
+        Self { after_each: Some(fault), ..Self::default() }
+    }
+
     /// Runs `work`, and returns the warnings that it logs on this thread.
     pub fn of(work: impl FnOnce()) -> Vec<String> {
         let warnings = Self::default();
@@ -32,7 +44,7 @@ impl Warnings {
 
     /// Returns the warnings recorded so far.
     pub fn all(&self) -> Vec<String> {
-        self.0.lock().unwrap().clone()
+        self.texts.lock().unwrap().clone()
     }
 }
 
@@ -58,7 +70,10 @@ impl Subscriber for Warnings {
         }
         let mut text = Text(String::new());
         event.record(&mut text);
-        self.0.lock().unwrap().push(text.0);
+        self.texts.lock().unwrap().push(text.0.clone());
+        if let Some(after_each) = self.after_each {
+            after_each(&text.0);
+        }
     }
 
     fn enter(&self, _: &Id) {}

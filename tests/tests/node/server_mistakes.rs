@@ -9,16 +9,23 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{GenericHeader, ReplicaId};
+use replink_handshake::ControlMessage;
 use replink_tests::alone::alone;
 use replink_tests::children::Guard;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, Replica, connected, prepare};
 use replink_tests::warnings::Warnings;
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
+use replink_transport::Received;
 use replink_transport::node::{Handle, Node, NodeOptions};
 
+use crate::mesh::dialed;
+
 const PEER: ReplicaId = ReplicaId(1);
+
+/// A part of the warning of a late poll.
+const LATE_POLL: &str = "not been polled";
 
 /// Long enough for the keepalive thread to warn.
 const LONG_WAIT: Duration = Duration::from_secs(4);
@@ -35,9 +42,7 @@ fn with_lone_node(link: &'static str, shards: usize, test: fn(Replica, &dyn Fn()
             // `Replica::start` would disable the keepalive thread.
             let node = Node::with_listener(fixture.config(AUTH, link), options, fixture.listener(0)).unwrap();
             let replica = Replica::of(ReplicaId(0), drivers::shards(node, shards));
-            test(replica, &|| {
-                warnings.all().into_iter().filter(|text| text.contains("not been polled")).collect()
-            });
+            test(replica, &|| warnings.all().into_iter().filter(|text| text.contains(LATE_POLL)).collect());
         });
     });
 }
@@ -96,6 +101,50 @@ fn a_process_that_was_stopped_is_not_to_blame() {
         thread::sleep(Duration::from_millis(50));
         assert_eq!(late_polls(), [""; 0]);
     });
+}
+
+/// Leaves a linked node unpolled, and expects its pings to go on after its log has met `fault`.
+fn expect_pings_despite(fault: fn(&str)) {
+    with_watchdog(move || {
+        let warnings = Warnings::with_fault(fault);
+        tracing::subscriber::set_global_default(warnings.clone()).unwrap();
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, "heartbeat_interval = '50ms'\nheartbeat_timeout = '1h'");
+        let options = NodeOptions::new(PEER).busy_max(TEST_TIME_MAX);
+        let node = Node::with_listener(config, options, fixture.listener(1)).unwrap();
+        let mut replicas = [Replica::of(PEER, drivers::shards(node, 1))];
+        let (_sender, mut receiver) = dialed(&fixture, &mut replicas, 1);
+        while !warnings.all().iter().any(|text| text.contains(LATE_POLL)) {
+            thread::sleep(Duration::from_millis(100));
+        }
+
+        // Discard the pings from before the warning.
+        receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
+        while receiver.receive().unwrap().is_some() {}
+        receiver.set_timeout(Some(TEST_TIME_MAX / 4)).unwrap();
+        for _ in 0..3 {
+            let received = receiver.receive().unwrap();
+            assert!(
+                matches!(received, Some(Received::Control(ControlMessage::Ping { .. }))),
+                "no more pings"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_log_that_blocks_does_not_stop_the_pings() {
+    let block = |text: &str| {
+        if text.contains(LATE_POLL) {
+            thread::sleep(TEST_TIME_MAX);
+        }
+    };
+    alone(None, || expect_pings_despite(block));
+}
+
+#[test]
+fn a_log_that_panics_does_not_stop_the_pings() {
+    alone(None, || expect_pings_despite(|text| assert!(!text.contains(LATE_POLL), "the log has failed")));
 }
 
 #[test]

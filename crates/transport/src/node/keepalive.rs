@@ -1,9 +1,14 @@
 //! The keepalive thread, which pings the peers while a shard is busy, and warns if a shard is not polled.
+//!
+//! The thread must never log, nor take a lock under which another thread logs. The server's subscriber may
+//! block or panic, and a blocked log is a common reason for a busy shard.
 
 use std::io;
 use std::sync::Weak;
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use replink_frame::ReplicaId;
 
 use super::shared::Shared;
 use crate::os::driver::Socket;
@@ -90,7 +95,7 @@ impl Rounds {
 struct PollWatch {
     /// One for each shard.
     gaps: Vec<PollGap>,
-    warned: Warned<()>,
+    log: LatePollLog,
 }
 
 #[derive(Clone, Default)]
@@ -114,16 +119,38 @@ impl PollWatch {
             // be blocked.
             let may_wait =
                 node.waits_in_outer_loop(shard) && gap.observed_for < 2 * node.settings.idle_poll_interval();
-            if gap.observed_for >= UNPOLLED_MAX && !may_wait && self.warned.is_due((), now) {
-                tracing::warn!(
-                    replica = %node.replica,
-                    shard,
-                    "shard {shard} has not been polled for over {} s, so its links stand still; look for a blocking \
-                     call or long work on its thread, and for an await in the task that polls it",
-                    gap.observed_for.as_secs()
-                );
+            if gap.observed_for >= UNPOLLED_MAX && !may_wait {
+                self.log.warn(node.replica, shard, gap.observed_for, now);
             }
         }
+    }
+}
+
+/// Logs late polls at a limited rate, each on a short-lived thread.
+#[derive(Default)]
+struct LatePollLog {
+    warned: Warned<()>,
+    /// The thread of the last warning. No other starts while it runs, so a blocked log holds only one.
+    writer: Option<JoinHandle<()>>,
+}
+
+impl LatePollLog {
+    fn warn(&mut self, replica: ReplicaId, shard: usize, unpolled_for: Duration, now: Instant) {
+        let is_writing = self.writer.as_ref().is_some_and(|writer| !writer.is_finished());
+        if is_writing || !self.warned.is_due((), now) {
+            return;
+        }
+        let write = move || {
+            tracing::warn!(
+                %replica,
+                shard,
+                "shard {shard} has not been polled for over {} s, so its links stand still; look for a blocking \
+                 call or long work on its thread, and for an await in the task that polls it",
+                unpolled_for.as_secs()
+            );
+        };
+        // Without a thread, the warning is dropped, because the pings matter more.
+        self.writer = start_thread("replink-warn", write).ok();
     }
 }
 

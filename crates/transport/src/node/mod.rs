@@ -32,10 +32,10 @@
 //!
 //! # Threads
 //!
-//! The embedder's threads do all the work. The node starts threads for only three purposes. DNS lookups run
+//! The embedder's threads do all the work. The node starts threads for only four purposes. DNS lookups run
 //! in the background, because a name server may be slow. A keepalive thread pings the peers while the
-//! embedder spends long on an event (see [`NodeOptions::busy_max`]). A short-lived thread wakes the waiting
-//! tasks if a panic drops a shard.
+//! embedder spends long on an event (see [`NodeOptions::busy_max`]). Short-lived threads warn of a shard
+//! that is not polled, and wake the waiting tasks if a panic drops a shard.
 
 mod bind;
 mod control;

@@ -482,10 +482,13 @@ impl Mesh {
             return false;
         }
         self.actions.push_back(Action::Close { link: id });
-        // An attacker can cause a dial without a key, which must not delay the next dial with one.
-        let refusal = has_rival.then_some(VerifiedRefusal::LOCAL);
         self.end_dial(new.lane_key(), |redial, settings| {
-            redial.handle_failure(settings, refusal, now, &mut step.jitter);
+            if has_rival {
+                redial.handle_rival(settings, now, &mut step.jitter);
+            } else {
+                // An attacker can cause a dial without a key, which must not delay the next dial with one.
+                redial.handle_failure(settings, None, now, &mut step.jitter);
+            }
         });
         true
     }

@@ -153,6 +153,17 @@ impl Redial {
         }
     }
 
+    /// Starts the wait after a dial that has reached a second process of the peer.
+    ///
+    /// The wait is that of a refusal, but it can be expedited. The first process may have crashed, and only
+    /// count as alive because the server is still taking its last frames (D-16).
+    pub(super) fn handle_rival(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
+        self.handle_failure(settings, Some(VerifiedRefusal::LOCAL), now, jitter);
+        if let Phase::Waiting { slow, .. } = &mut self.phase {
+            *slow = false;
+        }
+    }
+
     /// Starts the wait after a dial that got no connection. `absent_lanes` includes this lane.
     #[cfg(feature = "node")]
     pub(super) fn handle_absence(
@@ -197,8 +208,8 @@ impl Redial {
         !self.expedited && matches!(self.phase, Phase::Waiting { slow: false, .. })
     }
 
-    /// Ends a normal wait now. This works only once until a link stays up or a connect fails; otherwise an
-    /// attacker could trigger handshakes at any rate.
+    /// Ends the wait now, unless it is slow. This works only once until a link stays up or a connect fails;
+    /// otherwise an attacker could trigger handshakes at any rate.
     pub(super) fn expedite(&mut self, now: Instant) {
         if self.can_expedite() {
             self.expedited = true;
@@ -218,7 +229,7 @@ pub(super) struct VerifiedRefusal {
 
 impl VerifiedRefusal {
     /// A refusal that this end has made.
-    pub(super) const LOCAL: Self = Self { retry_after: Duration::ZERO, is_draining: false };
+    const LOCAL: Self = Self { retry_after: Duration::ZERO, is_draining: false };
 
     /// Classifies a failed handshake with `dialed`. Returns `None` if an on-path attacker could have caused
     /// the error.

@@ -1,4 +1,4 @@
-//! Tests of the waits after a failed connect, and after `draining` (D-16).
+//! Tests of the waits after a failed connect, after a link to a second process, and after `draining` (D-16).
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use replink_frame::{ReplicaId, Status};
 use replink_handshake::{DialError, Side};
 
 use super::harness::{Harness, changed, peer, reject, settings};
-use crate::proto::mesh::{Action, DownReason, Jitter, Loss};
+use crate::proto::mesh::{Action, DownReason, Jitter, LinkId, Loss};
 
 const PEER: ReplicaId = ReplicaId(1);
 
@@ -59,6 +59,41 @@ fn the_first_link_ends_the_waits_of_the_other_lanes() {
     let [Action::Dial { lane, .. }] = harness.actions()[..] else { panic!("one lane is due") };
     let (_, actions) = harness.establish(&changed(peer(1, Side::Dialer), |peer| peer.lane = lane), 1);
     assert_eq!(actions.iter().filter(|action| matches!(action, Action::Dial { .. })).count(), 7);
+}
+
+/// Completes a handshake on `lane` with the peer's process `incarnation`.
+fn reach(harness: &mut Harness, lane: u16, incarnation: u64) -> (LinkId, Vec<Action>) {
+    let mut process = peer(1, Side::Dialer);
+    process.lane = lane;
+    process.incarnation = incarnation;
+    harness.establish(&process, 1)
+}
+
+/// The crashed process counts as alive for as long as its last frames are being taken on lane 1.
+#[test]
+fn the_next_link_ends_the_wait_of_a_lane_that_took_a_restart_for_a_duplicate() {
+    let mut harness = dialer(2, 2);
+    harness.actions();
+    let (with_backlog, _) = reach(&mut harness, 1, 7);
+    let (refused, actions) = reach(&mut harness, 0, 8);
+    assert!(actions.contains(&Action::Close { link: refused }));
+
+    harness.handle_closed(with_backlog, DownReason::Lost(Loss::Ended), 0);
+    assert!(!harness.actions().contains(&Action::Dial { peer: PEER, lane: 0 }));
+    let (_, actions) = reach(&mut harness, 1, 8);
+    assert!(actions.contains(&Action::Dial { peer: PEER, lane: 0 }), "{actions:?}");
+}
+
+#[test]
+fn a_real_duplicate_gets_only_one_early_dial() {
+    let mut harness = dialer(2, 4);
+    harness.actions();
+    reach(&mut harness, 1, 7);
+    for (lane, is_dialed) in [(2, true), (3, false)] {
+        reach(&mut harness, 0, 8);
+        let (_, actions) = reach(&mut harness, lane, 7);
+        assert_eq!(actions.contains(&Action::Dial { peer: PEER, lane: 0 }), is_dialed);
+    }
 }
 
 #[test]

@@ -59,7 +59,7 @@ statuses! {
     MAC_MISMATCH = 5, "mac_mismatch", "someone altered the handshake on its way, or the dialer does not hold the key that it names; in version 1 also: the two ends hold different secrets or differ in cluster.auth.app";
     UNSUPPORTED_VERSION = 6, "unsupported_version", "raise the dialer's cluster.auth.version, or lower the acceptor's cluster.auth.min_version";
     UNKNOWN_KEY = 7, "unknown_key", "the acceptor does not hold the dialer's key: the two ends have different secrets, differ in cluster.auth.app, or are in the middle of a rotation";
-    NOT_ALLOWED = 8, "not_allowed", "the dialer's id is not in the acceptor's cluster.nodes";
+    NOT_ALLOWED = 8, "not_allowed", "the dialer's id is not in the acceptor's cluster.nodes, or the dialed address is another replica's";
     BUSY = 9, "busy", "the acceptor has too many handshakes in progress; try again after retry_after_ms";
     DRAINING = 10, "draining", "the acceptor is shutting down; try again after retry_after_ms";
     DUPLICATE_REPLICA = 11, "duplicate_replica", "another process is connected under the same replica id, or the link changed during its renewal";

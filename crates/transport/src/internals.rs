@@ -69,6 +69,9 @@ pub mod failures {
     }
 }
 
+// For the CLI's connections to a metrics page.
+pub use crate::proto::exchange::failure::is_undialable;
+
 // For the CLI and the example store.
 #[cfg(feature = "node")]
 pub use crate::sys::unblock_signals;

@@ -10,6 +10,7 @@ use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONNECTION, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use replink_transport::internals::is_undialable;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
@@ -128,15 +129,25 @@ async fn read_page(mut body: Incoming, mut deadline: Instant) -> Result<ReplicaM
 
 /// Connects to the first address that accepts. Each attempt gets an equal share of the remaining time.
 async fn connect(addresses: &[SocketAddr], deadline: Instant) -> Result<TcpStream, ScrapeError> {
-    let mut failure = io::Error::from(io::ErrorKind::TimedOut);
+    let mut failures = Vec::new();
     for (tried, &address) in addresses.iter().enumerate() {
         let left = deadline.saturating_duration_since(Instant::now());
         let share = left / u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
         match timeout(share, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => failure = error,
-            Err(_) => {}
+            Ok(Err(error)) => failures.push(error),
+            Err(_) => failures.push(io::ErrorKind::TimedOut.into()),
         }
     }
-    Err(ScrapeError::Connect(failure))
+    let failure = failures.into_iter().max_by_key(detail_rank);
+    Err(ScrapeError::Connect(failure.unwrap_or_else(|| io::ErrorKind::TimedOut.into())))
+}
+
+/// Ranks a failed connect by how much it reveals about the replica.
+fn detail_rank(failure: &io::Error) -> u8 {
+    match failure.kind() {
+        _ if is_undialable(failure) => 0,
+        io::ErrorKind::TimedOut => 1,
+        _ => 2,
+    }
 }

@@ -14,6 +14,7 @@ use replink_handshake::{
     disabled,
 };
 
+use super::failure::is_undialable;
 use super::frames::{Cause, Incoming, Outgoing, write_then_read};
 use super::{DialFailure, Exchange, Step, StreamError, Want};
 use crate::proto::endpoint::Endpoint;
@@ -213,7 +214,8 @@ impl<L> Dialing<L> {
     /// # Errors
     ///
     /// Returns a [`DialFailure`]. If several addresses failed, an answer takes precedence over a broken
-    /// connection, and that over a failure to connect. Among equals, the last one is returned.
+    /// connection, that over a failure to connect, and that over an address that this host cannot dial. Among
+    /// equals, the last one is returned.
     pub fn finish(mut self) -> Result<Authenticated<L>, DialFailure> {
         match mem::replace(&mut self.state, State::Done) {
             State::Up(authenticated) => Ok(authenticated),
@@ -377,6 +379,7 @@ fn requiring_sealing(dialer: &Dialer) -> Dialer {
 fn detail_rank(failure: &DialFailure) -> u8 {
     match failure {
         DialFailure::NoAddress => 0,
+        DialFailure::Connect { source, .. } if is_undialable(source) => 0,
         DialFailure::Connect { .. } => 1,
         DialFailure::Stream(_) => 2,
         DialFailure::Handshake(DialError::Rejected(_)) => 4,

@@ -278,12 +278,9 @@ impl UnreachableReason {
             Self::Refused => "is the peer started, and is its address in cluster.nodes right?",
             Self::TimedOut => "is the peer's machine up, and does a firewall drop the connection?",
             Self::NoRoute => "check the route to the peer's address, and firewalls on the way",
-            Self::Reset => {
-                "a firewall or the listener at that address resets the connection; a replica does so if a proxy \
-                 sends it a PROXY protocol header; see its log"
-            }
-            Self::Ended => {
-                "the listener closes the connection without answering: it may be a proxy without a backend, or a \
+            // A close becomes a reset if the Hello has already arrived, so both have the same causes.
+            Self::Reset | Self::Ended => {
+                "the connection is closed without an answer: by a firewall, a proxy without a backend, or a \
                  replica that has too many connections, does not allow this address or was sent a PROXY \
                  protocol header; see its log"
             }
@@ -310,6 +307,16 @@ impl UnreachableReason {
             _ => Self::NoRoute,
         }
     }
+}
+
+/// Returns whether a connect has failed because this host cannot dial such an address at all, as a host
+/// without IPv6 cannot. That says nothing about the peer, whose name may have another address.
+pub fn is_undialable(error: &io::Error) -> bool {
+    // It has no `ErrorKind`, and this module builds without libc. The second value is that of macOS and the
+    // BSDs.
+    const EAFNOSUPPORT: i32 = if cfg!(target_os = "linux") { 97 } else { 47 };
+    matches!(error.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::NetworkUnreachable)
+        || error.raw_os_error() == Some(EAFNOSUPPORT)
 }
 
 impl DialFailure {

@@ -87,7 +87,7 @@
 
 mod acceptor;
 mod dialer;
-mod failure;
+pub(crate) mod failure;
 mod frames;
 mod linger;
 #[cfg(test)]

@@ -795,6 +795,27 @@ mod fallback {
         assert!(matches!(failure, DialFailure::Connect { address: last, .. } if last == address(2)));
         assert_eq!(at, address(2), "the last among equals");
     }
+
+    #[test]
+    #[cfg(feature = "sockets")]
+    fn an_address_that_this_host_cannot_dial_hides_no_other_failure() {
+        let now = Instant::now();
+        let reported_address = |codes: [i32; 2]| {
+            let mut dialing = dial(&endpoint(DIALER), 2, now);
+            for code in codes {
+                dialing.failed(io::Error::from_raw_os_error(code), now);
+            }
+            let DialFailure::Connect { address, .. } = failure(dialing) else { panic!("{codes:?}") };
+            address
+        };
+        for local in [libc::EADDRNOTAVAIL, libc::EAFNOSUPPORT, libc::ENETUNREACH] {
+            for remote in [libc::ECONNREFUSED, libc::EHOSTUNREACH, libc::ETIMEDOUT] {
+                assert_eq!(reported_address([remote, local]), address(1));
+                assert_eq!(reported_address([local, remote]), address(2));
+            }
+            assert_eq!(reported_address([local, local]), address(2));
+        }
+    }
 }
 
 mod next_offer {

@@ -11,6 +11,7 @@ pub mod tick;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Display;
+use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
@@ -95,9 +96,9 @@ pub fn print_answers(count: usize) {
 }
 
 /// Logs a problem with the link to `peer`, which is an ID or an address.
-#[expect(clippy::print_stderr, reason = "the examples log to stderr")]
 pub fn log_problem(peer: impl Display, problem: &dyn Display) {
-    eprintln!("{peer}: {problem}");
+    // `eprintln!` would panic if the log cannot be written.
+    let _ = writeln!(io::stderr(), "{peer}: {problem}");
 }
 
 /// Runs the program in the README as a doctest.

@@ -49,11 +49,15 @@ impl Site {
     }
 
     fn start(&self, id: usize) -> Server {
+        self.start_with_log(id, Stdio::inherit())
+    }
+
+    fn start_with_log(&self, id: usize, log: Stdio) -> Server {
         let output = self.directory.path().join(format!("{id}.out"));
         let mut command = Command::new(env!("CARGO_BIN_EXE_tokio-server"));
         command.args(["cluster.toml", &id.to_string(), &self.metrics[id].to_string()]);
         command.current_dir(&self.directory).env_remove(SECRET_VARIABLE);
-        command.stdin(Stdio::piped()).stdout(File::create(&output).unwrap());
+        command.stdin(Stdio::piped()).stdout(File::create(&output).unwrap()).stderr(log);
         Server { process: command.spawn_guarded().unwrap(), output }
     }
 }
@@ -147,6 +151,20 @@ fn sighup_does_not_end_the_server() {
     leader.signal(Signal::HUP);
     leader.request(1..2);
     leader.expect("executed", 0..2);
+    leader.end(Signal::TERM);
+}
+
+#[test]
+fn a_leader_whose_log_cannot_be_written_survives_a_restart_of_its_peer() {
+    let site = Site::new();
+    let mut leader = site.start_with_log(0, Stdio::piped());
+    for request in 0..2 {
+        let mut follower = site.start(1);
+        follower.request(request..request + 1);
+        follower.expect("answered", request..request + 1);
+        drop(leader.process.stderr.take());
+        follower.end(Signal::TERM);
+    }
     leader.end(Signal::TERM);
 }
 

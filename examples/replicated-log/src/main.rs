@@ -23,7 +23,7 @@ fn read_stdin() -> Receiver<String> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result {
-    tracing_subscriber::fmt().with_writer(stderr).init();
+    tracing_subscriber::fmt().log_internal_errors(false).with_writer(stderr).init();
     let argument = std::env::args().nth(1).ok_or("usage: replicated-log ID")?;
     let id = ReplicaId(argument.parse()?);
     let config = Config::load("cluster.toml")?;

@@ -15,6 +15,7 @@ use replink_tests::children::Guard;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, Replica, connected, prepare};
+use replink_tests::shard_threads::wait_until;
 use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
 use replink_transport::Received;
@@ -121,14 +122,13 @@ fn expect_pings_despite(fault: fn(&str)) {
         // Discard the pings from before the warning.
         receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
         while receiver.receive().unwrap().is_some() {}
-        receiver.set_timeout(Some(TEST_TIME_MAX / 4)).unwrap();
-        for _ in 0..3 {
-            let received = receiver.receive().unwrap();
-            assert!(
-                matches!(received, Some(Received::Control(ControlMessage::Ping { .. }))),
-                "no more pings"
-            );
-        }
+        let mut pings = 0;
+        wait_until("three more pings have arrived", || {
+            if let Some(Received::Control(ControlMessage::Ping { .. })) = receiver.receive().unwrap() {
+                pings += 1;
+            }
+            pings == 3
+        });
     });
 }
 

@@ -288,10 +288,11 @@ impl fmt::Display for SecretRemark {
                     write!(f, "run chmod g-w,o= {file}")
                 }
             }
+            // Root also sees this for a key that the replica could not read if root took it.
             Self::ForeignOwner { file, owner } => write!(
                 f,
-                "{file} holds a secret and belongs to user {owner}, who can read and replace it; unless \
-                 that is intended, give it to root or to the user that runs the replica: chown USER {file}",
+                "{file} holds a secret and belongs to user {owner}, who can read and replace it; that is \
+                 right if this user runs the replica, and otherwise change its owner: chown USER {file}",
                 file = path_text(file)
             ),
         }

@@ -183,7 +183,7 @@ fn credential_name(path: &str) -> Option<&str> {
 fn access_hint(error: &SecretFileError, path: &Path) -> String {
     match error {
         SecretFileError::ForeignOwner { .. } => {
-            format!("give it to root or to the user that runs the replica: chown USER {}", path_text(path))
+            format!("give it to the user that runs the replica: chown USER {}", path_text(path))
         }
         _ => format!("run chmod g-w,o= {}", path_text(path)),
     }

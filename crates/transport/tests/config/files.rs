@@ -171,6 +171,7 @@ fn a_secret_in_a_file_of_another_user_loads_with_a_warning() {
     let assert_warning = |toml: &Path, file: &Path| {
         let [warning] = &load_warnings(toml)[..] else { panic!("expected one warning") };
         assert!(warning.contains("belongs to user 12345"), "{warning}");
+        assert!(!warning.contains("to root"), "that user may run the replica: {warning}");
         assert!(warning.ends_with(&format!("chown USER {}", file.display())), "{warning}");
     };
     assert_warning(&toml, &key);

@@ -8,7 +8,7 @@ use crate::scrape::{Link, ReplicaMetrics};
 const LANES_SHOWN_MAX: usize = 8;
 
 /// Returns a line for each thing that the replica lacks. The peers that are `down` need no link, but must
-/// have none with a dropped key.
+/// have none that the replica would no longer accept for its key.
 pub(super) fn missing(metrics: &ReplicaMetrics, down: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
     if !metrics.is_healthy() {
@@ -18,9 +18,10 @@ pub(super) fn missing(metrics: &ReplicaMetrics, down: &[u8]) -> Vec<String> {
         lines.push("a link has an invalid peer or lane label".to_owned());
     }
     let keys: BTreeSet<&str> = metrics.keys.iter().map(|key| key.id.as_str()).collect();
-    // A link without authentication has an empty key ID.
-    let has_dropped_key =
-        |link: &Link| link.key_id.as_deref().is_some_and(|id| !id.is_empty() && !keys.contains(id));
+    let has_dropped_key = |link: &Link| link.key_id.as_deref().is_some_and(|id| !keys.contains(id));
+    let requires_key = !keys.is_empty() && metrics.is_migrating == Some(false);
+    // One sample has both labels. Without that sample, the link's key is unknown.
+    let is_unauthenticated = |link: &Link| link.is_sealed.is_some() && link.key_id.is_none();
     let mut faults: BTreeMap<(u8, &str), Vec<u16>> = BTreeMap::new();
     for link in &metrics.links {
         let is_needed = !down.contains(&link.peer);
@@ -30,6 +31,8 @@ pub(super) fn missing(metrics: &ReplicaMetrics, down: &[u8]) -> Vec<String> {
             "is silent"
         } else if has_dropped_key(link) {
             "still uses a dropped key"
+        } else if requires_key && is_unauthenticated(link) {
+            "is still unauthenticated"
         } else {
             continue;
         };

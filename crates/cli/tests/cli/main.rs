@@ -53,6 +53,8 @@ mod shards;
 #[cfg(target_os = "linux")]
 mod status;
 #[cfg(target_os = "linux")]
+mod status_config;
+#[cfg(target_os = "linux")]
 mod status_linked;
 #[path = "../support/mod.rs"]
 mod support;

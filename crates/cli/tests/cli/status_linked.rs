@@ -53,3 +53,25 @@ fn each_fault_of_a_single_lane_is_named() {
         assert_eq!(status(metrics, "--expect linked --down 1").status.code(), Some(code_if_down));
     }
 }
+
+#[test]
+fn a_link_without_a_key_counts_only_until_the_replica_requires_one() {
+    const KEYLESS_LINK: &str = r#"replink_build_info{replica="0"} 1
+        replink_healthy 1
+        replink_peer_up{peer="1",lane="0"} 1
+        replink_link_info{peer="1",lane="0",sealed="false",key_id=""} 1"#;
+    const KEY: &str = r#"replink_key_links{key_id="aa",offered="true"} 0"#;
+    const MIGRATING: &str = r#"replink_security_findings{kind="migrating"}"#;
+
+    for (settings, code, expected) in [
+        (format!("{MIGRATING} 0"), 0, "1 of 1"),
+        (format!("{KEY}\n{MIGRATING} 1"), 0, "1 of 1"),
+        (format!("{KEY}\n{MIGRATING} 0"), 2, "replica 1 is still unauthenticated on lane 0"),
+        // A replica before 0.1.4 may be migrating without saying so.
+        (KEY.to_owned(), 0, "1 of 1"),
+    ] {
+        let metrics = free_addresses(1)[0];
+        serve_page(metrics, move || format!("{KEYLESS_LINK}\n{settings}"));
+        assert_code(&status(metrics, "--expect linked"), code, expected);
+    }
+}

@@ -1,7 +1,7 @@
 //! Resolves systemd credentials to their source files.
 //!
-//! A replica started by systemd reads its keys from `$CREDENTIALS_DIRECTORY`. This command runs outside the
-//! unit and has no such directory. It looks for the source files in the directory of the new key instead.
+//! A replica started by systemd may read its keys from `$CREDENTIALS_DIRECTORY`. A command runs outside the
+//! unit and has no such directory, so it reads the source files instead.
 
 use std::path::{Path, PathBuf};
 
@@ -11,12 +11,24 @@ use zeroize::Zeroizing;
 const VARIABLE: &str = "CREDENTIALS_DIRECTORY";
 
 /// A [`Sources`] that maps credentials to the files in `key_directory` and passes all else to `others`.
-pub(super) struct Credentials<'a> {
-    pub(super) key_directory: PathBuf,
-    pub(super) others: &'a dyn Sources,
+pub(crate) struct Credentials<'a> {
+    pub(crate) key_directory: PathBuf,
+    pub(crate) others: &'a dyn Sources,
 }
 
-impl Credentials<'_> {
+impl<'a> Credentials<'a> {
+    /// Looks in `keys` beside `config`, as the shipped unit does, or beside `config` if there is no such
+    /// directory. Returns `None` if this process has credentials of its own.
+    pub(crate) fn outside_unit(config: &Path, others: &'a dyn Sources) -> Option<Self> {
+        if others.environment(VARIABLE).is_some() {
+            return None;
+        }
+        let config_directory = std::path::absolute(config).ok()?.parent()?.to_owned();
+        let keys = config_directory.join("keys");
+        let key_directory = if keys.is_dir() { keys } else { config_directory };
+        Some(Self { key_directory, others })
+    }
+
     /// Returns the stand-in for `$CREDENTIALS_DIRECTORY`. It does not exist, so any path in it is a
     /// credential.
     fn directory(&self) -> PathBuf {
@@ -38,7 +50,7 @@ impl Credentials<'_> {
     }
 
     /// If the configured path `old` is a credential, returns the path of the credential for `new_key`.
-    pub(super) fn name_beside(&self, old: &str, new_key: &Path) -> Option<String> {
+    pub(crate) fn name_beside(&self, old: &str, new_key: &Path) -> Option<String> {
         let prefixes = [format!("${VARIABLE}/"), format!("${{{VARIABLE}}}/")];
         let name = prefixes.iter().find_map(|prefix| old.strip_prefix(prefix))?;
         let file = self.file(&self.directory().join(name));

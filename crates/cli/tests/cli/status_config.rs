@@ -1,0 +1,75 @@
+//! Tests `replink status --config`.
+
+use std::fs;
+
+use replink_tests::fixtures::{OTHER_SECRET, SECRET};
+use replink_tests::free_addresses::free_addresses;
+
+use crate::rotate::assert_code;
+use crate::support::cluster::Cluster;
+use crate::support::process::{Finished, Running, finish, replink};
+
+/// A replica that never reloads.
+struct Replica {
+    cluster: Cluster,
+    metrics: String,
+    _process: Running,
+}
+
+impl Replica {
+    /// Starts it with `cluster.key` as the offered key, and with these further settings.
+    fn start(auth: &str) -> Self {
+        let cluster = Cluster::new(auth, "");
+        cluster.write_secret("other.key", OTHER_SECRET);
+        let metrics = free_addresses(1)[0].to_string();
+        let process = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
+        Self { cluster, metrics, _process: process }
+    }
+
+    /// Compares it with a file that has this `[cluster.auth]`, and checks that no secret is printed.
+    fn compare(&self, auth: &str) -> Finished {
+        self.cluster.write_config(auth, "");
+        let mut status = replink();
+        status.args(["status", "--metrics", &self.metrics, "--config"]).arg(self.cluster.config());
+        let finished = finish(status.env_remove("CREDENTIALS_DIRECTORY"));
+        for secret in [SECRET, OTHER_SECRET].map(String::from_utf8_lossy) {
+            assert!(!finished.stdout.contains(&*secret) && !finished.stderr.contains(&*secret));
+        }
+        finished
+    }
+}
+
+#[test]
+fn the_replica_must_offer_and_accept_exactly_the_keys_of_the_file() {
+    let replica = Replica::start("accept_secret_files = ['other.key']");
+    for (offered, accepted, code, expected) in [
+        ("cluster.key", "'other.key'", 0, "links up"),
+        ("other.key", "'cluster.key'", 2, "cluster.toml only accepts it"),
+        ("cluster.key", "", 2, "cluster.toml lacks it"),
+        ("missing.key", "", 1, "can't be read"),
+    ] {
+        let auth = format!("shared_secret_file = '{offered}'\naccept_secret_files = [{accepted}]");
+        assert_code(&replica.compare(&auth), code, expected);
+    }
+    assert_code(&replica.compare("enabled = false"), 2, "the replica offers key");
+    let unclosed_string = format!("shared_secret = '{}", String::from_utf8_lossy(SECRET));
+    assert_code(&replica.compare(&unclosed_string), 1, "cluster.toml");
+}
+
+#[test]
+fn a_credential_is_compared_by_its_source_file() {
+    let replica = Replica::start("");
+    let auth = "shared_secret_file = '$CREDENTIALS_DIRECTORY/keys_cluster.key'";
+    fs::create_dir(replica.cluster.path("keys")).unwrap();
+    replica.cluster.write_secret("keys/cluster.key", SECRET);
+    assert_code(&replica.compare(auth), 0, "links up");
+    replica.cluster.write_secret("keys/cluster.key", OTHER_SECRET);
+    assert_code(&replica.compare(auth), 2, "the replica lacks key");
+}
+
+#[test]
+fn a_replica_that_still_migrates_differs_from_a_file_that_requires_its_key() {
+    let replica = Replica::start("migrating = true");
+    assert_code(&replica.compare("shared_secret_file = 'cluster.key'\nmigrating = true"), 0, "links up");
+    assert_code(&replica.compare("shared_secret_file = 'cluster.key'"), 2, "accepts peers without a key");
+}

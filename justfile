@@ -119,7 +119,7 @@ channel-binding:
 networks:
     cargo test --test system -- --include-ignored network_faults:: machine_faults::
 
-# Test reloads, hot upgrades and recoveries under a real systemd, in a container. Needs root and debootstrap: just systemd bookworm
+# Test reloads, rotations, hot upgrades and recoveries under a real systemd, in a container. Needs root and debootstrap: just systemd bookworm
 [group('operations')]
 systemd release="stable":
     cargo build -p replink -p replicated-kv

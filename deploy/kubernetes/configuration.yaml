@@ -3,7 +3,8 @@
 #   replink keygen --out cluster.key
 #   kubectl --namespace replink create secret generic replink-keys --from-file=cluster.key
 #
-# Pods read both at startup. After a change: kubectl --namespace replink rollout restart statefulset/replink
+# A key rotation needs no restart: see "Rotate the key on Kubernetes" in docs/operating.md.
+# After any other change: kubectl --namespace replink rollout restart statefulset/replink
 apiVersion: v1
 kind: ConfigMap
 metadata:

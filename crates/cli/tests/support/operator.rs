@@ -114,6 +114,9 @@ impl Operator {
         }
         alone(None, || {
             let mut operator = Self::new(setup);
+            // The log of replica 0 takes the place of its events, as "A key leaked" says.
+            let log = fs::File::create(operator.path("replica 0", "events.json")).unwrap();
+            tracing_subscriber::fmt().with_writer(log).init();
             test(&mut operator);
             operator.machine("replica 0").expect_progress();
             operator.stop("replica 0");

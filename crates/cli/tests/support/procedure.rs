@@ -2,7 +2,8 @@
 //! written.
 //!
 //! A step is a numbered item that starts with the machines to run it on, such as `1. **On replica 0**`.
-//! Its actions run in the order of its text, and take these forms:
+//! Only the steps for Kubernetes name none. A step's actions run in the order of its text, and take these
+//! forms:
 //!
 //! - the word "run" followed by inline code;
 //! - the words "start it", "restart it" or "stop it", which stand for the service manager. A restart may
@@ -18,7 +19,7 @@ use replink_tests::packages::root;
 /// One numbered step.
 #[derive(Debug)]
 pub struct Step {
-    /// The bold text at the start of the step, without the word "On".
+    /// The bold text at the start of the step, without the word "On". It is empty if there is none.
     pub machines: String,
     pub actions: Vec<Action>,
 }
@@ -104,7 +105,7 @@ fn list_item(line: &str) -> Option<&str> {
 impl Step {
     fn parse(text: &str) -> Self {
         let parts = text.strip_prefix("**On ").and_then(|text| text.split_once("**"));
-        let (machines, rest) = parts.unwrap_or_else(|| panic!("the step names no machine: {text}"));
+        let (machines, rest) = parts.unwrap_or(("", text));
         let mut actions = Vec::new();
         // Prose and blocks alternate.
         let mut pieces = rest.split("```");

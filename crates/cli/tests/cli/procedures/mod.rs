@@ -9,6 +9,7 @@ use crate::support::operator::{Operator, Setup};
 use crate::support::procedure::Edit;
 
 mod outages;
+mod pods;
 mod styles;
 
 /// A script that succeeds if the replica refuses its files.
@@ -213,13 +214,17 @@ fn a_leaked_key_is_retired(operator: &mut Operator) {
     operator.run("replica 0", "cp -p cluster.key stolen.key");
     let stolen = "shared_secret_file = \"stolen.key\"";
     assert_eq!(probe(operator, stolen), "ok");
+    operator.follow("Probe the peers");
     operator.follow("Rotate the key");
     operator.follow("A key leaked");
     // The output contains everything that the manual asks the operator to inspect.
-    let (_, transcript) = operator.transcript("replica 1").split_once("|| echo \"none\"\n").unwrap();
-    assert!(transcript.starts_with("none\n"), "a link was not forward-secret: {transcript}");
-    let address = format!(" \"address\":\"{}\"", operator.address(3).ip());
-    assert!(transcript.contains(&address), "{transcript}");
+    for name in ["replica 0", "replica 1"] {
+        let transcript = operator.transcript(name);
+        assert!(transcript.contains("\nnone\n"), "a link was not forward-secret: {transcript}");
+        let (_, addresses) = transcript.split_once("uniq -c\n").unwrap();
+        assert!(addresses.contains(&format!("{}\n", operator.address(3).ip())), "{transcript}");
+    }
+    let (_, transcript) = operator.transcript("replica 1").split_once("uniq -c\n").unwrap();
     let (_, status) = transcript.split_once("$ replink status").unwrap();
     let new = key_ids(operator, 3);
     let links = usize::from(2 * operator.setup.lanes());
@@ -244,6 +249,43 @@ fn a_leaked_key_is_retired(operator: &mut Operator) {
     operator.run("replica 1", "mv new.key aside.key");
     operator.expect_failure("replica 0", "Rotate the key", 0);
     assert!(!operator.path("replica 1", &operator.setup.key_path("third.key")).exists());
+}
+
+/// Replica 0 has the log of an embedding server, and replica 1 the events of `serve`.
+#[test]
+fn the_audit_lists_unsealed_links_and_fails_without_a_record() {
+    Operator::with(Setup::Sample, |operator| {
+        operator.edit("replica 2", |text| text + "[cluster.link]\nsealed = 'off'\nforward_secrecy = 'off'\n");
+        operator.expect_failure("replica 0", "A key leaked", 0);
+        operator.follow_some("First start", 2..);
+        for name in ["replica 0", "replica 1"] {
+            operator.machine(name).transcript.clear();
+            operator.follow_on(name, "A key leaked", 0);
+            let lists = |last| operator.transcript(name).contains(&operator.address(last).to_string());
+            assert!(lists(3) && !lists(2), "{}", operator.transcript(name));
+        }
+    });
+}
+
+/// A reload succeeds on such a replica, although it keeps the leaked secrets.
+#[test]
+fn the_steps_after_a_leak_fail_on_a_replica_that_reads_an_old_copy() {
+    with_cluster(Setup::Sample, |operator| {
+        operator.follow("Generate a set");
+        operator.follow("Switch to pair secrets");
+        operator.stop("replica 1");
+        operator.run("replica 1", "ln -s ../pairs.keys keys");
+        operator
+            .edit("replica 1", |text| text.replace("pairs.keys", "$CREDENTIALS_DIRECTORY/keys_pairs.keys"));
+        let as_service = operator.page.inline_code("systemd", "systemd-run").to_owned();
+        operator.start_with_prefix("replica 1", &as_service);
+        wait_for_links(operator);
+
+        operator.follow("Generate a set");
+        operator.expect_failure("replica 1", "A file of pair secrets leaked", 0);
+        assert!(operator.transcript("replica 1").contains("may read an old copy"));
+        assert_eq!(operator.scrape("replica 1").get("replink_last_reload_successful"), 1.0);
+    });
 }
 
 /// Runs the first `steps` steps of the manual rotation, after the one that it shares with the automatic one.

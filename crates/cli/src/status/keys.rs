@@ -48,7 +48,7 @@ impl<'a> FileKeys<'a> {
         if let Some(keys) = &config.auth.keys {
             by_id.extend(keys.ids().map(|id| (id.to_string(), KeyUse::new(keys.is_offered(id)))));
         }
-        let requires_key = !by_id.is_empty() && !config.auth.migrating;
+        let requires_key = config.auth.enabled && !config.auth.migrating;
         Ok(Self { path, by_id, requires_key })
     }
 
@@ -64,11 +64,15 @@ impl<'a> FileKeys<'a> {
             let actual = running.get(id).copied();
             let wanted = self.by_id.get(id).copied();
             if actual != wanted {
-                lines.push(format!("the replica {} key {id}, but {path} {} it", verb(actual), verb(wanted)));
+                lines.push(format!(
+                    "key {id}: the replica {}, but {path} {}",
+                    describe(actual),
+                    describe(wanted)
+                ));
             }
         }
         // The last step of a migration changes no key, and could otherwise pass with the port still open.
-        if self.requires_key && metrics.is_migrating == Some(true) {
+        if self.requires_key && metrics.requires_key() == Some(false) {
             lines.push(format!("the replica still accepts peers without a key, but {path} requires one"));
         }
         if !lines.is_empty() {
@@ -78,10 +82,10 @@ impl<'a> FileKeys<'a> {
     }
 }
 
-fn verb(key_use: Option<KeyUse>) -> &'static str {
+fn describe(key_use: Option<KeyUse>) -> &'static str {
     match key_use {
-        Some(KeyUse::Offered) => "offers",
-        Some(KeyUse::OnlyAccepted) => "only accepts",
-        None => "lacks",
+        Some(KeyUse::Offered) => "offers it",
+        Some(KeyUse::OnlyAccepted) => "accepts it without offering it",
+        None => "lacks it",
     }
 }

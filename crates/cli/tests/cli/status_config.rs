@@ -44,14 +44,14 @@ fn the_replica_must_offer_and_accept_exactly_the_keys_of_the_file() {
     let replica = Replica::start("accept_secret_files = ['other.key']");
     for (offered, accepted, code, expected) in [
         ("cluster.key", "'other.key'", 0, "links up"),
-        ("other.key", "'cluster.key'", 2, "cluster.toml only accepts it"),
+        ("other.key", "'cluster.key'", 2, "cluster.toml accepts it without"),
         ("cluster.key", "", 2, "cluster.toml lacks it"),
         ("missing.key", "", 1, "can't be read"),
     ] {
         let auth = format!("shared_secret_file = '{offered}'\naccept_secret_files = [{accepted}]");
         assert_code(&replica.compare(&auth), code, expected);
     }
-    assert_code(&replica.compare("enabled = false"), 2, "the replica offers key");
+    assert_code(&replica.compare("enabled = false"), 2, "the replica offers it");
     let unclosed_string = format!("shared_secret = '{}", String::from_utf8_lossy(SECRET));
     assert_code(&replica.compare(&unclosed_string), 1, "cluster.toml");
 }
@@ -64,12 +64,15 @@ fn a_credential_is_compared_by_its_source_file() {
     replica.cluster.write_secret("keys/cluster.key", SECRET);
     assert_code(&replica.compare(auth), 0, "links up");
     replica.cluster.write_secret("keys/cluster.key", OTHER_SECRET);
-    assert_code(&replica.compare(auth), 2, "the replica lacks key");
+    assert_code(&replica.compare(auth), 2, "the replica lacks it");
 }
 
 #[test]
-fn a_replica_that_still_migrates_differs_from_a_file_that_requires_its_key() {
-    let replica = Replica::start("migrating = true");
-    assert_code(&replica.compare("shared_secret_file = 'cluster.key'\nmigrating = true"), 0, "links up");
-    assert_code(&replica.compare("shared_secret_file = 'cluster.key'"), 2, "accepts peers without a key");
+fn a_replica_with_an_open_port_differs_from_a_file_that_requires_its_key() {
+    let key = "shared_secret_file = 'cluster.key'";
+    for opening in ["migrating = true", "enabled = false"] {
+        let replica = Replica::start(opening);
+        assert_code(&replica.compare(&format!("{key}\n{opening}")), 0, "links up");
+        assert_code(&replica.compare(key), 2, "accepts peers without a key");
+    }
 }

@@ -62,9 +62,10 @@ fn a_link_without_a_key_counts_only_until_the_replica_requires_one() {
         replink_link_info{peer="1",lane="0",sealed="false",key_id=""} 1"#;
     const KEY: &str = r#"replink_key_links{key_id="aa",offered="true"} 0"#;
     const MIGRATING: &str = r#"replink_security_findings{kind="migrating"}"#;
+    const DISABLED: &str = r#"replink_security_findings{kind="authentication_disabled"}"#;
 
     for (settings, code, expected) in [
-        (format!("{MIGRATING} 0"), 0, "1 of 1"),
+        (format!("{KEY}\n{DISABLED} 1\n{MIGRATING} 0"), 0, "1 of 1"),
         (format!("{KEY}\n{MIGRATING} 1"), 0, "1 of 1"),
         (format!("{KEY}\n{MIGRATING} 0"), 2, "replica 1 is still unauthenticated on lane 0"),
         // A replica before 0.1.4 may be migrating without saying so.

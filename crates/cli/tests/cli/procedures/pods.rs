@@ -75,7 +75,10 @@ fn pods_rotate_without_a_restart_although_one_gets_its_files_late() {
         start_pods(operator);
         let before = key_ids(operator, 3);
         let steps = operator.page.steps(HEADING);
-        assert!(!try_step(operator, steps.last().unwrap(), str::to_owned), "the key in use was removed");
+        for phase in &steps[2..] {
+            let Some(Action::Run(script)) = phase.actions.last() else { panic!("{phase:?}") };
+            assert!(!operator.machine(WORKSTATION).try_run(script), "a phase has passed without its `apply`");
+        }
 
         operator.run("replica 1", "touch lags");
         rotate(operator, str::to_owned);

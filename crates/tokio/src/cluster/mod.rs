@@ -20,6 +20,7 @@ mod options;
 mod origin;
 mod parts;
 mod quorum;
+mod refusal_log;
 mod replies;
 mod responder;
 mod run_permit;
@@ -263,18 +264,27 @@ impl<C: Codec> Cluster<C> {
     /// # Errors
     ///
     /// The errors of [`send`](Self::send), or [`ErrorKind::QueueFull`] if 8 MiB already wait for the peer.
+    /// Neither the log nor a `PeerDown` reports a full queue, so a caller that drops this error leaves a gap.
     #[inline]
     pub fn try_send(&self, peer: ReplicaId, message: &C::Message) -> Result<(), PeerError> {
         let mut payload = self
             .shared
             .log_if_refused(C::encode_message(message))
             .map_err(|error| error.for_peer(peer, ErrorKind::Encode))?;
-        self.shared.with(|state| state.layer.try_send_from(peer, Class::Ordered, &mut payload))
+        let result = self.shared.with(|state| state.layer.try_send_from(peer, Class::Ordered, &mut payload));
+        // A caller that keeps the message and tries again meets a full queue all the time.
+        if let Err(error) = &result
+            && error.kind() != ErrorKind::QueueFull
+        {
+            self.shared.log_unsent(error);
+        }
+        result
     }
 
     /// Sends a message to every peer in the roster without waiting, so a slow peer holds up no other.
     ///
-    /// Returns the [`try_send`](Self::try_send) error of each peer that will not get the message.
+    /// Returns the [`try_send`](Self::try_send) error of each peer that will not get the message. A peer
+    /// whose queue is full stays up, and gets later messages without this one. The log warns of that.
     pub fn broadcast(&self, message: &C::Message) -> Vec<PeerError> {
         self.broadcast_as(Class::Ordered, message)
     }
@@ -287,7 +297,13 @@ impl<C: Codec> Cluster<C> {
     #[inline]
     fn broadcast_as(&self, class: Class, message: &C::Message) -> Vec<PeerError> {
         match self.shared.log_if_refused(C::encode_message(message)) {
-            Ok(payload) => self.shared.with(|state| state.layer.broadcast(class, &payload)),
+            Ok(payload) => {
+                let errors = self.shared.with(|state| state.layer.broadcast(class, &payload));
+                for error in &errors {
+                    self.shared.log_unsent(error);
+                }
+                errors
+            }
             Err(error) => {
                 self.peers().iter().map(|peer| error.clone().for_peer(peer.id, ErrorKind::Encode)).collect()
             }

@@ -61,7 +61,10 @@ impl Future for Sending<'_> {
                     SendBudget::charge_bytes(len, context);
                     return Poll::Ready(Ok(()));
                 }
-                Err(failure) => *error = Some(Box::new(failure)),
+                Err(failure) => {
+                    sender.shared.log_unsent(&failure);
+                    *error = Some(Box::new(failure));
+                }
             }
         }
         self.poll_error(context)

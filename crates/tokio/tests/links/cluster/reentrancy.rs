@@ -138,3 +138,34 @@ fn log_subscriber_may_call_the_cluster() {
         until(|| !warnings.all().is_empty()).await; // The drain has run out of time.
     });
 }
+
+#[test]
+fn refusals_that_leave_a_gap_are_logged_without_a_lock() {
+    run(|| async {
+        for way in ["send", "try_send", "broadcast"] {
+            let (_fixture, [(a, _a), _stalled]) =
+                connected("max_frame_size = '1MiB'", |options| options.receive_window(SMALL_WINDOW)).await;
+            let warnings = Warnings::default();
+            let _guard = tracing::subscriber::set_default(CallsCluster(a.clone(), warnings.clone()));
+            let count = |cause| warnings.all().iter().filter(|text| text.contains(cause)).count();
+
+            let too_large = Bytes::from(vec![0; 2 << 20]);
+            let error = match way {
+                "send" => a.send(B, &too_large).await.unwrap_err(),
+                "try_send" => a.try_send(B, &too_large).unwrap_err(),
+                _ => a.broadcast(&too_large).remove(0),
+            };
+            assert_eq!(error.kind(), ErrorKind::TooLarge);
+            assert_eq!(count("max_frame_size"), 1, "{way}");
+
+            let message = too_large.slice(..100_000);
+            while a.try_send(B, &message).is_ok() {}
+            assert_eq!(count("queue is full"), 0, "try_send must stay quiet");
+            for _ in 0..100 {
+                assert_eq!(a.broadcast(&message)[0].kind(), ErrorKind::QueueFull);
+            }
+            // A machine that stalls for ten seconds gets a further warning.
+            assert!((1..10).contains(&count("queue is full")), "{:?}", warnings.all());
+        }
+    });
+}

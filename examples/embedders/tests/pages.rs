@@ -48,8 +48,9 @@ const PROGRAMS: [(Option<&str>, &str, &str, &str); 6] = [
 #[test]
 fn documented_programs_match_their_sources() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for (page, name, ..) in PROGRAMS {
-        let Some(page) = page else { continue };
+    let shown = PROGRAMS.into_iter().filter_map(|(page, name, ..)| Some((page?, name)));
+    // `tokio_server.rs` runs the last one, whose peers must have the message layer.
+    for (page, name) in shown.chain([("crates/tokio/README.md", "page-cluster")]) {
         let source = fs::read_to_string(package.join(format!("src/bin/{name}.rs"))).unwrap();
         // Documents omit the module comment and the lint attributes.
         let (_, program) = source.split_once("\n\n").unwrap();
@@ -162,6 +163,7 @@ fn every_program_warns_of_a_guessable_key() {
         let arguments: &[&str] = match name.as_str() {
             "figment-server" => &["cluster.toml"],
             "tokio-server" => &["cluster.toml", "0", "127.0.0.1:0"],
+            "page-cluster" => &["0", "127.0.0.1:0"],
             _ if name.starts_with("page-") => &["0"],
             _ => &["cluster.toml", "0"],
         };

@@ -1,4 +1,5 @@
-//! Runs the `tokio-server` example, with the default queues and more requests than they hold.
+//! Runs the two whole servers on tokio: `tokio-server`, with the default queues and more requests than they
+//! hold, and `page-cluster`.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -25,18 +26,23 @@ const FRAME_MAX: usize = 4096;
 
 struct Site {
     directory: TempDir,
-    metrics: [SocketAddr; 2],
+    metrics: Vec<SocketAddr>,
 }
 
 impl Site {
-    fn new() -> Self {
+    fn new(replicas: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let addresses = free_addresses(4);
+        let mut addresses = free_addresses(2 * replicas);
+        let metrics = addresses.split_off(replicas);
+        let nodes: Vec<_> = (0..)
+            .zip(addresses)
+            .map(|(id, address)| format!("{{ id = {id}, address = '{address}' }}"))
+            .collect();
         let config = format!(
-            "[cluster]\nname = 'orders'\nnodes = [{{ id = 0, address = '{}' }}, {{ id = 1, address = '{}' }}]\n\
+            "[cluster]\nname = 'orders'\nnodes = [{}]\n\
              [cluster.auth]\nshared_secret_file = 'old.key'\n\
              [cluster.link]\nheartbeat_timeout = '1m'\nmax_frame_size = {FRAME_MAX}\n",
-            addresses[0], addresses[1]
+            nodes.join(", ")
         );
         for (name, content) in
             [("cluster.toml", config.as_bytes()), ("old.key", SECRET), ("new.key", OTHER_SECRET)]
@@ -45,7 +51,7 @@ impl Site {
             fs::write(&path, content).unwrap();
             fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
         }
-        Self { directory, metrics: [addresses[2], addresses[3]] }
+        Self { directory, metrics }
     }
 
     fn start(&self, id: usize) -> Server {
@@ -53,11 +59,25 @@ impl Site {
     }
 
     fn start_with_log(&self, id: usize, log: Stdio) -> Server {
+        self.spawn(id, Command::new(env!("CARGO_BIN_EXE_tokio-server")).arg("cluster.toml").stderr(log))
+    }
+
+    fn start_on_cluster(&self, id: usize) -> Server {
+        self.spawn(id, &mut Command::new(env!("CARGO_BIN_EXE_page-cluster")))
+    }
+
+    fn rotate_command(&self) -> Command {
+        let mut rotate = Command::new(build_cli());
+        rotate.args("rotate --config cluster.toml --new-key new.key --wait 120 --metrics".split(' '));
+        rotate.args(self.metrics.iter().map(ToString::to_string)).current_dir(&self.directory);
+        rotate
+    }
+
+    fn spawn(&self, id: usize, command: &mut Command) -> Server {
         let output = self.directory.path().join(format!("{id}.out"));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tokio-server"));
-        command.args(["cluster.toml", &id.to_string(), &self.metrics[id].to_string()]);
+        command.args([id.to_string(), self.metrics[id].to_string()]);
         command.current_dir(&self.directory).env_remove(SECRET_VARIABLE);
-        command.stdin(Stdio::piped()).stdout(File::create(&output).unwrap()).stderr(log);
+        command.stdin(Stdio::piped()).stdout(File::create(&output).unwrap());
         Server { process: command.spawn_guarded().unwrap(), output }
     }
 }
@@ -119,15 +139,13 @@ impl Server {
 
 #[test]
 fn every_request_is_executed_once_despite_a_late_leader_full_queues_and_a_rotation() {
-    let mut rotate = Command::new(build_cli());
-    let site = Site::new();
+    let site = Site::new(2);
+    let mut rotate = site.rotate_command();
     let mut follower = site.start(1);
     follower.request(0..5_000);
     let mut leader = site.start(0);
     follower.expect("answered", 0..5_000);
 
-    rotate.args("rotate --config cluster.toml --new-key new.key --wait 120 --metrics".split(' '));
-    rotate.args(site.metrics.map(|address| address.to_string())).current_dir(&site.directory);
     let mut rotation = rotate.spawn_guarded().unwrap();
     let mut requests = 5_000;
     while rotation.try_wait().unwrap().is_none() {
@@ -144,7 +162,7 @@ fn every_request_is_executed_once_despite_a_late_leader_full_queues_and_a_rotati
 
 #[test]
 fn sighup_does_not_end_the_server() {
-    let site = Site::new();
+    let site = Site::new(2);
     let mut leader = site.start(0);
     leader.request(0..1);
     leader.expect("executed", 0..1);
@@ -156,7 +174,7 @@ fn sighup_does_not_end_the_server() {
 
 #[test]
 fn a_leader_whose_log_cannot_be_written_survives_a_restart_of_its_peer() {
-    let site = Site::new();
+    let site = Site::new(2);
     let mut leader = site.start_with_log(0, Stdio::piped());
     for request in 0..2 {
         let mut follower = site.start(1);
@@ -183,7 +201,7 @@ fn follower_with_lost_requests(site: &Site) -> Server {
 
 #[test]
 fn a_restarted_leader_gets_the_requests_that_were_lost() {
-    let site = Site::new();
+    let site = Site::new(2);
     let follower = follower_with_lost_requests(&site);
     let leader = site.start(0);
     leader.expect("executed", 1..100);
@@ -192,9 +210,52 @@ fn a_restarted_leader_gets_the_requests_that_were_lost() {
 
 #[test]
 fn a_shutdown_names_the_requests_that_have_no_answer() {
-    let site = Site::new();
+    let site = Site::new(2);
     let mut follower = follower_with_lost_requests(&site);
     follower.end(Signal::TERM);
     assert_eq!(follower.requests("unanswered"), (1..100).collect::<Vec<_>>());
     assert!(follower.printed().contains("stopped after 101 requests"));
+}
+
+/// Returns the numbers of the entries that `page-cluster` has received from `peer`.
+fn entries(server: &Server, peer: usize) -> Vec<u32> {
+    let prefix = format!("replica {peer} sent b\"entry ");
+    let parse = |line: &str| line.strip_prefix(&prefix)?.strip_suffix('"')?.parse().ok();
+    server.printed().lines().filter_map(parse).collect()
+}
+
+/// Waits for a further entry between each two servers. Each stream must have begun at 0 as often as `starts`
+/// says for its sender, and must have no gap.
+fn expect_streams(servers: &[Server; 3], starts: [usize; 3]) {
+    for (receiver, sender) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        let before = entries(&servers[receiver], sender).len();
+        wait_until("a further entry has arrived", || {
+            let entries = entries(&servers[receiver], sender);
+            let runs: Vec<_> = entries.chunk_by(|earlier, later| earlier + 1 == *later).collect();
+            let is_sound = runs.len() <= starts[sender] && runs.iter().all(|run| run[0] == 0);
+            assert!(is_sound, "from {sender} to {receiver}: {entries:?}");
+            entries.len() > before && runs.len() == starts[sender]
+        });
+    }
+}
+
+#[test]
+fn three_servers_on_a_cluster_go_through_a_rotation_a_crash_and_sigterm() {
+    let site = Site::new(3);
+    let mut rotate = site.rotate_command();
+    let mut servers = [0, 1, 2].map(|id| site.start_on_cluster(id));
+    expect_streams(&servers, [1, 1, 1]);
+
+    servers[0].signal(Signal::HUP);
+    assert!(rotate.status_guarded().unwrap().success());
+    expect_streams(&servers, [1, 1, 1]);
+
+    servers[2].end(Signal::KILL);
+    servers[2] = site.start_on_cluster(2);
+    expect_streams(&servers, [1, 1, 2]);
+
+    for server in &mut servers {
+        server.end(Signal::TERM);
+        assert!(!server.printed().contains("was not sent"), "{}", server.printed());
+    }
 }

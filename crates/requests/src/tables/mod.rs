@@ -68,7 +68,7 @@
 //!     match event {
 //!         Event::Frame { link, peer, lane, frame } if frame.header().command == table.commands().reply() => {
 //!             if let Ok(Reply::Whole(answer)) = table.take(Route::new(link, peer, lane), frame.header()) {
-//!                 let _ = answer.send(frame.into_owned());
+//!                 let _ = answer.send(frame.into_owned()); // fails only if the caller has stopped waiting
 //!             }
 //!         }
 //!         Event::Down(down) => drop(table.link_down(down.link)),

@@ -120,7 +120,8 @@ impl<S: Socket> LinkSender<S> {
         withdrawn
     }
 
-    /// Queues frames in order until one is refused. This is the fastest way to send many small frames.
+    /// Queues frames in order until one is refused. It locks the queue less often than
+    /// [`LinkSender::queue`] does, which can make a stream of small frames a little faster.
     ///
     /// Frames after a refused one stay in the iterator. Pass it by reference to continue with them later.
     /// Unlike [`LinkSender::queue`], this leaves all writing to the shard.

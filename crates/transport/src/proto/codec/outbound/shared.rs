@@ -572,7 +572,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     }
 
     /// Queues `frames` like [`SharedOutbound::queue`], stopping at the first that is refused. It locks once
-    /// per 32 frames, which saves a third of the time for small frames.
+    /// per 32 frames.
     ///
     /// Frames after a refused one stay in the iterator, so pass it by reference to resume later. The iterator
     /// runs under the queue's lock, so it must not block or send on this link.

@@ -10,7 +10,8 @@
 //!
 //! The sender cannot see the receiver's type, which may have gained an untagged enum. The tag makes serde
 //! fail there, where it might take a bare byte string for text. The receiver then
-//! [expands](expand_typed_arrays) the typed arrays, and tries again.
+//! [expands](expand_typed_arrays) the typed arrays, and tries again. Replicas up to 0.1.3 refuse such a
+//! payload instead.
 
 mod byte_probe;
 mod expansion;

@@ -5,8 +5,8 @@
 //! time for which the embedder leaves frames waiting, earns its next poll more slices. The shard does its own
 //! work between them.
 //!
-//! This is the one place where the node guesses what its server does. [`Events::next`](super::Events::next)
-//! has the whole rule as a table.
+//! This is the one place where the node guesses what its server does. "The length of a poll" in
+//! `docs/limits.md` has the effects.
 
 use std::time::{Duration, Instant};
 
@@ -48,7 +48,9 @@ pub(super) struct PollBudget {
 /// one slice whenever the absence has grown with them.
 ///
 /// A single stall looks the same, so nothing that an absence has shown may last. A smaller step back would
-/// not do: only a poll of one slice corrects a `usual_absence` that was itself a short stall.
+/// not do: only a poll of one slice corrects a `usual_absence` that was itself a short stall. Until then,
+/// the batches of an embedder that stores its frames double, until storing one takes up to three times that
+/// stall.
 struct Growth {
     /// The most that an absence can earn now.
     limit: Duration,
@@ -61,7 +63,8 @@ struct Growth {
 impl Growth {
     const NEW: Self = Self { limit: SLICE, granted: SLICE, usual_absence: Duration::ZERO };
 
-    /// Returns how long the poll after `absence` may last.
+    /// Returns how long the poll after `absence` may last. Absences of 10 ms give polls of 20, 40, 80, 120
+    /// and 120 ms.
     fn grant(&mut self, absence: Duration) -> Duration {
         if self.granted < SLICE * 2 || absence + ABSENCE_MAX < self.usual_absence {
             self.usual_absence = absence;

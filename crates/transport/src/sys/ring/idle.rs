@@ -6,7 +6,7 @@
 //! signal it.
 //!
 //! That costs two more system calls, and some time for each descriptor. A busy ring therefore waits in the
-//! ring first.
+//! ring first, and those waits count as iowait.
 
 use std::os::fd::RawFd;
 use std::time::Duration;

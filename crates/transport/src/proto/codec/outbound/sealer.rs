@@ -10,6 +10,9 @@ use crate::proto::memory::{Records, SendBatch};
 /// The most record bytes that are sealed ahead of the socket: eight full-size records. With fewer, the
 /// receiver runs dry and must be woken for every write. With more, the data leaves the L2 cache before the
 /// kernel copies it.
+///
+/// Four records halve the throughput. Sixteen gain a little with 64 KiB frames, but hand-off format 3 carries
+/// at most eight, and sealed records cannot be taken back.
 pub(crate) const SEALED_MAX: usize = 8 * (RECORD_CIPHERTEXT_MAX + RECORD_OVERHEAD);
 
 /// The size from which a segment starts a new record, so that the receiver can decrypt it directly into the

@@ -259,3 +259,29 @@ fn three_servers_on_a_cluster_go_through_a_rotation_a_crash_and_sigterm() {
         assert!(!server.printed().contains("was not sent"), "{}", server.printed());
     }
 }
+
+/// The link outlasts such a mistake, so no `PeerUp` starts another sending task.
+#[test]
+fn a_server_on_a_cluster_keeps_sending_to_a_peer_that_was_briefly_removed() {
+    let site = Site::new(2);
+    let [sender, receiver] = [0, 1].map(|id| site.start_on_cluster(id));
+    wait_until("an entry has arrived", || !entries(&receiver, 0).is_empty());
+    receiver.freeze();
+
+    let file = site.directory.path().join("cluster.toml");
+    let roster = fs::read_to_string(&file).unwrap();
+    fs::write(&file, roster.replace(", { id = 1", "] # { id = 1")).unwrap();
+    wait_until("the peer is removed", || {
+        let printed = sender.printed();
+        printed.contains("not a peer in the roster") || printed.contains("link down")
+    });
+    fs::write(&file, roster).unwrap();
+    wait_until("the peer is a member again", || sender.printed().matches("\"cluster.nodes").count() >= 2);
+    receiver.signal(Signal::CONT);
+
+    // Only the first few rounds can be met by entries from before the removal.
+    for _ in 0..20 {
+        let before = entries(&receiver, 0).len();
+        wait_until("a further entry has arrived", || entries(&receiver, 0).len() > before);
+    }
+}

@@ -1,5 +1,6 @@
 //! [`RefusalLog`]: warns of refused messages that no `PeerDown` reports.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
 
@@ -13,22 +14,25 @@ use super::node::lock;
 /// the peer gets the later messages and never learns of the gap.
 #[derive(Default)]
 pub(super) struct RefusalLog {
-    full_queue: Mutex<Throttle>,
-    /// For messages that no retry can send. The refusals of one slow peer must not hide those.
-    unsendable: Mutex<Throttle>,
+    full_queue: Throttles,
+    /// For messages that no retry can send. A queue that is often full must not hide those.
+    unsendable: Throttles,
 }
+
+/// Each peer has its own, because a broadcast would otherwise always name the first one.
+type Throttles = Mutex<BTreeMap<ReplicaId, Throttle>>;
 
 impl RefusalLog {
     pub(super) fn warn(&self, replica: ReplicaId, error: &PeerError, now: Instant) {
-        let (throttle, remedy) = match error.kind() {
+        let (throttles, remedy) = match error.kind() {
             ErrorKind::QueueFull => {
                 (&self.full_queue, "if the peer needs every message, await Cluster::send")
             }
-            ErrorKind::TooLarge => (&self.unsendable, "split it, or send it as a stream"),
+            ErrorKind::TooLarge => (&self.unsendable, "split it, and allow 256 bytes for the frame's header"),
             ErrorKind::NotPermitted => (&self.unsendable, "check its role and the command policy"),
             _ => return,
         };
-        let admitted = lock(throttle).admit(now);
+        let admitted = lock(throttles).entry(error.peer()).or_default().admit(now);
         if let Some(suppressed) = admitted {
             tracing::warn!(%replica, suppressed, "a message was not sent: {error}; {remedy}");
         }

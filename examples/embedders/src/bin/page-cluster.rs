@@ -13,6 +13,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     tracing_subscriber::fmt().log_internal_errors(false).init();
     let id = ReplicaId(env::args().nth(1).ok_or("pass a replica id")?.parse()?);
     let metrics_address = env::args().nth(2).ok_or("pass an address for the metrics")?;
+    let metrics = MetricsServer::bind(metrics_address.as_str())?;
     let mut terminate = signal(SignalKind::terminate())?;
     // This comes before the file is loaded, so that no change is missed.
     let reloader = Reloader::new().on_file_change().on_sighup()?;
@@ -26,7 +27,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let monitor = Monitor::new(node.clone()).with_observer(observer);
     let running = cluster.clone();
     let _reloader = reloader.start(&monitor, move |_| Ok(running.reload(Config::load("cluster.toml")?)?))?;
-    let _metrics = MetricsServer::bind(metrics_address.as_str())?.start(&monitor)?;
+    let _metrics = metrics.start(&monitor)?;
 
     let mut receiving = tokio::spawn(receive(cluster.clone(), incoming));
     tokio::select! {
@@ -60,10 +61,11 @@ async fn receive(cluster: Cluster, mut incoming: Incoming) {
 async fn send(cluster: Cluster, peer: ReplicaId) {
     for number in 0_u64.. {
         let entry = Bytes::from(format!("entry {number}"));
-        // This waits while the peer is slow. After an error, a later entry would leave a gap.
-        if let Err(error) = cluster.send(peer, &entry).await {
-            println!("stopped sending at entry {number}: {error}");
-            return;
+        // This waits while the peer is slow. Skipping a refused entry would leave a gap, and not every
+        // refusal is followed by the `PeerDown` that ends this task.
+        while let Err(error) = cluster.send(peer, &entry).await {
+            println!("entry {number} must wait: {error}");
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

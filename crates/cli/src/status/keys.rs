@@ -72,7 +72,7 @@ impl<'a> FileKeys<'a> {
             }
         }
         // The last step of a migration changes no key, and could otherwise pass with the port still open.
-        if self.requires_key && metrics.requires_key() == Some(false) {
+        if self.requires_key && metrics.requires_key == Some(false) {
             lines.push(format!("the replica still accepts peers without a key, but {path} requires one"));
         }
         if !lines.is_empty() {

@@ -19,7 +19,7 @@ pub(super) fn missing(metrics: &ReplicaMetrics, down: &[u8]) -> Vec<String> {
     }
     let keys: BTreeSet<&str> = metrics.keys.iter().map(|key| key.id.as_str()).collect();
     let has_dropped_key = |link: &Link| link.key_id.as_deref().is_some_and(|id| !keys.contains(id));
-    let requires_key = metrics.requires_key() == Some(true);
+    let requires_key = metrics.requires_key == Some(true);
     // One sample has both labels. Without that sample, the link's key is unknown.
     let is_unauthenticated = |link: &Link| link.is_sealed.is_some() && link.key_id.is_none();
     let mut faults: BTreeMap<(u8, &str), Vec<u16>> = BTreeMap::new();

@@ -117,9 +117,17 @@ const HAND_OFF_FLUSH_INTERVAL: Duration = Duration::from_millis(1);
 /// let (cluster, mut incoming) = Cluster::<Raw>::start(Config::load("cluster.toml")?, ReplicaId(0)).await?;
 /// while let Some(received) = incoming.recv().await {
 ///     match received {
-///         Received::PeerUp(peer) => cluster.send(peer, &Bytes::from("hello")).await?,
+///         Received::PeerUp(peer) => {
+///             // Await `send` only in other tasks, because the peer may be waiting for this one to receive.
+///             if let Err(error) = cluster.try_send(peer, &Bytes::from("hello")) {
+///                 println!("not sent: {error}");
+///             }
+///         }
 ///         Received::Message(peer, message) => println!("replica {peer} sent {message:?}"),
-///         Received::Request(request, responder) => responder.reply(&request).await?,
+///         Received::Request(request, responder) => {
+///             // If this fails, as when the peer has crashed, so does the peer's request.
+///             let _ = responder.reply(&request).await;
+///         }
 ///         _ => {}
 ///     }
 /// }

@@ -12,6 +12,8 @@ use super::node::lock;
 
 /// Many senders ignore errors, because some peer is often down. After these refusals the link stays up, so
 /// the peer gets the later messages and never learns of the gap.
+///
+/// A single request is not logged. Its caller waits for the result, and may split a batch that is too large.
 #[derive(Default)]
 pub(super) struct RefusalLog {
     full_queue: Throttles,

@@ -151,6 +151,10 @@ impl<C: Codec> Replies<C> {
             }));
             *quorum = Quorum::of(layer);
         });
+        // A caller that has its quorum never sees these errors.
+        for error in left.iter().filter_map(|recipient| recipient.call.as_ref().err()) {
+            shared.log_unsent(error);
+        }
     }
 
     #[inline]
@@ -166,7 +170,11 @@ impl<C: Codec> Replies<C> {
             });
             state.wait_if_pending(ended.map_or(Poll::Pending, Poll::Ready), group, context)
         }));
-        let Recipient { peer, .. } = self.left.remove(index);
+        let Recipient { peer, call } = self.left.remove(index);
+        // A request that was queued is refused later if the peer turns out to have a lower limit.
+        if let (Ok(_), Err(error)) = (call, &result) {
+            self.shared.log_unsent(error);
+        }
         let decode =
             |payload| C::decode_reply(payload).map_err(|error| self.shared.decode_error(peer, error));
         Poll::Ready(Some((peer, result.and_then(decode))))

@@ -83,6 +83,8 @@ impl<C: Codec> Responder<C> {
                     self.shared
                         .enqueue(|layer, waiter| layer.poll_send_reply(request, &mut payload, Some(waiter)))
                         .await
+                        // The requester learns only that its request was dropped.
+                        .inspect_err(|error| self.shared.log_unsent(error))
                 }
                 Err(error) => Err(error.for_peer(self.peer(), ErrorKind::Encode)),
             };

@@ -169,3 +169,57 @@ fn refusals_that_leave_a_gap_are_logged_without_a_lock() {
         }
     });
 }
+
+#[test]
+fn a_request_to_all_that_one_peer_cannot_take_is_logged_without_a_lock() {
+    run(|| async {
+        // In the first round trip of a link, a request is queued before the peer's limit is known.
+        for knows_limit in [true, false] {
+            let fixture = ClusterFixture::new(3, "");
+            let start = |id, link| Cluster::<Raw>::start(config(&fixture, link), options(&fixture, id));
+            let (a, _a) = start(A, "").await.unwrap();
+            let (_c, incoming) = start(C, "").await.unwrap();
+            tokio::spawn(echo(incoming));
+            a.wait_for_peer(C).await.unwrap();
+            let (_b, incoming) = start(B, "max_frame_size = '64KiB'").await.unwrap();
+            tokio::spawn(echo(incoming));
+            a.wait_for_peer(B).await.unwrap();
+            let warnings = Warnings::default();
+            let _guard = tracing::subscriber::set_default(CallsCluster(a.clone(), warnings.clone()));
+
+            let entry = numbered(0, 100_000);
+            if knows_limit {
+                a.request(B, &Bytes::new()).await.unwrap();
+                assert_eq!(a.request(B, &entry).await.unwrap_err().kind(), ErrorKind::TooLarge);
+                assert_eq!(unsent(&warnings), [""; 0], "a single request must stay quiet");
+                a.request_all(&entry).majority(|_, _| true).await.unwrap();
+            } else {
+                let mut replies = a.request_all(&entry);
+                while replies.next().await.is_some() {}
+            }
+            let unsent = unsent(&warnings);
+            assert!(matches!(&unsent[..], [text] if text.contains("replica 1: the payload")), "{unsent:?}");
+        }
+    });
+}
+
+#[test]
+fn a_reply_that_is_too_large_is_logged_without_a_lock() {
+    run(|| async {
+        let [(a, _a), (b, mut incoming)] = pair("max_frame_size = '64KiB'").await;
+        let warnings = Warnings::default();
+        let _guard = tracing::subscriber::set_default(CallsCluster(b, warnings.clone()));
+
+        let replying = async { request(&mut incoming).await.1.reply(&numbered(0, 100_000)).await };
+        let (requested, replied) = tokio::join!(a.request(B, &Bytes::new()).into_future(), replying);
+        assert_eq!(requested.unwrap_err().kind(), ErrorKind::Dropped);
+        assert_eq!(replied.unwrap_err().kind(), ErrorKind::TooLarge);
+        let unsent = unsent(&warnings);
+        assert!(matches!(&unsent[..], [text] if text.contains("replica 0: the payload")), "{unsent:?}");
+    });
+}
+
+/// Returns the warnings of a refusal.
+fn unsent(warnings: &Warnings) -> Vec<String> {
+    warnings.all().into_iter().filter(|text| text.contains("was not sent")).collect()
+}

@@ -62,7 +62,7 @@ pub enum ErrorKind {
     #[error("it does not accept a stream, or has stopped reading it")]
     StreamClosed,
     /// This replica's cluster has shut down or handed off.
-    #[error("this replica has stopped")]
+    #[error("the local replica has stopped")]
     Stopped,
     /// The peer runs a release that does not accept a request with a streamed body.
     #[error("its release does not accept a request with a streamed body")]

@@ -207,7 +207,7 @@ fn errors_name_the_cause_and_whether_the_request_may_have_arrived() {
         assert_eq!(tokio::join!(outcome(B, 8, LONG), stop).0, Err((ErrorKind::PeerDown, true)));
         assert_eq!(
             b.send(A, &Bytes::new()).await.unwrap_err().to_string(),
-            "replica 0: this replica has stopped"
+            "replica 0: the local replica has stopped"
         );
         assert!(matches!(incoming.recv().await, Some(Received::PeerDown(A))));
         assert!(incoming.recv().await.is_none());

@@ -83,13 +83,15 @@ impl<C: Codec> Responder<C> {
                     self.shared
                         .enqueue(|layer, waiter| layer.poll_send_reply(request, &mut payload, Some(waiter)))
                         .await
-                        // The requester learns only that its request was dropped.
-                        .inspect_err(|error| self.shared.log_unsent(error))
                 }
                 Err(error) => Err(error.for_peer(self.peer(), ErrorKind::Encode)),
             };
-            self.refusal.take_if(|_| replied.is_ok());
-            drop(self);
+            if let Err(error) = &replied {
+                self.refuse_and_log(error);
+            } else {
+                self.refusal = None;
+                drop(self);
+            }
             yield_on_error(replied).await
         }
     }
@@ -109,6 +111,14 @@ impl<C: Codec> Responder<C> {
 
     pub(super) fn refuse(mut self, reason: Reason) {
         self.refusal = Some(reason);
+    }
+
+    /// Logs why the reply failed, because the requester learns only that its request was dropped.
+    #[cold]
+    fn refuse_and_log(self, error: &PeerError) {
+        let shared = Arc::clone(&self.shared);
+        drop(self); // The refusal goes first, because the log may block.
+        shared.log_unsent(error);
     }
 
     fn conversation(&self) -> Conversation {

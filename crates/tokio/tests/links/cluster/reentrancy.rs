@@ -1,6 +1,8 @@
 //! Tests that a payload's destructor and a log subscriber may call the cluster. A deadlock fails by the
 //! watchdog.
 
+use std::sync::Barrier;
+
 use replink_tests::warnings::Warnings;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Metadata, Subscriber};
@@ -216,6 +218,27 @@ fn a_reply_that_is_too_large_is_logged_without_a_lock() {
         assert_eq!(replied.unwrap_err().kind(), ErrorKind::TooLarge);
         let unsent = unsent(&warnings);
         assert!(matches!(&unsent[..], [text] if text.contains("replica 0: the payload")), "{unsent:?}");
+    });
+}
+
+#[test]
+fn a_log_that_blocks_does_not_hold_up_the_refusal_of_a_reply() {
+    static UNBLOCK: Barrier = Barrier::new(2);
+    run(|| async {
+        let [(a, _a), (_b, mut incoming)] = pair("max_frame_size = '64KiB'").await;
+        let requesting = tokio::spawn(a.request(B, &Bytes::new()).into_future());
+        let (_, responder) = request(&mut incoming).await;
+        let blocking_log = Warnings::with_fault(|_| {
+            UNBLOCK.wait();
+        });
+        let replying = std::thread::spawn(move || {
+            let _guard = tracing::subscriber::set_default(blocking_log);
+            responder.reply(&numbered(0, 100_000)).now_or_never()
+        });
+
+        assert_eq!(requesting.await.unwrap().unwrap_err().kind(), ErrorKind::Dropped);
+        UNBLOCK.wait();
+        assert_eq!(replying.join().unwrap().unwrap().unwrap_err().kind(), ErrorKind::TooLarge);
     });
 }
 

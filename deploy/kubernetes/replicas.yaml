@@ -81,7 +81,7 @@ spec:
       containers:
         - name: replink
           # Built from deploy/container/Containerfile.
-          image: registry.example/replink:0.1.12
+          image: registry.example/replink:0.1.13
           args:
             - serve
             - --config=/etc/replink/cluster.toml

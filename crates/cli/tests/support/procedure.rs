@@ -1,5 +1,5 @@
-//! Parses the procedures in `docs/operating.md` and `docs/pair-secrets.md`, so that tests can run them as
-//! written.
+//! Parses the procedures in `docs/operating.md`, `docs/pair-secrets.md` and the READMEs in `deploy`, so that
+//! tests can run them as written.
 //!
 //! A step is a numbered item that starts with the machines to run it on, such as `1. **On replica 0**`.
 //! Only the steps for Kubernetes name none. A step's actions run in the order of its text, and take these
@@ -49,13 +49,16 @@ pub enum Edit {
     Remove,
 }
 
-/// The text of both pages.
-pub struct Procedures(String);
+/// The pages with procedures. If two have the same heading, such as "Hot upgrade", the first counts.
+const PAGES: [&str; 4] =
+    ["docs/operating.md", "docs/pair-secrets.md", "deploy/kubernetes/README.md", "deploy/systemd/README.md"];
+
+/// The text of each of the [`PAGES`].
+pub struct Procedures(Vec<String>);
 
 impl Procedures {
     pub fn read() -> Self {
-        let pages = ["docs/operating.md", "docs/pair-secrets.md"];
-        Self(pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat())
+        Self(PAGES.map(|page| fs::read_to_string(root().join(page)).unwrap()).into())
     }
 
     /// Returns the command that the service manager runs.
@@ -89,8 +92,8 @@ impl Procedures {
 
     /// Returns the text between this heading and the next heading.
     fn section(&self, heading: &str) -> &str {
-        let (_, rest) =
-            self.0.split_once(&format!("## {heading}\n")).unwrap_or_else(|| panic!("no heading {heading}"));
+        let found = self.0.iter().find_map(|page| page.split_once(&format!("## {heading}\n")));
+        let (_, rest) = found.unwrap_or_else(|| panic!("no heading {heading}"));
         // A shell comment starts with a single `#`, so it does not end the section.
         rest.split("\n##").next().unwrap()
     }

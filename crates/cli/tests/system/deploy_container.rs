@@ -165,7 +165,8 @@ fn commands_of_the_manual_succeed_beside_the_replica_of_the_containerfile() {
         let option = between(row, "followed by the same `", "`");
         let health_check_at = |address| format!("{health_check} {}", option.replace("ADDR", address));
         let own_check = health_check_at("127.0.0.1:9400");
-        let commands = [own_check.as_str(), between(&manual, " exec replink-0 -- ", "`")];
+        let kubernetes = fs::read_to_string(root().join("deploy/kubernetes/README.md")).unwrap();
+        let commands = [own_check.as_str(), between(&kubernetes, " exec replink-0 -- ", "`")];
         for command in commands {
             let unanswered = exec(command);
             assert_eq!(unanswered.status.code(), Some(3), "{command}: {}", unanswered.stderr);

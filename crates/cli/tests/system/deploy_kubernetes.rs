@@ -21,7 +21,8 @@ const KUBERNETES: [&str; 2] = ["1.28", "1.34"];
 
 fn manifests() -> Vec<PathBuf> {
     let folder = fs::read_dir(root().join("deploy/kubernetes")).unwrap();
-    folder.map(|entry| entry.unwrap().path()).collect()
+    let files = folder.map(|entry| entry.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "yaml")).collect()
 }
 
 /// Returns the only object of this kind in the manifests.

@@ -20,8 +20,6 @@ pub(super) fn missing(metrics: &ReplicaMetrics, down: &[u8]) -> Vec<String> {
     let keys: BTreeSet<&str> = metrics.keys.iter().map(|key| key.id.as_str()).collect();
     let has_dropped_key = |link: &Link| link.key_id.as_deref().is_some_and(|id| !keys.contains(id));
     let requires_key = metrics.requires_key == Some(true);
-    // One sample has both labels. Without that sample, the link's key is unknown.
-    let is_unauthenticated = |link: &Link| link.is_sealed.is_some() && link.key_id.is_none();
     let mut faults: BTreeMap<(u8, &str), Vec<u16>> = BTreeMap::new();
     for link in &metrics.links {
         let is_needed = !down.contains(&link.peer);
@@ -31,7 +29,7 @@ pub(super) fn missing(metrics: &ReplicaMetrics, down: &[u8]) -> Vec<String> {
             "is silent"
         } else if has_dropped_key(link) {
             "still uses a dropped key"
-        } else if requires_key && is_unauthenticated(link) {
+        } else if requires_key && link.is_unauthenticated() {
             "is still unauthenticated"
         } else {
             continue;

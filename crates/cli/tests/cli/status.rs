@@ -628,3 +628,39 @@ fn a_line_about_one_lane_counts_the_others_with_that_problem() {
         }
     }
 }
+
+/// Returns the table for replica 0, whose page has these further samples.
+fn table_of(samples: &'static str) -> String {
+    let head = "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nreplink_build_info{replica=\"0\"} 1";
+    finish(&mut status(answering(move |stream| write!(stream, "{head}\n{samples}\n")))).stdout
+}
+
+#[test]
+fn unauthenticated_peers_are_named() {
+    let shown = table_of(
+        r#"replink_peer_up{peer="1",lane="0"} 1
+        replink_link_info{peer="1",lane="0",sealed="false",key_id=""} 1
+        replink_peer_up{peer="2",lane="0"} 1
+        replink_link_info{peer="2",lane="0",sealed="false",key_id="aa"} 1
+        replink_peer_up{peer="3",lane="0"} 0"#,
+    );
+    assert!(shown.contains("links to replica 1 are not authenticated"), "{shown}");
+    let without_key: Vec<_> = shown.lines().filter(|line| line.contains(" none ")).collect();
+    assert!(without_key.len() == 1 && without_key[0].starts_with("1 "), "{shown}");
+}
+
+#[test]
+fn a_policy_mismatch_is_blamed_on_the_lanes_only_if_lane_0_is_up() {
+    let shown = table_of(
+        r#"replink_peer_up{peer="1",lane="0"} 1
+        replink_peer_up{peer="1",lane="1"} 0
+        replink_peer_last_refusal_seconds{peer="1",by="peer",reason="policy_mismatch"} 1
+        replink_peer_up{peer="2",lane="0"} 0
+        replink_peer_up{peer="2",lane="1"} 0
+        replink_peer_last_refusal_seconds{peer="2",by="peer",reason="policy_mismatch"} 1"#,
+    );
+    let hint =
+        |peer| shown.lines().find(|line| line.starts_with(&format!("no link to replica {peer}"))).unwrap();
+    assert!(hint(1).contains("cluster.link.lanes") && !hint(1).contains("auth.enabled"), "{shown}");
+    assert!(!hint(2).contains("lanes") && hint(2).contains("cluster.link.sealed"), "{shown}");
+}

@@ -76,3 +76,45 @@ fn a_replica_with_an_open_port_differs_from_a_file_that_requires_its_key() {
         assert_code(&replica.compare(key), 2, "accepts peers without a key");
     }
 }
+
+#[test]
+fn a_replica_or_a_file_without_authentication_has_no_keys() {
+    let key = "shared_secret_file = 'cluster.key'";
+    let disabled = Replica::start("enabled = false");
+    assert_code(&disabled.compare(&format!("{key}\nmigrating = true")), 2, "uses no key until a restart");
+    let agreed = disabled.compare("enabled = false");
+    assert_code(&agreed, 0, "links up");
+    assert!(!agreed.stdout.contains("key offered"), "{}", agreed.stdout);
+
+    let enabled = Replica::start("");
+    assert_code(&enabled.compare(&format!("{key}\nenabled = false")), 2, "has cluster.auth.enabled = false");
+}
+
+#[test]
+fn stray_characters_that_change_the_key_are_named() {
+    let replica = Replica::start("");
+    let key = "shared_secret_file = 'cluster.key'";
+    assert_code(&replica.compare(&format!("{key}\napp = 'replink '")), 2, "note that cluster.auth.app");
+    replica.cluster.write_secret("cluster.key", &[SECRET, b"\n\n"].concat());
+    assert_code(&replica.compare(key), 2, "newline");
+}
+
+#[test]
+fn a_guess_at_the_file_of_a_credential_is_named() {
+    let replica = Replica::start("");
+    let compare = |name| replica.compare(&format!("shared_secret_file = '$CREDENTIALS_DIRECTORY/{name}'"));
+    for name in ["keys_cluster.key", "cluster.key"] {
+        assert_eq!(compare(name).stderr, "", "{name}");
+    }
+    let guess = format!("keys_2027_cluster.key comes from {}", replica.cluster.path("cluster.key").display());
+    assert_code(&compare("keys_2027_cluster.key"), 0, &guess);
+
+    let mut rotate = replink();
+    rotate.args(["rotate", "--wait", "1", "--metrics", &replica.metrics]);
+    rotate
+        .arg("--config")
+        .arg(replica.cluster.config())
+        .arg("--new-key")
+        .arg(replica.cluster.path("other.key"));
+    assert_code(&finish(&mut rotate), 4, &guess);
+}

@@ -46,6 +46,9 @@ pub struct NodeOptions {
     /// shard 0 pings for it. Only a peer whose `heartbeat_timeout` is shorter than this replica's
     /// interval then depends on the thread.
     ///
+    /// That warning is logged on a short-lived thread of its own, and is dropped if none can be started. So
+    /// a seccomp filter that forbids new threads should fail the call, and not kill the process.
+    ///
     /// No ping can pass a send that has filled its socket. That link ends unless its shard is polled within
     /// the peer's `heartbeat_timeout`. To wait for room in an inbox, keep polling, and [pause the
     /// lane](super::Handle::pause).

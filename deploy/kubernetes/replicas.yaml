@@ -96,16 +96,20 @@ spec:
           ports:
             - {name: replica, containerPort: 7400}
             - {name: metrics, containerPort: 9400}
+          # Each probe waits three seconds, because on a busy node a healthy pod can miss the default of one.
+          #
           # A server may answer only once it has recovered its state. The other probes wait for this one, which
           # allows periodSeconds times failureThreshold for that: ten minutes.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 5
+            timeoutSeconds: 3
             failureThreshold: 120
           # Restarts a replica that hangs, but not one that is partitioned, since that would not help.
           livenessProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 5
+            timeoutSeconds: 3
             failureThreshold: 3
           # With three replicas, one link is already a majority. The high successThreshold holds a rollout or
           # drain back until the other peer has also found this pod's new address. That can take 30 s of DNS
@@ -114,6 +118,7 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 2
+            timeoutSeconds: 3
             successThreshold: 20
           resources:
             requests: {cpu: 100m, memory: 64Mi}

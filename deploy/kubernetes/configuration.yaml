@@ -3,7 +3,8 @@
 #   replink keygen --out cluster.key
 #   kubectl --namespace replink create secret generic replink-keys --from-file=cluster.key
 #
-# A key rotation needs no restart: see "Rotate the key on Kubernetes" in README.md.
+# A new key or another number of pods needs no restart: see "Rotate the key on Kubernetes" and "Scale on Kubernetes"
+# in README.md.
 # After any other change: kubectl --namespace replink rollout restart statefulset/replink
 apiVersion: v1
 kind: ConfigMap

@@ -1,5 +1,6 @@
 # Allows only traffic between replicas, DNS queries and Prometheus scrapes. Health probes come from the pod's
-# node, which is always allowed.
+# node, which is always allowed. Replicas also reach each other's metrics port, so that `replink status` in one
+# pod can check the whole cluster.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -16,6 +17,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: replink}
       ports:
         - {protocol: TCP, port: 7400}
+        - {protocol: TCP, port: 9400}
     - from:
         # Change these to the namespace and pod labels of your Prometheus.
         - namespaceSelector:
@@ -30,6 +32,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: replink}
       ports:
         - {protocol: TCP, port: 7400}
+        - {protocol: TCP, port: 9400}
     - to:
         # The cluster's DNS servers. With a node-local DNS cache, add its address here as an ipBlock.
         - namespaceSelector:

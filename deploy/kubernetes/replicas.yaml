@@ -45,11 +45,7 @@ metadata:
   namespace: replink
   labels: {app.kubernetes.io/name: replink}
 spec:
-  # Must match the number of nodes in configuration.yaml.
-  # To scale up, apply configuration.yaml alone, restart the pods as described there, wait for `kubectl
-  # --namespace replink rollout status statefulset/replink`, and then raise this number. The opposite order
-  # deadlocks: the new pod is not ready until the others know it, and their restart waits for the new pod.
-  # To scale down, lower this number first.
+  # Must match the number of nodes in configuration.yaml. To change it, see "Scale on Kubernetes" in README.md.
   replicas: 3
   serviceName: replink
   podManagementPolicy: Parallel

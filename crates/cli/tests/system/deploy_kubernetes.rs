@@ -104,6 +104,22 @@ fn a_rollout_waits_until_every_peer_has_found_the_pod() {
     assert!(period * (probes - 1) >= found, "{probes} probes, {period:?} apart, for {found:?}");
 }
 
+/// `rotate-key` and the manual run `status` in one pod, with the metrics addresses of all.
+#[test]
+fn pods_may_reach_each_others_ports() {
+    let policy = &object("NetworkPolicy")["spec"];
+    let service = object("Service");
+    for (direction, end) in [("ingress", "from"), ("egress", "to")] {
+        let rules = policy[direction].as_vec().unwrap();
+        let among_pods =
+            rules.iter().find(|rule| rule[end][0]["podSelector"] == policy["podSelector"]).unwrap();
+        let allowed = among_pods["ports"].as_vec().unwrap();
+        for port in service["spec"]["ports"].as_vec().unwrap() {
+            assert!(allowed.iter().any(|other| other["port"] == port["port"]), "{direction} lacks {port:?}");
+        }
+    }
+}
+
 /// The schemas do not cover Pod Security Standards, so check the "restricted" requirements here, and that the
 /// pod can read its key.
 #[test]

@@ -1,117 +1,156 @@
-//! Follows the steps for Kubernetes. The operator's replicas stand for the pods, and have the shipped
-//! configuration. The script `kubectl` beside this file stands for the cluster.
+//! Follows the steps in `deploy/kubernetes/README.md` that an operator takes by hand.
 
-use std::fs;
-use std::os::unix::fs::symlink;
-
-use replink_tests::packages::root;
-
-use super::{assert_linked, ended, key_ids, probe, start_cluster, wait_for_links};
-use crate::support::operator::{Operator, Setup};
+use super::workstation::{Workstation, script_after, with_pods};
+use super::{assert_linked, ended, key_ids, probe};
 use crate::support::procedure::{Action, Step};
 
 const HEADING: &str = "Rotate the key on Kubernetes";
 
-/// The machine that runs `kubectl`.
-const WORKSTATION: &str = "the workstation";
-
 /// The line of the manifest that precedes the TOML.
 const TOML_START: &str = "cluster.toml: |\n";
 
-fn start_pods(operator: &mut Operator) {
-    operator.add_machine(WORKSTATION, 3, 4);
-    let kubectl = root().join("crates/cli/tests/cli/procedures/kubectl");
-    symlink(kubectl, operator.path(WORKSTATION, "../kubectl")).unwrap();
-
-    let mut manifest = fs::read_to_string(root().join("deploy/kubernetes/configuration.yaml")).unwrap();
-    manifest = manifest.replace("listen = \"[::]:7400\"", "");
-    for id in 0..3 {
-        let name = format!("replica {id}");
-        let address = operator.address(id + 1).to_string();
-        manifest = manifest.replace(&format!("replink-{id}.replink:7400"), &address);
-        symlink(operator.path(&name, ""), operator.path(WORKSTATION, &format!("replink-{id}"))).unwrap();
-        operator.run(&name, "echo $metrics > metrics");
-    }
-    fs::write(operator.path(WORKSTATION, "configuration.yaml"), manifest).unwrap();
-    operator.run(WORKSTATION, "mkdir -p api/secret && cp -p replink-0/cluster.key api/secret");
-    operator.run(WORKSTATION, "kubectl --namespace replink apply -f configuration.yaml");
-    for id in 0..3 {
-        mount_volumes(operator, id);
-    }
-    start_cluster(operator);
-}
-
-/// Gives a pod the stored objects, as at its creation.
-fn mount_volumes(operator: &mut Operator, id: u8) {
-    operator.run(WORKSTATION, &format!("rm -f replink-{id}/keys/* && cp -p api/secret/* replink-{id}/keys"));
-    let configuration = fs::read_to_string(operator.path(WORKSTATION, "api/configmap")).unwrap();
-    operator.edit(&format!("replica {id}"), |_| configuration.replace("/run/replink/", ""));
-}
-
 /// Takes `step`, with `adapt` applied to its scripts. Returns whether all of them have succeeded.
-fn try_step(operator: &mut Operator, step: &Step, adapt: fn(&str) -> String) -> bool {
+fn try_step(workstation: &mut Workstation, step: &Step, adapt: fn(&str) -> String) -> bool {
     step.actions.iter().all(|action| match action {
-        Action::Run(script) => operator.machine(WORKSTATION).try_run(&adapt(script)),
+        Action::Run(script) => workstation.0.try_run(&adapt(script)),
         Action::Edit { edit, file, tables } => {
-            let path = operator.path(WORKSTATION, file);
-            let manifest = fs::read_to_string(&path).unwrap();
-            let (head, toml) = manifest.split_once(TOML_START).unwrap();
-            fs::write(path, [head, TOML_START, &edit.apply(toml, tables)].concat()).unwrap();
+            workstation.edit(file, |manifest| {
+                let (head, toml) = manifest.split_once(TOML_START).unwrap();
+                [head, TOML_START, &edit.apply(toml, tables)].concat()
+            });
             true
         }
-        Action::Start { .. } | Action::Stop => panic!("no pod may restart"),
+        _ => panic!("no pod may restart"),
     })
 }
 
-fn rotate(operator: &mut Operator, adapt: fn(&str) -> String) {
-    for step in operator.page.steps(HEADING) {
-        assert!(try_step(operator, &step, adapt), "{}", operator.transcript(WORKSTATION));
+fn take_steps(workstation: &mut Workstation, steps: &[Step], adapt: fn(&str) -> String) {
+    for step in steps {
+        assert!(try_step(workstation, step, adapt), "{}", workstation.0.transcript);
     }
+}
+
+/// Returns the script of `step` that reloads the pods.
+fn reloading_script(step: &Step) -> &str {
+    let found = step.actions.iter().find_map(|action| match action {
+        Action::Run(script) if script.contains("for pod in") => Some(script),
+        _ => None,
+    });
+    found.unwrap_or_else(|| panic!("{step:?} has no loop"))
+}
+
+fn last_check() -> String {
+    script_after("## Check the whole cluster")
 }
 
 #[test]
 fn pods_rotate_without_a_restart_although_one_gets_its_files_late() {
-    Operator::with(Setup::Sample, |operator| {
-        start_pods(operator);
+    with_pods(|operator, workstation| {
         let before = key_ids(operator, 3);
         let steps = operator.page.steps(HEADING);
         for phase in &steps[2..] {
-            let Some(Action::Run(script)) = phase.actions.last() else { panic!("{phase:?}") };
-            assert!(!operator.machine(WORKSTATION).try_run(script), "a phase has passed without its `apply`");
+            assert!(
+                !workstation.0.try_run(reloading_script(phase)),
+                "a phase has passed without its `apply`"
+            );
         }
 
         operator.run("replica 1", "touch lags");
-        rotate(operator, str::to_owned);
-        assert!(operator.transcript(WORKSTATION).contains("may read an old copy"));
+        take_steps(workstation, &steps, str::to_owned);
+        workstation.run(&last_check());
+        assert!(workstation.0.transcript.contains("may read an old copy"));
         assert_linked(operator, 3);
         assert!(key_ids(operator, 3).is_disjoint(&before));
         assert!((0..3).all(|replica| ended(operator, replica) == 0.0), "a link ended");
         assert_eq!(probe(operator, "shared_secret_file = 'cluster.key'"), "unknown_key");
-        operator.run(WORKSTATION, "test api/secret/* = api/secret/new.key && test ! -e new.key");
+        assert_eq!(workstation.secret(), ["new.key"]);
+        workstation.run("test ! -e new.key");
 
-        assert!(!try_step(operator, &steps[1], str::to_owned), "the key in use was overwritten");
+        assert!(!try_step(workstation, &steps[1], str::to_owned), "the key in use was overwritten");
+    });
+}
+
+#[test]
+fn the_steps_stop_if_the_new_key_is_a_copy_of_the_old() {
+    with_pods(|operator, workstation| {
+        let steps = operator.page.steps(HEADING);
+        take_steps(workstation, &steps[..2], |script| {
+            script.replace("replink keygen --out", "cp -p api/secret/cluster.key")
+        });
+        assert!(!try_step(workstation, &steps[2], str::to_owned), "{}", workstation.0.transcript);
+        assert_linked(operator, 3);
     });
 }
 
 /// Changes a script as the manual says for a `replink-2` that is down.
 fn without_last_pod(script: &str) -> String {
     let commands: Vec<_> = script.split("&&").filter(|command| !command.contains("--peer 2")).collect();
-    commands.join("&&").replace(" replink-2", "").replace("--expect linked", "--expect linked --down 2")
+    let script = commands.join("&&").replace(" replink-2.replink:9400", "").replace(" replink-2", "");
+    script.replace("--expect", "--down 2 --expect")
 }
 
 #[test]
 fn pods_rotate_while_one_is_down() {
-    Operator::with(Setup::Sample, |operator| {
-        start_pods(operator);
+    with_pods(|operator, workstation| {
         let before = key_ids(operator, 3);
         operator.take_down("replica 2");
-        rotate(operator, without_last_pod);
+        take_steps(workstation, &operator.page.steps(HEADING), without_last_pod);
+        workstation.run(&without_last_pod(&last_check()));
 
         operator.bring_back("replica 2");
-        mount_volumes(operator, 2);
+        workstation.create_pod(operator, 2);
         operator.start("replica 2");
-        wait_for_links(operator);
+        workstation.run(&last_check());
         assert!(key_ids(operator, 3).is_disjoint(&before));
         assert!((0..2).all(|replica| ended(operator, replica) == 1.0), "a link between the others has ended");
+    });
+}
+
+#[test]
+fn the_last_check_names_a_pod_that_has_returned_before_the_old_key_was_dropped() {
+    with_pods(|operator, workstation| {
+        let steps = operator.page.steps(HEADING);
+        operator.take_down("replica 2");
+        take_steps(workstation, &steps[..3], without_last_pod);
+        operator.bring_back("replica 2");
+        workstation.create_pod(operator, 2);
+        operator.start("replica 2");
+        take_steps(workstation, &steps[3..], without_last_pod);
+
+        let (is_settled, output) = workstation.try_run(&last_check().replace("--wait 60", ""));
+        let names_the_pod =
+            |line: &str| line.contains("replica 2 at") && line.contains("without offering it");
+        assert!(!is_settled && output.lines().any(names_the_pod), "{output}");
+
+        let (reloads, _) = reloading_script(&steps[3]).split_once("done &&").unwrap();
+        workstation.run(&format!("{}done", reloads.replace("replink-0 replink-1 ", "")));
+        workstation.run(&last_check());
+    });
+}
+
+#[test]
+fn pods_scale_up_and_down_without_a_restart() {
+    with_pods(|operator, workstation| {
+        operator.run("replica 1", "touch lags");
+        workstation.list_pods(operator, 5);
+        // The stand-in starts no pod, so the test does that, with the ConfigMap that the step is about to
+        // apply.
+        workstation.run("cp api/configmap before && kubectl --namespace replink apply -f configuration.yaml");
+        for id in 3..5 {
+            operator.add_machine(&format!("replica {id}"), id, id + 1);
+            workstation.create_pod(operator, id);
+            operator.start(&format!("replica {id}"));
+        }
+        workstation.run("mv before api/configmap");
+        workstation.run(&script_after("From three pods to five"));
+        assert_linked(operator, 5);
+        assert_eq!(workstation.read("api/replicas"), "5\n");
+
+        assert!((0..5).all(|replica| ended(operator, replica) == 0.0), "a link ended");
+
+        workstation.list_pods(operator, 3);
+        workstation.run(&script_after("From five pods to three"));
+        assert_linked(operator, 3);
+        assert_eq!(workstation.read("api/replicas"), "3\n");
     });
 }

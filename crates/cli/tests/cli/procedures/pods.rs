@@ -146,6 +146,10 @@ fn pods_scale_up_and_down_without_a_restart() {
         assert_linked(operator, 5);
         assert_eq!(workstation.read("api/replicas"), "5\n");
 
+        // The script takes the number of pods from the StatefulSet.
+        let before = key_ids(operator, 5);
+        workstation.run("./rotate-key");
+        assert!(key_ids(operator, 5).is_disjoint(&before));
         assert!((0..5).all(|replica| ended(operator, replica) == 0.0), "a link ended");
 
         workstation.list_pods(operator, 3);

@@ -11,6 +11,11 @@ pub(crate) use loom::sync::atomic::{AtomicBool, AtomicUsize};
 #[cfg(all(not(loom), feature = "node"))]
 pub(crate) use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+#[cfg(all(loom, feature = "node"))]
+pub(crate) use loom::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+#[cfg(all(not(loom), feature = "node"))]
+pub(crate) use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+
 #[cfg(all(not(loom), feature = "node"))]
 thread_local!(static THREAD_MARKER: u8 = const { 0 });
 

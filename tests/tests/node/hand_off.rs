@@ -135,6 +135,30 @@ fn successor_keeps_all_links_and_loses_no_frame() {
     });
 }
 
+/// The successor routes the inherited links of the lanes that it lacks, until it has closed them.
+#[test]
+fn successor_with_fewer_lanes_closes_the_other_links_and_keeps_its_own() {
+    for is_dialer in [true, false] {
+        with_watchdog(move || {
+            let (fixture, mut replicas) = connected(1, &format!("{NO_TIMEOUT}lanes = 3\n"));
+            if !is_dialer {
+                replicas.reverse(); // Both others dial replica 2.
+            }
+            let (id, peer) = (replicas[0].id, replicas[1].id);
+            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{NO_TIMEOUT}lanes = 1\n"));
+            take_over_first(&mut replicas, config, NodeOptions::new(id));
+            poll_until(&mut replicas, "only lane 0 is left", |all| all[0].downs().count() == 4);
+            assert!(replicas[0].downs().all(|down| down.peer.lane > 0), "{:?}", replicas[0].seen);
+
+            let successor = replicas[0].handle();
+            let refused = successor.queue((peer, 2), &prepare(1, 0), Bytes::new()).unwrap_err();
+            assert_eq!(refused.cause(), SendCause::NoSuchLink);
+            successor.queue((peer, 0), &prepare(1, 0), Bytes::new()).unwrap();
+            poll_until(&mut replicas, "the frame has arrived", |all| all[1].frames().count() == 1);
+        });
+    }
+}
+
 /// The successor's configuration has a new address for a peer that is still linked at its old address.
 #[test]
 fn successor_probes_the_new_address_of_a_linked_peer() {

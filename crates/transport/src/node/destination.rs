@@ -1,11 +1,8 @@
 //! [`To`]: where a frame goes, and which link that is now.
 
-use std::sync::Arc;
-
 use replink_frame::ReplicaId;
 
-use super::link::SharedLink;
-use super::shared::routes::RouteTable;
+use super::shared::routes::{Route, Routes};
 use crate::os::driver::Socket;
 use crate::proto::mesh::LinkId;
 use crate::proto::peer_lane::PeerLane;
@@ -48,25 +45,23 @@ impl To {
         PeerLane { peer: self.peer, lane: self.lane.unwrap_or(default_lane) }
     }
 
-    /// Returns the link that this refers to now.
+    /// Locks the route to the link that this refers to now.
     #[inline]
-    pub(super) fn route<S: Socket>(
-        self,
-        routes: &RouteTable<S>,
-        default_lane: u16,
-    ) -> Option<&Arc<SharedLink<S>>> {
-        let link = routes.get(self.target(default_lane)).or_else(|| match self.lane {
-            Some(_) => None,
-            // H-13, H-12: such a peer has only lane 0, whatever the sender's default lane is.
-            None => routes.get(self.target(0)).filter(|link| link.is_single_lane()),
-        });
-        link.filter(|link| self.reply_link.is_none_or(|id| link.is_or_succeeds(id)))
+    pub(super) fn route<S: Socket>(self, routes: &Routes<S>, default_lane: u16) -> Route<'_, S> {
+        let target = self.target(default_lane);
+        let route = match self.lane {
+            Some(_) => routes.read(target),
+            // H-13, H-12: some peers have only lane 0, whatever the sender's default lane is.
+            None => routes.read_with_fallback(target),
+        };
+        route.filter(|link| self.reply_link.is_none_or(|id| link.is_or_succeeds(id)))
     }
 
     /// Returns whether this is a reply, and its lane has a link that cannot carry it.
-    pub(super) fn is_stale<S: Socket>(self, routes: &RouteTable<S>) -> bool {
+    pub(super) fn is_stale<S: Socket>(self, routes: &Routes<S>) -> bool {
         let (Some(reply_link), Some(lane)) = (self.reply_link, self.lane) else { return false };
-        routes.get(PeerLane { peer: self.peer, lane }).is_some_and(|link| !link.is_or_succeeds(reply_link))
+        let route = routes.read(PeerLane { peer: self.peer, lane });
+        route.link().is_some_and(|link| !link.is_or_succeeds(reply_link))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Loom models of the mailboxes, of pauses, of the room in a send queue, and of links that move between
-//! shards. Run them with `just loom`.
+//! Loom models of the mailboxes, of pauses, of the room in a send queue, of the routes, and of links that
+//! move between shards. Run them with `just loom`.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -18,6 +18,10 @@ use super::lane::Pause;
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::Activity;
 use super::mailbox::{ControlCommand, Mailboxes, Message, ShardCommand, WokenBy};
+use super::settings::Settings;
+use super::shared::Shared;
+use super::tests::config;
+use super::{Handle, NodeOptions};
 use crate::os::driver::Socket;
 use crate::proto::codec::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
 use crate::proto::mesh::LinkId;
@@ -58,6 +62,10 @@ fn local() -> Local {
 
 /// Creates a link owned by shard 0.
 fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
+    link_with_id(mailboxes, LinkId(1))
+}
+
+fn link_with_id(mailboxes: &SharedMailboxes, id: LinkId) -> Box<OwnedLink<CountingSocket>> {
     // Creating a session needs more stack than loom's threads have.
     let session =
         std::thread::spawn(|| disabled::initiate((), &local(), ReplicaId(1)).unwrap().0.into_parts().1);
@@ -68,7 +76,7 @@ fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
         inbound: crate::proto::codec::Inbound::new(receiving, limits.frame_size),
         outbound: crate::proto::codec::Outbound::new(sending, limits),
     };
-    let owner = LinkOwner::new(LinkId(1), 0);
+    let owner = LinkOwner::new(id, 0);
     let address = open.socket.peer_address();
     let mailboxes = Arc::clone(mailboxes);
     let send_flush = move |owner: &Arc<LinkOwner>| mailboxes.send_flush(owner);
@@ -393,4 +401,72 @@ fn a_refused_send_is_woken_by_the_write_that_makes_room() {
             assert!(room.may_pass(outbound, || true), "the send has left a reservation behind");
         });
     }
+}
+
+/// Runs `model` with a node whose only route leads to the given link. Creating the node needs more stack than
+/// loom's first thread has.
+fn check_routes(model: fn(Handle<CountingSocket>, Arc<SharedLink<CountingSocket>>)) {
+    const STACK_SIZE: usize = 1 << 20;
+    check(4, move || {
+        let run = move || {
+            let settings = Settings::new(config("auto"), &NodeOptions::new(ReplicaId(0)), 7).unwrap();
+            let (mailboxes, now) = (mailboxes(1), Instant::now());
+            let routed = link(&mailboxes).shared;
+            let node = Arc::new(Shared::new(settings, &[], None, mailboxes, now, Arc::new(move || now)));
+            node.routes.insert(&routed);
+            model(Handle::new(node, 0), routed);
+        };
+        thread::Builder::new().stack_size(STACK_SIZE).spawn(run).unwrap().join().unwrap();
+    });
+}
+
+/// Starts a thread that calls `Handle::queue` once, and returns whether the node has accepted the frame.
+fn spawn_sender(node: &Handle<CountingSocket>) -> thread::JoinHandle<bool> {
+    let node = node.clone();
+    let header = GenericHeader::new(local().cluster, Command::PREPARE, 0);
+    thread::spawn(move || node.queue(ReplicaId(1), &header, "").is_ok())
+}
+
+fn queued_frames(link: &SharedLink<CountingSocket>) -> u64 {
+    link.outbound.stats().queued_frames
+}
+
+#[test]
+fn no_frame_is_appended_to_a_link_after_its_route_is_removed() {
+    check_routes(|node, link| {
+        let sender = spawn_sender(&node);
+        node.shared.routes.remove(&link);
+        let at_removal = queued_frames(&link);
+        let is_accepted = sender.join().unwrap();
+        assert_eq!(queued_frames(&link), at_removal, "a frame was appended after the removal");
+        assert_eq!(at_removal, u64::from(is_accepted));
+    });
+}
+
+#[test]
+fn no_frame_is_appended_to_a_link_after_its_route_is_replaced() {
+    check_routes(|node, old| {
+        let new = link_with_id(&node.shared.mailboxes, LinkId(2)).shared;
+        let sender = spawn_sender(&node);
+        node.shared.routes.insert(&new);
+        let at_replacement = queued_frames(&old);
+        assert!(sender.join().unwrap(), "the lane had a link at every moment");
+        assert_eq!(queued_frames(&old), at_replacement, "a frame was appended after the replacement");
+        assert_eq!(at_replacement + queued_frames(&new), 1);
+    });
+}
+
+/// Whichever of the two shows a change first, the other must not show the state before it afterwards.
+#[test]
+fn the_list_of_links_agrees_with_the_lookup_of_a_route() {
+    check_routes(|node, link| {
+        let target = link.peer().into();
+        let control = Arc::clone(&node.shared);
+        let remover = thread::spawn(move || control.routes.remove(&link));
+        let routes = &node.shared.routes;
+        let is_routed =
+            [!routes.all().is_empty(), routes.find(target).is_some(), routes.find_by_id(LinkId(1)).is_some()];
+        assert!(is_routed.is_sorted_by(|earlier, later| earlier >= later), "{is_routed:?}");
+        remover.join().unwrap();
+    });
 }

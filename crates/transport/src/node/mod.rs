@@ -443,7 +443,8 @@ fn assemble<D: Driver>(
 ) -> io::Result<Vec<Shard<D>>> {
     let Some(epoch) = drivers.first().map(Driver::now) else { return Ok(Vec::new()) };
     let mailboxes = Arc::new(Mailboxes::new(drivers.iter().map(Driver::waker)));
-    let shared = Arc::new(Shared::new(settings, options.memory, mailboxes, epoch, drivers[0].clock()));
+    let clock = drivers[0].clock();
+    let shared = Arc::new(Shared::new(settings, &startup.inherited, options.memory, mailboxes, epoch, clock));
     shared.layer.set_successor(!startup.inherited.is_empty());
     let mut control = Some(Control::new(Arc::clone(&shared), options.placement, startup, &mut drivers[0])?);
     let shards = drivers.into_iter().enumerate();

@@ -133,7 +133,7 @@ fn shard() -> (Shard<InstantDriver>, Arc<SharedLink<FullSocket>>, Arc<[Barrier; 
         Settings::new(config("auto"), &NodeOptions::new(ReplicaId(0)), 7).expect("the settings are valid");
     let (driver, now) = (InstantDriver::default(), Instant::now());
     let mailboxes = Arc::new(Mailboxes::new([driver.waker(), driver.waker()]));
-    let node = Arc::new(Shared::new(settings, None, Arc::clone(&mailboxes), now, Arc::new(move || now)));
+    let node = Arc::new(Shared::new(settings, &[], None, Arc::clone(&mailboxes), now, Arc::new(move || now)));
     let mut shard = Shard::new(0, driver, node, None);
     let barriers = Arc::new([Barrier::new(2), Barrier::new(2)]);
     let (receiving, sending) = session().split();

@@ -183,7 +183,7 @@ impl<S: Socket> Host for NodeHost<S> {
     }
 
     fn other_owner(&self, peer: ReplicaId, lane: u16) -> Option<usize> {
-        let owner = self.node.shared.routes.read().get(PeerLane { peer, lane })?.shard();
+        let owner = self.node.shared.routes.read(PeerLane { peer, lane }).link()?.shard();
         (owner != self.shard).then_some(owner)
     }
 

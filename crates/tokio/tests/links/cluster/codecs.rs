@@ -129,7 +129,8 @@ fn refused_broadcasts_are_logged_within_a_limit() {
         let warnings = Warnings::default();
         let _guard = tracing::subscriber::set_default(warnings.clone());
         (0..100).for_each(|_| assert_eq!(a.broadcast(&Some(()))[0].kind(), ErrorKind::Encode));
-        let logged = warnings.all().iter().filter(|warning| warning.contains("cannot be encoded")).count();
-        assert!((1..100).contains(&logged), "{logged}");
+        let logged = || warnings.all().iter().filter(|warning| warning.contains("cannot be encoded")).count();
+        until(|| logged() > 0).await;
+        assert!(logged() < 100, "{:?}", warnings.all());
     });
 }

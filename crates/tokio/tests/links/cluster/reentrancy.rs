@@ -1,9 +1,10 @@
 //! Tests that a payload's destructor and a log subscriber may call the cluster. A deadlock fails by the
 //! watchdog.
 
-use std::sync::Barrier;
+use std::sync::{Barrier, Mutex};
 
 use replink_tests::warnings::Warnings;
+use replink_tokio::Cbor;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Metadata, Subscriber};
 
@@ -152,20 +153,22 @@ fn refusals_that_leave_a_gap_are_logged_without_a_lock() {
             let count = |cause| warnings.all().iter().filter(|text| text.contains(cause)).count();
 
             let too_large = Bytes::from(vec![0; 2 << 20]);
+            let message = too_large.slice(..100_000);
+            while a.try_send(B, &message).is_ok() {}
             let error = match way {
                 "send" => a.send(B, &too_large).await.unwrap_err(),
                 "try_send" => a.try_send(B, &too_large).unwrap_err(),
                 _ => a.broadcast(&too_large).remove(0),
             };
             assert_eq!(error.kind(), ErrorKind::TooLarge);
-            assert_eq!(count("max_frame_size"), 1, "{way}");
+            until(|| count("max_frame_size") > 0).await;
+            // A warning of `try_send` would come before the one that has just arrived.
+            assert_eq!(unsent(&warnings).len(), 1, "{way}: a full queue in try_send must stay quiet");
 
-            let message = too_large.slice(..100_000);
-            while a.try_send(B, &message).is_ok() {}
-            assert_eq!(count("queue is full"), 0, "try_send must stay quiet");
             for _ in 0..100 {
                 assert_eq!(a.broadcast(&message)[0].kind(), ErrorKind::QueueFull);
             }
+            until(|| count("queue is full") > 0).await;
             // A machine that stalls for ten seconds gets a further warning.
             assert!((1..10).contains(&count("queue is full")), "{:?}", warnings.all());
         }
@@ -192,12 +195,18 @@ fn a_request_to_all_that_one_peer_cannot_take_is_logged_without_a_lock() {
             let entry = numbered(0, 100_000);
             if knows_limit {
                 a.request(B, &Bytes::new()).await.unwrap();
+                // A single request must stay quiet. Its warning would come before the next one.
+                let quiet = Warnings::default();
+                let guard = tracing::subscriber::set_default(quiet.clone());
                 assert_eq!(a.request(B, &entry).await.unwrap_err().kind(), ErrorKind::TooLarge);
-                assert_eq!(unsent(&warnings), [""; 0], "a single request must stay quiet");
+                drop(guard);
                 a.request_all(&entry).majority(|_, _| true).await.unwrap();
+                until(|| !unsent(&warnings).is_empty()).await;
+                assert_eq!(unsent(&quiet), [""; 0]);
             } else {
                 let mut replies = a.request_all(&entry);
                 while replies.next().await.is_some() {}
+                until(|| !unsent(&warnings).is_empty()).await;
             }
             let unsent = unsent(&warnings);
             assert!(matches!(&unsent[..], [text] if text.contains("replica 1: the payload")), "{unsent:?}");
@@ -216,29 +225,68 @@ fn a_reply_that_is_too_large_is_logged_without_a_lock() {
         let (requested, replied) = tokio::join!(a.request(B, &Bytes::new()).into_future(), replying);
         assert_eq!(requested.unwrap_err().kind(), ErrorKind::Dropped);
         assert_eq!(replied.unwrap_err().kind(), ErrorKind::TooLarge);
+        until(|| !unsent(&warnings).is_empty()).await;
         let unsent = unsent(&warnings);
         assert!(matches!(&unsent[..], [text] if text.contains("replica 0: the payload")), "{unsent:?}");
     });
 }
 
 #[test]
-fn a_log_that_blocks_does_not_hold_up_the_refusal_of_a_reply() {
+fn a_log_that_blocks_holds_up_no_sender_and_no_link() {
     static UNBLOCK: Barrier = Barrier::new(2);
     run(|| async {
-        let [(a, _a), (_b, mut incoming)] = pair("max_frame_size = '64KiB'").await;
+        let [(a, _a), (b, mut incoming)] = pair("max_frame_size = '64KiB'").await;
         let requesting = tokio::spawn(a.request(B, &Bytes::new()).into_future());
         let (_, responder) = request(&mut incoming).await;
-        let blocking_log = Warnings::with_fault(|_| {
-            UNBLOCK.wait();
+        let blocking_log = Warnings::with_fault(|text| {
+            if text.contains("was not sent") {
+                UNBLOCK.wait();
+            }
         });
-        let replying = std::thread::spawn(move || {
-            let _guard = tracing::subscriber::set_default(blocking_log);
-            responder.reply(&numbered(0, 100_000)).now_or_never()
-        });
+        let _guard = tracing::subscriber::set_default(blocking_log.clone());
 
+        let too_large = numbered(0, 100_000);
+        assert_eq!(responder.reply(&too_large).await.unwrap_err().kind(), ErrorKind::TooLarge);
+        until(|| !unsent(&blocking_log).is_empty()).await;
         assert_eq!(requesting.await.unwrap().unwrap_err().kind(), ErrorKind::Dropped);
+        assert_eq!(b.broadcast(&too_large)[0].kind(), ErrorKind::TooLarge);
+        a.send(B, &"entry".into()).await.unwrap();
+        assert_eq!(message(&mut incoming).await, "entry");
         UNBLOCK.wait();
-        assert_eq!(replying.join().unwrap().unwrap().unwrap_err().kind(), ErrorKind::TooLarge);
+    });
+}
+
+#[test]
+fn a_sender_may_hold_a_lock_that_the_subscriber_needs() {
+    static STATE: Mutex<()> = Mutex::new(());
+    run(|| async {
+        let fixture = ClusterFixture::new(2, "");
+        let config = config(&fixture, "max_frame_size = '64KiB'");
+        let start =
+            |id| Cluster::<Cbor<Option<Option<String>>>>::start(config.clone(), options(&fixture, id));
+        let [(a, _a), _b] = [start(A).await.unwrap(), start(B).await.unwrap()];
+        a.wait_for_peer(B).await.unwrap();
+        let warnings = Warnings::with_fault(|_| drop(STATE.lock()));
+        let _guard = tracing::subscriber::set_default(warnings.clone());
+
+        {
+            let _state = STATE.lock().unwrap();
+            assert_eq!(a.broadcast(&Some(Some("x".repeat(100_000))))[0].kind(), ErrorKind::TooLarge);
+            assert_eq!(a.broadcast(&Some(None))[0].kind(), ErrorKind::Encode);
+        }
+        until(|| unsent(&warnings).len() == 2).await;
+    });
+}
+
+#[test]
+fn a_subscriber_that_panics_ends_neither_the_sender_nor_later_warnings() {
+    run(|| async {
+        let (_fixture, [(a, _a), _b, _c]) = connected("max_frame_size = '64KiB'", |options| options).await;
+        let warnings =
+            Warnings::with_fault(|text| assert!(!text.contains("was not sent"), "the log is broken"));
+        let _guard = tracing::subscriber::set_default(warnings.clone());
+        assert_eq!(a.broadcast(&numbered(0, 100_000)).len(), 2);
+        until(|| unsent(&warnings).len() == 2).await;
     });
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use replink_tests::warnings::Warnings;
 use replink_tokio::transport::Event;
 use replink_tokio::transport::config::{Address, ConfigBuilder};
 use replink_tokio::turmoil::start_cluster;
@@ -258,5 +259,22 @@ fn peer_is_not_taken_for_an_old_release_after_a_cut_during_a_renewal() {
         let has_lost_a_link = [&a, &b].iter().any(|cluster| !cluster.stats().links_ended.is_empty());
         assert!(has_lost_a_link, "no cut has interrupted a renewal");
         assert_eq!(unsupported.get(), 0, "pushes have failed with Unsupported");
+    });
+}
+
+/// A thread would write the warning at a moment that no seed repeats.
+#[test]
+fn a_refusal_is_logged_on_the_only_thread_after_its_sender_has_returned() {
+    thread_local!(static LOGGED_HERE: Cell<usize> = const { Cell::new(0) });
+    let _guard = tracing::subscriber::set_default(Warnings::with_fault(|text| {
+        LOGGED_HERE.set(LOGGED_HERE.get() + usize::from(text.contains("was not sent")));
+    }));
+    simulate(|_| async {
+        let config = relayed().max_frame_size(64 << 10).build().unwrap();
+        let [(a, _a), _b] = pair(config, |options| options).await;
+        assert_eq!(a.broadcast(&blob(100_000))[0].kind(), ErrorKind::TooLarge);
+        assert_eq!(LOGGED_HERE.get(), 0);
+        sleep(LATENCY).await;
+        assert_eq!(LOGGED_HERE.get(), 1);
     });
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use crate::scaling::{Layout, Load};
+
 /// One window.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
@@ -22,6 +24,9 @@ pub(crate) struct Job {
     /// calls `queue`.
     #[serde(default)]
     pub(crate) tasks: u8,
+    /// The nodes of a [`Workload::TwoShards`].
+    #[serde(default)]
+    pub(crate) layout: Layout,
 }
 
 impl Job {
@@ -43,7 +48,12 @@ impl Job {
     /// Returns whether both jobs have the same workload and, unless it is idle, the same base for their
     /// ratios.
     pub(crate) fn is_compared_with(&self, other: &Self) -> bool {
-        self.workload == other.workload && (self.base() == other.base() || self.workload == Workload::Idle)
+        let has_same_base = match self.workload {
+            Workload::Idle => true,
+            Workload::TwoShards(_) => self.contender == other.contender,
+            _ => self.base() == other.base(),
+        };
+        self.workload == other.workload && has_same_base
     }
 }
 
@@ -87,6 +97,8 @@ pub(crate) enum Workload {
     /// The same from [several tasks](Job::tasks) on one lane of a node. They begin before the link is up, so
     /// they all have to wait at first.
     SharedLane { size: usize },
+    /// Two threads each keep one link busy, on shards of one node or of [separate nodes](Job::layout).
+    TwoShards(Load),
     /// A leader replicates entries to its followers, with at most `in_flight` of them uncommitted.
     Quorum {
         size: usize,
@@ -115,10 +127,16 @@ pub(crate) enum Workload {
 impl Workload {
     /// Returns whether only the CPU limits the [figure of merit](Self::merit).
     pub(crate) fn is_cpu_bound(self) -> bool {
-        use Workload::{Handshake, Quorum, Request, RoundTrip, SharedLane, Stream};
+        use Workload::{Handshake, Quorum, Request, RoundTrip, SharedLane, Stream, TwoShards};
         matches!(
             self,
-            Stream { .. } | SharedLane { .. } | Quorum { .. } | Request { .. } | RoundTrip { .. } | Handshake
+            Stream { .. }
+                | TwoShards(_)
+                | SharedLane { .. }
+                | Quorum { .. }
+                | Request { .. }
+                | RoundTrip { .. }
+                | Handshake
         )
     }
 
@@ -168,6 +186,7 @@ impl Workload {
             Self::DistantReply { size } => format!("{} parts", bytes(size)),
             Self::Bulk { lanes: 1 } | Self::DistantBulk => "1 lane".to_owned(),
             Self::Bulk { lanes } => format!("{lanes} lanes"),
+            Self::TwoShards(load) => load.label(),
             Self::Handshake => "one at a time".to_owned(),
             Self::Idle => "idle".to_owned(),
         }
@@ -360,11 +379,14 @@ impl Contender {
     }
 
     pub(crate) fn supports(self, workload: Workload) -> bool {
-        use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, SharedLane, Stream};
+        use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, SharedLane, Stream, TwoShards};
         let shape = workload.shape();
         match self {
             _ if matches!(workload, SharedLane { .. }) => {
                 matches!(self, Self::CompioShard | Self::TokioShard)
+            }
+            _ if matches!(workload, TwoShards(_)) => {
+                matches!(self, Self::ShardThread | Self::CompioShard | Self::TokioShard)
             }
             // `Shard` makes the round trips on a thread of its own.
             Self::ShardThread => matches!(workload, Stream { .. } | Quorum { .. }) && !shape.has_second_task,

@@ -28,6 +28,7 @@ mod ratios;
 mod report;
 mod results;
 mod rounds;
+mod scaling;
 mod summary;
 mod testbed;
 mod turns;

@@ -56,6 +56,11 @@ impl Meter {
         self.progress.0.store(self.progress() + 1, Relaxed);
     }
 
+    /// Adds `count` to the progress, from any thread.
+    pub(crate) fn advance_by(&self, count: u64) {
+        self.progress.0.fetch_add(count, Relaxed);
+    }
+
     /// Counts a message of a stream, after checking that it is in order and has `size` bytes.
     #[inline]
     pub(crate) fn receive(&self, sequence: u64, len: usize, size: usize) -> Result<()> {

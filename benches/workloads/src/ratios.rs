@@ -7,6 +7,7 @@ use replink_benches::Spread;
 
 use crate::job::{Contender, Job, Outcome, Provider, Workload};
 use crate::results::Series;
+use crate::scaling::Layout;
 
 /// Returns whether `series` can be the base of ratios. The untuned tokio-rustls can only if the tuned one was
 /// not measured.
@@ -14,6 +15,7 @@ fn is_base(series: &Series, all: &[Series]) -> bool {
     match series.job.contender {
         contender if series.job.tuning.is_plaintext => contender.has_raw_frames(),
         _ if matches!(series.job.workload, Workload::SharedLane { .. }) => series.job.tasks == 0,
+        _ if matches!(series.job.workload, Workload::TwoShards(_)) => series.job.layout == Layout::Separate,
         // A handshake without ML-KEM does less work.
         _ if lacks_ml_kem(series.job) && all.iter().any(|other| is_tls_with_ml_kem(other.job)) => false,
         Contender::Rustls => all.iter().all(|other| other.job.contender != Contender::RustlsTuned),

@@ -9,7 +9,7 @@ use crate::headlines::{Headlines, PLAINTEXT, README};
 use crate::job::{Base, Contender, Driver, IDLE_LINKS, Job, Outcome, Shape, Workload};
 use crate::results::{Results, Series};
 use crate::summary::{COLUMNS, Summary};
-use crate::{ratios, rounds};
+use crate::{ratios, rounds, scaling};
 
 /// A part of the report.
 pub(crate) struct Section {
@@ -102,6 +102,7 @@ pub(crate) fn render(results: &Results, rows: Rows) -> Vec<Section> {
         section("headlines", [readme(results)]),
         section("summary", [summary(&results.series)]),
         section("plaintext", [headlines(&PLAINTEXT, &results.plaintext)]),
+        section("two-shards", [two_shards(results)]),
         section("compio", frames(Base::FramesOnCompio, "")),
         section("tokio", frames(Base::FramesOnTokio, " on tokio")),
         section("one-core", one_core),
@@ -149,6 +150,11 @@ fn readme(results: &Results) -> Option<String> {
         results.machine.description,
         ratios::describe_base(&results.series),
     ))
+}
+
+fn two_shards(results: &Results) -> Option<String> {
+    let (header, rows) = scaling::table(&results.series);
+    Some(format!("{}\nMeasured on {}.\n", table(&header, rows.into_iter())?, results.machine.description))
 }
 
 fn summary(all: &[Series]) -> Option<String> {
@@ -348,6 +354,7 @@ mod tests {
                 turn: None,
                 tuning: Tuning::default(),
                 tasks: 0,
+                layout: scaling::Layout::default(),
             },
             program: None,
             outcomes: millions.map(|rate| Outcome { rate: rate * 1e6, ..Outcome::default() }).to_vec(),

@@ -10,6 +10,7 @@ use crate::headlines::PLAINTEXT;
 use crate::job::{Contender, Driver, Job, Outcome, Provider, Tuning, Workload};
 use crate::options::Options;
 use crate::results::{Machine, Results, Series};
+use crate::scaling::Layout;
 use crate::turns;
 
 /// With `--retries`, windows are repeated if other processes took more than this share of one core.
@@ -179,6 +180,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         _ if workload.shape().is_light => (options.window, options.window * LIGHT_WINDOWS),
         Workload::Stream { .. }
         | Workload::SharedLane { .. }
+        | Workload::TwoShards(_)
         | Workload::Quorum { .. }
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
@@ -217,6 +219,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
             turn,
             tuning,
             tasks: 0,
+            layout: Layout::default(),
         };
         let jobs = variants(job, &options.providers);
         for job in &jobs {
@@ -246,7 +249,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
     series
 }
 
-/// Returns `job` with each provider, driver or number of tasks that gets a row of its own.
+/// Returns `job` with each provider, driver, number of tasks or layout that is measured.
 fn variants(job: Job, providers: &[Provider]) -> Vec<Job> {
     if job.workload.is_cpu_bound() && job.contender.is_rustls() {
         providers.iter().map(|&provider| Job { provider, ..job }).collect()
@@ -255,6 +258,8 @@ fn variants(job: Job, providers: &[Provider]) -> Vec<Job> {
         [Driver::IoUring, Driver::Poll].map(with_driver).to_vec()
     } else if let Workload::SharedLane { .. } = job.workload {
         SENDING_TASKS.map(|tasks| Job { tasks, ..job }).to_vec()
+    } else if let Workload::TwoShards(_) = job.workload {
+        Layout::ALL.map(|layout| Job { layout, ..job }).to_vec()
     } else {
         vec![job]
     }

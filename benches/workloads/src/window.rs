@@ -36,6 +36,7 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
         Workload::DistantReply { .. } | Workload::DistantBulk => Some(ShapedLink::with_delay()?),
         Workload::Stream { .. }
         | Workload::SharedLane { .. }
+        | Workload::TwoShards(_)
         | Workload::Quorum { .. }
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }

@@ -121,6 +121,18 @@ fn frames_are_committed_with_more_followers_and_from_a_second_task() {
 }
 
 #[test]
+fn two_shards_are_compared_with_two_nodes_on_every_runtime() {
+    let report = report(&["two-shards"]);
+    let rows = rows(&report, "Time of two shards");
+    assert_eq!(rows.len(), 6, "{report}");
+    assert_eq!(rows[1][0], "Headers, plaintext, `queue_async`");
+    assert!(
+        rows.iter().all(|row| row.len() == 4 && row[1..].iter().all(|cell| cell.contains(" / "))),
+        "{report}"
+    );
+}
+
+#[test]
 fn frames_are_committed_on_busy_lanes() {
     let report = report(&["shapes", "--followers=2,3", "--in-flight=1"]);
     for (title, contenders) in [("Busy lanes", 6), ("Busy lanes on tokio", 5)] {

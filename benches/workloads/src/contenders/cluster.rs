@@ -26,6 +26,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
                 Workload::Bulk { .. } | Workload::DistantBulk => answer_requests(incoming).await,
                 Workload::DistantReply { size } => send_parts(incoming, size).await,
                 Workload::SharedLane { .. }
+                | Workload::TwoShards(_)
                 | Workload::RoundTrip { .. }
                 | Workload::Handshake
                 | Workload::Idle => unsupported(workload),
@@ -44,6 +45,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
             Workload::Bulk { .. } | Workload::DistantBulk => request_under_bulk(cluster).await,
             Workload::DistantReply { size } => receive_parts(&cluster, size).await,
             Workload::SharedLane { .. }
+            | Workload::TwoShards(_)
             | Workload::RoundTrip { .. }
             | Workload::Handshake
             | Workload::Idle => unsupported(workload),

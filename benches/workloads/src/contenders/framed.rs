@@ -124,7 +124,11 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
             });
         }
         Workload::DistantBulk => return start(testbed, Workload::Bulk { lanes: 2 }, protocol),
-        Workload::SharedLane { .. } | Workload::RoundTrip { .. } | Workload::Handshake | Workload::Idle => {
+        Workload::SharedLane { .. }
+        | Workload::TwoShards(_)
+        | Workload::RoundTrip { .. }
+        | Workload::Handshake
+        | Workload::Idle => {
             return unsupported(workload);
         }
     }

@@ -63,8 +63,7 @@ impl Replica {
     }
 }
 
-/// Returns the sender and the receivers for `workload`. Apart from lanes, heartbeats and `tuning`, all
-/// settings are defaults.
+/// Returns the sender and the receivers for `workload`.
 pub(super) fn configure(
     testbed: &Testbed,
     workload: Workload,
@@ -73,6 +72,7 @@ pub(super) fn configure(
     let (receivers, lanes) = match workload {
         Workload::Stream { .. }
         | Workload::SharedLane { .. }
+        | Workload::TwoShards(_)
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
         | Workload::Handshake
@@ -82,6 +82,17 @@ pub(super) fn configure(
         Workload::Bulk { lanes } => (1, lanes),
         Workload::Idle => (1, IDLE_LINKS),
     };
+    configure_cluster(testbed, receivers, lanes, tuning)
+}
+
+/// Returns a sender and its `receivers`. Apart from lanes, heartbeats and `tuning`, all settings are
+/// defaults.
+pub(super) fn configure_cluster(
+    testbed: &Testbed,
+    receivers: u8,
+    lanes: u16,
+    tuning: Tuning,
+) -> Result<(Replica, Vec<Replica>)> {
     let mut listeners = vec![(SENDER, testbed.bind(End::Sender, TcpListener::bind)?)];
     for id in (1..=receivers).map(ReplicaId) {
         listeners.push((id, testbed.bind(End::Receiver, TcpListener::bind)?));

@@ -15,6 +15,7 @@ mod sockets;
 mod tcp;
 mod tls_streams;
 mod traffic;
+mod two_shards;
 
 use std::sync::Arc;
 
@@ -27,12 +28,13 @@ use rustls::{ClientConfig, ServerConfig};
 use self::direct_tls::DirectTls;
 use self::framed_link::FramedLinks;
 use self::links::Links;
+use self::poller::Poller;
 use self::sockets::{CompioSocket, TokioSocket};
 use self::tcp::Tcp;
 use self::tls_streams::{CompioTls, TokioTls};
 use super::connections::Protocol;
 use super::headers;
-use crate::job::{Contender, Job};
+use crate::job::{Contender, Job, Workload};
 use crate::testbed::Testbed;
 
 /// The size from which a body is not worth a copy from or into a shared buffer.
@@ -40,9 +42,9 @@ const LARGE_BODY_MIN: usize = 16 << 10;
 
 pub(super) fn start(testbed: &Testbed, job: Job) -> Result<()> {
     match job.contender {
-        Contender::ShardThread => shard::start::<replink_transport::Shard>(testbed, job),
-        Contender::CompioShard => shard::start::<replink_compio::AsyncShard>(testbed, job),
-        Contender::TokioShard => shard::start::<replink_tokio::AsyncShard>(testbed, job),
+        Contender::ShardThread => start_shards::<replink_transport::Shard>(testbed, job),
+        Contender::CompioShard => start_shards::<replink_compio::AsyncShard>(testbed, job),
+        Contender::TokioShard => start_shards::<replink_tokio::AsyncShard>(testbed, job),
         Contender::CompioTls => traffic::start::<CompioTls>(testbed, job),
         Contender::CompioTlsDirect => traffic::start::<DirectTls<CompioSocket>>(testbed, job),
         Contender::CompioTcp => traffic::start::<Tcp<CompioSocket>>(testbed, job),
@@ -51,6 +53,13 @@ pub(super) fn start(testbed: &Testbed, job: Job) -> Result<()> {
         Contender::TokioTls => traffic::start::<TokioTls>(testbed, job),
         Contender::TokioTlsDirect => traffic::start::<DirectTls<TokioSocket>>(testbed, job),
         _ => traffic::start::<Links>(testbed, job),
+    }
+}
+
+fn start_shards<P: Poller>(testbed: &Testbed, job: Job) -> Result<()> {
+    match job.workload {
+        Workload::TwoShards(load) => two_shards::start::<P>(testbed, job, load),
+        _ => shard::start::<P>(testbed, job),
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`Poller`]: a node's only shard, and how its task waits for it.
+//! [`Poller`]: a shard, and how its task waits for it.
 
 use std::io;
 use std::time::Duration;
@@ -13,8 +13,21 @@ pub(super) trait Poller: Sized + 'static {
     /// Selects the runtime of the task.
     type Socket: Socket;
     type Driver: Driver;
+    /// A shard that can still move to its thread.
+    type Unattached: Send + 'static;
 
-    fn start(node: Node) -> io::Result<Self>;
+    /// Whether a poll that waits keeps the thread's other tasks from running.
+    const BLOCKS_THREAD: bool = false;
+
+    fn split(node: Node, shards: usize) -> io::Result<Vec<Self::Unattached>>;
+
+    /// Binds `shard` to the current thread's runtime.
+    fn attach(shard: Self::Unattached) -> io::Result<Self>;
+
+    /// Starts a node with one shard on the current thread.
+    fn start(node: Node) -> io::Result<Self> {
+        Self::attach(Self::split(node, 1)?.remove(0))
+    }
 
     fn handle(&self) -> Handle;
 
@@ -26,9 +39,16 @@ pub(super) trait Poller: Sized + 'static {
 impl Poller for Shard {
     type Socket = CompioSocket;
     type Driver = SystemDriver;
+    type Unattached = Self;
 
-    fn start(node: Node) -> io::Result<Self> {
-        Ok(node.into_shards(1)?.remove(0))
+    const BLOCKS_THREAD: bool = true;
+
+    fn split(node: Node, shards: usize) -> io::Result<Vec<Self>> {
+        node.into_shards(shards)
+    }
+
+    fn attach(shard: Self) -> io::Result<Self> {
+        Ok(shard)
     }
 
     fn handle(&self) -> Handle {
@@ -44,9 +64,14 @@ impl Poller for Shard {
 impl Poller for replink_compio::AsyncShard {
     type Socket = CompioSocket;
     type Driver = SystemDriver;
+    type Unattached = Shard;
 
-    fn start(node: Node) -> io::Result<Self> {
-        Self::new(Shard::start(node)?)
+    fn split(node: Node, shards: usize) -> io::Result<Vec<Shard>> {
+        node.into_shards(shards)
+    }
+
+    fn attach(shard: Shard) -> io::Result<Self> {
+        Self::new(shard)
     }
 
     fn handle(&self) -> Handle {
@@ -62,9 +87,14 @@ impl Poller for replink_compio::AsyncShard {
 impl Poller for replink_tokio::AsyncShard {
     type Socket = TokioSocket;
     type Driver = RuntimeDriver;
+    type Unattached = Self;
 
-    fn start(node: Node) -> io::Result<Self> {
-        Ok(replink_tokio::into_shards(node, 1)?.remove(0))
+    fn split(node: Node, shards: usize) -> io::Result<Vec<Self>> {
+        replink_tokio::into_shards(node, shards)
+    }
+
+    fn attach(shard: Self) -> io::Result<Self> {
+        Ok(shard)
     }
 
     fn handle(&self) -> Handle {

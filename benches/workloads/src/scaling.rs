@@ -1,0 +1,89 @@
+//! The workload that shows whether two busy shards of one node slow each other down, and its table.
+//!
+//! Two pinned threads each run both ends of one link. The [`Layout`]s differ only in what those threads
+//! share, so the time that one takes beyond [`Layout::Separate`] is the cost of sharing a node.
+
+use std::iter;
+
+use serde::{Deserialize, Serialize};
+
+use crate::job::Workload;
+use crate::results::Series;
+use crate::{headlines, ratios};
+
+/// The nodes to which the two threads' shards belong.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) enum Layout {
+    /// Two pairs of nodes with one shard each, which share nothing.
+    #[default]
+    Separate,
+    /// One pair of nodes with two shards and two lanes.
+    Lanes,
+    /// A leader with two shards and one lane, and two followers.
+    Peers,
+}
+
+impl Layout {
+    pub(crate) const ALL: [Self; 3] = [Self::Separate, Self::Lanes, Self::Peers];
+}
+
+/// What each thread sends on its link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Load {
+    pub(crate) traffic: Traffic,
+    pub(crate) is_plaintext: bool,
+    /// Whether both ends await `queue_async`, in place of calling `queue`.
+    pub(crate) awaits: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Traffic {
+    /// Bursts of 256 headers, each burst with one answer. Sending is a large part of their cost.
+    Headers,
+    /// Bursts of 64 entries of 128 B, each entry with its own answer.
+    Commits,
+}
+
+impl Load {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        [(Traffic::Headers, true), (Traffic::Headers, false), (Traffic::Commits, false)].into_iter().flat_map(
+            |(traffic, is_plaintext)| [false, true].map(|awaits| Self { traffic, is_plaintext, awaits }),
+        )
+    }
+
+    pub(crate) fn label(self) -> String {
+        let traffic = match self.traffic {
+            Traffic::Headers => "Headers",
+            Traffic::Commits => "Commits of 128 B",
+        };
+        let protection = if self.is_plaintext { "plaintext" } else { "encrypted" };
+        let call = if self.awaits { "queue_async" } else { "queue" };
+        format!("{traffic}, {protection}, `{call}`")
+    }
+}
+
+/// Returns the header of the table, and a row for each load that was measured.
+pub(crate) fn table(all: &[Series]) -> (Vec<&'static str>, Vec<Vec<String>>) {
+    let columns = headlines::README.columns;
+    let row = |load: Load| {
+        let cells = columns.iter().map(|&(contender, _)| {
+            // The time is the inverse of the rate.
+            let time = |layout| {
+                let wanted = (Workload::TwoShards(load), contender, layout);
+                let series = all
+                    .iter()
+                    .find(|Series { job, .. }| (job.workload, job.contender, job.layout) == wanted)?;
+                ratios::of(series, all, |outcome| outcome.rate.recip())
+            };
+            Some(format!("{:.2} / {:.2}", time(Layout::Lanes)?.median, time(Layout::Peers)?.median))
+        });
+        let cells: Vec<_> = cells.collect();
+        let is_measured = cells.iter().any(Option::is_some);
+        is_measured.then(|| {
+            iter::once(load.label()).chain(cells.into_iter().map(Option::unwrap_or_default)).collect()
+        })
+    };
+    let header = iter::once("Time of two shards, on two lanes / to two peers")
+        .chain(columns.iter().map(|&(_, title)| title));
+    (header.collect(), Load::all().filter_map(row).collect())
+}

@@ -218,7 +218,7 @@ fn the_script_resumes_only_its_own_rotation() {
 
 #[test]
 fn the_script_ends_a_kubectl_that_hangs() {
-    if !has_programs(&["tail"]) {
+    if !has_programs(&["dirname", "tail"]) {
         return;
     }
     let folder = tempfile::tempdir().unwrap();

@@ -82,8 +82,8 @@ impl LinkEndpoint {
     /// Makes the links of this value survive a retired key and `cluster.link.link_max_age`, with every frame
     /// in order ([D-13](crate::transport::protocol#d-13)). Call it before you clone the endpoint.
     ///
-    /// Such a link stays up until its replacement is, or for a few seconds if its key is retired and none
-    /// comes. The server has three duties:
+    /// Such a link stays up until its replacement is, or for about 7 s if its key is retired and none comes.
+    /// The peer may be a node. The server has three duties:
     ///
     /// 1. Dial whenever [`link_needed`](Self::link_needed) returns.
     /// 2. Send on the newest link. The older one refuses frames from the moment at which the newer is up, and
@@ -92,8 +92,13 @@ impl LinkEndpoint {
     ///    ends. The newer one delivers nothing before that, even if it is on another thread. If the older one
     ///    is dead, it ends after `heartbeat_timeout`.
     ///
-    /// The older link drains for as long as it makes progress. If it loses frames, the newer one fails too,
-    /// at both ends ([R-3](crate::transport::protocol#r-3)). Only the dialer's `link_max_age` counts.
+    /// The older link drains for as long as it makes progress. If it loses frames, the newer one ends with
+    /// `LinkEnd::Io`, and fails at the peer too ([R-3](crate::transport::protocol#r-3)). Only the dialer's
+    /// `link_max_age` counts. It does not renew the newer link until the older has closed, so a slow peer
+    /// collects no links.
+    ///
+    /// Unlike a node, an endpoint does not spread its renewals: `link_needed` returns for all lanes at once.
+    /// So optimize the cryptographic crates in a debug build.
     ///
     /// Links of version 1, and those without a key, have no goodbye and are not renewed.
     ///
@@ -101,6 +106,15 @@ impl LinkEndpoint {
     /// newer link has the same `incarnation`, keep sending and receiving on the older one until it ends,
     /// and only then use the newer. The peer takes nothing from the newer link before that, so a send on
     /// it could wait forever.
+    ///
+    /// # The end of the old link
+    ///
+    /// **The old link can end before its replacement has reached the thread that owns the peer.** So do not
+    /// report a lost peer for every end. Wait up to `heartbeat_timeout` for the next link.
+    ///
+    /// To notice a lost peer sooner, wait only after `LinkEnd::Left` with the reason `SUPERSEDED` (a
+    /// replacement is up at the peer) or `KEY_RETIRED` (the peer wants a link on another key). After any
+    /// other end that `is_graceful`, the peer has left. Every remaining end may have lost frames.
     pub fn with_renewal(self) -> Self {
         Self { renews: true, ..self }
     }

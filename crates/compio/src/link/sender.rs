@@ -15,11 +15,15 @@ use super::shared::{Shared, State};
 /// Sends frames on an [`AsyncLink`](crate::AsyncLink). Each task of the link's thread can have a clone.
 ///
 /// A sender cannot leave that thread. Other threads pass their frames to one of its tasks, or use links of
-/// their own on other lanes.
+/// their own on other lanes: dial `DialTarget::new(peer).lane(shard)`, and read `peer().lane` after an
+/// accept.
 ///
 /// Frames wait in a queue that `cluster.link.send_queue_frames` and `send_queue_bytes` bound. The link writes
 /// them by itself, as soon as the sending task waits for something. All frames that were queued until then
 /// share one write. While a link carries one frame between two waits, each is written at once.
+///
+/// A `send` that is dropped, for example at a timeout, has queued nothing. Unlike `send`, `queue` cannot
+/// yield to the runtime. Frames in flight are lost when a link fails, and your protocol must resend them.
 ///
 /// To send a header and its body from one buffer of yours, split it with
 /// [`OwnedFrame::from_buffer`](replink_transport::OwnedFrame::from_buffer).

@@ -1,7 +1,7 @@
 //! The scenario of an irregular pace: one server takes a steady stream, while its polls come late.
 //!
 //! The seed chooses that server's tick, jitter and stalls, its time for a frame, and whether it stores each
-//! batch after the poll. All stay within the limits of "Polling" in `docs/embedding.md`. The key is rotated
+//! batch after the poll. All stay within the limits of "A slow server" at `Shard::poll`. The key is rotated
 //! during the stalls, and no link may end (rule 48). A server with a tick needs at most half of its time for
 //! the stream, and must catch up after its last stall (rule 52). One without a tick may be overloaded.
 

@@ -2,7 +2,7 @@
 //! long for each frame, store each batch after its poll, or leave their events for later. Unlike in the other
 //! scenarios, time passes within a poll.
 //!
-//! The seed gives each server a pace within the limits of "Polling" in `docs/embedding.md`. The servers
+//! The seed gives each server a pace within the limits of "A slow server" at `Shard::poll`. The servers
 //! rotate their key under load, sometimes through a proxy that passes no half-close, and no link may end
 //! (rule 48). A close or a hand-off follows, which must report exactly whether it has lost frames (rule 19).
 //!

@@ -5,8 +5,8 @@
 //! time for which the embedder leaves frames waiting, earns its next poll more slices. The shard does its own
 //! work between them.
 //!
-//! This is the one place where the node guesses what its server does. "The length of a poll" in
-//! `docs/limits.md` has the effects.
+//! This is the one place where the node guesses what its server does. "The length of a poll" in the
+//! documentation of `Events::next` has the effects.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Checks that the links and test names in the Markdown documents refer to things that exist.
+//! Checks that the links and test names in the Markdown documents refer to things that exist, and that the
+//! pages which other files name exist too.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,17 +8,23 @@ use std::path::{Path, PathBuf};
 use replink_tests::packages::root;
 use replink_tests::rules::PROTOCOL;
 
-/// Returns the files under `directory` that have this extension, apart from build output.
-pub(crate) fn files_with_extension(directory: &Path, extension: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
+/// Returns the regular files under `directory`, apart from build output.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
     for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() && !path.ends_with("target") && !path.ends_with(".git") {
-            files.extend(files_with_extension(&path, extension));
-        } else if path.extension().is_some_and(|found| found == extension) {
-            files.push(path);
+            found.extend(files(&path));
+        } else if path.is_file() {
+            found.push(path);
         }
     }
-    files
+    found
+}
+
+/// Returns the files under `directory` that have this extension, apart from build output.
+pub(crate) fn files_with_extension(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let has_extension = |path: &PathBuf| path.extension().is_some_and(|found| found == extension);
+    files(directory).into_iter().filter(has_extension).collect()
 }
 
 pub(crate) fn markdown_files(directory: &Path) -> Vec<PathBuf> {
@@ -71,6 +78,48 @@ fn every_link_and_anchor_resolves() {
         }
     }
     assert!(broken.is_empty(), "broken links: {broken:#?}");
+}
+
+/// Returns the paths of pages in `text` that begin at the repository's root, such as `docs/security.md`.
+fn page_paths(text: &str) -> impl Iterator<Item = &str> {
+    const DIRECTORIES: [&str; 6] = ["crates/", "deploy/", "docs/", "examples/", "fuzz/", "tests/"];
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-".contains(c));
+    // A path may end a sentence.
+    let paths = words.map(|word| word.trim_end_matches('.'));
+    paths
+        .filter(|path| Path::new(path).extension().is_some_and(|extension| extension == "md"))
+        .filter(|path| DIRECTORIES.iter().any(|directory| path.starts_with(directory)))
+}
+
+#[test]
+fn page_paths_are_found_in_comments() {
+    let text = "// See `docs/security.md#floods`, ../docs/iggy.md, docs/*.md and deploy/systemd/README.md.";
+    assert_eq!(Vec::from_iter(page_paths(text)), ["docs/security.md", "deploy/systemd/README.md"]);
+}
+
+/// Comments and the files in `deploy` cannot link to a page, so they give its path.
+#[test]
+fn every_page_that_another_file_names_exists() {
+    // The fixtures are files of older releases. The guest's paths are those of its container's mounts.
+    const EXEMPT: [&str; 2] = ["tests/compat/fixtures", "tests/systemd/guest"];
+    let mut named = 0;
+    let mut missing = Vec::new();
+    for file in files(root()) {
+        // A changelog names pages that are gone.
+        if file.ends_with("CHANGELOG.md") || EXEMPT.iter().any(|path| file.starts_with(root().join(path))) {
+            continue;
+        }
+        // A binary file, such as an input of a fuzzer, has no comments.
+        let Ok(text) = fs::read_to_string(&file) else { continue };
+        for page in page_paths(&text) {
+            named += 1;
+            if !root().join(page).exists() {
+                missing.push(format!("{}: {page}", file.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "these pages do not exist: {missing:#?}");
+    assert!(named > 50, "found only {named} paths");
 }
 
 /// `replink_frame::protocol` shows both documents on one page, where a link to a file leads nowhere.

@@ -159,12 +159,7 @@ fn commands_of_the_manual_succeed_beside_the_replica_of_the_containerfile() {
             let mut words = command.split(' ');
             finish(enter(image.path(), words.next().unwrap()).args(words))
         };
-        let manual = fs::read_to_string(root().join("docs/operating.md")).unwrap();
-        let row = between(&manual, "| [`container`]", "\n");
-        let health_check = row.split('`').find(|code| code.contains("replink status")).unwrap();
-        let option = between(row, "followed by the same `", "`");
-        let health_check_at = |address| format!("{health_check} {}", option.replace("ADDR", address));
-        let own_check = health_check_at("127.0.0.1:9400");
+        let own_check = between(&containerfile(), "--health-cmd '[", "]'").replace('"', "").replace(',', " ");
         let kubernetes = fs::read_to_string(root().join("deploy/kubernetes/README.md")).unwrap();
         let commands = [own_check.as_str(), between(&kubernetes, " exec replink-0 -- ", "`")];
         for command in commands {
@@ -181,7 +176,7 @@ fn commands_of_the_manual_succeed_beside_the_replica_of_the_containerfile() {
             });
         }
         // A healthy replica on the default port must not answer for a neighbour that is down.
-        assert_eq!(exec(&health_check_at("127.0.0.1:9401")).status.code(), Some(3));
+        assert_eq!(exec(&own_check.replace(":9400", ":9401")).status.code(), Some(3));
     });
 }
 

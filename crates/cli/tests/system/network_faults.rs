@@ -156,7 +156,7 @@ fn mtu_black_hole_is_reported_and_fixed_by_mtu_probing() {
         open_mtu_black_hole(router, &mut cluster, 1280);
         let pair = [(0, TARGET)];
         cluster.expect_links(&pair);
-        // Apply the remedy from `docs/operating.md` on the sending host. It affects only new connections.
+        // Apply the remedy from `docs/troubleshooting.md` on the sender. It affects only new connections.
         let probing = || fs::write("/proc/sys/net/ipv4/tcp_mtu_probing", "2").unwrap();
         cluster.hosts[0].run(probing);
         cluster.expect_down(TARGET, 0, &["silent"]);
@@ -175,7 +175,7 @@ fn mtu_black_hole_for_kem_records_is_reported_and_fixed_by_a_lower_mtu() {
         cluster.wait_until("a handshake has timed out", |all| {
             all.metrics(TARGET).get("replink_handshakes_broken_total") > 0.0
         });
-        // This is the remedy from `docs/operating.md`.
+        // This is the remedy from `docs/troubleshooting.md`.
         cluster.target_host().set_own_mtu(1100);
         let pair = [(0, TARGET)];
         cluster.expect_links(&pair);

@@ -82,22 +82,28 @@ To check that no replica has missed a change:
 
 A cluster is settled if:
   - All replicas have the same members, and each member answers or is in --down.
-  - Each is linked. It need not be ready.
+  - Each is linked, and has no closing link to a replica that it has removed. It need not be ready.
   - Every two offer a common key. None accepts a key that it does not offer, or has a closing link with such a key.
   - None has an INSECURE finding, a pair secret for a replica outside its roster, a failed last reload, or peers of \
 another history.
   - All report the same hash of their roles, addresses and other settings. With pair secrets the hashes always differ, \
 so they are not compared. In a cluster of two, only --config reveals that the key is a pair secret.
+  - With --config, no link lacks a `sealed`, `forward_secrecy` or `post_quantum` that the file requires.
+  - With --config, each has the file's members, and none differs from the file in just one member's role. This does not \
+apply to a roster from a log. If the server's code sets the roster, add --own-key cluster.nodes.
 
 Lines that start with NOT CHECKED say what a run has left out. `--expect settled` cannot see:
   - A process that is not at --metrics, such as a replica in --down, or a removed one that still runs.
   - A forged page, because the metrics port has no authentication.
   - The replicas' files, such as an old key that is still on a disk, or an edit that awaits a reload. --config compares \
-only the keys of one file, and pair secrets only with their owner.
+only one file, and pair secrets only with their owner.
   - A rotation that no replica has begun, unless --config names the new key.
   - That the new key is a copy of the old one.
-  - A change of roles, addresses or other settings that every replica has missed. With pair secrets or \
---allow-different-settings, the check also passes if only some have missed it.
+  - A change of addresses, of several roles or of other settings that every replica has missed, because variables and \
+the server's code may rightly override the file. --config then prints a NOT CHECKED line. With pair secrets or \
+--allow-different-settings, the check also passes if only some have missed a change.
+  - A closing link that lacks a required `sealed`, `forward_secrecy` or `post_quantum`. Without --config, it also misses \
+such a link that is still up, just after the reload.
   - That the replicas run different versions, or that one is not ready. The table shows both.";
 
 pub(crate) const STATUS_FOOTER: &str = "Exit codes: 0 success, 1 --config cannot be loaded, 2 --expect or \

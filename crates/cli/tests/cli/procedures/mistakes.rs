@@ -80,6 +80,29 @@ fn the_last_check_names_a_replica_that_has_not_promoted_the_standby() {
 }
 
 #[test]
+fn the_last_check_fails_if_no_replica_has_loaded_the_promotion() {
+    with_cluster(Setup::Sample, |operator| {
+        operator.add_machine("replica 3", 3, 4);
+        operator.follow_some("Add a replica", ..5);
+        operator.edit("replica 0", |text| text.replace("role = \"standby\"", ""));
+        fail_last_step(operator, "Add a replica", |output| {
+            output.contains(
+                "replica 3 is a voter in cluster.toml, but a standby in the roster of replicas 0, 1, 2, 3",
+            )
+        });
+
+        operator.follow_some("Add a replica", 5..6);
+        operator.machine("replica 0").transcript.clear();
+        operator.follow_some("Add a replica", 6..);
+        assert!(
+            !operator.transcript("replica 0").contains("NOT CHECKED"),
+            "{}",
+            operator.transcript("replica 0")
+        );
+    });
+}
+
+#[test]
 fn leaked_pair_secrets_are_replaced_despite_a_wrong_file_and_a_missed_step() {
     with_cluster(Setup::Sample, |operator| {
         operator.follow("Generate a set");

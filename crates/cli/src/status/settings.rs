@@ -8,11 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use replink_ops::Monitor;
+use replink_ops::internals::configuration_hash;
 use replink_transport::config::{Config, Policy};
 use replink_transport::frame::ReplicaId;
 use replink_transport::mesh::Role;
-use replink_transport::own_links::internals::{Registry, handle_of};
 
 use super::layout::replica_names;
 use super::replicas::Replica;
@@ -34,7 +33,7 @@ pub(super) struct FileSettings<'a> {
 struct FileRoster {
     members: BTreeSet<u8>,
     /// The hash that a replica with exactly this file reports.
-    hash: Option<String>,
+    hash: String,
     /// By hash, the one member whose other role would make a replica report that hash, and that role.
     other_roles: BTreeMap<String, (ReplicaId, Role)>,
 }
@@ -74,8 +73,7 @@ impl<'a> FileSettings<'a> {
         };
         // One replica is enough, because the replicas' hashes are compared with each other, or another line
         // says that they are not.
-        let has_file =
-            |replica: &Replica<'_>| roster.hash.is_some() && replica.metrics.config_hash == roster.hash;
+        let has_file = |replica: &Replica<'_>| replica.metrics.config_hash.as_ref() == Some(&roster.hash);
         let is_answered = replicas.is_empty()
             || replicas.iter().any(has_file)
             || !self.roster_differences(replicas).is_empty();
@@ -138,12 +136,12 @@ impl FileRoster {
             let node = &mut changed.nodes[index];
             node.role = other(node.role);
             let member_and_role = (node.id, node.role);
-            Some((reported_hash(&changed)?, member_and_role))
+            (configuration_hash(&changed), member_and_role)
         };
         Self {
             members: config.nodes.iter().map(|node| node.id.0).collect(),
-            hash: reported_hash(config),
-            other_roles: (0..config.nodes.len()).filter_map(with_other_role).collect(),
+            hash: configuration_hash(config),
+            other_roles: (0..config.nodes.len()).map(with_other_role).collect(),
         }
     }
 }
@@ -155,18 +153,4 @@ fn has_logged_roster(replica: &Replica<'_>) -> bool {
 
 fn other(role: Role) -> Role {
     if role == Role::Voter { Role::Standby } else { Role::Voter }
-}
-
-/// Returns the hash in `replink_config_info` of a replica with `config`. The registry opens no socket, and
-/// the hash does not depend on which replica reports it.
-fn reported_hash(config: &Config) -> Option<String> {
-    let endpoint = handle_of(Registry::new(config, config.nodes.first()?.id));
-    let mut hash = None;
-    Monitor::for_endpoint(endpoint).with_process_metrics(false).visit(|family| {
-        if family.name == "replink_config_info" {
-            let mut labels = family.samples.iter().flat_map(|sample| &sample.labels);
-            hash = labels.find(|(name, _)| *name == "hash").map(|(_, value)| value.clone());
-        }
-    });
-    hash
 }

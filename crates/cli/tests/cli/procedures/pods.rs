@@ -1,7 +1,7 @@
 //! Follows the steps in `deploy/kubernetes/README.md` that an operator takes by hand.
 
 use super::workstation::{Workstation, script_after, with_pods};
-use super::{assert_linked, ended, key_ids, probe};
+use super::{assert_linked, ended, key_ids, probe, wait_for_links};
 use crate::support::procedure::{Action, Step};
 
 const HEADING: &str = "Rotate the key on Kubernetes";
@@ -82,6 +82,28 @@ fn the_steps_stop_if_the_new_key_is_a_copy_of_the_old() {
     });
 }
 
+#[test]
+fn the_script_leaves_a_guessable_key_to_the_steps_which_replace_it() {
+    with_pods(|operator, workstation| {
+        workstation.write("api/secret/cluster.key", "${REPLINK_KEY_THAT_WAS_NEVER_SUBSTITUTED}");
+        for id in 0..3 {
+            operator.stop(&format!("replica {id}"));
+            workstation.create_pod(operator, id);
+        }
+        for id in 0..3 {
+            operator.start(&format!("replica {id}"));
+        }
+        wait_for_links(operator);
+        let output = workstation.run("./rotate-key; [ $? = 1 ]");
+        assert!(output.contains("Rotate this key by hand") && !output.contains("Repair"), "{output}");
+
+        take_steps(workstation, &operator.page.steps(HEADING), str::to_owned);
+        workstation.run(&last_check());
+        assert_eq!(workstation.secret(), ["new.key"]);
+        assert!((0..3).all(|replica| ended(operator, replica) == 0.0), "a link ended");
+    });
+}
+
 /// Changes a script as the manual says for a `replink-2` that is down.
 fn without_last_pod(script: &str) -> String {
     let commands: Vec<_> = script.split("&&").filter(|command| !command.contains("--peer 2")).collect();
@@ -148,7 +170,7 @@ fn pods_scale_up_and_down_without_a_restart() {
 
         // The script takes the number of pods from the StatefulSet.
         let before = key_ids(operator, 5);
-        workstation.run("./rotate-key");
+        workstation.run("rm replink-1/lags && ./rotate-key && touch replink-1/lags");
         assert!(key_ids(operator, 5).is_disjoint(&before));
         assert!((0..5).all(|replica| ended(operator, replica) == 0.0), "a link ended");
 

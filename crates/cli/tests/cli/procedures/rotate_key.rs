@@ -54,36 +54,44 @@ fn assert_rotated(operator: &mut Operator, workstation: &Workstation) -> String 
     name.clone()
 }
 
+/// Runs the script until the pods have both keys, and it is about to drop the old one.
+fn stop_before_the_drop(workstation: &mut Workstation) {
+    workstation.write("api/before-create", "! grep -q accept_secret_files api/configmap");
+    expect_exit(workstation, "", 4, "from step 4");
+    workstation.run("rm api/before-create");
+}
+
+/// Runs the script, and kills it after its first change.
+fn interrupt(workstation: &mut Workstation) -> String {
+    workstation.run("sh -c 'echo $$ > api/victim && exec ./rotate-key'; [ $? = 137 ] && rm api/victim")
+}
+
+/// Interrupts a rotation that has begun after each change of one phase: to the `ConfigMap`, the file and
+/// three pods.
+fn interrupt_a_phase(workstation: &mut Workstation) {
+    let secret = workstation.secret();
+    for _ in 0..5 {
+        let output = interrupt(workstation);
+        assert!(output.contains("Resuming"), "{output}");
+        // A pod that is created at this moment finds its keys, and no run adds a third.
+        assert_eq!(workstation.secret(), secret);
+    }
+}
+
 #[test]
-fn the_script_resumes_after_an_interruption_at_each_change() {
+fn the_script_resumes_after_an_interruption_at_each_change_of_the_offer() {
     with_pods(|operator, workstation| {
         let manifest = workstation.read("configuration.yaml");
         let old_key = workstation.read("api/secret/cluster.key");
-        let mut interruptions = 0;
-        let mut names = Vec::new();
-        while interruptions == 0 || !workstation.read("api/record").is_empty() {
-            let output = workstation.run("sh -c 'echo $$ > api/victim && exec ./rotate-key'; [ $? = 137 ]");
-            assert_eq!(output.contains("Resuming"), interruptions > 0, "{output}");
-            interruptions += 1;
-            if interruptions == 1 {
-                names = workstation.secret();
-                assert_eq!(workstation.read("api/record"), format!("cluster.key {}\n", names[0]));
-                assert_eq!(workstation.read("configuration.yaml"), manifest);
-            }
-            // A pod that is created at this moment finds its keys, and no run adds a third.
-            let (secret, stored) = (workstation.secret(), workstation.read("api/configmap"));
-            assert!(names.iter().all(|name| secret.contains(name) || !stored.contains(name)), "{secret:?}");
-            assert!(secret.iter().all(|name| names.contains(name)), "{secret:?}");
-        }
-        // The Secret changes twice. Each of the two phases changes the file, the ConfigMap and three pods.
-        assert_eq!(interruptions, 2 + 2 * 5);
+        assert!(!interrupt(workstation).contains("Resuming"));
+        assert_eq!(workstation.read("api/record"), format!("cluster.key {}\n", workstation.secret()[0]));
+        assert_eq!(workstation.read("configuration.yaml"), manifest);
+        interrupt_a_phase(workstation);
+        assert!(workstation.read("replink-2/cluster.toml").contains("accept_secret_files"));
 
+        expect_exit(workstation, "", 0, "Resuming");
         let name = assert_rotated(operator, workstation);
         assert!((0..3).all(|replica| ended(operator, replica) == 0.0), "a link ended");
-        assert_eq!(
-            workstation.read("configuration.yaml"),
-            manifest.replace("keys/cluster.key", &format!("keys/{name}"))
-        );
 
         let files = fs::read_dir(&workstation.0.folder).unwrap().map(|entry| entry.unwrap().path());
         let mut texts: Vec<_> = files.filter_map(|path| fs::read_to_string(path).ok()).collect();
@@ -91,6 +99,91 @@ fn the_script_resumes_after_an_interruption_at_each_change() {
         for key in [old_key, workstation.read(&format!("api/secret/{name}"))] {
             assert!(!texts.iter().any(|text| text.contains(key.trim())), "a key was written out");
         }
+    });
+}
+
+#[test]
+fn the_script_resumes_after_an_interruption_at_each_change_of_the_drop() {
+    with_pods(|operator, workstation| {
+        let manifest = workstation.read("configuration.yaml");
+        stop_before_the_drop(workstation);
+        interrupt_a_phase(workstation);
+        // The last change removes the old key.
+        interrupt(workstation);
+
+        let name = assert_rotated(operator, workstation);
+        assert!((0..3).all(|replica| ended(operator, replica) == 0.0), "a link ended");
+        assert_eq!(
+            workstation.read("configuration.yaml"),
+            manifest.replace("keys/cluster.key", &format!("keys/{name}"))
+        );
+    });
+}
+
+#[test]
+fn the_script_resumes_the_drop_although_a_pod_has_returned_with_only_the_old_key() {
+    with_pods(|operator, workstation| {
+        workstation.run("cp replink-2/cluster.toml api/first");
+        stop_before_the_drop(workstation);
+        workstation.edit("configuration.yaml", |text| text.replace("accept_secret_files", "# Dropped:"));
+        workstation.run(APPLY);
+        operator.stop("replica 2");
+        workstation
+            .run("kubectl --namespace replink exec replink-0 -- /replink reload --metrics 127.0.0.1:9400");
+        workstation.run("cp api/first replink-2/cluster.toml");
+        operator.start("replica 2");
+
+        expect_exit(workstation, "", 0, "Resuming");
+        assert_rotated(operator, workstation);
+    });
+}
+
+#[test]
+fn the_script_does_not_overwrite_an_edit_that_follows_its_check() {
+    with_pods(|_, workstation| {
+        let manifest = workstation.read("configuration.yaml");
+        workstation.run("(cat api/configmap && echo '# An edit.') > api/edited");
+        workstation.write("api/before-create", "[ ! -s api/record ] || cp api/edited api/configmap");
+        expect_exit(workstation, "", 4, "cannot change the ConfigMap");
+        assert_eq!(workstation.read("api/configmap"), workstation.read("api/edited"));
+        assert_eq!(workstation.read("configuration.yaml"), manifest);
+    });
+}
+
+#[test]
+fn a_late_run_leaves_the_next_rotation_alone() {
+    with_pods(|_, workstation| {
+        // Another operator finishes this rotation and begins the next, just before this run's last write.
+        let overtake = "[ -e api/secret/cluster.key ] || exit 0
+            cp api/record api/own-record && echo \"$(cut -d ' ' -f 2 api/record) next.key\" > api/record
+            mv api/secret/cluster.key api/secret/next.key && echo $(($(cat api/version) + 1)) > api/version";
+        workstation
+            .write("api/before-patch", &format!("! grep -q cluster.key api/configmap || exit 0\n{overtake}"));
+        expect_exit(workstation, "", 4, "cannot change the Secret");
+        assert!(workstation.read("api/record").ends_with(" next.key\n"));
+
+        // The same happens earlier, while this run waits for the pods.
+        workstation.run("mv api/own-record api/record && mv api/secret/next.key api/secret/cluster.key");
+        workstation.run("rm api/before-patch");
+        workstation.write("api/before-annotate", overtake);
+        let output = expect_exit(workstation, "", 0, "Resuming");
+        assert!(workstation.read("api/record").ends_with(" next.key\n"));
+        assert!(!output.contains("next.key"), "the next key was called unused: {output}");
+    });
+}
+
+#[test]
+fn the_script_names_each_unused_entry_of_the_secret_with_its_removal() {
+    with_pods(|operator, workstation| {
+        let server = "    # It was \"/run/replink/keys/left.key\".\n    [server]\n    token = '/run/replink/keys/token'\n";
+        workstation.edit("configuration.yaml", |text| text + server);
+        workstation.run(&format!("{APPLY} && touch api/secret/left.key api/secret/tok api/secret/token"));
+        let output = expect_exit(workstation, "", 0, "The Secret also has left.key");
+        let removals: Vec<_> = output.lines().filter(|line| line.starts_with("  kubectl ")).collect();
+        assert_eq!(removals.len(), 2, "{output}");
+        workstation.run(&removals.join(" &&"));
+        workstation.run("rm api/secret/token");
+        assert_rotated(operator, workstation);
     });
 }
 
@@ -103,6 +196,9 @@ fn the_script_rotates_twice_and_keeps_the_style_of_the_file() {
         workstation.run("ln -s real-configuration.yaml configuration.yaml");
         operator.run("replica 1", "touch lags");
         workstation.write("api/before-annotate", "echo 'pods is forbidden' >&2; exit 1");
+        // The first read of the ConfigMap after a reload fails, which must only delay the run.
+        let outage = "! grep -q reload api/calls || [ -e api/failed ] || ! touch api/failed";
+        workstation.write("api/before-get", outage);
         for _ in 0..2 {
             let before = key_ids(operator, 3);
             let trace = workstation.run("sh -x rotate-key");
@@ -115,7 +211,11 @@ fn the_script_rotates_twice_and_keeps_the_style_of_the_file() {
                 !trace.contains(workstation.read(&format!("api/secret/{name}")).trim()),
                 "a key was traced"
             );
+            // Each delay costs seconds, and one round has shown its effect.
+            operator.run("replica 1", "rm -f lags");
         }
+        workstation.run("test -e api/failed");
+        assert!((0..3).all(|replica| ended(operator, replica) == 0.0), "a link ended");
     });
 }
 

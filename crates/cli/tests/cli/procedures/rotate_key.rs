@@ -79,6 +79,7 @@ fn interrupt_a_phase(workstation: &mut Workstation) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run full runs it"]
 fn the_script_resumes_after_an_interruption_at_each_change_of_the_offer() {
     with_pods(|operator, workstation| {
         let manifest = workstation.read("configuration.yaml");
@@ -103,6 +104,7 @@ fn the_script_resumes_after_an_interruption_at_each_change_of_the_offer() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run full runs it"]
 fn the_script_resumes_after_an_interruption_at_each_change_of_the_drop() {
     with_pods(|operator, workstation| {
         let manifest = workstation.read("configuration.yaml");

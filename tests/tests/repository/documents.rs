@@ -94,7 +94,7 @@ fn page_paths(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn page_paths_are_found_in_comments() {
     let text = "// See `docs/security.md#floods`, ../docs/iggy.md, docs/*.md and deploy/systemd/README.md.";
-    assert_eq!(Vec::from_iter(page_paths(text)), ["docs/security.md", "deploy/systemd/README.md"]);
+    assert_eq!(page_paths(text).collect::<Vec<_>>(), ["docs/security.md", "deploy/systemd/README.md"]);
 }
 
 /// Comments and the files in `deploy` cannot link to a page, so they give its path.

@@ -427,7 +427,7 @@ fn spawn_sender(node: &Handle<CountingSocket>) -> thread::JoinHandle<bool> {
     thread::spawn(move || node.queue(ReplicaId(1), &header, "").is_ok())
 }
 
-fn queued_frames(link: &SharedLink<CountingSocket>) -> u64 {
+fn queued_frames(link: &SharedLink<CountingSocket>) -> usize {
     link.outbound.stats().queued_frames
 }
 
@@ -439,7 +439,7 @@ fn no_frame_is_appended_to_a_link_after_its_route_is_removed() {
         let at_removal = queued_frames(&link);
         let is_accepted = sender.join().unwrap();
         assert_eq!(queued_frames(&link), at_removal, "a frame was appended after the removal");
-        assert_eq!(at_removal, u64::from(is_accepted));
+        assert_eq!(at_removal, usize::from(is_accepted));
     });
 }
 

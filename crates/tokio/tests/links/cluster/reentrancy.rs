@@ -165,6 +165,8 @@ fn refusals_that_leave_a_gap_are_logged_without_a_lock() {
             // A warning of `try_send` would come before the one that has just arrived.
             assert_eq!(unsent(&warnings).len(), 1, "{way}: a full queue in try_send must stay quiet");
 
+            // The link may have taken messages from the queue during that wait.
+            while a.try_send(B, &message).is_ok() {}
             for _ in 0..100 {
                 assert_eq!(a.broadcast(&message)[0].kind(), ErrorKind::QueueFull);
             }

@@ -1,9 +1,10 @@
 //! A metrics endpoint and configuration reloading for an in-process replica, as an embedding server would
 //! provide them.
 
+use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,15 +20,38 @@ pub fn serve_metrics(handle: Handle, address: SocketAddr) {
     serve_page(address, move || page(&handle));
 }
 
-/// Answers every HTTP request with the result of `page`.
+/// Answers every HTTP request with the result of `page`, until the calling thread ends.
+///
+/// Each test has its own thread. If the listeners outlived their tests, they would use up the 256 descriptors
+/// that a process gets on macOS.
 pub fn serve_page(address: SocketAddr, page: impl Fn() -> String + Send + 'static) {
+    thread_local! {
+        static SERVERS: RefCell<Vec<PageServer>> = const { RefCell::new(Vec::new()) };
+    }
     let listener = TcpListener::bind(address).unwrap();
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    SERVERS.with_borrow_mut(|all| all.push(PageServer { address, is_stopped: Arc::clone(&is_stopped) }));
     thread::spawn(move || {
-        for mut stream in listener.incoming().map_while(Result::ok) {
+        let streams = listener.incoming().map_while(Result::ok);
+        for mut stream in streams.take_while(|_| !is_stopped.load(Ordering::Acquire)) {
             let _ = stream.read(&mut [0; 4096]);
             let _ = write!(stream, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{}", page());
         }
     });
+}
+
+/// Stops a thread of [`serve_page`] when it is dropped.
+struct PageServer {
+    address: SocketAddr,
+    is_stopped: Arc<AtomicBool>,
+}
+
+impl Drop for PageServer {
+    fn drop(&mut self) {
+        self.is_stopped.store(true, Ordering::Release);
+        // Only a connection wakes a thread that waits in `accept`.
+        let _ = TcpStream::connect_timeout(&self.address, Duration::from_secs(1));
+    }
 }
 
 fn page(handle: &Handle) -> String {

@@ -9,7 +9,7 @@ use replink_requests::{ErrorKind, PeerError};
 use replink_transport::frame::ReplicaId;
 
 use super::CodecError;
-use super::log_queue::{LogQueue, LogWriter};
+use super::log_queue::LogQueue;
 use super::node::lock;
 
 /// Many senders ignore errors, because some peer is often down. After these refusals the link stays up, so
@@ -30,22 +30,24 @@ pub(super) struct RefusalLog {
 type Throttles = Mutex<BTreeMap<ReplicaId, Throttle>>;
 
 impl RefusalLog {
-    pub(super) fn new(replica: ReplicaId, writer: LogWriter) -> Self {
+    pub(super) fn new(replica: ReplicaId, queue: LogQueue) -> Self {
         Self {
             replica,
             full_queue: Mutex::default(),
             unsendable: Mutex::default(),
             unencodable: Mutex::default(),
-            queue: LogQueue::new(writer),
+            queue,
         }
     }
 
     pub(super) fn warn_of_unsent(&self, error: &PeerError, now: Instant) {
         let (throttles, remedy) = match error.kind() {
             ErrorKind::QueueFull => {
-                (&self.full_queue, "if the peer needs every message, await Cluster::send")
+                (&self.full_queue, "if the peer needs every message, await Cluster::send or send_urgent")
             }
-            ErrorKind::TooLarge => (&self.unsendable, "split it, and allow 256 bytes for the frame's header"),
+            ErrorKind::TooLarge => {
+                (&self.unsendable, "split it, and note that max_frame_size includes a header of 256 bytes")
+            }
             ErrorKind::NotPermitted => (&self.unsendable, "check its role and the command policy"),
             _ => return,
         };

@@ -57,6 +57,12 @@ impl Deferred {
         self.rest.get_or_insert_default().warnings.push((replica, peer, warning));
     }
 
+    /// Takes the records out, for a caller that must not log. The returned function logs them.
+    pub fn take_log(&mut self) -> Option<impl FnOnce() + Send + use<>> {
+        let warnings = std::mem::take(&mut self.rest.as_mut()?.warnings);
+        (!warnings.is_empty()).then_some(move || log_all(&warnings))
+    }
+
     /// Logs the records, and drops the payloads.
     #[inline]
     pub fn run(self) {
@@ -70,9 +76,13 @@ impl Deferred {
 
 impl Rest {
     fn run(self) {
-        for (replica, peer, warning) in &self.warnings {
-            warning.log(*replica, *peer);
-        }
+        log_all(&self.warnings);
+    }
+}
+
+fn log_all(warnings: &[(ReplicaId, ReplicaId, Warning)]) {
+    for (replica, peer, warning) in warnings {
+        warning.log(*replica, *peer);
     }
 }
 

@@ -1,11 +1,14 @@
 //! Tests that a payload's destructor and a log subscriber may call the cluster. A deadlock fails by the
 //! watchdog.
 
-use std::sync::{Barrier, Mutex};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Barrier, Mutex, OnceLock};
 
+use replink_tests::alone::alone;
 use replink_tests::warnings::Warnings;
 use replink_tokio::Cbor;
 use tracing::span::{Attributes, Id, Record};
+use tracing::subscriber::NoSubscriber;
 use tracing::{Metadata, Subscriber};
 
 use super::losses::fill;
@@ -277,6 +280,79 @@ fn a_sender_may_hold_a_lock_that_the_subscriber_needs() {
             assert_eq!(a.broadcast(&Some(None))[0].kind(), ErrorKind::Encode);
         }
         until(|| unsent(&warnings).len() == 2).await;
+    });
+}
+
+#[test]
+fn a_sender_whose_flush_finds_a_loss_does_not_log_it() {
+    static STATE: Mutex<()> = Mutex::new(());
+    run(|| async {
+        // The cluster's task may find the loss first, so the test has several rounds.
+        for _ in 0..5 {
+            let fixture = ClusterFixture::new(2, "");
+            let sender = Arc::new(OnceLock::<Cluster>::new());
+            // The hook runs between the frame that grants credit and the task's own flush.
+            let in_hook = Arc::downgrade(&sender);
+            let sending_options = options(&fixture, A).on_event(move |_| {
+                let Some(a) = in_hook.upgrade().and_then(|sender| sender.get().cloned()) else { return };
+                let _state = STATE.lock().unwrap();
+                for _ in 0..4 {
+                    let _ = a.try_send(B, &numbered(0, 60_000)); // The queue may be full.
+                }
+            });
+            let (a, _a) = Cluster::<Raw>::start(config(&fixture, ""), sending_options).await.unwrap();
+            let small_frames = config(&fixture, "max_frame_size = '64KiB'");
+            let small_window = options(&fixture, B).receive_window(SMALL_WINDOW);
+            let (b, mut incoming) = Cluster::<Raw>::start(small_frames, small_window).await.unwrap();
+            // With these answers, further frames follow a grant of credit.
+            tokio::spawn(async move {
+                while incoming.recv().await.is_some() {
+                    let _ = b.try_send(A, &Bytes::new());
+                }
+            });
+            a.wait_for_peer(B).await.unwrap();
+            let warnings = Warnings::with_fault(|_| drop(STATE.lock()));
+            let _guard = tracing::subscriber::set_default(warnings.clone());
+
+            // In the first round trip of a link, a message is queued before the peer's limit is known.
+            (0..4).for_each(|number| a.try_send(B, &numbered(number, 60_000)).unwrap());
+            if a.try_send(B, &numbered(4, 100_000)).is_ok() {
+                sender.get_or_init(|| a.clone());
+                until(|| warnings.all().iter().any(|text| text.contains("messages were lost"))).await;
+            }
+        }
+    });
+}
+
+#[test]
+fn a_subscriber_may_use_the_runtime_of_the_sender() {
+    static HAS_SPAWNED: AtomicBool = AtomicBool::new(false);
+    run(|| async {
+        let [(a, _a), _b] = pair("max_frame_size = '64KiB'").await;
+        let spawning_log = Warnings::with_fault(|_| {
+            tokio::spawn(async { HAS_SPAWNED.store(true, Ordering::SeqCst) });
+        });
+        let _guard = tracing::subscriber::set_default(spawning_log);
+        assert_eq!(a.broadcast(&numbered(0, 100_000)).len(), 1);
+        until(|| HAS_SPAWNED.load(Ordering::SeqCst)).await;
+    });
+}
+
+#[test]
+fn the_global_subscriber_gets_no_warning_of_a_sender_that_has_muted_it() {
+    alone(None, || {
+        run(|| async {
+            let [(a, _a), _b] = pair("max_frame_size = '64KiB'").await;
+            let warnings = Warnings::default();
+            tracing::subscriber::set_global_default(warnings.clone()).unwrap();
+            let too_large = numbered(0, 100_000);
+            tracing::subscriber::with_default(NoSubscriber::new(), || a.try_send(B, &too_large)).unwrap_err();
+
+            // The warning of the muted sender would come before that of the full queue.
+            while a.broadcast(&too_large.slice(..60_000)).is_empty() {}
+            until(|| !unsent(&warnings).is_empty()).await;
+            assert!(unsent(&warnings)[0].contains("queue is full"), "{:?}", warnings.all());
+        });
     });
 }
 

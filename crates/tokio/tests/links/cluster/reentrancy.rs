@@ -288,7 +288,8 @@ fn a_sender_whose_flush_finds_a_loss_does_not_log_it() {
     static STATE: Mutex<()> = Mutex::new(());
     run(|| async {
         // The cluster's task may find the loss first, so the test has several rounds.
-        for _ in 0..5 {
+        let mut losses = 0;
+        while losses < 5 {
             let fixture = ClusterFixture::new(2, "");
             let sender = Arc::new(OnceLock::<Cluster>::new());
             // The hook runs between the frame that grants credit and the task's own flush.
@@ -319,6 +320,7 @@ fn a_sender_whose_flush_finds_a_loss_does_not_log_it() {
             if a.try_send(B, &numbered(4, 100_000)).is_ok() {
                 sender.get_or_init(|| a.clone());
                 until(|| warnings.all().iter().any(|text| text.contains("messages were lost"))).await;
+                losses += 1;
             }
         }
     });

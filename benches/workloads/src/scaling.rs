@@ -28,6 +28,9 @@ pub(crate) struct Load {
     pub(crate) is_plaintext: bool,
     /// Whether both ends await `queue_async`, in place of calling `queue`.
     pub(crate) awaits: bool,
+    /// Whether the leader also queues each frame for a replica that has crashed, as a broadcast does.
+    #[serde(default)]
+    pub(crate) has_peer_down: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -40,9 +43,19 @@ pub(crate) enum Traffic {
 
 impl Load {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        [(Traffic::Headers, true), (Traffic::Headers, false), (Traffic::Commits, false)].into_iter().flat_map(
-            |(traffic, is_plaintext)| [false, true].map(|awaits| Self { traffic, is_plaintext, awaits }),
-        )
+        let healthy = [(Traffic::Headers, true), (Traffic::Headers, false), (Traffic::Commits, false)]
+            .into_iter()
+            .flat_map(|(traffic, is_plaintext)| {
+                [false, true].map(|awaits| Self { traffic, is_plaintext, awaits, has_peer_down: false })
+            });
+        // `queue_async` would wait for the peer's return.
+        let in_an_outage = [Traffic::Headers, Traffic::Commits].map(|traffic| Self {
+            traffic,
+            is_plaintext: false,
+            awaits: false,
+            has_peer_down: true,
+        });
+        healthy.chain(in_an_outage)
     }
 
     pub(crate) fn label(self) -> String {
@@ -52,6 +65,7 @@ impl Load {
         };
         let protection = if self.is_plaintext { "plaintext" } else { "encrypted" };
         let call = if self.awaits { "queue_async" } else { "queue" };
-        format!("{traffic}, {protection}, `{call}`")
+        let outage = if self.has_peer_down { ", also to a peer that is down" } else { "" };
+        format!("{traffic}, {protection}, `{call}`{outage}")
     }
 }

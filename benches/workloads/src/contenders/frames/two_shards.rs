@@ -12,6 +12,7 @@ use futures_util::future::try_join;
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, Handle, Placement};
 
+use super::crashed_peer::CrashedPeer;
 use super::header;
 use super::poller::Poller;
 use super::sockets::Socket;
@@ -30,47 +31,71 @@ struct Pair<P: Poller> {
     leader: P::Unattached,
     follower: P::Unattached,
     follower_id: ReplicaId,
+    crashed: Option<CrashedPeer>,
+}
+
+/// The replicas of one cluster.
+struct Members {
+    leader: Replica,
+    followers: Vec<Replica>,
+    /// One more replica, if the load has a peer that is down.
+    crashed: Option<CrashedPeer>,
+}
+
+impl Members {
+    fn new(testbed: &Testbed, followers: u8, lanes: u16, job: Job, load: Load) -> Result<Self> {
+        let tuning = Tuning { is_plaintext: load.is_plaintext, ..job.tuning };
+        let receivers = followers + u8::from(load.has_peer_down);
+        let (leader, mut followers) = replicas::configure_cluster(testbed, receivers, lanes, tuning)?;
+        let crashed = followers.pop_if(|_| load.has_peer_down);
+        let crashed = crashed.map(|replica| CrashedPeer::start(replica, lanes)).transpose()?;
+        Ok(Self { leader, followers, crashed })
+    }
 }
 
 pub(super) fn start<P: Poller>(testbed: &Testbed, job: Job, load: Load) -> Result<()> {
-    let tuning = Tuning { is_plaintext: load.is_plaintext, ..job.tuning };
     // Here, an `End` only selects the core.
-    for (core, pair) in [End::Sender, End::Receiver].into_iter().zip(pairs::<P>(testbed, job.layout, tuning)?)
-    {
+    for (core, pair) in [End::Sender, End::Receiver].into_iter().zip(pairs::<P>(testbed, job, load)?) {
         P::Socket::spawn_thread(testbed, core, async move || {
             let leader = LinkEnd::<P>::new(pair.leader, pair.follower_id, load)?;
             let follower = LinkEnd::<P>::new(pair.follower, SENDER, load)?;
-            try_join(leader.lead(), follower.follow()).await.map(drop)
+            try_join(leader.lead(pair.crashed), follower.follow()).await.map(drop)
         });
     }
     Ok(())
 }
 
-/// Starts the nodes of `layout`.
-fn pairs<P: Poller>(testbed: &Testbed, layout: Layout, tuning: Tuning) -> Result<[Pair<P>; 2]> {
-    let pair = |leader, follower, follower_id| Pair { leader, follower, follower_id };
-    match layout {
+/// Starts the nodes of the job's layout.
+fn pairs<P: Poller>(testbed: &Testbed, job: Job, load: Load) -> Result<[Pair<P>; 2]> {
+    let pair = |leader, follower, follower_id, crashed| Pair { leader, follower, follower_id, crashed };
+    match job.layout {
         Layout::Separate => {
             let separate = || -> Result<_> {
-                let (leader, mut followers) = replicas::configure_cluster(testbed, 1, 1, tuning)?;
+                let Members { leader, mut followers, crashed } = Members::new(testbed, 1, 1, job, load)?;
                 let [leader] = shards::<P, 1>(leader)?;
                 let [follower] = shards::<P, 1>(followers.remove(0))?;
-                Ok(pair(leader, follower, RECEIVER))
+                Ok(pair(leader, follower, RECEIVER, crashed))
             };
             Ok([separate()?, separate()?])
         }
         Layout::Lanes => {
-            let (leader, mut followers) = replicas::configure_cluster(testbed, 1, 2, tuning)?;
+            let Members { leader, mut followers, crashed } = Members::new(testbed, 1, 2, job, load)?;
             let [leader_0, leader_1] = shards::<P, 2>(leader)?;
             let [follower_0, follower_1] = shards::<P, 2>(followers.remove(0))?;
-            Ok([pair(leader_0, follower_0, RECEIVER), pair(leader_1, follower_1, RECEIVER)])
+            Ok([
+                pair(leader_0, follower_0, RECEIVER, crashed.clone()),
+                pair(leader_1, follower_1, RECEIVER, crashed),
+            ])
         }
         Layout::Peers => {
-            let (leader, mut followers) = replicas::configure_cluster(testbed, 2, 1, tuning)?;
+            let Members { leader, mut followers, crashed } = Members::new(testbed, 2, 1, job, load)?;
             let [for_even_ids, for_odd_ids] = shards::<P, 2>(leader)?;
             let [replica_1] = shards::<P, 1>(followers.remove(0))?;
             let [replica_2] = shards::<P, 1>(followers.remove(0))?;
-            Ok([pair(for_odd_ids, replica_1, FOLLOWERS[0]), pair(for_even_ids, replica_2, FOLLOWERS[1])])
+            Ok([
+                pair(for_odd_ids, replica_1, FOLLOWERS[0], crashed.clone()),
+                pair(for_even_ids, replica_2, FOLLOWERS[1], crashed),
+            ])
         }
     }
 }
@@ -105,6 +130,8 @@ struct LinkEnd<P> {
     awaits: bool,
     /// Whether the link to `peer` is up on this shard.
     is_up: bool,
+    /// A replica for which this end also queues each frame.
+    crashed: Option<CrashedPeer>,
     sent: u64,
     received: u64,
 }
@@ -113,15 +140,29 @@ impl<P: Poller> LinkEnd<P> {
     fn new(shard: P::Unattached, peer: ReplicaId, load: Load) -> Result<Self> {
         let shard = P::attach(shard)?;
         let (handle, burst) = (shard.handle(), load.traffic.into());
-        Ok(Self { shard, handle, peer, burst, awaits: load.awaits, is_up: false, sent: 0, received: 0 })
+        Ok(Self {
+            shard,
+            handle,
+            peer,
+            burst,
+            awaits: load.awaits,
+            is_up: false,
+            crashed: None,
+            sent: 0,
+            received: 0,
+        })
     }
 
-    async fn lead(mut self) -> Result<()> {
+    async fn lead(mut self, crashed: Option<CrashedPeer>) -> Result<()> {
         let body = payload(self.burst.body_len);
         while !self.is_up {
             self.poll().await?;
         }
         self.exchange_burst(&body).await?;
+        while crashed.as_ref().is_some_and(|crashed| !crashed.is_down_for(&self.handle)) {
+            self.exchange_burst(&body).await?;
+        }
+        self.crashed = crashed;
         BUSY_THREADS.fetch_add(1, Ordering::Relaxed);
         loop {
             self.exchange_burst(&body).await?;
@@ -150,6 +191,9 @@ impl<P: Poller> LinkEnd<P> {
     async fn send_until(&mut self, total: u64, body: &Bytes) -> Result<()> {
         while self.sent < total {
             let header = header(self.handle.cluster(), self.sent, body.len());
+            if let Some(crashed) = &self.crashed {
+                crashed.queue(&self.handle, &header, body.clone())?;
+            }
             if self.awaits {
                 self.handle.queue_async(self.peer, &header, body.clone()).await?;
             } else {
@@ -180,7 +224,9 @@ impl<P: Poller> LinkEnd<P> {
                     self.received += 1;
                 }
                 Event::Up(up) => self.is_up |= up.peer.replica == self.peer,
-                Event::Down(down) => bail!("a link went down: {}", down.reason),
+                Event::Down(down) if down.peer.replica == self.peer => {
+                    bail!("a link went down: {}", down.reason)
+                }
                 _ => {}
             }
         }

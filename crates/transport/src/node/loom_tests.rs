@@ -11,7 +11,7 @@ use bytes::Bytes;
 use loom::sync::Notify;
 use loom::thread;
 use replink_frame::{Command, GenericHeader, ReplicaId};
-use replink_handshake::{App, Local, cluster_id, disabled};
+use replink_handshake::{App, Local, Session, cluster_id, disabled};
 
 use super::hand_off::collector::{Collector, ExportedLink, PendingLink};
 use super::lane::Pause;
@@ -24,7 +24,9 @@ use super::tests::config;
 use super::{Handle, NodeOptions};
 use crate::os::driver::Socket;
 use crate::proto::codec::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
+use crate::proto::exchange::tests::session_on;
 use crate::proto::mesh::LinkId;
+use crate::proto::peer_lane::PeerLane;
 
 /// A socket that counts the bytes written to it.
 #[derive(Default)]
@@ -60,16 +62,26 @@ fn local() -> Local {
     Local::new(App::default(), cluster_id("orders"), ReplicaId(0))
 }
 
-/// Creates a link owned by shard 0.
-fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
-    link_with_id(mailboxes, LinkId(1))
+/// The peer of every link, which is that of [`session_on`].
+const PEER: ReplicaId = ReplicaId(2);
+
+/// Returns a session without a key. Its link is on lane 0, and is the fallback for all other lanes.
+fn single_lane_session() -> Session {
+    disabled::initiate((), &local(), PEER).unwrap().0.into_parts().1
 }
 
-fn link_with_id(mailboxes: &SharedMailboxes, id: LinkId) -> Box<OwnedLink<CountingSocket>> {
+/// Creates a link owned by shard 0.
+fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
+    link_with(mailboxes, LinkId(1), single_lane_session)
+}
+
+fn link_with(
+    mailboxes: &SharedMailboxes,
+    id: LinkId,
+    session: fn() -> Session,
+) -> Box<OwnedLink<CountingSocket>> {
     // Creating a session needs more stack than loom's threads have.
-    let session =
-        std::thread::spawn(|| disabled::initiate((), &local(), ReplicaId(1)).unwrap().0.into_parts().1);
-    let (receiving, sending) = session.join().unwrap().split();
+    let (receiving, sending) = std::thread::spawn(session).join().unwrap().split();
     let limits = OutboundLimits { frame_size: 1024, queue_frames: 8, queue_bytes: 8192 };
     let open = OpenLink {
         socket: CountingSocket::default(),
@@ -403,13 +415,14 @@ fn a_refused_send_is_woken_by_the_write_that_makes_room() {
     }
 }
 
-/// Runs `model` with a node whose only route leads to the given link. Creating the node needs more stack than
-/// loom's first thread has.
+/// Runs `model` with a node of two lanes, whose only route leads to the given link. That link is a fallback.
+/// Creating the node needs more stack than loom's first thread has.
 fn check_routes(model: fn(Handle<CountingSocket>, Arc<SharedLink<CountingSocket>>)) {
     const STACK_SIZE: usize = 1 << 20;
     check(4, move || {
         let run = move || {
-            let settings = Settings::new(config("auto"), &NodeOptions::new(ReplicaId(0)), 7).unwrap();
+            let mut settings = Settings::new(config("auto"), &NodeOptions::new(ReplicaId(0)), 7).unwrap();
+            settings.mesh.lanes = 2;
             let (mailboxes, now) = (mailboxes(1), Instant::now());
             let routed = link(&mailboxes).shared;
             let node = Arc::new(Shared::new(settings, &[], None, mailboxes, now, Arc::new(move || now)));
@@ -424,7 +437,7 @@ fn check_routes(model: fn(Handle<CountingSocket>, Arc<SharedLink<CountingSocket>
 fn spawn_sender(node: &Handle<CountingSocket>) -> thread::JoinHandle<bool> {
     let node = node.clone();
     let header = GenericHeader::new(local().cluster, Command::PREPARE, 0);
-    thread::spawn(move || node.queue(ReplicaId(1), &header, "").is_ok())
+    thread::spawn(move || node.queue(PEER, &header, "").is_ok())
 }
 
 fn queued_frames(link: &SharedLink<CountingSocket>) -> usize {
@@ -446,13 +459,64 @@ fn no_frame_is_appended_to_a_link_after_its_route_is_removed() {
 #[test]
 fn no_frame_is_appended_to_a_link_after_its_route_is_replaced() {
     check_routes(|node, old| {
-        let new = link_with_id(&node.shared.mailboxes, LinkId(2)).shared;
+        let new = link_with(&node.shared.mailboxes, LinkId(2), single_lane_session).shared;
         let sender = spawn_sender(&node);
         node.shared.routes.insert(&new);
         let at_replacement = queued_frames(&old);
         assert!(sender.join().unwrap(), "the lane had a link at every moment");
         assert_eq!(queued_frames(&old), at_replacement, "a frame was appended after the replacement");
         assert_eq!(at_replacement + queued_frames(&new), 1);
+    });
+}
+
+#[test]
+fn a_frame_finds_its_lane_or_the_fallback_while_the_lane_replaces_the_fallback() {
+    check_routes(|node, fallback| {
+        let Shared { routes, mailboxes, .. } = &*node.shared;
+        let lane_0 = link_with(mailboxes, LinkId(2), || session_on(0)).shared;
+        let lane_1 = link_with(mailboxes, LinkId(3), || session_on(1)).shared;
+        let sender = spawn_sender(&Handle::new(Arc::clone(&node.shared), 1));
+        routes.insert(&lane_1);
+        routes.insert(&lane_0);
+        assert!(sender.join().unwrap(), "one of the two routes had a link at every moment");
+        assert_eq!(queued_frames(&lane_0), 0, "that link is no fallback");
+        assert_eq!(queued_frames(&fallback) + queued_frames(&lane_1), 1);
+    });
+}
+
+#[test]
+fn a_frame_finds_its_lane_or_the_fallback_while_the_fallback_replaces_the_lane() {
+    check_routes(|node, fallback| {
+        let Shared { routes, mailboxes, .. } = &*node.shared;
+        let lane_1 = link_with(mailboxes, LinkId(2), || session_on(1)).shared;
+        routes.remove(&fallback);
+        routes.insert(&lane_1);
+        let sender = spawn_sender(&Handle::new(Arc::clone(&node.shared), 1));
+        routes.insert(&fallback);
+        routes.remove(&lane_1);
+        let at_removal = queued_frames(&lane_1);
+        assert!(sender.join().unwrap(), "one of the two routes had a link at every moment");
+        assert_eq!(queued_frames(&lane_1), at_removal, "a frame was appended after the removal");
+        assert_eq!(at_removal + queued_frames(&fallback), 1);
+    });
+}
+
+/// A peer without a link is refused before any route is locked, so this needs the flags in the right order.
+#[test]
+fn a_link_that_is_listed_takes_frames_for_its_lane_and_as_a_fallback() {
+    check_routes(|node, link| {
+        node.shared.routes.remove(&link);
+        let control = Arc::clone(&node.shared);
+        let inserter = thread::spawn(move || control.routes.insert(&link));
+        let target = PeerLane { peer: PEER, lane: 0 };
+        let routes = &node.shared.routes;
+        let is_routed = [
+            !routes.all().is_empty(),
+            routes.find(target).is_some(),
+            routes.read_with_fallback(PeerLane { lane: 1, ..target }).link().is_some(),
+        ];
+        assert!(is_routed.is_sorted(), "{is_routed:?}");
+        inserter.join().unwrap();
     });
 }
 

@@ -166,8 +166,13 @@ fn answer(acceptor: &Endpoint, availability: Availability, hello: &[u8], now: In
 /// Returns the dialer's session of an established link.
 #[cfg(any(all(feature = "node", not(loom)), all(feature = "hand-off", target_os = "linux")))]
 pub(crate) fn session() -> replink_handshake::Session {
+    session_on(0)
+}
+
+/// Like [`session`], on any lane.
+pub(crate) fn session_on(lane: u16) -> replink_handshake::Session {
     let now = Instant::now();
-    let mut dialing = dial(&endpoint(DIALER), 1, now);
+    let mut dialing = Dialing::new(&endpoint(DIALER), target().lane(lane), addresses(1), now + TIMEOUT, now);
     complete_handshake(&mut dialing, &endpoint(ACCEPTOR), now);
     dialing.finish().unwrap().into_parts().1
 }

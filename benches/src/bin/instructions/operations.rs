@@ -4,6 +4,7 @@ mod cluster;
 mod codecs;
 mod compio;
 mod handshake;
+mod node;
 
 use std::hint::black_box;
 
@@ -65,6 +66,7 @@ pub(crate) const END_TO_END: &[EndToEnd] = &[
     EndToEnd { name: "compio_round_trip", run: compio::round_trip, times: 512 },
     EndToEnd { name: "compio_stream_headers", run: compio::stream_headers, times: 8192 },
     EndToEnd { name: "compio_stream_4KiB", run: compio::stream_4_kib, times: 1024 },
+    EndToEnd { name: "node_queue", run: node::queue, times: 16_384 },
 ];
 
 /// Of an end-to-end operation, callgrind counts only what runs inside this function.

@@ -95,7 +95,7 @@ pub struct ReplinkEvent {
     pub explanation: *const c_char,
     /// The peer's socket address.
     pub address: *const c_char,
-    /// The number of queued frames that were not written.
+    /// The number of queued frames that were not written. After a peer's fault, some may still arrive.
     pub undelivered: u64,
 }
 

@@ -20,6 +20,7 @@ use replink_transport::mesh::{DownReason, LEAVE_MAX};
 use super::attacker::{Attacker, Capabilities};
 use super::defects::Defect;
 use super::duplicates::REPORTED_WITHIN;
+use super::endings::Endings;
 use super::faults::{self, FAULT_LATENESS, Recovery};
 use super::hand_off::{Export, TRANSFER_MAX, Take};
 use super::hooks::StateExt;
@@ -472,6 +473,7 @@ impl Cluster {
             }
         }
         self.ledger.gaps.check_senders()?;
+        self.ledger.endings.values().try_for_each(Endings::check_downs)?;
         self.ledger.lossless = true;
         let now = self.now();
         for host in (0..REPLICAS).map(HostId) {
@@ -582,7 +584,7 @@ impl Cluster {
     fn inject_fault(&mut self) -> Result<(), Broken> {
         let host = HostId(u8::try_from(self.random.below(REPLICAS.into())).unwrap());
         let until = self.now() + self.random.between(50, 4_000) as u64 * MILLISECOND;
-        match self.random.below(30) {
+        match self.random.below(32) {
             0 | 1 => self.spike(until),
             2..=4 => self.partition(host, until),
             5 | 6 => faults::cut(&self.network, &mut self.random),
@@ -609,6 +611,7 @@ impl Cluster {
                     self.recoveries.push((until, Recovery::Duplicate));
                 }
             }
+            29 | 30 => self.end_link(host),
             _ => {
                 self.move_link(host);
                 self.keep_busy(host);
@@ -695,6 +698,20 @@ impl Cluster {
             let to = self.random.below(process.shards.len() + 1);
             process.handle.move_link(link, to);
             self.record_fault("link is asked to move");
+        }
+    }
+
+    /// Ends a link of which the embedder has not seen the end. The node may have closed or renewed it.
+    fn end_link(&mut self, host: HostId) {
+        let Some(process) = &self.replicas[usize::from(host.0)].process else { return };
+        let links = self.ledger.live(process.id);
+        if !links.is_empty() {
+            let (peer, _, link, _) = links[self.random.below(links.len())];
+            self.note(format_args!("process {} ends {link}", process.id.0));
+            process.handle.end_link(link);
+            self.ledger.endings.entry(process.id).or_default().handle_call(link);
+            self.ledger.causes.found_fault.insert((process.replica, peer));
+            self.record_fault("the server ends a link");
         }
     }
 

@@ -7,6 +7,7 @@ use replink_sim::internals::network::{EndId, ProcessId};
 use replink_transport::mesh::{DownReason, LinkId};
 
 use super::duplicates::Duplicates;
+use super::endings::Endings;
 use super::gaps::Gaps;
 use super::link_key::Key;
 use super::plan::RENEWAL_AGE_MIN;
@@ -52,6 +53,8 @@ pub(super) struct Ledger {
     /// The reports that senders have received.
     pub(super) senders: Senders,
     pub(super) gaps: Gaps,
+    /// The links that each embedder has ended.
+    pub(super) endings: BTreeMap<ProcessId, Endings>,
     /// The replicas that have or had a duplicate process.
     pub(super) duplicates: Duplicates,
     /// The tampering applied so far.
@@ -171,6 +174,7 @@ impl Ledger {
         for (_, other) in self.links.range_mut((key.0, LinkId(0))..=(key.0, LinkId(u64::MAX))) {
             other.overtaken |= (other.peer, other.lane) == (peer, lane) && other.before < before; // C-3
         }
+        self.endings.entry(key.0).or_default().check_frame(key.1)?;
         self.changed.check_frame(sender, frame.number)?;
         let missing = |end| self.in_flight.get(&end).map_or(0, |queue| queue.frames.len());
         self.gaps.delivered((key.0, peer, lane), sender, missing)?;
@@ -217,6 +221,7 @@ impl Ledger {
         if *reason != DownReason::HandedOver {
             self.senders.ended(key, sender.peer(), self.taken_over.contains(&sender.connection));
         }
+        self.endings.entry(key.0).or_default().handle_down(key.1);
         self.changed.check_down(sender, reason)?;
         // With several shards, the newer link's events may be seen first.
         let is_newer = |(&other_key, other): (&Key, &LinkRecord)| {
@@ -268,6 +273,7 @@ impl Ledger {
         if self.unauthenticated.contains(&key) {
             return Err(broken!(Identity, "{key:?} is unauthenticated, and {by} inherits its requests"));
         }
+        self.endings.entry(key.0).or_default().handle_renewed(key.1, by);
         self.successors.insert((key.0, by));
         self.check_succession((key.0, by))?;
         let record = self.on(key, shard, "a renewal")?;
@@ -293,6 +299,7 @@ impl Ledger {
     /// Forgets the links of a process that has exited.
     pub(super) fn forget(&mut self, process: ProcessId) {
         self.gaps.forget(process);
+        self.endings.remove(&process);
         self.links.retain(|&(owner, _), _| owner != process);
         self.retired.retain(|&(owner, _, _), _| owner != process);
         self.displaced.retain(|&(owner, _, _), _| owner != process);

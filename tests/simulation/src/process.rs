@@ -621,6 +621,7 @@ fn name_of(reason: &DownReason) -> &'static str {
         DownReason::Lost(Loss::TimedOut) => "down: timed out",
         DownReason::Lost(Loss::Silent(_)) => "down: silent",
         DownReason::Lost(Loss::Unserved) => "down: not served",
+        DownReason::Lost(Loss::EndedByServer) => "down: ended by the server",
         DownReason::Lost(_) => "down: violation",
         DownReason::Superseded => "down: superseded",
         DownReason::Rejected(_) => "down: rejected",

@@ -21,6 +21,8 @@ pub(super) struct Causes {
     pub(super) key_dropped: BTreeSet<ReplicaId>,
     /// Replicas that have removed a peer from their roster.
     pub(super) off_roster: BTreeSet<ReplicaId>,
+    /// Replicas that have called `end_link`, each with the peer of that link.
+    pub(super) found_fault: BTreeSet<(ReplicaId, ReplicaId)>,
 }
 
 /// The least time that a peer host must be unresponsive before a link times out. It includes the delay before
@@ -52,7 +54,12 @@ impl Causes {
             DownReason::Lost(Loss::Silent(silence)) => {
                 facts.silent_for + NOTICE_DELAY_MAX >= u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX)
             }
-            DownReason::Left(GoodbyeReason::PROTOCOL_VIOLATION) => facts.changed,
+            DownReason::Lost(Loss::EndedByServer) => {
+                self.found_fault.iter().any(|&(judge, _)| judge == this.1)
+            }
+            DownReason::Left(GoodbyeReason::PROTOCOL_VIOLATION) => {
+                facts.changed || peer.is_some_and(|(_, judge)| self.found_fault.contains(&(judge, this.1)))
+            }
             DownReason::Left(goodbye) => self.has(*goodbye, peer),
             DownReason::Ended(goodbye) => self.has(*goodbye, Some(this)),
             DownReason::HandedOver => self.handed_over.contains(&this.0),

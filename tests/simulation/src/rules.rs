@@ -120,6 +120,8 @@ pub enum Rule {
     /// While the callers of `queue` take less than a quarter of a link, it writes at most four full queues
     /// until a `Drained` comes. A waiting send takes at most that for each task that waits on its lane.
     Room = 53,
+    /// After `end_link`, the link delivers no frame, and it or its replacement goes down.
+    Endings = 54,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -139,7 +141,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 54] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -193,6 +195,7 @@ impl Rule {
         Self::IsConnected,
         Self::CatchUp,
         Self::Room,
+        Self::Endings,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

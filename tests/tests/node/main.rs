@@ -6,6 +6,7 @@ mod busy_embedder;
 mod cluster;
 mod diagnostics;
 mod dialer;
+mod ending;
 mod event_loop;
 mod fd_exhaustion;
 mod flow_control;

@@ -4,8 +4,9 @@
 //!
 //! It runs on the threads of [`pace`](crate::pace), with the default timeouts.
 //!
-//! The seed mixes that with paces, rotations, `link_max_age`, moves, resets and hand-offs. Every frame must
-//! arrive and be acknowledged in the end, and `is_connected` must keep its promise.
+//! The seed mixes that with paces, rotations, `link_max_age`, moves, resets, hand-offs, and frames for which
+//! a server ends the link. Every frame must arrive and be acknowledged in the end, and `is_connected` must
+//! keep its promise.
 
 mod connection;
 #[cfg(test)]

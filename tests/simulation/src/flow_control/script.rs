@@ -7,7 +7,7 @@ use replink_sim::internals::network::{MILLISECOND, Network, SECOND};
 use replink_tests::waiting_call::Call;
 use replink_transport::ReplicaId;
 
-use super::server::{Lane, Server};
+use super::server::{Lane, Refusal, Server};
 use crate::defects::Defect;
 use crate::faults::{cut, record};
 use crate::pace::embedder::{Embedder, Pace};
@@ -30,10 +30,19 @@ enum Fault {
     /// All connections are reset, and no new one can be made for a while.
     Outage,
     HandOff,
+    /// A server ends a lane's newest link now, or that of the next frame.
+    Ending,
 }
 
-const FAULTS: [Fault; 6] =
-    [Fault::Move, Fault::CancelledSend, Fault::Rotation, Fault::Reset, Fault::Outage, Fault::HandOff];
+const FAULTS: [Fault; 7] = [
+    Fault::Move,
+    Fault::CancelledSend,
+    Fault::Rotation,
+    Fault::Reset,
+    Fault::Outage,
+    Fault::HandOff,
+    Fault::Ending,
+];
 
 pub(crate) struct Script {
     pair: PacedPair<Server>,
@@ -76,6 +85,7 @@ impl Script {
         self.has_rotated = false;
         for id in ENDS {
             self.pair.server(id).downs.clear();
+            self.pair.server(id).refusal = None;
             self.choose_pace(id);
             self.pair.server(id).stream_call = self.random.pick(&Call::ALL);
             self.pair.server(id).answer_call = self.random.pick(&Call::ALL);
@@ -90,13 +100,14 @@ impl Script {
                 self.inject(fault)?;
             }
             self.pair.wait(self.random.pick(&[10 * MILLISECOND, SECOND, 6 * SECOND]))?;
+            ENDS.into_iter().for_each(|id| self.pair.server(id).end_refused_links());
         }
         self.heal()?;
 
         let may_end_a_link = |fault| match fault {
             Fault::Move | Fault::CancelledSend => false,
             Fault::Rotation => self.has_max_age,
-            Fault::Reset | Fault::Outage | Fault::HandOff => true,
+            Fault::Reset | Fault::Outage | Fault::HandOff | Fault::Ending => true,
         };
         let down = ENDS.into_iter().find_map(|id| self.pair.server(id).downs.first().copied());
         match down {
@@ -157,10 +168,26 @@ impl Script {
             Fault::HandOff => {
                 record(&network, "hand-off begins");
                 self.pair.server(id).pace = Pace::PROMPT; // A shard stops only after its events are taken.
+                self.end_links_at_once(id); // A late call could not reach the successor's links.
                 self.pair.hand_off(id, &mut self.random)?;
+            }
+            Fault::Ending => {
+                let mut server = self.pair.server(id);
+                server.refusal = self.random.pick(&[None, Some(Refusal::AtOnce), Some(Refusal::Late)]);
+                let lane = u16::try_from(self.random.below(self.lanes.into())).unwrap();
+                if let (None, Some(link)) = (server.refusal, server.handle().link(server.peer(), lane)) {
+                    server.end_link(link);
+                }
             }
         }
         Ok(())
+    }
+
+    /// Makes a server end the links of the frames that it has refused, and refuse no frame late.
+    fn end_links_at_once(&self, id: ReplicaId) {
+        let mut server = self.pair.server(id);
+        server.end_refused_links();
+        server.refusal = server.refusal.and(Some(Refusal::AtOnce));
     }
 
     /// No lane may count as connected, although its `Down` may wait behind paused frames.
@@ -188,6 +215,7 @@ impl Script {
     fn heal(&mut self) -> Result<(), Broken> {
         self.pair.network.lock().note(format_args!("the healing begins"));
         for id in ENDS {
+            self.end_links_at_once(id);
             let mut server = self.pair.server(id);
             server.pace = Pace::PROMPT;
             (0..self.lanes).for_each(|lane| server.set_paused(lane, false));

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_requests::ErrorKind;
 use replink_requests::internals::{
-    CallOptions, Class, Delivery, Layer, Mode, Options, Phase, Stage, Token, Waiter,
+    CallOptions, Class, Delivery, Layer, Mode, Options, PeerLink, Phase, Stage, Token, Waiter,
 };
 use replink_simulation::{Pair, Testbed};
-use replink_transport::mesh::{DownReason, Loss};
+use replink_transport::mesh::{DownReason, LinkId, Loss};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -597,6 +597,48 @@ fn lane_that_fails_before_its_first_status_reports_the_gap() {
         pair.run(SECOND, |_| false);
         assert_eq!(inbox_text(pair.layer(0)), "+-+next");
     }
+}
+
+/// M-62: the peer has had its `PeerDown` before it sent the message, and the end of the bulk lane tells it
+/// nothing, because the message is confirmed.
+#[test]
+fn bulk_that_is_discarded_while_the_main_lane_is_down_is_reported_to_its_sender() {
+    let mut pair = Pair::new(2, RACK, Options::default());
+    pair.run(SECOND, |_| false);
+    pair.reconnect_unseen_by(1, 0);
+    assert_eq!([0, 1].map(|replica| inbox_text(pair.layer(replica))), ["+-+", "+-"]);
+
+    // Taking the first message frees so much credit that a status confirms both.
+    for len in [4 * MIB, 1] {
+        pair.layer(0).try_send(ReplicaId(1), Class::Bulk, vec![7; len].into()).unwrap();
+    }
+    pair.run(SECOND, |_| false);
+    assert!(matches!(pair.layer(1).take_delivery(), Some(Delivery::Message(..))));
+    pair.run(SECOND, |_| false);
+
+    assert_eq!(pair.layer(1).disconnect(ReplicaId(0)).len(), 1, "only the bulk lane has a link");
+    pair.reconnect(1);
+    pair.finish_reconnect(1);
+    pair.run(SECOND, |_| false);
+    assert_eq!([0, 1].map(|replica| inbox_text(pair.layer(replica))), ["-+", "+"]);
+}
+
+/// M-61: the node may have decided on the renewal before the call.
+#[test]
+fn a_disconnected_session_ignores_the_link_that_renews_it_and_asks_for_its_end() {
+    let mut pair = Pair::new(1, RACK, Options::default());
+    pair.run(SECOND, |_| false);
+    let [old] = pair.layer(1).disconnect(ReplicaId(0))[..] else { panic!("the peer has one link") };
+    pair.renew(0);
+    pair.layer(0).try_send(ReplicaId(1), Class::Ordered, "stale".into()).unwrap();
+    pair.run(SECOND, |_| false);
+    let replacement = PeerLink { peer: ReplicaId(0), lane: 0, link: LinkId(old.0 + 1) };
+    assert!(pair.layer(1).is_disconnected(replacement));
+
+    pair.reconnect(0);
+    pair.layer(0).try_send(ReplicaId(1), Class::Ordered, "new".into()).unwrap();
+    pair.run(SECOND, |_| false);
+    assert_eq!([0, 1].map(|replica| inbox_text(pair.layer(replica))), ["+-+", "+-+new"]);
 }
 
 /// Up to version 0.1.2, a peer ignores the flag *pausing*, so the predecessor must stop reading to finish.

@@ -46,6 +46,8 @@ struct End {
     /// When the last of those has left the other end.
     busy_until: Instant,
     stalled_until: Instant,
+    /// A lane whose link is up only at the other end, and the frames that wait on it.
+    unseen: Option<(u16, Vec<(GenericHeader, Bytes)>)>,
     bulk_reserved_until: Instant,
     is_stopping: bool,
     /// The links that the layer lets a hand-off pass on.
@@ -83,6 +85,7 @@ impl Pair {
             arriving: VecDeque::new(),
             busy_until: now,
             stalled_until: now,
+            unseen: None,
             bulk_reserved_until: now,
             is_stopping: false,
             exported: Vec::new(),
@@ -111,10 +114,8 @@ impl Pair {
     }
 
     fn bring_up(&mut self, replica: u8) {
-        let now = self.now();
-        for (lane, &link) in (0..).zip(&self.lanes) {
-            self.layers[usize::from(replica)]
-                .handle_up(PeerLink { peer: ReplicaId(1 - replica), lane, link }, now);
+        for lane in (0..).take(self.lanes.len()) {
+            self.report_up(replica, lane);
         }
     }
 
@@ -164,14 +165,36 @@ impl Pair {
 
     /// Resets the link of `lane`, which loses the frames in flight, and brings another up.
     pub fn reconnect(&mut self, lane: u16) {
-        let link = self.path.add_link(lane);
-        let now = self.now();
-        for replica in [0, 1] {
-            self.end_link(replica, lane, DownReason::Lost(Loss::Reset));
-            self.path.lock().ends[usize::from(replica)].arriving.retain(|&(_, on, ..)| on != lane);
-            self.layer(replica).handle_up(PeerLink { peer: ReplicaId(1 - replica), lane, link }, now);
+        self.reconnect_unseen_by(0, lane);
+        self.finish_reconnect(0);
+    }
+
+    /// Like [`Pair::reconnect`], but `replica` gets the new link only in [`Pair::finish_reconnect`]. An
+    /// acceptor that waits for the last message of a handshake is in that state.
+    pub fn reconnect_unseen_by(&mut self, replica: u8, lane: u16) {
+        for end in [0, 1] {
+            self.end_link(end, lane, DownReason::Lost(Loss::Reset));
+            self.path.lock().ends[usize::from(end)].arriving.retain(|&(_, on, ..)| on != lane);
         }
-        self.lanes[usize::from(lane)] = link;
+        self.lanes[usize::from(lane)] = self.path.add_link(lane);
+        let earlier = self.path.lock().ends[usize::from(replica)].unseen.replace((lane, Vec::new()));
+        assert!(earlier.is_none(), "only one link can be unseen");
+        self.report_up(1 - replica, lane);
+    }
+
+    /// Gives `replica` the link that it has not seen, and then that link's frames.
+    pub fn finish_reconnect(&mut self, replica: u8) {
+        let mut path = self.path.lock();
+        let (now, end) = (path.now, &mut path.ends[usize::from(replica)]);
+        let (lane, frames) = end.unseen.take().expect("a link is unseen");
+        end.arriving.extend(frames.into_iter().map(|(header, body)| (now, lane, header, body)));
+        drop(path);
+        self.report_up(replica, lane);
+    }
+
+    fn report_up(&mut self, replica: u8, lane: u16) {
+        let (link, now) = (self.lanes[usize::from(lane)], self.now());
+        self.layer(replica).handle_up(PeerLink { peer: ReplicaId(1 - replica), lane, link }, now);
     }
 
     /// Clears the flag *pausing* in every status from now on, as if its recipient did not know that flag.
@@ -373,6 +396,10 @@ impl LinkQueue for Link {
     fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         let Path { now, delay, byte_time, ends, .. } = &mut *self.node.path.lock();
         let peer = &mut ends[usize::from(1 - self.node.replica)];
+        if let Some((_, frames)) = peer.unseen.as_mut().filter(|(lane, _)| *lane == self.lane) {
+            frames.push((*header, std::mem::take(body)));
+            return Ok(());
+        }
         peer.busy_until =
             peer.busy_until.max(*now) + *byte_time * u32::try_from(HEADER_SIZE + body.len()).unwrap();
         peer.arriving.push_back((peer.busy_until + *delay, self.lane, *header, std::mem::take(body)));

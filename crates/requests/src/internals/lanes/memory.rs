@@ -4,6 +4,7 @@
 use crate::internals::session::{Prior, Session};
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Memory {
     /// What the next session may assume until the peer's first status arrives.
     pub(super) prior: Prior,
@@ -16,6 +17,12 @@ pub(crate) struct Memory {
     /// carry only bulk. If the next status shows that it carries ordered items, the `PeerDown` is due
     /// then (M-38).
     pub(crate) has_unreported_end: bool,
+    /// Whether a bulk item of this lane has gone to the inbox since the application last disconnected the
+    /// peer.
+    pub(super) has_received_bulk: bool,
+    /// Whether the next session must announce a loss, because the application may have discarded bulk of
+    /// another lane (M-62). Only the main lane has this set.
+    pub(crate) has_discarded_bulk: bool,
 }
 
 impl Memory {
@@ -25,6 +32,8 @@ impl Memory {
             must_announce_loss: false,
             was_peers_main: false,
             has_unreported_end: false,
+            has_received_bulk: false,
+            has_discarded_bulk: false,
         }
     }
 

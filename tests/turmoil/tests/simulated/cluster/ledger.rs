@@ -95,11 +95,14 @@ struct Path {
     last_arrivals: BTreeMap<Order, ItemId>,
     downs_at_sender: usize,
     downs_at_receiver: usize,
+    /// Set from the receiver's call of `disconnect` until its next `PeerUp`.
+    is_disconnected: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    has_cuts: bool,
+    /// Whether the run has cuts or calls of `disconnect`.
+    has_faults: bool,
     items: Vec<Item>,
     /// By sender and receiver.
     paths: BTreeMap<(ReplicaId, ReplicaId), Path>,
@@ -123,8 +126,8 @@ pub(super) fn payload(id: ItemId, part: usize, len: usize) -> Bytes {
 }
 
 impl Ledger {
-    pub(super) fn new(has_cuts: bool) -> Self {
-        Self { has_cuts, ..Self::default() }
+    pub(super) fn new(has_faults: bool) -> Self {
+        Self { has_faults, ..Self::default() }
     }
 
     /// Records an item that the caller is about to send, with no `await` in between.
@@ -182,7 +185,7 @@ impl Ledger {
     pub(super) fn check_cause(&mut self, id: ItemId, error: &PeerError) {
         let item = self.items[id];
         let has_cause = match error.kind() {
-            ErrorKind::PeerDown => self.has_cuts,
+            ErrorKind::PeerDown => self.has_faults,
             ErrorKind::QueueFull => matches!(item.method, Method::TrySend | Method::Broadcast),
             ErrorKind::Timeout => item.timeout.is_some(),
             ErrorKind::Dropped | ErrorKind::StreamClosed => item.is_abandoned,
@@ -216,6 +219,9 @@ impl Ledger {
         let is_first = delivery.downs_at_arrival.replace(path.downs_at_receiver).is_none();
         self.require(is_first, 21, id, "it has arrived twice");
 
+        let follows_disconnect = item.method.order().is_some() && self.path(from, to).is_disconnected;
+        self.require(!follows_disconnect, 54, id, "it has followed `disconnect` without a PeerUp");
+
         if let Some(order) = item.method.order()
             && let Some(last) = self.path(from, to).last_arrivals.insert(order, id)
         {
@@ -230,14 +236,25 @@ impl Ledger {
         id
     }
 
+    /// Records that `replica` has called `disconnect(peer)`.
+    pub(super) fn disconnected(&mut self, replica: ReplicaId, peer: ReplicaId) {
+        self.path(peer, replica).is_disconnected = true;
+        self.trace(("disconnect", replica.0, peer.0));
+    }
+
+    /// Records that `replica` has taken `PeerUp(peer)` from its `Incoming`.
+    pub(super) fn peer_up(&mut self, replica: ReplicaId, peer: ReplicaId) {
+        self.path(peer, replica).is_disconnected = false;
+    }
+
     /// Records that `replica` has taken `PeerDown(peer)` from its `Incoming`.
     pub(super) fn peer_down(&mut self, replica: ReplicaId, peer: ReplicaId) {
         self.path(replica, peer).downs_at_sender += 1;
         self.path(peer, replica).downs_at_receiver += 1;
-        if !self.has_cuts && !self.is_checked {
+        if !self.has_faults && !self.is_checked {
             self.violations
                 .entry(23)
-                .or_insert(format!("replica {replica} got PeerDown({peer}) without a cut"));
+                .or_insert(format!("replica {replica} got PeerDown({peer}) without a fault"));
         }
         self.trace(("down", replica.0, peer.0));
     }

@@ -1,11 +1,12 @@
-//! The receiving side of a replica in the seeded test. It stalls, answers late and abandons requests.
+//! The receiving side of a replica in the seeded test. It stalls, answers late, abandons requests, and
+//! refuses messages.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
-use replink_tokio::{Body, Incoming, PeerError, Received, ReplicaId, Responder};
+use replink_tokio::{Body, Cluster, Incoming, PeerError, Received, Responder};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -14,15 +15,23 @@ use super::ledger::{ItemId, Method, SharedLedger, payload};
 /// The longest time for which a receiver takes no item. Its peers' windows and queues fill meanwhile.
 pub(super) const STALL_MAX: Duration = Duration::from_millis(500);
 
-/// Takes items until the cluster has stopped.
+/// Takes items until the cluster has stopped. Refuses up to `refusals` messages, and disconnects their
+/// senders. Such a message counts as lost, so both ends must get a `PeerDown`.
 pub(super) async fn receive(
-    replica: ReplicaId,
+    cluster: Cluster,
     mut incoming: Incoming,
+    mut refusals: usize,
     ledger: SharedLedger,
     mut random: Xoshiro256PlusPlus,
 ) {
+    let replica = cluster.replica();
     while let Some(received) = incoming.recv().await {
         match received {
+            Received::Message(peer, _) if refusals > 0 && random.random_ratio(1, 20) => {
+                refusals -= 1;
+                cluster.disconnect(peer);
+                ledger.borrow_mut().disconnected(replica, peer);
+            }
             Received::Message(peer, bytes) => {
                 ledger.borrow_mut().arrived(peer, replica, &bytes);
             }
@@ -37,7 +46,7 @@ pub(super) async fn receive(
                 });
             }
             Received::PeerDown(peer) => ledger.borrow_mut().peer_down(replica, peer),
-            Received::PeerUp(_) => {}
+            Received::PeerUp(peer) => ledger.borrow_mut().peer_up(replica, peer),
             other => panic!("replica {replica} received {other:?}"),
         }
         if random.random_ratio(1, 60) {

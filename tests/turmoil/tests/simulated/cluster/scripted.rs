@@ -262,6 +262,43 @@ fn peer_is_not_taken_for_an_old_release_after_a_cut_during_a_renewal() {
     });
 }
 
+/// The hook sees each event before the cluster does, so the call names a link that the node has already
+/// replaced. Without a `Down` for the replacement, the peer would stay down for good.
+#[test]
+fn disconnect_in_a_renewal_gives_both_ends_one_reconnect() {
+    let moments: [fn(&Event<'_>) -> bool; 2] =
+        [|event| matches!(event, Event::Up(_)), |event| matches!(event, Event::Renewed { .. })];
+    for (judge, peer) in [(A, B), (B, A)] {
+        for is_moment in moments {
+            simulate(move |_| async move {
+                let armed = Arc::new(Mutex::new(None::<Cluster>));
+                let starting = Cell::new(A); // `pair` starts `A` first.
+                let disconnect_once = |options: ClusterOptions| {
+                    let armed = Arc::clone(&armed);
+                    let is_judge = starting.replace(B) == judge;
+                    options.on_event(move |event| {
+                        let cluster = armed.lock().unwrap().take_if(|_| is_judge && is_moment(event));
+                        if let Some(cluster) = cluster {
+                            cluster.disconnect(peer);
+                        }
+                    })
+                };
+                let config = relayed().link_max_age(SECOND).build().unwrap();
+                let mut ends = pair(config, disconnect_once).await;
+                *armed.lock().unwrap() = Some(ends[usize::from(judge.0)].0.clone());
+                for (_, incoming) in &mut ends {
+                    assert!(matches!(incoming.recv().await, Some(Received::PeerUp(_))));
+                    assert!(matches!(incoming.recv().await, Some(Received::PeerDown(_))));
+                    assert!(matches!(incoming.recv().await, Some(Received::PeerUp(_))));
+                }
+                ends[usize::from(peer.0)].0.send(judge, &blob(1)).await.unwrap();
+                let next = ends[usize::from(judge.0)].1.recv().await;
+                assert!(matches!(next, Some(Received::Message(..))), "{next:?}");
+            });
+        }
+    }
+}
+
 /// A thread would write the warning at a moment that no seed repeats.
 #[test]
 fn a_refusal_is_logged_on_the_only_thread_after_its_sender_has_returned() {

@@ -1,4 +1,5 @@
-//! Three real `Cluster`s, with many tasks that send in every way, under random cuts and renewals.
+//! Three real `Cluster`s, with many tasks that send in every way, under random cuts, disconnects and
+//! renewals.
 //!
 //! `REPLINK_SEEDS` sets the number of seeds, and `REPLINK_SEED` selects a single one. A seed always gives the
 //! same run.
@@ -8,17 +9,19 @@
 //! requests. A task may have used up its cooperative budget when it calls. It polls its futures in random
 //! order, leaves some unpolled for up to 600 ms, and drops others. Receivers stall, answer late and abandon
 //! requests. The seed also chooses one or two lanes, renewals, and cuts. The default of 8 seeds covers each
-//! combination of those three. A failure names the seed and one of the rules in
+//! combination of those three. In a run with cuts, and in half of the others, receivers also refuse messages
+//! and call `disconnect`. A failure names the seed and one of the rules in
 //! `tests/simulation/src/rules.rs`:
 //!
 //! - **Rule 21:** Items arrive at most once and unchanged. Messages and requests arrive in the order of their
 //!   first polls, even if the next poll is late.
 //! - **Rules 22, 23:** The sender of a lost message gets `PeerDown`, and the receiver gets one at the gap. A
-//!   run without cuts has none.
+//!   run without faults has none.
 //! - **Rules 24, 25:** A request gets its own reply, every error has a cause in the run, and an incomplete
 //!   stream ends with an error. No item arrives after an error whose `may_have_arrived` is false.
 //! - **Rule 27:** Every call and every request handler ends.
 //! - **Rules 26, 29:** At rest, all queues are empty. A shutdown then ends, with nothing undelivered.
+//! - **Rule 54:** After `disconnect`, no ordered or urgent item of that peer comes before a `PeerUp`.
 //!
 //! These runs have one thread, and no crashes, hand-offs or roster changes.
 
@@ -52,6 +55,9 @@ const TICK: Duration = Duration::from_millis(10);
 
 const CUTS: usize = 3;
 
+/// The most calls of `disconnect` that one replica makes.
+const REFUSALS_MAX: usize = 3;
+
 /// Turmoil does not retransmit, so a cut ends its links only by this timeout.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -66,6 +72,7 @@ struct Stage(Cell<u8>);
 #[derive(Default)]
 struct World {
     ledger: SharedLedger,
+    has_refusals: bool,
     linked: Stage,
     has_sent: Stage,
     /// Set once the cuts are over, and every call and handler has ended.
@@ -113,7 +120,9 @@ async fn run_replica(replica: ReplicaId, config: Config, seed: u64, world: Rc<Wo
     let options = ClusterOptions::new(replica).request_timeout(2 * RUN_MAX).receive_window(window);
     let (cluster, incoming) = start_cluster(config, options, seed).await?;
     let mut fork = || Xoshiro256PlusPlus::from_rng(&mut random);
-    let receiver = spawn_local(receive(replica, incoming, Rc::clone(&world.ledger), fork()));
+    let refusals = if world.has_refusals { REFUSALS_MAX } else { 0 };
+    let receiver =
+        spawn_local(receive(cluster.clone(), incoming, refusals, Rc::clone(&world.ledger), fork()));
     until(|| has_all_links(&cluster)).await;
     world.linked.enter();
     until(|| world.linked.is_complete()).await;
@@ -145,6 +154,7 @@ impl Run {
         let has_cuts = seed & 1 != 0;
         let has_two_lanes = seed & 2 != 0;
         let has_renewals = seed & 4 != 0;
+        let has_refusals = has_cuts || seed & 8 != 0;
         let mut config = config(REPLICAS)
             .lanes(if has_two_lanes { 2 } else { 1 })
             .heartbeat_interval(HEARTBEAT_TIMEOUT / 4)
@@ -163,8 +173,8 @@ impl Run {
             .max_message_latency(2 * TICK)
             .simulation_duration(2 * RUN_MAX)
             .build();
-        let ledger = Rc::new(RefCell::new(Ledger::new(has_cuts)));
-        let world = Rc::new(World { ledger, ..World::default() });
+        let ledger = Rc::new(RefCell::new(Ledger::new(has_cuts || has_refusals)));
+        let world = Rc::new(World { ledger, has_refusals, ..World::default() });
         for n in 0..REPLICAS {
             let config = config.clone();
             let world = Rc::clone(&world);

@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
-use replink_transport::config::{Config, NodeConfig};
+use replink_transport::config::{Config, ConfigErrors, NodeConfig};
 use replink_transport::frame::ReplicaId;
 
 use crate::arguments::OwnFile;
+use crate::configuration;
+use crate::output::Text;
 
 /// Validates the values of `--node`. The loader would find the same mistakes, but report them as errors in
 /// the file.
@@ -38,6 +40,19 @@ pub(crate) fn check_lists(own: &OwnFile, config: &Config, replica: ReplicaId) ->
     }
     Err(format!(
         "--node does not list replica {replica}; add {replica}=ADDR to it, or use another replica ID"
+    ))
+}
+
+/// Formats the `errors` of a file for a command that needs a roster. If the file has none, the loader asks
+/// for one in the file, so this adds the other remedy.
+pub(crate) fn describe_errors(errors: &ConfigErrors) -> Text {
+    let text = configuration::describe(errors);
+    if !errors.iter().any(|error| error.key == "cluster.nodes" && error.problem == "is missing") {
+        return text;
+    }
+    text.then(&Text::line(
+        "if the server supplies its own roster, pass that with --node ID=ADDR instead, because a list in the \
+         file would replace it",
     ))
 }
 

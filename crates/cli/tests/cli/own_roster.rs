@@ -1,4 +1,4 @@
-//! Tests the commands on a file whose `cluster.nodes` is in the server's own format.
+//! Tests the commands on a file whose `cluster.nodes` is in the server's own format, or absent.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,7 @@ use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use serde_json::Value;
 
+use crate::rotate::assert_code;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Finished, Running, finish, replink};
 
@@ -63,6 +64,32 @@ fn probe_and_keygen_take_the_roster_from_the_command_line() {
         let with = run(&file, &[command, &[&node_option(&cluster)]].concat());
         assert!(with.status.success(), "{}{}", with.stdout, with.stderr);
     }
+}
+
+#[test]
+fn the_commands_name_the_node_option_if_the_file_has_no_roster() {
+    let cluster = Cluster::new("", "");
+    let head = "[cluster]\nname = 'orders'\n[cluster.auth]\nshared_secret_file = 'cluster.key'\n";
+    let run_on = |auth: &str, arguments: &[&str]| {
+        cluster.write_secret("server.toml", format!("{head}{auth}").as_bytes());
+        finish(replink().args(arguments).arg("--config").arg(cluster.path("server.toml")))
+    };
+    let out = cluster.path("pairs");
+    let probe = ["probe", "--replica-id", "0", "--peer", "1"];
+    let keygen = ["keygen", "--pairwise", "--out", out.to_str().unwrap()];
+    for command in [&probe[..], &keygen] {
+        let refused = run_on("", command);
+        assert_code(&refused, 1, "--node ID=ADDR");
+        assert_code(&refused, 1, "would replace");
+        assert!(!run_on("lanes = ", command).stderr.contains("--node"), "another error names --node");
+    }
+
+    let checked = run_on("", &["check"]);
+    assert_code(&checked, 0, "supplies its own roster");
+    assert_code(&checked, 0, "--node ID=ADDR");
+    // Without a key, no server can join, but one can still have its own roster.
+    assert_code(&run_on("enabled = false", &["check"]), 1, "--node ID=ADDR");
+    assert_code(&run_on("enabled = false", &["check", &node_option(&cluster)]), 0, "valid");
 }
 
 #[test]

@@ -14,11 +14,11 @@ use crate::support::process::finish;
 /// The line of the shipped configuration that names the key.
 const KEY_LINE: &str = "shared_secret_file = \"/run/replink/keys/cluster.key\"";
 
-const APPLY: &str = "kubectl --namespace replink apply -f configuration.yaml";
+pub(super) const APPLY: &str = "kubectl --namespace replink apply -f configuration.yaml";
 
 /// Requires the script to exit with `code`, and to print `words`. Returns its output.
 #[track_caller]
-fn expect_exit(workstation: &mut Workstation, arguments: &str, code: u8, words: &str) -> String {
+pub(super) fn expect_exit(workstation: &mut Workstation, arguments: &str, code: u8, words: &str) -> String {
     let output = workstation.run(&format!("./rotate-key {arguments}; [ $? = {code} ]"));
     assert!(output.contains(words), "{output}");
     output
@@ -34,7 +34,7 @@ fn state(workstation: &Workstation) -> (Vec<String>, [String; 3]) {
 
 /// Requires the script to print `words`, and to change nothing.
 #[track_caller]
-fn expect_refusal(workstation: &mut Workstation, words: &str) -> String {
+pub(super) fn expect_refusal(workstation: &mut Workstation, words: &str) -> String {
     let before = state(workstation);
     let output = expect_exit(workstation, "", 1, words);
     assert_eq!(state(workstation), before);
@@ -44,7 +44,7 @@ fn expect_refusal(workstation: &mut Workstation, words: &str) -> String {
 /// Asserts that a rotation has left one new key and no record, and that the old key opens no link. Returns
 /// the new key's name.
 #[track_caller]
-fn assert_rotated(operator: &mut Operator, workstation: &Workstation) -> String {
+pub(super) fn assert_rotated(operator: &mut Operator, workstation: &Workstation) -> String {
     let [name] = &workstation.secret()[..] else { panic!("the Secret has {:?}", workstation.secret()) };
     assert_ne!(name, "cluster.key");
     assert_eq!(workstation.read("api/record"), "");
@@ -55,7 +55,7 @@ fn assert_rotated(operator: &mut Operator, workstation: &Workstation) -> String 
 }
 
 /// Runs the script until the pods have both keys, and it is about to drop the old one.
-fn stop_before_the_drop(workstation: &mut Workstation) {
+pub(super) fn stop_before_the_drop(workstation: &mut Workstation) {
     workstation.write("api/before-create", "! grep -q accept_secret_files api/configmap");
     expect_exit(workstation, "", 4, "from step 4");
     workstation.run("rm api/before-create");
@@ -84,6 +84,10 @@ fn the_script_resumes_after_an_interruption_at_each_change_of_the_offer() {
     with_pods(|operator, workstation| {
         let manifest = workstation.read("configuration.yaml");
         let old_key = workstation.read("api/secret/cluster.key");
+        // The stand-in rewrites a pod's paths at its first reload. That must not count as the script's
+        // change.
+        workstation
+            .run("kubectl --namespace replink exec replink-2 -- /replink reload --metrics 127.0.0.1:9400");
         assert!(!interrupt(workstation).contains("Resuming"));
         assert_eq!(workstation.read("api/record"), format!("cluster.key {}\n", workstation.secret()[0]));
         assert_eq!(workstation.read("configuration.yaml"), manifest);
@@ -198,8 +202,8 @@ fn the_script_rotates_twice_and_keeps_the_style_of_the_file() {
         workstation.run("ln -s real-configuration.yaml configuration.yaml");
         operator.run("replica 1", "touch lags");
         workstation.write("api/before-annotate", "echo 'pods is forbidden' >&2; exit 1");
-        // The first read of the ConfigMap after a reload fails, which must only delay the run.
-        let outage = "! grep -q reload api/calls || [ -e api/failed ] || ! touch api/failed";
+        // The first read of the ConfigMap after a reload of the offer fails, which must only delay the run.
+        let outage = "! grep -q 'replink-0 .* reload' api/calls || [ -e api/failed ] || ! touch api/failed";
         workstation.write("api/before-get", outage);
         for _ in 0..2 {
             let before = key_ids(operator, 3);

@@ -48,7 +48,8 @@ impl Workstation {
             .unwrap();
         workstation.edit("configuration.yaml", |text| text.replace("    listen = \"[::]:7400\"\n", ""));
         workstation.list_pods(operator, 3);
-        workstation.run("mkdir -p api/secret && echo 1 > api/version && touch api/record api/states");
+        workstation
+            .run("mkdir -p api/secret && echo 1 > api/version && touch api/record api/settings api/states");
         fs::copy(
             operator.path("replica 0", "cluster.key"),
             workstation.0.folder.join("api/secret/cluster.key"),

@@ -71,6 +71,19 @@ fn pods_rotate_without_a_restart_although_one_gets_its_files_late() {
 }
 
 #[test]
+fn the_steps_leave_no_copy_of_a_key_in_an_applied_secret_or_on_a_workstation_without_shred() {
+    with_pods(|operator, workstation| {
+        workstation.run("cp api/secret/cluster.key api/applied");
+        take_steps(workstation, &operator.page.steps(HEADING), |script| {
+            format!("shred() {{ return 127; }}\n{script}")
+        });
+        assert_eq!(workstation.secret(), ["new.key"]);
+        workstation.run("test ! -e new.key");
+        workstation.run("test ! -e api/applied");
+    });
+}
+
+#[test]
 fn the_steps_stop_if_the_new_key_is_a_copy_of_the_old() {
     with_pods(|operator, workstation| {
         let steps = operator.page.steps(HEADING);

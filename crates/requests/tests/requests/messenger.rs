@@ -290,6 +290,24 @@ fn replies_reach_their_requests_in_any_class_and_order() {
 }
 
 #[test]
+fn whole_reply_passes_a_large_one_that_waits_for_the_bulk_rate() {
+    with_descriptors(DESCRIPTORS, || {
+        let fixture = ClusterFixture::new(2, "");
+        let [[a], [b]] = [A, B].map(|id| start(&fixture, id, "bulk_rate = '1KiB/s'"));
+        a.expect_up(B);
+        b.expect_up(A);
+        a.request(B, Class::Ordered, "snapshot", LONG);
+        b.reply(b.next_request().1, vec![1; 4 << 20]).unwrap(); // At that rate, this takes an hour.
+        for class in [Class::Ordered, Class::Urgent] {
+            let read = a.request(B, class, "read", LONG);
+            let (_, request) = b.next_request();
+            b.run(|local| local.messenger.reply_whole(request, vec![2; 200_000].into())).unwrap();
+            assert!(a.next_reply(read).unwrap() == vec![2; 200_000]);
+        }
+    });
+}
+
+#[test]
 fn request_times_out_once_and_its_late_reply_is_discarded() {
     with_descriptors(DESCRIPTORS, || {
         let ([a], b) = pair(&ClusterFixture::new(2, ""));

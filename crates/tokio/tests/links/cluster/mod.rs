@@ -2,6 +2,7 @@
 
 mod batches;
 mod codecs;
+mod last_warning;
 mod losses;
 mod order;
 mod priorities;

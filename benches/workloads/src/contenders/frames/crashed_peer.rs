@@ -3,46 +3,50 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use replink_transport::frame::{GenericHeader, ReplicaId};
-use replink_transport::node::{Event, Handle};
+use replink_transport::node::Handle;
 
-use crate::contenders::replicas::{Replica, SENDER};
+use crate::contenders::replicas::Replica;
+
+/// How often the replica checks whether it should crash.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A node has less state for a peer that it has never reached, so a missing replica would not do.
 #[derive(Clone)]
 pub(super) struct CrashedPeer {
     id: ReplicaId,
     lanes: u16,
-    has_crashed: Arc<AtomicBool>,
+    must_crash: Arc<AtomicBool>,
 }
 
 impl CrashedPeer {
-    /// Runs `replica` on a thread of its own, until all of its `lanes` to the leader are up.
+    /// Runs `replica` on a thread of its own, until [`CrashedPeer::poll_crash`] ends it.
     pub(super) fn start(replica: Replica, lanes: u16) -> Result<Self> {
-        let peer = Self { id: replica.id(), lanes, has_crashed: Arc::default() };
-        let has_crashed = Arc::clone(&peer.has_crashed);
+        let peer = Self { id: replica.id(), lanes, must_crash: Arc::default() };
+        let must_crash = Arc::clone(&peer.must_crash);
         let mut shard = replica.into_node()?.into_shards(1)?.remove(0);
         thread::spawn(move || {
-            let mut links = 0;
-            while links < lanes {
-                let mut events = shard.poll(None).expect("the driver works");
-                while let Some(event) = events.next() {
-                    links += u16::from(matches!(event, Event::Up(up) if up.peer.replica == SENDER));
-                }
+            while !must_crash.load(Ordering::Acquire) {
+                let mut events = shard.poll(Some(POLL_INTERVAL)).expect("the driver works");
+                while events.next().is_some() {}
             }
-            drop(shard);
-            has_crashed.store(true, Ordering::Release);
         });
         Ok(peer)
     }
 
-    /// Returns whether the replica has crashed, and the `leader` has lost all links to it.
-    pub(super) fn is_down_for(&self, leader: &Handle) -> bool {
-        self.has_crashed.load(Ordering::Acquire)
-            && (0..self.lanes).all(|lane| leader.link(self.id, lane).is_none())
+    /// Crashes the replica once the `leader` has a link on each lane. Returns whether the leader has since
+    /// lost them all.
+    pub(super) fn poll_crash(&self, leader: &Handle) -> bool {
+        let is_crashing = self.must_crash.load(Ordering::Acquire);
+        let links = (0..self.lanes).filter(|&lane| leader.link(self.id, lane).is_some()).count();
+        if links == usize::from(self.lanes) {
+            self.must_crash.store(true, Ordering::Release);
+        }
+        is_crashing && links == 0
     }
 
     /// Queues a frame, which the `leader` must refuse.

@@ -159,7 +159,7 @@ impl<P: Poller> LinkEnd<P> {
             self.poll().await?;
         }
         self.exchange_burst(&body).await?;
-        while crashed.as_ref().is_some_and(|crashed| !crashed.is_down_for(&self.handle)) {
+        while crashed.as_ref().is_some_and(|crashed| !crashed.poll_crash(&self.handle)) {
             self.exchange_burst(&body).await?;
         }
         self.crashed = crashed;

@@ -100,7 +100,9 @@ impl Script {
                 self.inject(fault)?;
             }
             self.pair.wait(self.random.pick(&[10 * MILLISECOND, SECOND, 6 * SECOND]))?;
-            ENDS.into_iter().for_each(|id| self.pair.server(id).end_refused_links());
+            for id in ENDS {
+                self.pair.server(id).end_refused_links();
+            }
         }
         self.heal()?;
 

@@ -153,11 +153,12 @@ impl<S: Socket> PendingLink<S> {
         Self::new(collector)
     }
 
-    /// Gives the link to the collector, or closes it if the collector has stopped waiting.
+    /// Gives the link to the collector, or closes it if the collector has stopped waiting or the embedder has
+    /// just ended the link.
     pub(in crate::node) fn deliver(mut self, link: ExportedLink<S>) {
         let collector = self.0.take().expect("only `deliver` and `drop` take the collector");
         let mut state = collector.lock();
-        if !state.taken {
+        if !state.taken && link.shared.claim_for_hand_off() {
             state.collected.exported.push(link);
             return collector.count_down(state);
         }

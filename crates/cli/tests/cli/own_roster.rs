@@ -7,9 +7,8 @@ use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use serde_json::Value;
 
-use crate::rotate::assert_code;
 use crate::support::cluster::Cluster;
-use crate::support::process::{Finished, Running, finish, replink};
+use crate::support::process::{Finished, Running, assert_code, finish, replink};
 
 const OWN_NODES: &str = "[[cluster.nodes]]\nname = 'a'\nip = '10.0.0.1'\nreplica_id = 0\nports.tcp = 8090\n";
 

@@ -16,10 +16,9 @@ use replink_transport::membership::CommittedRoster;
 use replink_transport::mesh::Role;
 use replink_transport::{Node, NodeOptions, ReplicaId};
 
-use crate::rotate::assert_code;
 use crate::support::cluster::Cluster;
 use crate::support::embedder::{follow_configuration, serve_page};
-use crate::support::process::{finish, replink};
+use crate::support::process::{assert_code, finish, replink};
 
 const WITHOUT_NODES: &str =
     "[cluster]\nname = 'orders'\n[cluster.auth]\nshared_secret_file = 'cluster.key'\n";

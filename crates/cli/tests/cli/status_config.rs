@@ -5,9 +5,8 @@ use std::fs;
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
 
-use crate::rotate::assert_code;
 use crate::support::cluster::Cluster;
-use crate::support::process::{Finished, Running, finish, replink};
+use crate::support::process::{Finished, Running, assert_code, finish, replink};
 
 /// A replica that never reloads.
 struct Replica {

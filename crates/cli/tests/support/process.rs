@@ -60,6 +60,13 @@ pub struct Finished {
     pub stderr: String,
 }
 
+/// Asserts the exit code, and that the output contains `expected`.
+pub fn assert_code(found: &Finished, code: i32, expected: &str) {
+    assert_eq!(found.status.code(), Some(code), "{}{}", found.stdout, found.stderr);
+    let output = format!("{}{}", found.stdout, found.stderr);
+    assert!(output.contains(expected), "{expected:?} is not in {output}");
+}
+
 /// Runs a command to completion.
 pub fn finish(command: &mut Command) -> Finished {
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn_guarded().unwrap();

@@ -77,7 +77,7 @@ spec:
       containers:
         - name: replink
           # Built from deploy/container/Containerfile.
-          image: registry.example/replink:0.1.14
+          image: registry.example/replink:0.1.15
           args:
             - serve
             - --config=/etc/replink/cluster.toml

@@ -45,7 +45,7 @@ pub(super) struct ShardClock {
     polled_at: AtomicU64,
     /// The start of the long gap before the last poll, or `polled_at` if there was no such gap.
     away_since: AtomicU64,
-    /// Until when the shard counts as having a backlog, because a poll has run out of time with frames left.
+    /// Until when the shard counts as having a backlog, because a poll has ended with frames left.
     backlog_until: AtomicU64,
     /// Whether the shard has ended in an orderly way, so that nobody has to poll it any more.
     is_retired: AtomicBool,
@@ -98,7 +98,8 @@ impl ShardClock {
         self.waiting.store(false, Ordering::Relaxed);
     }
 
-    /// Records that a poll has run out of time. The peers' pings wait behind the frames that are left (C-2).
+    /// Records that a poll has run out of time or bytes. The peers' pings wait behind the frames that are
+    /// left (C-2).
     pub(super) fn record_backlog(&self, now: u64) {
         self.backlog_until.store(now + as_nanos(ARRIVING_INTERVAL), Ordering::Relaxed);
     }

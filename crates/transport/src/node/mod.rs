@@ -447,6 +447,7 @@ fn assemble<D: Driver>(
     let shared = Arc::new(Shared::new(settings, &startup.inherited, options.memory, mailboxes, epoch, clock));
     shared.layer.set_successor(!startup.inherited.is_empty());
     let mut control = Some(Control::new(Arc::clone(&shared), options.placement, startup, &mut drivers[0])?);
-    let shards = drivers.into_iter().enumerate();
-    Ok(shards.map(|(index, driver)| Shard::new(index, driver, Arc::clone(&shared), control.take())).collect())
+    let new_shard =
+        |(index, driver)| Shard::new(index, driver, Arc::clone(&shared), control.take(), options.poll_bytes);
+    Ok(drivers.into_iter().enumerate().map(new_shard).collect())
 }

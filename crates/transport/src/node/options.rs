@@ -55,6 +55,8 @@ pub struct NodeOptions {
     pub busy_max: Duration,
     /// The allocator for received frames. See [`FrameMemory`].
     pub memory: Option<Arc<dyn FrameMemory>>,
+    /// See [`NodeOptions::poll_bytes`].
+    pub(super) poll_bytes: Option<usize>,
     /// The version of a committed roster that has this replica, unless it is a founder.
     #[doc(hidden)]
     #[deprecated(note = "use `from_identity` or `joined_in`, which take the roster of the join")]
@@ -94,6 +96,7 @@ impl NodeOptions {
             commands: CommandPolicy::default(),
             busy_max: BUSY_MAX,
             memory: None,
+            poll_bytes: None,
             #[expect(deprecated, reason = "the deprecated field needs a value")]
             joined_at: None,
             joined_in: None,
@@ -180,6 +183,30 @@ impl NodeOptions {
     /// Sets [how long the embedder may spend](field@NodeOptions::busy_max) on one event of shard 0.
     pub fn busy_max(self, busy_max: Duration) -> Self {
         Self { busy_max, ..self }
+    }
+
+    /// Makes each poll stop reading after about `bytes`, and likewise stop writing. A stream on one link then
+    /// holds up the shard's other links, and its thread, only briefly. 256 KiB suit most servers.
+    ///
+    /// **Set this only if your server polls again at once.** A server that polls once in each tick would
+    /// carry only this much in a tick, which is why there is no limit by default. After a poll that has left
+    /// work, [`Shard::timeout`](super::Shard::timeout) is zero, and no poll waits, not even that of an
+    /// `AsyncShard`.
+    ///
+    /// Every link makes progress with any value, including 0, because the limit is not exact:
+    ///
+    /// - A poll stops reading after the receive that reaches the limit, which has about 128 KiB at most. The
+    ///   next poll continues with the other links.
+    /// - Each link with queued frames gets one write in each poll, so that no frame waits for another link's
+    ///   stream. A write has up to 512 KiB, or 1 MiB without encryption. A ping, a pong or a goodbye causes
+    ///   one more.
+    /// - [`Handle::send`](super::Handle::send) writes at once, and does not count.
+    ///
+    /// A server that is behind also gets more. If it has left frames waiting for 20 ms, the shard reads ahead
+    /// on every link, to find the peers' pings. And in [a long poll](super::Events#the-length-of-a-poll), the
+    /// limit starts anew each time that the shard has run its writes and timers.
+    pub fn poll_bytes(self, bytes: usize) -> Self {
+        Self { poll_bytes: Some(bytes), ..self }
     }
 }
 

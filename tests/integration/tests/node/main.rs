@@ -21,6 +21,7 @@ mod membership;
 mod mesh;
 mod own_memory;
 mod placement;
+mod poll_bytes;
 mod pollers;
 mod post_quantum;
 mod release;

@@ -22,6 +22,10 @@ use crate::poller::{ReadyQueue, RuntimePoller};
 /// The number of consecutive polls after which a busy shard yields to other tasks.
 const POLLS_BEFORE_YIELD: u32 = 8;
 
+/// The time after which it yields even before that. Until it does, the runtime reports no input on the
+/// shard's other links. A shorter time would cost the shard more of its share of a busy runtime.
+const TIME_BEFORE_YIELD: Duration = Duration::from_micros(250);
+
 /// The driver of an [`AsyncShard`]: non-blocking system calls, with readiness from the runtime.
 pub type RuntimeDriver = PollDriver<RuntimePoller>;
 
@@ -63,6 +67,9 @@ pub fn into_shards(node: Node, shards: usize) -> io::Result<Vec<AsyncShard>> {
 /// any runtime. Do not await [`Handle::queue_async`] in the task that polls a shard, because that shard would
 /// write nothing. `docs/embedding.md` in the repository has the rules for sending, resending and polling.
 ///
+/// A shard that has been busy for 250 µs yields before its next poll. One poll can take many milliseconds,
+/// unless you set [`NodeOptions::poll_bytes`](replink_transport::NodeOptions::poll_bytes).
+///
 /// The shard's sockets are registered with the runtime that polls it first. That runtime must keep running
 /// for as long as the shard is polled, even from elsewhere.
 ///
@@ -76,14 +83,28 @@ pub struct AsyncShard<D: Driver = RuntimeDriver> {
     ready_queue: Arc<ReadyQueue>,
     alarm: Alarm,
     spinner: Spinner,
-    consecutive_polls: u32,
+    /// `None` if the task has waited or yielded since its last poll.
+    turn: Option<Turn>,
+}
+
+/// The polls that a shard's task has made since it last let the runtime run.
+struct Turn {
+    /// This is on tokio's clock, so that the real time cannot change a simulated run.
+    began: Instant,
+    polls: u32,
+}
+
+impl Turn {
+    fn is_over(&self) -> bool {
+        self.polls >= POLLS_BEFORE_YIELD || self.began.elapsed() >= TIME_BEFORE_YIELD
+    }
 }
 
 impl<D: Driver> AsyncShard<D> {
     /// Wraps a shard whose driver never blocks, and wakes the task of `ready_queue` when it has work.
     pub(crate) fn new(shard: Shard<D>, ready_queue: Arc<ReadyQueue>) -> Self {
         let spinner = Spinner::new(Duration::ZERO);
-        Self { shard, ready_queue, alarm: Alarm::default(), spinner, consecutive_polls: 0 }
+        Self { shard, ready_queue, alarm: Alarm::default(), spinner, turn: None }
     }
 
     /// Waits for work, performs it, and returns the resulting events. Events that the caller does not take
@@ -165,25 +186,28 @@ impl<D: Driver> AsyncShard<D> {
         let Some(deadline) = deadline else { return self.continue_or_yield(context) };
         self.spinner.keep_awake(context);
         if self.alarm.covers(deadline, context) {
-            self.consecutive_polls = 0;
+            self.turn = None;
             return Poll::Pending;
         }
         let timeout = self.shard.time_until(deadline);
         if timeout.is_zero() {
             return self.continue_or_yield(context);
         }
-        self.consecutive_polls = 0;
+        self.turn = None;
         self.alarm.poll(deadline, Instant::now() + timeout, context)
     }
 
-    /// Lets a busy shard continue, but yields every [`POLLS_BEFORE_YIELD`] polls, because it may never be
-    /// idle.
+    /// Lets a busy shard continue, but yields when its [`Turn`] is over, because it may never be idle.
     fn continue_or_yield(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.consecutive_polls += 1;
-        if self.consecutive_polls <= POLLS_BEFORE_YIELD {
+        let Some(turn) = &mut self.turn else {
+            self.turn = Some(Turn { began: Instant::now(), polls: 1 });
+            return Poll::Ready(());
+        };
+        if !turn.is_over() {
+            turn.polls += 1;
             return Poll::Ready(());
         }
-        self.consecutive_polls = 0;
+        self.turn = None;
         // `yield_now` makes the runtime poll its sockets first. Waking the task directly would put that off
         // for many ticks.
         let _ = pin!(yield_now()).poll(context);

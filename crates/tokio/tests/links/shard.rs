@@ -252,6 +252,60 @@ fn busy_shard_yields_to_other_tasks() {
     });
 }
 
+/// Returns how many polls a busy shard makes in each of its turns, if the server works for `work` after each.
+async fn polls_in_each_turn(work: Duration) -> Vec<u32> {
+    let fixture = ClusterFixture::new(2, "");
+    let mut shard = shards(&fixture, 1, 1, SILENT).remove(0);
+    let mut turns = Vec::new();
+    for _ in 0..5 {
+        let mut polls = 0;
+        shard.shard().waker()();
+        while let Some(polled) = shard.poll().now_or_never() {
+            drop(polled.unwrap());
+            polls += 1;
+            thread::sleep(work);
+            shard.shard().waker()();
+        }
+        turns.push(polls);
+    }
+    turns
+}
+
+#[test]
+fn a_busy_shard_yields_after_each_long_poll() {
+    on_one_thread(async || assert_eq!(polls_in_each_turn(Duration::from_millis(1)).await, [1; 5]));
+}
+
+/// Otherwise the speed of the machine would change the run of a seed.
+#[test]
+fn the_real_time_ends_no_turn_while_the_runtimes_clock_is_paused() {
+    crate::support::run_paused(async || {
+        assert_eq!(polls_in_each_turn(Duration::from_millis(1)).await, [8; 5])
+    });
+}
+
+/// The sockets report nothing new after the last write, so only the shard knows that it has work left.
+#[test]
+fn a_poll_that_has_reached_poll_bytes_wakes_the_task_for_the_rest() {
+    on_one_thread(async || {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, &format!("{SILENT}heartbeat_timeout = \"1h\"\n"));
+        let [(handle, mut sender_saw), (_, mut seen)] = [0, 1].map(|replica| {
+            let options = NodeOptions::new(ReplicaId(replica)).poll_bytes(0);
+            let node = Node::with_listener(config.clone(), options, fixture.listener(replica)).unwrap();
+            start(into_shards(node, 1).unwrap().remove(0))
+        });
+        assert_eq!((sender_saw.recv().await, seen.recv().await), (Some(Seen::Up), Some(Seen::Up)));
+        let body = Bytes::from(vec![7; 100_000]);
+        for view in 0..100 {
+            handle.queue(ReplicaId(1), &prepare(view, body.len()), body.clone()).unwrap();
+        }
+        for view in 0..100 {
+            assert_eq!(seen.recv().await, Some(Seen::Frame(view)));
+        }
+    });
+}
+
 /// The `io_uring` driver does its own waiting, so it cannot run inside a runtime.
 #[test]
 fn io_uring_driver_is_refused_with_an_explanation() {

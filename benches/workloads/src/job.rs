@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use crate::catch_up::Direction;
 use crate::scaling::{Layout, Load};
 
 /// One window.
@@ -27,6 +28,9 @@ pub(crate) struct Job {
     /// The nodes of a [`Workload::TwoShards`].
     #[serde(default)]
     pub(crate) layout: Layout,
+    /// Whether the leader of a [`Workload::CatchUp`] sets `poll_bytes`.
+    #[serde(default)]
+    pub(crate) limits_polls: bool,
 }
 
 impl Job {
@@ -106,6 +110,8 @@ pub(crate) enum Workload {
         #[serde(default)]
         shape: Shape,
     },
+    /// A leader commits an entry every millisecond, [beside a stream](crate::catch_up) on a third link.
+    CatchUp(Direction),
     /// One end keeps `in_flight` requests of [`REQUEST_SIZE`] unanswered, and the other end echoes them.
     Request { in_flight: usize },
     /// The same with bare frames, which have neither a calling task nor a time limit.
@@ -127,13 +133,14 @@ pub(crate) enum Workload {
 impl Workload {
     /// Returns whether only the CPU limits the [figure of merit](Self::merit).
     pub(crate) fn is_cpu_bound(self) -> bool {
-        use Workload::{Handshake, Quorum, Request, RoundTrip, SharedLane, Stream, TwoShards};
+        use Workload::{CatchUp, Handshake, Quorum, Request, RoundTrip, SharedLane, Stream, TwoShards};
         matches!(
             self,
             Stream { .. }
                 | TwoShards(_)
                 | SharedLane { .. }
                 | Quorum { .. }
+                | CatchUp(_)
                 | Request { .. }
                 | RoundTrip { .. }
                 | Handshake
@@ -141,9 +148,13 @@ impl Workload {
     }
 
     /// Returns the figure by which contenders are compared. Light traffic has a fixed rate, so it counts the
-    /// commits per second of CPU time.
+    /// commits per second of CPU time. Beside a catch-up stream, the lowest p99 is best.
     pub(crate) fn merit(self) -> fn(&Outcome) -> f64 {
-        if self.shape().is_light { |outcome| outcome.rate / outcome.cores } else { |outcome| outcome.rate }
+        match self {
+            Self::CatchUp(_) => |outcome| outcome.p99.recip(),
+            _ if self.shape().is_light => |outcome| outcome.rate / outcome.cores,
+            _ => |outcome| outcome.rate,
+        }
     }
 
     pub(crate) fn shape(self) -> Shape {
@@ -187,6 +198,12 @@ impl Workload {
             Self::Bulk { lanes: 1 } | Self::DistantBulk => "1 lane".to_owned(),
             Self::Bulk { lanes } => format!("{lanes} lanes"),
             Self::TwoShards(load) => load.label(),
+            Self::CatchUp(direction @ Direction::Outgoing) => {
+                format!("sends frames of {}", bytes(direction.body_size()))
+            }
+            Self::CatchUp(direction @ Direction::Incoming) => {
+                format!("receives frames of {}", bytes(direction.body_size()))
+            }
             Self::Handshake => "one at a time".to_owned(),
             Self::Idle => "idle".to_owned(),
         }
@@ -343,16 +360,15 @@ impl Contender {
 
     /// Returns whether the contender is rustls with no protocol above it.
     pub(crate) fn is_rustls(self) -> bool {
-        matches!(
-            self,
-            Self::CompioTls
-                | Self::CompioTlsDirect
-                | Self::TokioTls
-                | Self::TokioTlsDirect
-                | Self::Rustls
-                | Self::RustlsTuned
-                | Self::RustlsThreads
-        )
+        self.is_rustls_with_frames() || matches!(self, Self::Rustls | Self::RustlsTuned | Self::RustlsThreads)
+    }
+
+    fn is_rustls_with_frames(self) -> bool {
+        matches!(self, Self::CompioTls | Self::CompioTlsDirect | Self::TokioTls | Self::TokioTlsDirect)
+    }
+
+    fn is_shard_with_frames(self) -> bool {
+        matches!(self, Self::ShardThread | Self::CompioShard | Self::TokioShard)
     }
 
     /// Returns whether the contender is raw TCP with replink's frames.
@@ -379,14 +395,15 @@ impl Contender {
     }
 
     pub(crate) fn supports(self, workload: Workload) -> bool {
-        use Workload::{Bulk, Idle, Quorum, Request, RoundTrip, SharedLane, Stream, TwoShards};
+        use Workload::{Bulk, CatchUp, Idle, Quorum, Request, RoundTrip, SharedLane, Stream, TwoShards};
         let shape = workload.shape();
         match self {
             _ if matches!(workload, SharedLane { .. }) => {
                 matches!(self, Self::CompioShard | Self::TokioShard)
             }
-            _ if matches!(workload, TwoShards(_)) => {
-                matches!(self, Self::ShardThread | Self::CompioShard | Self::TokioShard)
+            _ if matches!(workload, TwoShards(_)) => self.is_shard_with_frames(),
+            _ if matches!(workload, CatchUp(_)) => {
+                self.is_shard_with_frames() || self.is_rustls_with_frames()
             }
             // `Shard` makes the round trips on a thread of its own.
             Self::ShardThread => matches!(workload, Stream { .. } | Quorum { .. }) && !shape.has_second_task,
@@ -455,7 +472,8 @@ impl Driver {
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// Messages, commits, replies, handshakes or parts per second, in the median turn.
-    /// For the bulk workloads, bytes on the wire per second.
+    /// For the bulk workloads, bytes on the wire per second. For the catch-up workload, frames of its
+    /// stream.
     pub(crate) rate: f64,
     /// The median latency of a commit or request, in seconds. Zero for other workloads.
     pub(crate) p50: f64,

@@ -86,16 +86,20 @@ impl Meter {
         self.resumed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a commit or a reply. While recording, also records the time since `start`, unless that includes
-    /// a pause.
+    /// Counts a commit or a reply. With a `start`, also [records its latency](Self::record_latency).
     #[inline]
     pub(crate) fn complete(&self, start: Option<Instant>) {
         // On a multi-thread runtime, several callers complete requests at the same time.
         self.progress.0.fetch_add(1, Relaxed);
-        if let Some(start) = start
-            && self.recording.load(Relaxed)
-            && self.resumed().is_none_or(|resumed| start >= resumed)
-        {
+        if let Some(start) = start {
+            self.record_latency(start);
+        }
+    }
+
+    /// While recording, records the time since `start`, unless that includes a pause.
+    #[inline]
+    pub(crate) fn record_latency(&self, start: Instant) {
+        if self.recording.load(Relaxed) && self.resumed().is_none_or(|resumed| start >= resumed) {
             let latency = start.elapsed();
             self.latencies().push(latency);
         }

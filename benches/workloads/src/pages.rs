@@ -14,22 +14,28 @@ const START: &str = "<!-- workloads: ";
 const END: &str = "<!-- workloads: end -->";
 
 /// Replaces every marked section of the page at `path`. Changes nothing if one of them was not measured, so
-/// that a page never mixes two runs.
-pub(crate) fn update(path: &Path, sections: &[Section]) -> Result<()> {
-    let update = || -> Result<()> { Ok(fs::write(path, fill(&fs::read_to_string(path)?, sections)?)?) };
+/// that a page never mixes two runs by accident. With `only`, replaces just the section of that name.
+pub(crate) fn update(path: &Path, sections: &[Section], only: Option<&str>) -> Result<()> {
+    let update = || -> Result<()> { Ok(fs::write(path, fill(&fs::read_to_string(path)?, sections, only)?)?) };
     update().with_context(|| format!("cannot update {}", path.display()))
 }
 
-fn fill(page: &str, sections: &[Section]) -> Result<String> {
-    ensure!(page.contains(START), "the page has no line `{START}NAME -->`");
+fn fill(page: &str, sections: &[Section], only: Option<&str>) -> Result<String> {
+    let required = only.map_or_else(|| START.to_owned(), |name| format!("{START}{name} -->"));
+    ensure!(page.contains(&required), "the page has no line `{START}{} -->`", only.unwrap_or("NAME"));
     let mut filled = String::new();
     let mut rest = page;
     while let Some((before, marked)) = rest.split_once(START) {
         let (name, marked) = marked.split_once(" -->").context("a marker has no `-->`")?;
+        let block = marked.split_once(END).filter(|(old, _)| !old.contains(START));
+        let (old, after) = block.with_context(|| format!("the section `{name}` has no line `{END}`"))?;
+        rest = after;
+        if only.is_some_and(|only| only != name) {
+            filled.extend([before, START, name, " -->", old, END]);
+            continue;
+        }
         let section = sections.iter().find(|section| section.name == name);
         let section = section.with_context(|| format!("this run has no section `{name}`"))?;
-        let block = marked.split_once(END).filter(|(old, _)| !old.contains(START));
-        (_, rest) = block.with_context(|| format!("the section `{name}` has no line `{END}`"))?;
         filled.extend([before, START, name, " -->\n\n", &section.text, "\n", END]);
     }
     Ok(filled + rest)
@@ -39,8 +45,24 @@ fn fill(page: &str, sections: &[Section]) -> Result<String> {
 mod tests {
     use super::*;
 
+    fn streams() -> [Section; 1] {
+        [Section { name: "streams", text: "new\n".to_owned() }]
+    }
+
     fn fill_streams(page: &str) -> Result<String> {
-        fill(page, &[Section { name: "streams", text: "new\n".to_owned() }])
+        fill(page, &streams(), None)
+    }
+
+    #[test]
+    fn a_named_section_is_replaced_alone() {
+        let page = |text| format!("{START}idle -->\nold\n{END}\n{START}streams -->\n{text}{END}\n");
+        assert_eq!(fill(&page("old\n"), &streams(), Some("streams")).unwrap(), page("\nnew\n\n"));
+        for (name, expected) in
+            [("idle", "no section `idle`"), ("stream", "no line `<!-- workloads: stream -->`")]
+        {
+            let error = fill(&page("old\n"), &streams(), Some(name)).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The leader's state in the quorum workload, which all contenders share.
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
@@ -10,6 +10,13 @@ use crate::meter::{METER, is_timed};
 
 /// The slowest follower may lag by this many entries. With the default sizes, they fit every send queue.
 const LAG_MAX: usize = 250;
+
+/// The time between two entries of a [scheduled](Quorum::scheduled) leader.
+const ENTRY_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The shortest wait for the next entry. A leader that is behind its schedule, and waits for a lagging
+/// follower, must still let its thread receive the acknowledgements.
+const WAIT_MIN: Duration = Duration::from_micros(10);
 
 /// Decides when the leader may propose. The leader votes too, so half of the followers commit an entry.
 pub(crate) struct Quorum {
@@ -21,8 +28,10 @@ pub(crate) struct Quorum {
     complete: u64,
     /// How many followers have acknowledged each later entry.
     votes: VecDeque<usize>,
-    /// When each uncommitted entry was proposed, oldest first.
+    /// When each uncommitted entry was proposed, or was due on the schedule. The oldest is first.
     uncommitted: VecDeque<Instant>,
+    /// When the next entry is due, if the leader has a schedule.
+    next_due: Option<Instant>,
 }
 
 impl Quorum {
@@ -38,17 +47,37 @@ impl Quorum {
             complete: 0,
             votes: VecDeque::new(),
             uncommitted: VecDeque::new(),
+            next_due: None,
         }
     }
 
-    /// Returns the sequence number of a new entry, or `None` if the leader must wait for acknowledgements.
+    /// Returns a quorum in which an entry is due every [`ENTRY_INTERVAL`]. Each commit is timed from then, so
+    /// a stall counts for every entry that it delays. The commits do not count as the meter's progress.
+    pub(crate) fn scheduled() -> Self {
+        Self { next_due: Some(Instant::now()), ..Self::new(LAG_MAX) }
+    }
+
+    /// Returns how long a scheduled leader should wait before it proposes again.
+    pub(crate) fn time_until_due(&self) -> Duration {
+        let left = self.next_due.map(|due| due.saturating_duration_since(Instant::now()));
+        left.unwrap_or_default().max(WAIT_MIN)
+    }
+
+    /// Returns the sequence number of a new entry, or `None` if the leader must wait for acknowledgements or
+    /// for its schedule.
     #[inline]
     pub(crate) fn propose(&mut self) -> Option<u64> {
         let sequence = self.proposed;
         if self.votes.len() == LAG_MAX || self.uncommitted.len() == self.in_flight_max {
             return None;
         }
-        self.uncommitted.push_back(Instant::now());
+        let now = Instant::now();
+        let start = self.next_due.unwrap_or(now);
+        if start > now {
+            return None;
+        }
+        self.next_due = self.next_due.map(|due| due + ENTRY_INTERVAL);
+        self.uncommitted.push_back(start);
         self.votes.push_back(0);
         self.proposed += 1;
         Some(sequence)
@@ -80,7 +109,11 @@ impl Quorum {
             self.complete += 1;
         }
         if commits && let Some(proposed) = self.uncommitted.pop_front() {
-            METER.complete(is_timed(self.in_flight_max, sequence).then_some(proposed));
+            if self.next_due.is_some() {
+                METER.record_latency(proposed);
+            } else {
+                METER.complete(is_timed(self.in_flight_max, sequence).then_some(proposed));
+            }
         }
         Ok(())
     }
@@ -111,6 +144,17 @@ mod tests {
                 assert_eq!(quorum.propose().is_some(), follower + 1 == needed);
             }
         }
+    }
+
+    #[test]
+    fn a_scheduled_entry_waits_until_it_is_due_and_is_timed_from_then() {
+        let later = Instant::now() + Duration::from_hours(1);
+        assert_eq!(Quorum { next_due: Some(later), ..Quorum::scheduled() }.propose(), None);
+
+        let due = Instant::now().checked_sub(5 * ENTRY_INTERVAL).unwrap();
+        let mut late = Quorum { next_due: Some(due), ..Quorum::scheduled() };
+        assert_eq!([late.propose(), late.propose()], [Some(0), Some(1)]);
+        assert_eq!(late.uncommitted, [due, due + ENTRY_INTERVAL]);
     }
 
     #[test]

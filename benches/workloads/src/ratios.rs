@@ -54,16 +54,17 @@ pub(crate) fn of_rate(contender: Contender, workload: Workload, all: &[Series]) 
 
 /// Compares `series` with the base that has the highest median merit. Returns `None` for that base itself,
 /// and if no base was measured.
-///
-/// Each ratio pairs two windows of one round. The ratio of two medians could pair a fast spell of the machine
-/// with a slow one.
 pub(crate) fn of(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<Spread> {
     let merit = |series: &Series| series.median(series.job.workload.merit());
     let bases = all.iter().filter(|other| other.job.is_compared_with(&series.job) && is_base(other, all));
     let base = bases.max_by(|a, b| merit(a).total_cmp(&merit(b)))?;
-    if ptr::eq(base, series) {
-        return None;
-    }
-    let rounds = iter::zip(&series.outcomes, &base.outcomes).map(|(own, base)| figure(own) / figure(base));
-    Some(Spread::of(rounds))
+    (!ptr::eq(base, series)).then(|| between(series, base, figure))
+}
+
+/// Divides the `figure` of `series` by that of `base`.
+///
+/// Each ratio pairs two windows of one round. The ratio of two medians could pair a fast spell of the machine
+/// with a slow one.
+pub(crate) fn between(series: &Series, base: &Series, figure: fn(&Outcome) -> f64) -> Spread {
+    Spread::of(iter::zip(&series.outcomes, &base.outcomes).map(|(own, base)| figure(own) / figure(base)))
 }

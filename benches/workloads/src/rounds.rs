@@ -30,6 +30,9 @@ const BUSY_TURN: Duration = Duration::from_secs(1);
 /// Busy lanes get this many times the usual window, which by default makes three turns.
 const BUSY_WINDOWS: u32 = 24;
 
+/// The catch-up workload gets this many times the usual window, which by default times 1,000 commits.
+const CATCH_UP_WINDOWS: u32 = 8;
+
 /// The values of [`Job::tasks`] on a shared lane.
 const SENDING_TASKS: [u8; 4] = [0, 1, 2, 64];
 
@@ -185,6 +188,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
         | Workload::Handshake => (WARM_UP_MAX.min(options.window / 5), options.window * windows),
+        Workload::CatchUp(_) => (WARM_UP_MAX.min(options.window), options.window * CATCH_UP_WINDOWS),
         // Congestion control needs longer to settle on a shaped link.
         Workload::Bulk { .. } => (options.shaped_window / 2, options.shaped_window),
         // By default, the warm-up lasts 16 round trips, in which the congestion and flow-control windows
@@ -202,8 +206,9 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
     } else {
         length.min(options.turn)
     };
-    // A shaped link would drain while its process is stopped.
-    let turn = workload.is_cpu_bound().then_some(turn);
+    // While a process is stopped, a shaped link would drain, and scheduled commits would pile up.
+    let takes_turns = workload.is_cpu_bound() && !matches!(workload, Workload::CatchUp(_));
+    let turn = takes_turns.then_some(turn);
     let tuning = options.tuning();
 
     let current = options.contenders.iter().map(|&contender| (contender, None));
@@ -220,6 +225,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
             tuning,
             tasks: 0,
             layout: Layout::default(),
+            limits_polls: false,
         };
         let jobs = variants(job, &options.providers);
         for job in &jobs {
@@ -233,6 +239,9 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
                     1 => format!("{name}, `queue_async` from 1 task"),
                     tasks => format!("{name}, `queue_async` from {tasks} tasks"),
                 };
+            }
+            if job.limits_polls {
+                name += ", `poll_bytes`";
             }
             if program.is_some() {
                 name += ", baseline";
@@ -249,7 +258,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
     series
 }
 
-/// Returns `job` with each provider, driver, number of tasks or layout that is measured.
+/// Returns `job` with each provider, driver, number of tasks, layout or limit on polls that is measured.
 fn variants(job: Job, providers: &[Provider]) -> Vec<Job> {
     if job.workload.is_cpu_bound() && job.contender.is_rustls() {
         providers.iter().map(|&provider| Job { provider, ..job }).collect()
@@ -260,6 +269,8 @@ fn variants(job: Job, providers: &[Provider]) -> Vec<Job> {
         SENDING_TASKS.map(|tasks| Job { tasks, ..job }).to_vec()
     } else if let Workload::TwoShards(_) = job.workload {
         Layout::ALL.map(|layout| Job { layout, ..job }).to_vec()
+    } else if let Workload::CatchUp(_) = job.workload {
+        [false, true].map(|limits_polls| Job { limits_polls, ..job }).to_vec()
     } else {
         vec![job]
     }

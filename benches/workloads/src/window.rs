@@ -12,7 +12,7 @@ use crate::job::{IDLE_LINKS, Job, Outcome, Workload};
 use crate::meter::METER;
 use crate::network::ShapedLink;
 use crate::testbed::Testbed;
-use crate::{contenders, turns};
+use crate::{catch_up, contenders, turns};
 
 /// How long a contender may take to connect and deliver its first message.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
@@ -38,6 +38,7 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
         | Workload::SharedLane { .. }
         | Workload::TwoShards(_)
         | Workload::Quorum { .. }
+        | Workload::CatchUp(_)
         | Workload::Request { .. }
         | Workload::RoundTrip { .. }
         | Workload::Handshake
@@ -47,6 +48,9 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
 
     let ready = if job.workload == Workload::Idle { IDLE_LINKS.into() } else { 1 };
     ensure!(wait_until(START_TIMEOUT, || METER.progress() >= ready), "the contender made no progress");
+    if let Workload::CatchUp(_) = job.workload {
+        catch_up::lower_third_peer()?;
+    }
     thread::sleep(job.warm_up);
 
     let periods = match job.turn {

@@ -27,6 +27,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
                 Workload::DistantReply { size } => send_parts(incoming, size).await,
                 Workload::SharedLane { .. }
                 | Workload::TwoShards(_)
+                | Workload::CatchUp(_)
                 | Workload::RoundTrip { .. }
                 | Workload::Handshake
                 | Workload::Idle => unsupported(workload),
@@ -46,6 +47,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
             Workload::DistantReply { size } => receive_parts(&cluster, size).await,
             Workload::SharedLane { .. }
             | Workload::TwoShards(_)
+            | Workload::CatchUp(_)
             | Workload::RoundTrip { .. }
             | Workload::Handshake
             | Workload::Idle => unsupported(workload),

@@ -126,6 +126,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
         Workload::DistantBulk => return start(testbed, Workload::Bulk { lanes: 2 }, protocol),
         Workload::SharedLane { .. }
         | Workload::TwoShards(_)
+        | Workload::CatchUp(_)
         | Workload::RoundTrip { .. }
         | Workload::Handshake
         | Workload::Idle => {

@@ -1,5 +1,6 @@
 //! The workloads on a node with one shard. Every [`Poller`] runs the same code.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +17,8 @@ use super::log::Log;
 use super::poller::Poller;
 use super::sockets::Socket;
 use super::{Frame, header};
-use crate::contenders::replicas::{self, RECEIVER, Replica, follower_index};
+use crate::catch_up::{self, Direction, ENTRY_SIZE, POLL_BYTES, THIRD_PEER};
+use crate::contenders::replicas::{self, FOLLOWERS, RECEIVER, Replica, SENDER, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
 use crate::job::{Job, LIGHT_PAUSE, REQUEST_SIZE, Shape, Workload};
@@ -32,13 +34,15 @@ static MESHED: AtomicUsize = AtomicUsize::new(0);
 /// task.
 const TASK_STEP: u16 = 256;
 
-pub(super) fn start<P: Poller>(testbed: &Testbed, Job { workload, tasks, tuning, .. }: Job) -> Result<()> {
+pub(super) fn start<P: Poller>(testbed: &Testbed, job: Job) -> Result<()> {
+    let Job { workload, tasks, tuning, limits_polls, .. } = job;
     let (sender, receivers) = replicas::configure(testbed, workload, tuning)?;
     let peers = receivers.len();
     let links = peers * usize::from(workload.shape().lanes);
     for receiver in receivers {
         P::Socket::spawn_thread(testbed, End::Receiver, async move || {
-            let mut task = Task::<P>::new(receiver)?;
+            let id = receiver.id();
+            let mut task = Task::<P>::new(receiver, None)?;
             if let Workload::SharedLane { size } = workload {
                 return task.receive_from_tasks(size, tasks.max(1)).await;
             }
@@ -46,6 +50,9 @@ pub(super) fn start<P: Poller>(testbed: &Testbed, Job { workload, tasks, tuning,
             task.wait_for_mesh(links).await?;
             match workload {
                 Workload::Stream { size } => task.receive_stream(size).await,
+                Workload::CatchUp(direction) if id == THIRD_PEER => {
+                    task.be_third_peer(direction, peers).await
+                }
                 Workload::RoundTrip { .. } => task.answer(log, payload(REQUEST_SIZE)).await,
                 _ if workload.shape().has_second_task => task.acknowledge_from_inbox().await,
                 _ => task.answer(log, Bytes::new()).await,
@@ -53,18 +60,16 @@ pub(super) fn start<P: Poller>(testbed: &Testbed, Job { workload, tasks, tuning,
         });
     }
     P::Socket::spawn_thread(testbed, End::Sender, async move || {
-        let mut task = Task::<P>::new(sender)?;
+        let mut task = Task::<P>::new(sender, limits_polls.then_some(POLL_BYTES))?;
         if let Workload::SharedLane { size } = workload {
             return task.send_from_tasks(size, tasks).await;
         }
         task.wait_for_mesh(links).await?;
-        while MESHED.load(Ordering::Relaxed) <= peers {
-            task.shard.poll(Some(Duration::ZERO)).await?;
-            P::Socket::sleep(Duration::from_millis(1)).await;
-        }
+        task.wait_for_peers(peers).await?;
         match workload {
-            Workload::Stream { size } => task.send_stream(size, 1).await,
+            Workload::Stream { size } => task.send_stream(RECEIVER, size, 1).await,
             Workload::Quorum { size, in_flight, shape } => task.lead(size, in_flight, shape).await,
+            Workload::CatchUp(direction) => task.lead_beside_stream(direction).await,
             Workload::RoundTrip { in_flight } => task.make_round_trips(in_flight).await,
             _ => unsupported(workload),
         }
@@ -107,10 +112,41 @@ impl Outbox {
     }
 }
 
+/// Queues the entries of a [scheduled](Quorum::scheduled) leader.
+#[derive(Clone)]
+struct Proposer {
+    outbox: Outbox,
+    quorum: Rc<RefCell<Quorum>>,
+    entry: Bytes,
+}
+
+impl Proposer {
+    /// Queues the entries that are due, and returns the time until the next one.
+    fn propose(&self) -> Result<Duration> {
+        let mut quorum = self.quorum.borrow_mut();
+        while let Some(sequence) = quorum.propose() {
+            for follower in FOLLOWERS {
+                self.outbox.queue(follower, sequence, &self.entry)?;
+            }
+        }
+        Ok(quorum.time_until_due())
+    }
+
+    async fn run<S: Socket>(self) -> Result<()> {
+        loop {
+            S::sleep_precisely(self.propose()?).await?;
+        }
+    }
+}
+
 impl<P: Poller> Task<P> {
-    fn new(replica: Replica) -> Result<Self> {
+    fn new(replica: Replica, poll_bytes: Option<usize>) -> Result<Self> {
         let memory = Arc::new(OwnMemory::new(|len| vec![0; len]));
-        let shard = P::start(replica.into_node_with(|options| options.memory(memory.clone()))?)?;
+        let node = replica.into_node_with(|options| {
+            let options = options.memory(memory.clone());
+            if let Some(bytes) = poll_bytes { options.poll_bytes(bytes) } else { options }
+        })?;
+        let shard = P::start(node)?;
         let outbox = Outbox(shard.handle());
         Ok(Self { shard, outbox, memory, links: 0 })
     }
@@ -146,6 +182,15 @@ impl<P: Poller> Task<P> {
             self.poll(|_, _, _| Ok(())).await?;
         }
         MESHED.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Waits until the other replicas have all their links too. Leaves any frame for a later poll.
+    async fn wait_for_peers(&mut self, peers: usize) -> Result<()> {
+        while MESHED.load(Ordering::Relaxed) <= peers {
+            self.shard.poll(Some(Duration::ZERO)).await?;
+            P::Socket::sleep(Duration::from_millis(1)).await;
+        }
         Ok(())
     }
 
@@ -185,11 +230,11 @@ impl<P: Poller> Task<P> {
         }
     }
 
-    async fn send_stream(mut self, size: usize, step: u64) -> Result<()> {
+    async fn send_stream(mut self, to: ReplicaId, size: usize, step: u64) -> Result<()> {
         let body = payload(size);
         let mut sequence = 0;
         loop {
-            while self.outbox.try_queue(RECEIVER, sequence, &body)? {
+            while self.outbox.try_queue(to, sequence, &body)? {
                 sequence += step;
             }
             self.poll(|_, _, _| Ok(())).await?;
@@ -215,7 +260,7 @@ impl<P: Poller> Task<P> {
         }
         self.wait_for_mesh(1).await?;
         if tasks == 0 {
-            return self.send_stream(size, TASK_STEP.into()).await;
+            return self.send_stream(RECEIVER, size, TASK_STEP.into()).await;
         }
         loop {
             self.poll(|_, _, _| Ok(())).await?;
@@ -259,6 +304,41 @@ impl<P: Poller> Task<P> {
                 self.outbox.queue(RECEIVER, sequence, &body)?;
             }
             self.poll(|_, _, frame| round_trips.answer(frame.sequence(), frame.body_len())).await?;
+        }
+    }
+
+    async fn be_third_peer(mut self, direction: Direction, peers: usize) -> Result<()> {
+        catch_up::register_third_peer();
+        match direction {
+            Direction::Outgoing => self.receive_stream(direction.body_size()).await,
+            Direction::Incoming => {
+                self.wait_for_peers(peers).await?;
+                self.send_stream(SENDER, direction.body_size(), 1).await
+            }
+        }
+    }
+
+    /// On a runtime, another task proposes, as with TLS. A commit then also shows how long the shard keeps
+    /// its thread.
+    async fn lead_beside_stream(mut self, direction: Direction) -> Result<()> {
+        let quorum = Rc::new(RefCell::new(Quorum::scheduled()));
+        let proposer =
+            Proposer { outbox: self.outbox.clone(), quorum: Rc::clone(&quorum), entry: payload(ENTRY_SIZE) };
+        if !P::BLOCKS_THREAD {
+            P::Socket::spawn_task(proposer.clone().run::<P::Socket>());
+        }
+        let body = payload(direction.body_size());
+        let mut sequence = 0;
+        loop {
+            while direction == Direction::Outgoing && self.outbox.try_queue(THIRD_PEER, sequence, &body)? {
+                sequence += 1;
+            }
+            let wait_max = if P::BLOCKS_THREAD { Some(proposer.propose()?) } else { None };
+            self.poll_within(wait_max, |_, Origin { peer, .. }, frame| match peer {
+                THIRD_PEER => catch_up::store(frame.sequence(), frame.body_len()),
+                _ => quorum.borrow_mut().acknowledge(follower_index(peer), frame.sequence()),
+            })
+            .await?;
         }
     }
 

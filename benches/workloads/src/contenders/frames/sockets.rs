@@ -1,8 +1,11 @@
 //! [`Socket`]: a TCP connection, and the runtime that it belongs to. Every socket has `TCP_NODELAY`.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::mem;
 use std::net::{self, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
+use std::task::Poll;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -13,7 +16,11 @@ use compio::io::AsyncRead;
 use compio::runtime::Runtime;
 use compio::runtime::fd::PollFd;
 use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+};
 use tokio::io::AsyncReadExt;
+use tokio::io::unix::AsyncFd;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::task::LocalSet;
 
@@ -38,6 +45,12 @@ pub(super) trait Socket: Sized + 'static {
     fn spawn_task(task: impl Future<Output = Result<()>> + 'static);
 
     async fn sleep(time: Duration);
+
+    /// Sleeps without rounding to whole milliseconds. `time` must be above zero.
+    async fn sleep_precisely(time: Duration) -> Result<()>;
+
+    /// Lets the runtime check its sockets and timers, and run the tasks that they wake.
+    async fn yield_now();
 
     fn listen(listener: net::TcpListener) -> io::Result<Self::Listener>;
 
@@ -98,6 +111,25 @@ impl Socket for CompioSocket {
 
     async fn sleep(time: Duration) {
         compio::time::sleep(time).await;
+    }
+
+    async fn sleep_precisely(time: Duration) -> Result<()> {
+        Self::sleep(time).await;
+        Ok(())
+    }
+
+    async fn yield_now() {
+        // By itself, compio would run up to 61 ready tasks before it polls its driver.
+        Runtime::with_current(|runtime| runtime.poll_with(Some(Duration::ZERO)));
+        let mut has_yielded = false;
+        poll_fn(|context| {
+            if mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await;
     }
 
     fn listen(listener: net::TcpListener) -> io::Result<Self::Listener> {
@@ -167,6 +199,20 @@ impl Socket for TokioSocket {
 
     async fn sleep(time: Duration) {
         tokio::time::sleep(time).await;
+    }
+
+    async fn sleep_precisely(time: Duration) -> Result<()> {
+        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+        let once = Itimerspec { it_interval: Timespec::default(), it_value: time.try_into()? };
+        timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
+        #[allow(deprecated, reason = "the replacement is unsafe, and this `AsyncFd` owns its descriptor")]
+        let timer = AsyncFd::new(timer)?;
+        timer.readable().await?.retain_ready();
+        Ok(())
+    }
+
+    async fn yield_now() {
+        tokio::task::yield_now().await;
     }
 
     fn listen(listener: net::TcpListener) -> io::Result<Self::Listener> {

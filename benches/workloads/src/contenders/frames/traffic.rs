@@ -1,5 +1,6 @@
 //! The workloads on connections that the server opens itself. Every [`Transport`] runs the same code.
 
+use std::cell::RefCell;
 use std::future::{pending, poll_fn};
 use std::net::{self, SocketAddr};
 use std::pin::{Pin, pin};
@@ -18,6 +19,7 @@ use super::Frame;
 use super::inbox::Inbox;
 use super::log::Log;
 use super::sockets::Socket;
+use crate::catch_up::{self, Direction, ENTRY_SIZE, POLL_BYTES, THIRD_PEER};
 use crate::contenders::replicas::{self, Replica, SENDER, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
@@ -68,7 +70,7 @@ pub(super) fn start<T: Transport>(testbed: &Testbed, Job { workload, tuning, .. 
         let id = replica.id();
         let listener = replica.into_listener();
         peers.push((id, listener.local_addr()?));
-        T::Socket::spawn_thread(testbed, End::Receiver, move || serve(transport, listener, workload));
+        T::Socket::spawn_thread(testbed, End::Receiver, move || serve(transport, id, listener, workload));
     }
     T::Socket::spawn_thread(testbed, End::Sender, async move || {
         let dial = |index: usize| sender.dial(peers[index].0.into(), peers[index].1);
@@ -92,6 +94,11 @@ pub(super) fn start<T: Transport>(testbed: &Testbed, Job { workload, tuning, .. 
                 }
                 pending().await
             }
+            Workload::CatchUp(direction) => {
+                let followers = [dial(0).await?, dial(1).await?];
+                T::Socket::spawn_task(stream_beside_commits::<T>(dial(2).await?, direction));
+                lead_on_schedule::<T>(followers).await
+            }
             Workload::RoundTrip { in_flight } => make_round_trips::<T>(dial(0).await?, in_flight).await,
             Workload::Idle => {
                 for _ in 0..IDLE_LINKS {
@@ -105,13 +112,21 @@ pub(super) fn start<T: Transport>(testbed: &Testbed, Job { workload, tuning, .. 
     Ok(())
 }
 
-async fn serve<T: Transport>(transport: T, listener: net::TcpListener, workload: Workload) -> Result<()> {
+async fn serve<T: Transport>(
+    transport: T,
+    id: ReplicaId,
+    listener: net::TcpListener,
+    workload: Workload,
+) -> Result<()> {
     let listener = T::Socket::listen(listener)?;
     loop {
         let connection = transport.accept(T::Socket::accept_from(&listener).await?).await?;
         let log = Log::open(workload);
         match workload {
             Workload::Stream { size } => T::Socket::spawn_task(receive_stream::<T>(connection, size)),
+            Workload::CatchUp(direction) if id == THIRD_PEER => {
+                T::Socket::spawn_task(be_third_peer::<T>(connection, direction));
+            }
             Workload::RoundTrip { .. } => {
                 T::Socket::spawn_task(answer::<T>(connection, log, payload(REQUEST_SIZE)));
             }
@@ -204,6 +219,63 @@ async fn lead_two<T: Transport>(followers: [Connection<T>; 2], size: usize, in_f
             quorum.acknowledge(follower, frame?.sequence())?;
             next = poll_once(acknowledgements.next()).await;
         }
+    }
+}
+
+async fn be_third_peer<T: Transport>(connection: Connection<T>, direction: Direction) -> Result<()> {
+    catch_up::register_third_peer();
+    match direction {
+        Direction::Outgoing => receive_stream::<T>(connection, direction.body_size()).await,
+        Direction::Incoming => send_stream::<T>(connection, direction.body_size()).await,
+    }
+}
+
+/// Runs the leader's end of a catch-up stream, and yields after each [`POLL_BYTES`].
+async fn stream_beside_commits<T: Transport>(
+    (mut sender, mut receiver): Connection<T>,
+    direction: Direction,
+) -> Result<()> {
+    let body = payload(direction.body_size());
+    let frames_per_yield = POLL_BYTES.div_ceil(direction.frame_size()) as u64;
+    for sequence in 0.. {
+        match direction {
+            Direction::Outgoing => sender.send(sequence, &body).await?,
+            Direction::Incoming => {
+                let frame = receiver.receive().await?;
+                catch_up::store(frame.sequence(), frame.body_len())?;
+            }
+        }
+        if sequence % frames_per_yield == 0 {
+            T::Socket::yield_now().await;
+        }
+    }
+    Ok(())
+}
+
+/// Proposes each entry when it is due. A task for each follower takes its acknowledgements.
+async fn lead_on_schedule<T: Transport>(followers: [Connection<T>; 2]) -> Result<()> {
+    let quorum = Rc::new(RefCell::new(Quorum::scheduled()));
+    let [(mut first, from_first), (mut second, from_second)] = followers;
+    for (follower, mut receiver) in [from_first, from_second].into_iter().enumerate() {
+        let quorum = Rc::clone(&quorum);
+        T::Socket::spawn_task(async move {
+            loop {
+                let frame = receiver.receive().await?;
+                quorum.borrow_mut().acknowledge(follower, frame.sequence())?;
+            }
+        });
+    }
+    let entry = payload(ENTRY_SIZE);
+    // No borrow may last across a wait.
+    let propose = || quorum.borrow_mut().propose();
+    loop {
+        while let Some(sequence) = propose() {
+            first.send(sequence, &entry).await?;
+            second.send(sequence, &entry).await?;
+        }
+        try_join(first.flush(), second.flush()).await?;
+        let wait = quorum.borrow().time_until_due();
+        T::Socket::sleep_precisely(wait).await?;
     }
 }
 

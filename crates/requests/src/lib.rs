@@ -12,6 +12,7 @@ pub mod internals;
 mod mark;
 #[cfg(feature = "node")]
 mod messenger;
+mod payload_len;
 #[cfg(feature = "node")]
 mod peer_error;
 mod request_id;

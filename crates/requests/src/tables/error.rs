@@ -1,8 +1,12 @@
 //! The errors that the requesting and the responding side share.
 
+use std::fmt;
+
 use bytes::Bytes;
 use replink_transport::{SendCause, SendError};
 use thiserror::Error;
+
+use crate::payload_len::PayloadLen;
 
 /// The reason why a frame matches no request or stream. Frames can be late, so this is no reason to close the
 /// link.
@@ -25,7 +29,7 @@ pub enum Unmatched {
 }
 
 /// The error that a `send` closure returns. It converts from [`SendError`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, reason = "callers must handle every case")]
 pub enum Unsent {
     /// The link's send queue is full. Holds the body, to be sent when the queue drains.
@@ -34,6 +38,16 @@ pub enum Unsent {
     Gone(Bytes),
     /// The frame is invalid, or this replica's role may not send it.
     Refused(SendCause),
+}
+
+impl fmt::Debug for Unsent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full(body) => f.debug_tuple("Full").field(&PayloadLen(body)).finish(),
+            Self::Gone(body) => f.debug_tuple("Gone").field(&PayloadLen(body)).finish(),
+            Self::Refused(cause) => f.debug_tuple("Refused").field(cause).finish(),
+        }
+    }
 }
 
 impl From<SendError> for Unsent {

@@ -197,6 +197,21 @@ fn backlog_survives_a_queue_that_fills_again() {
 }
 
 #[test]
+fn debug_prints_only_the_length_of_a_returned_body() {
+    let mut world = World::new(AnswerLimits::default().kept(1, 1));
+    world.fill(1);
+    assert_eq!(world.ask_and_answer(1, 1), Ok(Answered::Kept));
+    let (question, body) = (world.ask(1, 2, 0), Bytes::from("card=4111"));
+    let refuse = |_, _: &GenericHeader, body| Err(Unsent::Full(body));
+    let unanswered = world.answers.answer(question, plain(body.len()), body.clone(), refuse).unwrap_err();
+    let errors: [&dyn std::fmt::Debug; 4] =
+        [&unanswered, &Unsent::Full(body.clone()), &Unsent::Gone(body.clone()), &PartError::Wait(body)];
+    for text in errors.map(|error| format!("{error:?}")) {
+        assert!(text.contains("9 bytes") && !text.contains("card"), "{text}");
+    }
+}
+
+#[test]
 fn backlog_is_limited_per_link() {
     let mut world = World::new(AnswerLimits::default().kept(3, 2 * 260));
     for (link, kept) in [(1, 2), (2, 2)] {

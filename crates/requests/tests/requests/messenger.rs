@@ -822,3 +822,24 @@ fn link_of_a_removed_member_stays_on_its_shard() {
         b.expect_numbered(64);
     });
 }
+
+#[test]
+fn debug_omits_payloads() {
+    with_descriptors(DESCRIPTORS, || {
+        const PAYLOAD: &str = "card=4111";
+        let ([a], b) = pair(&ClusterFixture::new(2, ""));
+        let queued = a.run(|local| {
+            local.messenger.request(B, Class::Bulk, PAYLOAD.repeat(1000).into(), LONG).unwrap();
+            format!("{:?}", local.messenger)
+        });
+        let request = b.next();
+        let mut texts = vec![queued, format!("{request:?}")];
+        let Received::Request(_, request) = request else { panic!("expected a request, got {request:?}") };
+        b.reply(request, PAYLOAD).unwrap();
+        texts.push(format!("{:?}", a.next()));
+        a.send(B, Class::Ordered, PAYLOAD).unwrap();
+        texts.push(format!("{:?}", b.next()));
+        let revealing: Vec<_> = texts.iter().map(|text| text.contains("card")).collect();
+        assert_eq!(revealing, [false; 4], "{texts:?}");
+    });
+}

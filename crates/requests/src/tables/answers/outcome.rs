@@ -8,6 +8,7 @@ use replink_transport::SendCause;
 use thiserror::Error;
 
 use crate::mark::{Key, Mark};
+use crate::payload_len::PayloadLen;
 use crate::tables::Route;
 
 /// The per-link limits of [`Answers`](crate::tables::Answers).
@@ -105,11 +106,11 @@ pub enum Answered {
 }
 
 /// An answer that could not be sent or kept. The error returns it to the caller.
-#[derive(PartialEq, Eq, Debug, Error)]
+#[derive(PartialEq, Eq, Error)]
 #[error("the answer was not sent: {}", self.0.cause)]
 pub struct Unanswered(Box<UnansweredParts>);
 
-#[derive(PartialEq, Eq, Debug)]
+#[derive(PartialEq, Eq)]
 struct UnansweredParts {
     request: IncomingRequest,
     body: Bytes,
@@ -133,6 +134,17 @@ impl Unanswered {
     }
 }
 
+impl fmt::Debug for Unanswered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let UnansweredParts { request, body, cause } = &*self.0;
+        f.debug_struct("Unanswered")
+            .field("request", request)
+            .field("body", &PayloadLen(body))
+            .field("cause", cause)
+            .finish()
+    }
+}
+
 /// The reason why an answer was not accepted.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -146,7 +158,7 @@ pub enum UnansweredCause {
 }
 
 /// The reason why a part of a stream was not sent.
-#[derive(Error, Clone, PartialEq, Eq, Debug)]
+#[derive(Error, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PartError {
     /// The window or the send queue is full. Holds the body.
@@ -159,6 +171,16 @@ pub enum PartError {
     /// aborted.
     #[error(transparent)]
     Unsendable(SendCause),
+}
+
+impl fmt::Debug for PartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Wait(body) => f.debug_tuple("Wait").field(&PayloadLen(body)).finish(),
+            Self::Over => f.write_str("Over"),
+            Self::Unsendable(cause) => f.debug_tuple("Unsendable").field(cause).finish(),
+        }
+    }
 }
 
 /// The counters of [`Answers`](crate::tables::Answers).

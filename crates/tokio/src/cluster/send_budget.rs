@@ -5,7 +5,8 @@
 //! 128 small messages, which costs more than sending them. Only every eighth send is therefore charged, and
 //! the task yields after 1,024.
 //!
-//! A task that sends large messages also encrypts and writes them, so it pays for their bytes too.
+//! A task that sends large messages also encrypts and writes them, so it pays for their bytes too. Once
+//! the budget is used up, the next send yields, whether or not it is an eighth.
 
 use std::task::{Context, Poll};
 

@@ -5,6 +5,7 @@ mod busy_close;
 mod cluster;
 mod deadlines;
 mod framed_link;
+mod long_transfers;
 mod messenger;
 mod safeguards;
 mod shard;

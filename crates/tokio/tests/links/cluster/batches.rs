@@ -1,4 +1,7 @@
-//! Tests that a task that sends without pause writes its own batches, and still lets other tasks run.
+//! Tests that a task that sends or receives without pause works in batches, and still lets other tasks run.
+
+use std::future::poll_fn;
+use std::task::Poll;
 
 use super::*;
 
@@ -26,5 +29,73 @@ fn large_messages_use_up_the_budget_of_their_task() {
         let [(a, _from_b), _b] = pair("").await;
         a.send(B, &numbered(0, 1 << 20)).await.unwrap();
         assert!(!tokio::task::coop::has_budget_remaining());
+    });
+}
+
+/// Returns how many of `calls` complete before the first that makes a newly run task yield.
+async fn calls_in_one_run(calls: usize, mut call: impl AsyncFnMut()) -> usize {
+    yield_now().await;
+    let mut completed = 0;
+    let mut work = Box::pin(async {
+        while completed < calls {
+            call().await;
+            completed += 1;
+        }
+    });
+    let _ = poll_fn(|context| Poll::Ready(work.poll_unpin(context))).await;
+    drop(work);
+    completed
+}
+
+#[test]
+fn a_task_yields_before_its_second_large_message() {
+    run(|| async {
+        let [(a, _from_b), _b] = pair("").await;
+        let message = numbered(0, 512 * 1024);
+        // Only every eighth send is charged, so two rounds cannot both succeed by chance.
+        for _ in 0..2 {
+            assert_eq!(calls_in_one_run(4, async || a.send(B, &message).await.unwrap()).await, 1);
+        }
+    });
+}
+
+/// Returns two replicas, of which the second has `count` messages waiting.
+async fn with_waiting_messages(count: usize) -> [Replica; 2] {
+    let [(a, mut from_b), (b, from_a)] = pair("").await;
+    for number in 0..count {
+        a.send(B, &numbered(number, 8)).await.unwrap();
+    }
+    // Once `a` has shut down, `b` has received all that `a` had accepted.
+    a.shutdown(LONG).await;
+    while from_b.recv().await.is_some() {}
+    [(a, from_b), (b, from_a)]
+}
+
+#[test]
+fn a_task_that_computes_for_each_item_yields_after_a_few() {
+    run(|| async {
+        let [_a, (_b, mut incoming)] = with_waiting_messages(200).await;
+        let handle = async || {
+            message(&mut incoming).await;
+            std::thread::sleep(Duration::from_micros(200));
+        };
+        // The clock is read at every eighth item, and the second late reading ends the run.
+        let items = calls_in_one_run(100, handle).await;
+        assert!((1..=24).contains(&items), "{items} items");
+    });
+}
+
+/// A follower that stores whatever is ready pays for each batch.
+#[test]
+fn batches_of_ready_items_stay_full() {
+    run(|| async {
+        let [_a, (_b, incoming)] = with_waiting_messages(2000).await;
+        // A stall of the machine must not count as computing.
+        tokio::time::pause();
+        let mut batches = futures_util::StreamExt::ready_chunks(incoming, 100);
+        for _ in 0..20 {
+            sleep(Duration::from_millis(2)).await;
+            assert_eq!(futures_util::StreamExt::next(&mut batches).await.unwrap().len(), 100);
+        }
     });
 }

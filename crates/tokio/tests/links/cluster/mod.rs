@@ -118,6 +118,20 @@ async fn echo(mut incoming: Incoming) {
 }
 
 #[test]
+fn debug_omits_the_payload_of_an_item() {
+    run(|| async {
+        let [(a, _a), (_b, mut incoming)] = pair("").await;
+        let payload = Bytes::from("card=4111");
+        a.send(B, &payload).await.unwrap();
+        let _asking = tokio::spawn(a.request(B, &payload).into_future());
+        for kind in ["Message(", "Request("] {
+            let text = format!("{:?}", incoming.recv().await.unwrap());
+            assert!(text.starts_with(kind) && !text.contains("card"), "{text}");
+        }
+    });
+}
+
+#[test]
 fn messages_and_requests_of_any_size_arrive_in_order() {
     const SIZES: [usize; 8] = [8, 100, 4096, 4097, 9, 65_536, 300_000, 64];
     with_watchdog(|| {

@@ -1,9 +1,9 @@
-//! [`TimeBudget`]: makes a task that keeps the thread between two calls of a link yield to the runtime.
+//! [`TimeBudget`]: makes a task that keeps the thread between two calls of a link or a cluster yield to the runtime.
 //!
 //! tokio gives a task 128 units of *cooperative budget* each time it runs, and charges it for I/O. A buffered
 //! frame, a queue with room and an ended link need no I/O. A task that computes between such calls could
 //! therefore keep the thread for seconds, and the peers of the thread's other links would hear nothing. So
-//! the link also charges for time.
+//! a link also charges for time, and so does a cluster's `Incoming`.
 
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -21,9 +21,10 @@ const PERIOD: Duration = Duration::from_millis(1);
 /// charge makes no task yield, and two in a row do.
 const UNITS_PER_PERIOD: u8 = 65;
 
-/// Counts the calls of one direction of a link that have a result without waiting.
+/// Counts the calls of one direction of a link, or of an `Incoming`, that have a result without waiting.
 #[derive(Debug)]
-pub(super) struct TimeBudget {
+#[cfg_attr(not(feature = "stream"), allow(dead_code, reason = "only a link reads some of the fields"))]
+pub(crate) struct TimeBudget {
     free_calls: u8,
     /// The start of the current period, or `None` if the task has waited since.
     period_start: Option<Instant>,
@@ -31,24 +32,26 @@ pub(super) struct TimeBudget {
 }
 
 impl TimeBudget {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { free_calls: 0, period_start: None, slow_call_at: None }
     }
 
     /// Records that a call has no result yet.
-    pub(super) fn handle_wait(&mut self) {
+    pub(crate) fn handle_wait(&mut self) {
         *self = Self::new();
     }
 
     /// Returns the time of the last call, if that ended a period.
+    #[cfg(feature = "stream")]
     #[inline]
-    pub(super) fn slow_call_at(&self) -> Option<Instant> {
+    pub(crate) fn slow_call_at(&self) -> Option<Instant> {
         self.slow_call_at
     }
 
     /// Returns whether a call may return its result. If not, tokio runs the task again after the others.
+    #[cfg(feature = "stream")]
     #[inline]
-    pub(super) fn poll_proceed(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_proceed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.free_calls > 0 {
             self.free_calls -= 1;
             return Poll::Ready(());
@@ -56,7 +59,8 @@ impl TimeBudget {
         self.charge(context)
     }
 
-    fn charge(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    /// Like `poll_proceed`, but always reads the clock and charges. The caller counts its own free calls.
+    pub(crate) fn charge(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let now = Instant::now();
         let is_quick = self.period_start.is_some_and(|start| now < start + PERIOD);
         let is_slow = self.period_start.is_some() && !is_quick;

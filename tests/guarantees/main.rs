@@ -8,6 +8,7 @@
 //! - `shapes/` rotates the key of a node whose server is slow in some way, on each runtime.
 //! - `pairings.rs` links each way with each other, and `compat_way.rs` links each with a release.
 //! - `keys.rs` checks that no way ignores a setting silently.
+//! - `session_binding.rs` checks the value that identifies the session of a link without a node.
 //!
 //! A test is named `contract::SCENARIO::WAY`, so either name works as a filter.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
@@ -18,6 +19,22 @@ mod one_way;
 mod pairings;
 mod renewal;
 mod scenarios;
+mod session_binding;
 mod shapes;
 mod support;
 mod ways;
+
+// The memory scan of the transport's own tests.
+#[cfg(target_os = "linux")]
+#[path = "../integration/tests/wiping/oracle.rs"]
+mod oracle;
+#[cfg(target_os = "linux")]
+#[path = "../integration/tests/wiping/scan.rs"]
+mod scan;
+
+/// The entry point of the oracle's process. It does nothing in a normal test run.
+#[cfg(target_os = "linux")]
+#[test]
+fn oracle_process() {
+    oracle::run_if_asked();
+}

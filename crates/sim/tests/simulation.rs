@@ -484,3 +484,15 @@ fn crashing_an_unknown_replica_panics() {
 fn an_empty_delay_range_panics() {
     connected(1, 2).set_delay(millis(2)..=millis(1));
 }
+
+#[test]
+fn debug_of_a_context_omits_the_bytes_in_the_network() {
+    let mut sim = connected(1, 2);
+    assert!(sim.call(A, |_, cx| send(cx, B, &vec![7; 100_000])));
+    let mut longest = 0;
+    for _ in 0..100 {
+        sim.run_for(Duration::from_micros(100));
+        longest = longest.max(sim.call(A, |_, cx| format!("{cx:?}")).len());
+    }
+    assert!(longest < 2000, "{longest} bytes");
+}

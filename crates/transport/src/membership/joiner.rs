@@ -1,9 +1,9 @@
 //! The joiner's side of a join: whom to ask, when to ask again, and when to give up (I-8).
 
-use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use replink_frame::{ReplicaId, Status};
@@ -30,7 +30,7 @@ const NO_ID: ReplicaId = ReplicaId(u8::MAX);
 const NOTICES_MAX: usize = 16;
 
 /// A new replica's request for an id. Repeating it, also after a crash, yields the same member.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Join {
     address: Address,
     member: Address,
@@ -75,6 +75,19 @@ impl Join {
     /// Sets how long to keep trying. The default is 30 seconds.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+}
+
+/// Omits the [data](Join::data), which may be a secret ticket.
+impl fmt::Debug for Join {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Join")
+            .field("address", &self.address)
+            .field("member", &self.member)
+            .field("member_id", &self.member_id)
+            .field("timeout", &self.timeout)
+            .field("checks_address", &self.checks_address)
+            .finish_non_exhaustive()
     }
 }
 

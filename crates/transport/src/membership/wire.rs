@@ -1,5 +1,7 @@
 //! The request and the reply of an introduction, and their encoding (I-4).
 
+use std::fmt;
+
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use replink_frame::ReplicaId;
 use thiserror::Error;
@@ -31,7 +33,7 @@ const CONFIRMS: u8 = 1;
 const TRAILER_SIZE: usize = 9;
 
 /// What the dialer of an introduction sends.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, reason = "the protocol lists them")]
 pub enum Request {
     /// An announcement of the dialer's committed roster.
@@ -43,6 +45,18 @@ pub enum Request {
         /// Bytes for the acceptor's embedder.
         data: Bytes,
     },
+}
+
+/// Omits the data of a join, which may be a secret ticket.
+impl fmt::Debug for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Roster(roster) => f.debug_tuple("Roster").field(roster).finish(),
+            Self::Join { address, .. } => {
+                f.debug_struct("Join").field("address", address).finish_non_exhaustive()
+            }
+        }
+    }
 }
 
 /// What the acceptor of an introduction answers.

@@ -26,6 +26,7 @@ mod tcp;
 mod timeline;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -54,8 +55,16 @@ use super::trace::Trace;
 use crate::Random;
 
 /// A shared handle to the network.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Network(Arc<Mutex<State>>);
+
+/// Omits the state, which has every byte in flight. An application's `Context` and each socket hold a
+/// `Network`.
+impl fmt::Debug for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Network").finish_non_exhaustive()
+    }
+}
 
 /// The clock and the state of all hosts. Tests set faults in the public fields, and read observations from
 /// them.

@@ -148,14 +148,20 @@ impl fmt::Debug for Admitted<'_> {
     }
 }
 
-/// An owned frame from an authenticated peer.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// An owned frame from an authenticated peer. `Debug` omits the body, which may be large or private.
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OwnedFrame {
     /// The header as the peer sent it.
     pub header: GenericHeader,
     /// The body, which is `header.size - 256` bytes long.
     pub body: Bytes,
+}
+
+impl fmt::Debug for OwnedFrame {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OwnedFrame").field("header", &self.header).finish_non_exhaustive()
+    }
 }
 
 impl OwnedFrame {

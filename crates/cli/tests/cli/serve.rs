@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use crate::support::cluster::Cluster;
 use crate::support::peer::{self, Peer, connect, read_frame, replica};
 use crate::support::process::{Running, finish, replink, serve_command};
+use replink_tests::children::Guard;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command};
 use replink_tests::shard_threads::wait_until;
+use replink_tests::skip::skipped;
 use replink_tests::timeouts::{racing, timed_out, with_growing_times};
 use replink_transport::frame::{Command, GenericHeader, GoodbyeReason, ReplicaId, Status};
 use replink_transport::handshake::cluster_id;
@@ -363,6 +365,33 @@ fn reload_refuses_another_replicas_file() {
     serve.event("reloaded");
     serve.signal("TERM");
     assert!(serve.finish().status.success());
+}
+
+#[test]
+fn reload_names_a_new_host_name_that_selects_another_replica() {
+    const PRIVATE_HOST_NAME: [&str; 4] = ["--map-root-user", "--uts", "sh", "-c"];
+    let unshare = || {
+        let mut command = std::process::Command::new("unshare");
+        command.args(PRIVATE_HOST_NAME);
+        command
+    };
+    if !unshare().arg("hostname db-1").output_guarded().is_ok_and(|output| output.status.success()) {
+        return skipped("cannot set the host name in a namespace (unshare, hostname)");
+    }
+    let cluster = Cluster::new("", "");
+    let toml = cluster.toml("orders", "shared_secret_file = 'cluster.key'", "");
+    std::fs::write(cluster.config(), toml.replace("[cluster]\n", "[cluster]\nreplica_id = 'hostname'\n"))
+        .unwrap();
+    // The shell becomes the replica. Its child renames the host once the file `rename` exists.
+    let script = r#"hostname db-1 || exit
+        (until [ -e rename ]; do sleep 0.1; done; hostname db-2 && kill -HUP $$) &
+        exec "$0" serve --events json --config cluster.toml"#;
+    let mut serve = Running::listening(
+        unshare().args([script, env!("CARGO_BIN_EXE_replink")]).current_dir(cluster.path("")),
+    );
+    std::fs::write(cluster.path("rename"), "").unwrap();
+    let warning = serve.event_where("warning", |warning| warning["kind"] == "not_reloaded");
+    assert!(warning["message"].as_str().unwrap().contains("host name \"db-2\""), "{warning}");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use replink_frame::ReplicaId;
 use super::address::{self, Address};
 use super::keys;
 use super::reader::{Entry, Reporter, Table, integer_hint};
+use super::text::quoted;
 use crate::proto::mesh::Role;
 
 /// One replica of the roster: a `[[cluster.nodes]]` table.
@@ -193,11 +194,12 @@ pub(crate) fn check_roster(
 }
 
 /// Reports a `replica_id` that is not in the roster. Skipped if an entry is invalid, because that may be the
-/// one meant.
+/// one meant. `host_name` is the name that the id comes from, if it does.
 pub(super) fn check_replica(
     nodes: &[NodeDraft],
     source: RosterSource,
     replica: Option<ReplicaId>,
+    host_name: Option<&str>,
     reporter: &Reporter<'_>,
 ) {
     let ids: Option<Vec<_>> = nodes.iter().map(|node| node.resolve().map(|node| node.id)).collect();
@@ -208,7 +210,9 @@ pub(super) fn check_replica(
             RosterSource::Settings => "cluster.nodes",
             RosterSource::DefaultNodes => "the roster from --node or from the server",
         };
-        let problem = format!("is {id}, which is not in {roster}");
+        let origin =
+            host_name.map(|name| format!(" from the host name {}", quoted(name))).unwrap_or_default();
+        let problem = format!("is {id}{origin}, which is not in {roster}");
         reporter.error("replica_id", problem, format!("must be one of {}", ids.join(", ")));
     }
 }

@@ -207,5 +207,5 @@ fn the_replica_id_can_come_from_the_host_name() {
         assert!(errors.contains(":3: cluster.replica_id: is \"hostname\", but the host name is"), "{errors}");
     }
     let errors = on_host(Some("db-2"), &[], line).unwrap_err().to_string();
-    assert!(errors.contains("is 2, which is not in cluster.nodes"), "{errors}");
+    assert!(errors.contains("is 2 from the host name \"db-2\", which is not in cluster.nodes"), "{errors}");
 }

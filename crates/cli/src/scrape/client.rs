@@ -10,9 +10,10 @@ use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONNECTION, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use replink_transport::connecting;
 use replink_transport::internals::is_undialable;
 use thiserror::Error;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::Builder;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -133,7 +134,7 @@ async fn connect(addresses: &[SocketAddr], deadline: Instant) -> Result<TcpStrea
     for (tried, &address) in addresses.iter().enumerate() {
         let left = deadline.saturating_duration_since(Instant::now());
         let share = left / u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
-        match timeout(share, TcpStream::connect(address)).await {
+        match timeout(share, connect_to(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => failures.push(error),
             Err(_) => failures.push(io::ErrorKind::TimedOut.into()),
@@ -141,6 +142,15 @@ async fn connect(addresses: &[SocketAddr], deadline: Instant) -> Result<TcpStrea
     }
     let failure = failures.into_iter().max_by_key(detail_rank);
     Err(ScrapeError::Connect(failure.unwrap_or_else(|| io::ErrorKind::TimedOut.into())))
+}
+
+/// Dials as a link does, because a firewall may open the metrics port only to the replicas' stable addresses.
+async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = connecting::socket(address, None)?;
+    socket.set_nonblocking(true)?;
+    let stream = TcpSocket::from_std_stream(socket).connect(address).await?;
+    connecting::confirm(&stream)?;
+    Ok(stream)
 }
 
 /// Ranks a failed connect by how much it reveals about the replica.

@@ -27,7 +27,8 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 /// Creates an unconnected, blocking socket for dialing `address`, with `TCP_NODELAY` set. If a
-/// [`source`](crate::Endpoint::source) is given, the socket is bound to it on an ephemeral port.
+/// [`source`](crate::Endpoint::source) is given, the socket is bound to it on an ephemeral port. Otherwise,
+/// on Linux, it prefers a stable IPv6 address to a temporary one.
 ///
 /// Until [`confirm`] succeeds, closing the socket resets the connection and discards unsent data.
 ///
@@ -47,6 +48,9 @@ pub fn socket(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStre
                 format!("cluster.source is {source}, but this host cannot bind to that address: {error}");
             io::Error::new(error.kind(), problem)
         })?;
+    } else if address.is_ipv6() {
+        // A temporary address is in no peer's `allow`, and the link would end when that address expires.
+        crate::sys::prefer_stable_source(&socket);
     }
     Ok(socket.into())
 }
@@ -111,6 +115,7 @@ mod tests {
 
     /// Forces a self-connection by connecting the socket to the address that it is bound to.
     #[test]
+    #[cfg_attr(target_vendor = "apple", ignore = "the kernel itself refuses a self-connection")]
     fn self_connection_is_refused_and_frees_its_port() {
         let host = IpAddr::from([127, 0, 0, 1]);
         let stream = socket(SocketAddr::new(host, 1), Some(host)).unwrap();

@@ -24,7 +24,7 @@ pub(crate) use socket::peer_name;
 #[cfg(feature = "node")]
 pub(crate) use socket::unacknowledged_bytes;
 #[cfg(feature = "sockets")]
-pub(crate) use socket::{set_receive_buffer_size, unacknowledged_for};
+pub(crate) use socket::{prefer_stable_source, set_receive_buffer_size, unacknowledged_for};
 #[cfg(any(feature = "node", feature = "blocking"))]
 pub use thread::start_thread;
 

@@ -1,4 +1,5 @@
-//! Socket options that have no safe wrapper: `TCP_INFO`, `SIOCOUTQ`, `TCP_WINDOW_CLAMP` and `SO_PEERNAME`.
+//! Socket options that have no safe wrapper: `TCP_INFO`, `SIOCOUTQ`, `TCP_WINDOW_CLAMP`, `SO_PEERNAME` and
+//! `IPV6_ADDR_PREFERENCES`.
 
 use std::io;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
@@ -92,6 +93,21 @@ pub(crate) fn set_receive_buffer_size(socket: &socket2::Socket, bytes: usize) ->
 pub(crate) fn set_receive_buffer_size(socket: &socket2::Socket, bytes: usize) -> io::Result<()> {
     socket.set_recv_buffer_size(bytes)
 }
+
+/// Makes an IPv6 socket prefer a stable source address to a temporary one, whatever the host's default is.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+pub(crate) fn prefer_stable_source(socket: &socket2::Socket) {
+    let preference: libc::c_int = libc::IPV6_PREFER_SRC_PUBLIC;
+    let value = (&raw const preference).cast();
+    // The result is ignored, because a dial must also work on a kernel that lacks the option.
+    // SAFETY: `value` is valid for `INT_LEN` bytes during the call, and the kernel only reads them.
+    unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IPV6, libc::IPV6_ADDR_PREFERENCES, value, INT_LEN);
+    }
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+pub(crate) fn prefer_stable_source(_: &socket2::Socket) {}
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const INT_LEN: libc::socklen_t = (libc::c_int::BITS / 8) as libc::socklen_t;

@@ -12,7 +12,7 @@ use crate::support::operator::Operator;
 use crate::support::process::finish;
 
 /// The line of the shipped configuration that names the key.
-const KEY_LINE: &str = "shared_secret_file = \"/run/replink/keys/cluster.key\"";
+pub(super) const KEY_LINE: &str = "shared_secret_file = \"/run/replink/keys/cluster.key\"";
 
 pub(super) const APPLY: &str = "kubectl --namespace replink apply -f configuration.yaml";
 

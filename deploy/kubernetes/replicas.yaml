@@ -26,7 +26,7 @@ metadata:
   labels: {app.kubernetes.io/name: replink}
 automountServiceAccountToken: false
 ---
-# A node drain evicts one replica at a time.
+# A node drain evicts one replica at a time. The budget cannot see a missing link: see "Restart pods" in README.md.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -8,6 +8,8 @@
 //! - the word "run" followed by inline code;
 //! - the words "start it", "restart it" or "stop it", which stand for the service manager. A restart may
 //!   continue "with the metrics address";
+//! - the words "check that the others are linked", as a link. They stand for the command under "Readiness",
+//!   and must precede each stop or restart;
 //! - an `sh` block;
 //! - a `toml` block, which edits the file that is named just before it. The phrase before that name selects
 //!   the [`Edit`].
@@ -39,6 +41,8 @@ pub enum Action {
         metrics: Option<String>,
     },
     Stop,
+    /// Checks that the other replicas are linked to each other.
+    CheckOthers,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +67,12 @@ impl Procedures {
 
     /// Returns the command that the service manager runs.
     pub fn service_command(&self) -> &str {
-        let (_, block) = self.section("Starting").split_once("```sh\n").unwrap();
+        self.first_script("Starting")
+    }
+
+    /// Returns the first `sh` block under this heading.
+    pub fn first_script(&self, heading: &str) -> &str {
+        let (_, block) = self.section(heading).split_once("```sh\n").unwrap();
         block.split("```").next().unwrap()
     }
 
@@ -129,6 +138,8 @@ impl Step {
             }
         }
         assert!(!actions.is_empty(), "the step has no action: {text}");
+        let mut unchecked = actions.iter().take_while(|action| !matches!(action, Action::CheckOthers));
+        assert!(!unchecked.any(|action| matches!(action, Action::Stop)), "a stop without a check: {text}");
         Self { machines: machines.to_owned(), actions }
     }
 }
@@ -139,6 +150,8 @@ fn actions_in_prose(prose: &str) -> Vec<Action> {
         let rest = &prose[index + 1..];
         if let Some(code) = rest.strip_prefix("run `") {
             actions.push(Action::Run(code.split('`').next().unwrap().to_owned()));
+        } else if rest.starts_with("[check that the others are linked]") {
+            actions.push(Action::CheckOthers);
         } else if rest.starts_with("stop it") {
             actions.push(Action::Stop);
         } else if rest.starts_with("start it") {

@@ -1,5 +1,6 @@
 //! Follows the steps in `deploy/kubernetes/README.md` that an operator takes by hand.
 
+use super::outages::cut_replica_0_from_2;
 use super::workstation::{Workstation, script_after, with_pods};
 use super::{assert_linked, ended, key_ids, probe, wait_for_links};
 use crate::support::procedure::{Action, Step};
@@ -160,6 +161,17 @@ fn the_last_check_names_a_pod_that_has_returned_before_the_old_key_was_dropped()
         let (reloads, _) = reloading_script(&steps[3]).split_once("done &&").unwrap();
         workstation.run(&format!("{}done", reloads.replace("replink-0 replink-1 ", "")));
         workstation.run(&last_check());
+    });
+}
+
+#[test]
+fn the_check_before_a_restart_names_two_ready_pods_without_a_link() {
+    with_pods(|operator, workstation| {
+        let check = script_after("## Restart pods");
+        workstation.run(&check);
+        cut_replica_0_from_2(operator);
+        let (is_linked, output) = workstation.try_run(&check.replace("--wait 60", ""));
+        assert!(!is_linked && output.contains("replica 2 has no link"), "{output}");
     });
 }
 

@@ -65,10 +65,13 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
+    use replink_tests::skip::skipped;
     use rustix::fs::setxattr;
 
     use super::*;
     use crate::rotate::disk::{check_readers, replace};
+
+    const NO_ACLS: &str = "the file system has no ACLs";
 
     /// Encodes `user::rw-, user:SELF:r--, group::---, mask::r--, other::---` in the kernel's format.
     fn acl() -> Vec<u8> {
@@ -99,6 +102,9 @@ mod tests {
         let attributes = [(ACL, acl()), (b"user.ticket", b"OPS-17".to_vec())];
         let supported: Vec<_> =
             attributes.into_iter().filter(|(name, value)| set(&path, name, value)).collect();
+        if supported.len() < 2 {
+            skipped("an ACL or a user attribute, which the file system does not support");
+        }
         let mode = fs::metadata(&path).unwrap().mode();
         replace(&path, "before", "after").unwrap();
         for (name, expected) in supported {
@@ -112,7 +118,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cluster.toml");
         fs::write(&path, "before").unwrap();
-        set(directory.path(), b"system.posix_acl_default", &acl());
+        if !set(directory.path(), b"system.posix_acl_default", &acl()) {
+            return skipped(NO_ACLS);
+        }
         replace(&path, "before", "after").unwrap();
         assert!(!has_acl(&path));
     }
@@ -120,15 +128,16 @@ mod tests {
     #[test]
     fn new_key_without_the_acl_of_the_old_one_is_refused() {
         let [old, new] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
-        if set(old.path(), ACL, &acl()) {
-            let problem = check_readers(old.path(), new.path()).unwrap_err();
-            assert!(problem.contains("setfacl") && !problem.contains("chmod"), "{problem}");
-            // The old file's mask and its rights for other users are not copied.
-            fs::set_permissions(&old, PermissionsExt::from_mode(0o666)).unwrap();
-            let problem = check_readers(old.path(), new.path()).unwrap_err();
-            assert!(problem.contains("setfacl --set-file=- -m mask::r,other::- "), "{problem}");
-            set(new.path(), ACL, &acl());
-            assert_eq!(check_readers(old.path(), new.path()), Ok(()));
+        if !set(old.path(), ACL, &acl()) {
+            return skipped(NO_ACLS);
         }
+        let problem = check_readers(old.path(), new.path()).unwrap_err();
+        assert!(problem.contains("setfacl") && !problem.contains("chmod"), "{problem}");
+        // The old file's mask and its rights for other users are not copied.
+        fs::set_permissions(&old, PermissionsExt::from_mode(0o666)).unwrap();
+        let problem = check_readers(old.path(), new.path()).unwrap_err();
+        assert!(problem.contains("setfacl --set-file=- -m mask::r,other::- "), "{problem}");
+        set(new.path(), ACL, &acl());
+        assert_eq!(check_readers(old.path(), new.path()), Ok(()));
     }
 }

@@ -268,7 +268,7 @@ impl Snapshot {
             ("replink_writes_total", "Writes to all links.", sent.writes),
             (
                 "replink_backpressure_total",
-                "Frames, messages and requests refused because a send queue was full.",
+                "Times that a full send queue refused a frame, message or request, or made queue_async wait.",
                 stats.backpressure,
             ),
         ] {

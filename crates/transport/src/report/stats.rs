@@ -67,7 +67,7 @@ pub struct NodeStats {
     pub peers: Vec<PeerStats>,
     /// One entry for each shard, by index.
     pub shards: Vec<ShardStats>,
-    /// Frames, messages and requests that were refused because a send queue was full.
+    /// How often a full send queue has refused a frame, message or request, or has made `queue_async` wait.
     pub backpressure: u64,
     /// The durations of handshakes that produced a link, from the first connect or from the accept.
     pub handshake_times: Histogram,

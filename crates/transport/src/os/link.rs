@@ -28,7 +28,7 @@ pub struct Link {
     stream: Arc<TcpStream>,
     peer_address: SocketAddr,
     /// Whether to write with `MSG_DONTWAIT`, regardless of the socket's blocking mode. Set for a node's
-    /// links.
+    /// links. With that flag macOS still waits for room, so a node's sockets are also non-blocking there.
     dont_wait: bool,
 }
 
@@ -106,7 +106,7 @@ impl Link {
     /// Shuts down both directions, for every descriptor of this socket. Does nothing if it is already shut
     /// down.
     pub fn shutdown(&self) {
-        let _ = self.stream.shutdown(Shutdown::Both);
+        shut_down(&self.stream);
     }
 
     pub(crate) fn send_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
@@ -142,6 +142,14 @@ impl Link {
 
     pub(crate) fn wait_flag(&self) -> libc::c_int {
         if self.dont_wait { libc::MSG_DONTWAIT } else { 0 }
+    }
+}
+
+/// Does what [`Link::shutdown`] does, on any stream.
+pub(super) fn shut_down(stream: &TcpStream) {
+    // Once the peer has closed its side, macOS refuses to shut down both, and leaves ours open.
+    if stream.shutdown(Shutdown::Both).is_err() {
+        let _ = stream.shutdown(Shutdown::Write);
     }
 }
 
@@ -195,7 +203,13 @@ impl Link {
     }
 
     /// Writes as much as the socket buffer accepts, without blocking.
+    ///
+    /// macOS would wait for room despite `MSG_DONTWAIT`. There this always returns `WouldBlock`, so that the
+    /// caller writes under a timeout.
     pub(crate) fn write_nonblocking(&self, bytes: &[u8]) -> io::Result<usize> {
+        if cfg!(target_vendor = "apple") {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
         SockRef::from(&*self.stream).send_with_flags(bytes, NO_SIGNAL | libc::MSG_DONTWAIT)
     }
 }

@@ -100,7 +100,8 @@ pub(super) fn collect_readable<'a>(
     arrived.extend(found.map(|(&(token, _), _)| token));
 }
 
-/// Sends from the front of `batch` with one system call, which never blocks.
+/// Sends from the front of `batch` with one system call, which never blocks. On macOS, that requires a
+/// non-blocking socket.
 ///
 /// # Errors
 ///
@@ -140,8 +141,14 @@ pub(super) fn connected(socket: &TcpStream) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
+
+    /// The loopback of macOS delivers on a thread of the kernel, which may run after the send has returned.
+    fn wait_until_readable(socket: &TcpStream) {
+        let deadline = Timespec { tv_sec: 120, tv_nsec: 0 };
+        let wait = || poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&deadline));
+        assert_eq!(rustix::io::retry_on_intr(wait), Ok(1));
+    }
 
     #[test]
     fn receive_fills_both_buffers_in_order_up_to_the_limit() {
@@ -152,12 +159,14 @@ mod tests {
         assert_eq!(receive(&socket, &mut memory, 50).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         let sent = send(&peer, &bytes::Bytes::from_static(b"0123456789").into()).unwrap();
         assert_eq!(sent, 10);
+        wait_until_readable(&socket);
         assert_eq!(receive(&socket, &mut memory, 7).unwrap(), 7);
         assert_eq!(memory.received(7).collect::<Vec<_>>(), [&b"0123"[..], b"456"]);
         assert_eq!(receive(&socket, &mut memory, 2).unwrap(), 2);
         assert_eq!(memory.received(2).next(), Some(&b"78"[..]));
         drop(peer);
         assert_eq!(receive(&socket, &mut ReceiveMemory::with_len(9), 9).unwrap(), 1);
+        wait_until_readable(&socket);
         assert_eq!(receive(&socket, &mut ReceiveMemory::with_len(9), 9).unwrap(), 0);
     }
 }

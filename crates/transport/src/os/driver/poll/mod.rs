@@ -21,7 +21,7 @@ use super::completions::{CompletionQueues, UNREAD_CHECK_INTERVAL, UnreadCheck};
 use super::{Completion, Departures, Driver, Registration, Released, Table, Token, system_calls};
 use crate::os::driver;
 use crate::os::entropy::{RandomNumbers, fresh};
-use crate::os::link::Link;
+use crate::os::link::{Link, shut_down};
 use crate::proto::exchange::EntropyError;
 use crate::proto::memory::{Block, ReceiveMemory, SendBatch, SpareBlocks};
 use crate::proto::socket_options::SocketOptions;
@@ -400,7 +400,7 @@ impl<P: Poller> PollDriver<P> {
     /// Shuts a connection down, so that its pending operations complete.
     fn fail(&mut self, token: Token) {
         if let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) {
-            let _ = connection.socket.shutdown(std::net::Shutdown::Both);
+            shut_down(&connection.socket);
             connection.ended = true;
             connection.readable = true;
             connection.queue(token, &mut self.ready);

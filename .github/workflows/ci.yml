@@ -36,13 +36,15 @@ jobs:
           - tools platforms loom models lowest_compio
           - simulation optimized_wiping
           - sanitizer
+          - musl
+          - aarch64
     steps:
       - uses: actions/checkout@v5.0.0
         with:
           persist-credentials: false
           fetch-depth: 0 # The compatibility steps build the released commits.
       - run: rustup toolchain install # Installs the version in rust-toolchain.toml.
-      # Ubuntu restricts user namespaces by default, and the tests of network faults need them.
+      # Ubuntu restricts user namespaces by default, and the tests of network faults and the step `aarch64` need them.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.steps }}
 
@@ -58,11 +60,11 @@ jobs:
       - run: rustup toolchain install
       - run: .ci/run semver
 
-  # Builds the store and what `cargo test` builds, and runs the frame, handshake and codec tests.
+  # Builds the CLI and the store, and runs the README's test command.
   # `.ci/platforms` reads these commands.
   macos:
     runs-on: macos-15
-    timeout-minutes: 30
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5.0.0
         with:
@@ -70,8 +72,7 @@ jobs:
       - run: rustup toolchain install
       - run: cargo build --locked
       - run: cargo build --locked -p replicated-kv
-      - run: cargo test --locked --no-run
-      - run: cargo test --locked -p replink-frame -p replink-handshake -p replink-tests --lib --test handshake --test codecs
+      - run: cargo test --locked --no-fail-fast
 
   msrv:
     runs-on: ubuntu-24.04
@@ -106,7 +107,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [aarch64, benchmark_features, container, minimal_versions, newest_dependencies, proof]
+        step: [benchmark_features, container, minimal_versions, newest_dependencies, proof]
     steps:
       - uses: actions/checkout@v5.0.0
         with:

@@ -17,7 +17,7 @@ use replink_tests::timeouts::{Rounds, racing, timed_out, with_growing_times};
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::config::Address;
-use replink_transport::mesh::{DownReason, LEAVE_MAX, MeshWarning};
+use replink_transport::mesh::{DownReason, LEAVE_MAX, MeshWarning, RETIRE_SPREAD};
 use replink_transport::node::{Node, NodeOptions, Placement, ReloadError, Warning};
 
 /// For a replica that is polled so rarely that a handshake could exceed the default timeout.
@@ -51,7 +51,7 @@ fn assert_no_gap(replica: &Replica, peer: u8) {
 
 #[test]
 fn two_step_key_rotation_loses_no_accepted_frame() {
-    with_watchdog(|| {
+    with_growing_times(|_| {
         let (fixture, mut replicas) = connected(2, "");
         let authentication = replicas[0].ups().next().unwrap().peer.authentication;
         let Authentication::PreSharedKey(old_key) = authentication else { panic!("{authentication:?}") };
@@ -84,9 +84,12 @@ fn two_step_key_rotation_loses_no_accepted_frame() {
                 [(true, 0), (false, 2)]
             );
         }
+        // After this fixed time, an acceptor may close its old link without waiting for the new one. A slow
+        // handshake, as under emulation, then leaves the lane without a link for a moment.
+        let renewal_deadline = Instant::now() + RETIRE_SPREAD;
         reload(&fixture, &mut replicas, NEW);
         poll_until(&mut replicas, "all links have the new key", |replicas| {
-            flow(replicas);
+            racing(renewal_deadline, "the renewal", || flow(replicas));
             replicas.iter().all(|one| one.handle().key_in_use(old_key) == 0 && one.links() == 2)
         });
         let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));

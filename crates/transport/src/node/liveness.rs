@@ -202,6 +202,13 @@ impl Activity {
         self.pending_since.load(Ordering::Acquire) != 0
     }
 
+    /// Records that the poll at `polled_at` has used up its bytes. If this link's input was already pending,
+    /// it has waited for other links until then. That is not the peer's silence, even if the input turns
+    /// out to be only a part of a record (C-2).
+    pub(super) fn passed_over_until(&self, polled_at: u64) {
+        self.heard_at.store(self.last_heard(polled_at), Ordering::Relaxed);
+    }
+
     /// Records that all input has been decoded. Returns whether to report a partial frame to control (C-2).
     ///
     /// Only input that `shows_liveness` resets the heartbeat timer (C-1).

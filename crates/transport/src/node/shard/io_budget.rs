@@ -16,12 +16,14 @@ pub(super) struct IoBudget {
     receives_left: u32,
     read_left: usize,
     write_left: usize,
+    /// The time of the latest poll that has read all of its bytes, in nanoseconds since the node's epoch.
+    pub(super) used_up_at: Option<u64>,
 }
 
 impl IoBudget {
     pub(super) fn new(poll_bytes: Option<usize>) -> Self {
         let bytes_max = poll_bytes.unwrap_or(usize::MAX).max(1);
-        Self { bytes_max, receives_left: 0, read_left: bytes_max, write_left: bytes_max }
+        Self { bytes_max, receives_left: 0, read_left: bytes_max, write_left: bytes_max, used_up_at: None }
     }
 
     /// Returns whether the embedder has set a limit in bytes.

@@ -1073,7 +1073,7 @@ impl Cluster {
             }
             Ok(())
         };
-        let successor = export.give(site, config, options(plan, old.replica), random, transfer);
+        let successor = export.give(site, config, options(site.network, plan, old.replica), random, transfer);
         let given = successor.taken.len();
         let mut state = network.lock();
         state.note(format_args!(

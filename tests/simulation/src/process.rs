@@ -27,6 +27,7 @@ use super::ledger::{Ledger, Stamp};
 use super::plan::{LEAVE_TIME_MAX, Plan, Settings, Stage, VANISHED_WITHIN};
 use super::reasons::NOTICE_DELAY_MAX;
 use super::rules::{Broken, broken};
+use crate::poll_bytes::any_options;
 
 /// One run of a replica, from start to exit.
 #[derive(Debug)]
@@ -103,7 +104,7 @@ impl Process {
         let replica = identity.replica;
         let site = Site { network, host, process: id, shards: plan.shards[usize::from(replica.0)] };
         let config = config_of(network, plan, HostId(replica.0), settings);
-        let threads = site.start(identity, config, options(plan, replica), resolver(site)).unwrap();
+        let threads = site.start(identity, config, options(network, plan, replica), resolver(site)).unwrap();
         Self::new(site, plan, settings, threads)
     }
 
@@ -330,8 +331,8 @@ pub(super) fn resolver(site: Site<'_>) -> Resolver {
 }
 
 /// Returns the node options for `replica`.
-pub(super) fn options(plan: &Plan, replica: ReplicaId) -> NodeOptions {
-    NodeOptions::new(replica).placement(plan.placement(HostId(replica.0)))
+pub(super) fn options(network: &Network, plan: &Plan, replica: ReplicaId) -> NodeOptions {
+    any_options(network, replica).placement(plan.placement(HostId(replica.0)))
 }
 
 /// Checks the events of one shard.

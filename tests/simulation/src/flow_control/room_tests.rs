@@ -11,7 +11,7 @@ use replink_transport::{Bytes, Command, Config, Event, GenericHeader};
 
 use super::task::SendTask;
 use crate::pace::embedder::{Embedder, Pace};
-use crate::pace::pair::{ACCEPTOR, DIALER, PacedPair, config};
+use crate::pace::pair::{ACCEPTOR, DIALER, PacedPair, config, default_options};
 use crate::rules::Broken;
 
 const QUEUE_FRAMES: usize = 1024;
@@ -57,7 +57,10 @@ impl Leader {
         let mut config = config(&[0]);
         change(&mut config);
         let network = Network::new(1, Trace::new(false));
-        let mut pair = PacedPair::start(&network, &config, 1, |handle| Sink { handle, drained_events: 0 });
+        let mut pair = PacedPair::start(&network, &config, 1, default_options, |handle| Sink {
+            handle,
+            drained_events: 0,
+        });
         pair.wait(5 * SECOND).unwrap();
         let handle = pair.server(DIALER).handle.clone();
         Self { pair, handle }

@@ -12,6 +12,7 @@ use crate::defects::Defect;
 use crate::faults::{cut, record};
 use crate::pace::embedder::{Embedder, Pace};
 use crate::pace::pair::{ENDS, PacedPair, config};
+use crate::poll_bytes::any_options;
 use crate::rules::{Broken, broken};
 
 /// Longer than a node needs to notice a reset behind waiting frames, or to redial.
@@ -66,7 +67,9 @@ impl Script {
         }
         let shards = random.between(1, 2);
         Self {
-            pair: PacedPair::start(network, &config, shards, |handle| Server::new(handle, network, defect)),
+            pair: PacedPair::start(network, &config, shards, any_options, |handle| {
+                Server::new(handle, network, defect)
+            }),
             random,
             lanes: config.link.lanes,
             has_max_age: !config.link.link_max_age.is_zero(),

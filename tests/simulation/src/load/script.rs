@@ -7,7 +7,6 @@ use replink_sim::Random;
 use replink_sim::internals::network::{HostId, Identity, MILLISECOND, Network, ProcessId, SECOND};
 use replink_sim::internals::scheduler::Scheduler;
 use replink_sim::internals::thread::{ShardThread, Site, no_names};
-use replink_transport::node::NodeOptions;
 
 use super::application::{Application, Purpose, Surroundings};
 use super::endpoint::Endpoint;
@@ -17,6 +16,7 @@ use crate::defects::Defect;
 use crate::faults::record;
 use crate::hand_off::{Export, faithfully};
 use crate::hosts::REPLICAS;
+use crate::poll_bytes::any_options;
 use crate::rules::{Broken, broken};
 
 /// The links are up by this time.
@@ -104,7 +104,7 @@ impl<E: Endpoint> Script<E> {
         self.wait_for_drain(deadline, |_| export.is_complete())?;
 
         let site = self.next_site(&network, host);
-        let options = NodeOptions::new(handle.replica());
+        let options = any_options(&network, handle.replica());
         let successor = export.give(site, self.plan.config(), options, &mut self.random, faithfully);
         self.subject().iter_mut().for_each(Application::stop_sending);
         self.add(site, successor.start(no_names()), true);
@@ -184,7 +184,7 @@ impl<E: Endpoint> Script<E> {
         let network = self.network.clone();
         let site = self.next_site(&network, host);
         let identity = Identity::new(ReplicaId(host.0), site.process);
-        let options = NodeOptions::new(identity.replica);
+        let options = any_options(&network, identity.replica);
         self.add(site, site.start(identity, self.plan.config(), options, no_names()).unwrap(), false);
     }
 

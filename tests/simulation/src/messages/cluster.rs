@@ -14,6 +14,7 @@ use super::shell::Shell;
 use super::surroundings::Surroundings;
 use crate::defects::Defect;
 use crate::hosts::REPLICAS;
+use crate::poll_bytes::any_options;
 use crate::rules::{Broken, broken};
 
 /// A step of the run.
@@ -146,7 +147,8 @@ impl Cluster {
         (0..REPLICAS).for_each(|peer| self.ledger.add_break(host, HostId(peer)));
         let config = self.plan.config(&self.settings[index]);
         let id = self.new_process();
-        self.add(Shell::start(&self.network, id, host, config, self.plan.layer_options(false)));
+        let node_options = any_options(&self.network, ReplicaId(host.0));
+        self.add(Shell::start(&self.network, id, node_options, config, self.plan.layer_options(false)));
     }
 
     fn transfer(&mut self, index: usize) {

@@ -7,7 +7,6 @@ use replink_requests::internals::{Options, Phase};
 use replink_sim::internals::network::{EndId, HostId, MILLISECOND, Network, ProcessId};
 use replink_sim::internals::thread::{Site, nanos, no_names};
 use replink_transport::config::Config;
-use replink_transport::node::NodeOptions;
 
 use super::application::Application;
 use super::plan::AMPLE_GRACE;
@@ -16,6 +15,7 @@ use super::surroundings::Surroundings;
 use super::task::Context;
 use crate::hand_off::{EXPORT_MAX, Export, Successor, TRANSFER_MAX, faithfully};
 use crate::hosts::REPLICAS;
+use crate::poll_bytes::any_options;
 use crate::rules::{Broken, broken};
 
 /// How a pause ends.
@@ -164,8 +164,8 @@ impl HandOff {
         };
         let ledger = &mut *around.ledger;
         let site = Site { network: &self.network, host: old.host, process: id, shards: 1 };
-        let successor =
-            links.give(site, config, NodeOptions::new(old.handle.replica()), around.random, faithfully);
+        let node_options = any_options(&self.network, old.handle.replica());
+        let successor = links.give(site, config, node_options, around.random, faithfully);
         let Successor { taken, lost, .. } = &successor;
         ledger.note(format_args!(
             "process {} takes {} links of {} -- lost: {lost:?}",

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use replink_frame::ReplicaId;
 use replink_requests::internals::{COMMAND, Layer, Options, Phase};
 use replink_sim::internals::driver::SimSocket;
 use replink_sim::internals::network::{EndId, HostId, Identity, MILLISECOND, Network, ProcessId};
@@ -37,13 +36,13 @@ impl Shell {
     pub(crate) fn start(
         network: &Network,
         id: ProcessId,
-        host: HostId,
+        node_options: NodeOptions,
         config: Config,
         options: Options,
     ) -> Self {
-        let identity = Identity::new(ReplicaId(host.0), id);
-        let site = Site { network, host, process: id, shards: 1 };
-        let threads = site.start(identity, config, NodeOptions::new(identity.replica), no_names()).unwrap();
+        let identity = Identity::new(node_options.replica, id);
+        let site = Site { network, host: HostId(identity.replica.0), process: id, shards: 1 };
+        let threads = site.start(identity, config, node_options, no_names()).unwrap();
         Self::new(site, threads, options)
     }
 

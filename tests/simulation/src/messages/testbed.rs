@@ -10,6 +10,7 @@ use replink_sim::internals::scheduler::Scheduler;
 use replink_sim::internals::thread::nanos;
 use replink_sim::internals::trace::Trace;
 use replink_transport::config::{Config, Policy};
+use replink_transport::node::NodeOptions;
 
 use super::plan::builder;
 use super::shell::Shell;
@@ -33,8 +34,10 @@ impl Testbed {
         (state.conditions.delay, state.conditions.lateness) = ((nanos(delay), nanos(delay)), (0, 0));
         drop(state);
         let config = builder((0..replicas).map(HostId), 0).sealed(Policy::Off).build().unwrap();
-        let start =
-            |host| Shell::start(&network, ProcessId(u32::from(host)), HostId(host), config.clone(), options);
+        let start = |host| {
+            let node_options = NodeOptions::new(ReplicaId(host));
+            Shell::start(&network, ProcessId(u32::from(host)), node_options, config.clone(), options)
+        };
         let shells = (0..replicas).map(start).collect();
         let mut testbed = Self { scheduler: Scheduler::new(&network), shells, network, config };
         testbed.run(Duration::from_secs(2), |_| false);

@@ -8,7 +8,6 @@ use replink_sim::internals::scheduler::Scheduler;
 use replink_sim::internals::thread::{ShardThread, Site, no_names};
 use replink_sim::{Handle, Random};
 use replink_transport::config::Config;
-use replink_transport::node::NodeOptions;
 
 use super::ledger::{Endpoint, Ledger};
 use super::worker::{Surroundings, Worker};
@@ -17,6 +16,7 @@ use crate::faults::record;
 use crate::hand_off::{EXPORT_MAX, Export, TRANSFER_MAX, faithfully};
 use crate::hosts::REPLICAS;
 use crate::messages::plan::builder;
+use crate::poll_bytes::any_options;
 use crate::rules::{Broken, broken};
 
 /// The most shards of a process, and the most lanes.
@@ -152,7 +152,7 @@ impl Cluster {
         let shards = self.random.between(1, SHARDS_MAX);
         let site = Site { network: &network, host, process: self.new_process(), shards };
         let identity = Identity::new(ReplicaId(host.0), site.process);
-        let options = NodeOptions::new(identity.replica);
+        let options = any_options(&network, identity.replica);
         self.add(site, site.start(identity, self.config.clone(), options, no_names()).unwrap());
     }
 
@@ -164,7 +164,7 @@ impl Cluster {
             unreachable!("only a hand-off has a transfer")
         };
         let site = Site { network: &network, host: old.host, process: id, shards: old.workers.len() };
-        let options = NodeOptions::new(old.handle.replica());
+        let options = any_options(&network, old.handle.replica());
         let successor = export.give(site, self.config.clone(), options, &mut self.random, faithfully);
         // A simulated export does not wake the shards when it ends.
         old.workers.iter_mut().for_each(|worker| worker.thread.waits_until = 0);

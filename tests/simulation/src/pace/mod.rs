@@ -10,7 +10,7 @@
 //!
 //! `tests.rs` checks each limit by itself. `end_tests.rs` checks what a link's end reports when a shard is
 //! busy, or when a hand-off meets a renewal. `behind_tests.rs` checks what a server that holds back its input
-//! still notices.
+//! still notices. `poll_bytes_tests.rs` counts the bytes of each poll.
 
 #[cfg(test)]
 mod behind_tests;
@@ -20,6 +20,8 @@ pub(crate) mod embedder;
 mod end_tests;
 pub(crate) mod irregular;
 pub(crate) mod pair;
+#[cfg(test)]
+mod poll_bytes_tests;
 mod script;
 mod server;
 #[cfg(test)]

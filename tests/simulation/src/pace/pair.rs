@@ -31,12 +31,20 @@ pub(crate) fn config(keys: &[u32]) -> Config {
     ENDS.into_iter().fold(builder, |builder, id| builder.node(id, address_of(HostId(id.0)))).build().unwrap()
 }
 
+/// Returns the options with which a process of a replica starts.
+type NewOptions = Box<dyn Fn(&Network, ReplicaId) -> NodeOptions>;
+
+pub(crate) fn default_options(_: &Network, id: ReplicaId) -> NodeOptions {
+    NodeOptions::new(id)
+}
+
 pub(crate) struct PacedPair<S: Embedder = Server> {
     pub(crate) network: Network,
     /// A task is the index of a thread.
     scheduler: Scheduler<usize>,
     threads: Vec<Thread>,
     servers: Vec<Rc<RefCell<S>>>,
+    new_options: NewOptions,
     /// The newest process of each replica.
     processes: [ProcessId; 2],
     /// The number of the current key.
@@ -49,6 +57,7 @@ impl<S: Embedder> PacedPair<S> {
         network: &Network,
         config: &Config,
         shards: usize,
+        new_options: impl Fn(&Network, ReplicaId) -> NodeOptions + 'static,
         new_server: impl Fn(Handle) -> S,
     ) -> Self {
         // An operation that is late by a millisecond would cost a whole tick. A kernel completes it at once
@@ -62,7 +71,7 @@ impl<S: Embedder> PacedPair<S> {
         for (id, process) in ENDS.into_iter().zip(processes) {
             let site = Site { network, host: HostId(id.0), process, shards };
             let shards = site
-                .start(Identity::new(id, process), config.clone(), NodeOptions::new(id), no_names())
+                .start(Identity::new(id, process), config.clone(), new_options(network, id), no_names())
                 .unwrap();
             let server = Rc::new(RefCell::new(new_server(shards[0].shard.handle())));
             threads.extend(shards.into_iter().map(|shard| Thread::new(shard, &server, network)));
@@ -73,6 +82,7 @@ impl<S: Embedder> PacedPair<S> {
             scheduler: Scheduler::new(network),
             threads,
             servers,
+            new_options: Box::new(new_options),
             processes,
             key: 0,
         }
@@ -153,7 +163,8 @@ impl<S: Embedder> PacedPair<S> {
             Export::begin(&network, HostId(id.0), self.processes[usize::from(id.0)], &handle).unwrap();
         self.wait_until(|_| export.is_complete())?;
         let site = Site { network: &network, host: HostId(id.0), process: self.new_process(id), shards: 1 };
-        let successor = export.give(site, handle.config(), NodeOptions::new(id), random, faithfully);
+        let options = (self.new_options)(&network, id);
+        let successor = export.give(site, handle.config(), options, random, faithfully);
         let has_reported_loss = !successor.lost.is_empty();
         self.wait_until(|pair| {
             pair.threads.iter().all(|thread| thread.replica != id || thread.is_stopped())
@@ -184,7 +195,7 @@ impl<S: Embedder> PacedPair<S> {
 impl PacedPair {
     /// Starts both nodes with the plain [`Server`].
     pub(super) fn new(network: &Network, config: &Config, shards: usize) -> Self {
-        Self::start(network, config, shards, |handle| Server::new(handle, network))
+        Self::start(network, config, shards, default_options, |handle| Server::new(handle, network))
     }
 
     /// Waits for `seconds`, while each server produces `rate` frames a second on each lane.
@@ -279,10 +290,8 @@ impl PacedPair {
         let process = self.new_process(id);
         self.server(id).handle.shutdown(); // This only keeps its shards from logging an error when they are dropped.
         let site = Site { network: &self.network, host, process, shards: 1 };
-        let shard = site
-            .start(Identity::new(id, process), config, NodeOptions::new(id), no_names())
-            .unwrap()
-            .remove(0);
+        let options = (self.new_options)(&self.network, id);
+        let shard = site.start(Identity::new(id, process), config, options, no_names()).unwrap().remove(0);
         let server = Rc::new(RefCell::new(Server::new(shard.shard.handle(), &self.network)));
         self.threads.push(Thread::new(shard, &server, &self.network));
         self.servers[usize::from(id.0)] = server;

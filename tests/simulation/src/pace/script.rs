@@ -7,8 +7,10 @@ use replink_transport::ReplicaId;
 
 use super::embedder::Pace;
 use super::pair::{ENDS, PacedPair, config};
+use super::server::Server;
 use crate::defects::Defect;
 use crate::faults::record;
+use crate::poll_bytes::any_options;
 use crate::rules::{Broken, broken};
 
 pub(crate) struct Script {
@@ -31,7 +33,9 @@ impl Script {
             network.lock().conditions.passes_half_close = false;
         }
         let shards = random.between(1, 2);
-        Self { pair: PacedPair::new(network, &config, shards), random, shards, defect }
+        let pair =
+            PacedPair::start(network, &config, shards, any_options, |handle| Server::new(handle, network));
+        Self { pair, random, shards, defect }
     }
 
     pub(crate) fn run(&mut self) -> Result<(), Broken> {

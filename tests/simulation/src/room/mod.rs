@@ -27,6 +27,7 @@ use self::plan::Plan;
 use self::server::Server;
 use crate::defects::Defect;
 use crate::pace::pair::{ENDS, PacedPair};
+use crate::poll_bytes::any_options;
 use crate::rules::{Broken, broken};
 
 /// A run follows each wait that begins within this many turnovers.
@@ -49,7 +50,7 @@ impl Script {
         let leader = random.pick(&ENDS);
         network.lock().note(format_args!("replica {leader} has {plan:?}"));
         let new_server = |handle| Server::new(handle, network, plan.nanos_per_byte, defect);
-        let pair = PacedPair::start(network, &plan.config(), 1, new_server);
+        let pair = PacedPair::start(network, &plan.config(), 1, any_options, new_server);
         network.lock().set_capacity(plan.socket_bytes);
         Self { pair, leader, plan }
     }

@@ -35,6 +35,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use replink_tokio::turmoil::start_cluster;
 use replink_tokio::{Cluster, ClusterOptions, Config, ReplicaId};
+use replink_transport::NodeOptions;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 use turmoil::Sim;
@@ -117,7 +118,11 @@ fn has_empty_queues(cluster: &Cluster) -> bool {
 async fn run_replica(replica: ReplicaId, config: Config, seed: u64, world: Rc<World>) -> turmoil::Result {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed ^ ((u64::from(replica.0) + 1) << 32));
     let window = random.random_range(32 * 1024..512 * 1024);
-    let options = ClusterOptions::new(replica).request_timeout(2 * RUN_MAX).receive_window(window);
+    let mut node = NodeOptions::new(replica);
+    if replica == ReplicaId(1) {
+        node = node.poll_bytes(0); // The rules hold with and without a limit.
+    }
+    let options = ClusterOptions::from(node).request_timeout(2 * RUN_MAX).receive_window(window);
     let (cluster, incoming) = start_cluster(config, options, seed).await?;
     let mut fork = || Xoshiro256PlusPlus::from_rng(&mut random);
     let refusals = if world.has_refusals { REFUSALS_MAX } else { 0 };

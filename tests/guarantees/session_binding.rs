@@ -16,7 +16,7 @@ type Binding = Option<[u8; 32]>;
 
 /// Opens one end of a link, and passes its binding to the callback while the link is open. Replica 0 dials
 /// the listener, and replica 1 accepts from it.
-type Open = fn(&Config, ReplicaId, TcpListener, &dyn Fn(Binding));
+type Open = fn(&Config, ReplicaId, &TcpListener, &dyn Fn(Binding));
 
 const DIALER: ReplicaId = ReplicaId(0);
 const ACCEPTOR: ReplicaId = ReplicaId(1);
@@ -24,7 +24,7 @@ const ACCEPTOR: ReplicaId = ReplicaId(1);
 const KINDS: [(&str, Open); 3] =
     [("blocking", open_blocking), ("FramedLink", open_framed), ("AsyncLink", open_compio)];
 
-fn open_blocking(config: &Config, replica: ReplicaId, listener: TcpListener, then: &dyn Fn(Binding)) {
+fn open_blocking(config: &Config, replica: ReplicaId, listener: &TcpListener, then: &dyn Fn(Binding)) {
     let endpoint = config.endpoint(replica, None, 7).unwrap();
     let link = if replica == DIALER {
         blocking::connect(&endpoint, ACCEPTOR.into(), &[listener.local_addr().unwrap()], test_deadline())
@@ -39,7 +39,7 @@ fn open_blocking(config: &Config, replica: ReplicaId, listener: TcpListener, the
     then(binding);
 }
 
-fn open_framed(config: &Config, replica: ReplicaId, listener: TcpListener, then: &dyn Fn(Binding)) {
+fn open_framed(config: &Config, replica: ReplicaId, listener: &TcpListener, then: &dyn Fn(Binding)) {
     let endpoint = StreamEndpoint::of(config, replica, None, 7).unwrap();
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let link = if replica == DIALER {
@@ -55,7 +55,7 @@ fn open_framed(config: &Config, replica: ReplicaId, listener: TcpListener, then:
 }
 
 /// Also moves the link to another runtime.
-fn open_compio(config: &Config, replica: ReplicaId, listener: TcpListener, then: &dyn Fn(Binding)) {
+fn open_compio(config: &Config, replica: ReplicaId, listener: &TcpListener, then: &dyn Fn(Binding)) {
     let runtime = || crate::ways::compio::runtime(DriverType::Poll, ProactorBuilder::new()).unwrap();
     let endpoint = LinkEndpoint::new(config, replica, 7).unwrap();
     let (binding, detached) = runtime().block_on(async {
@@ -84,7 +84,7 @@ fn bindings(dialer: Open, acceptor: Open, auth: &str, link: &str) -> [Binding; 2
         for (open, replica) in [(dialer, DIALER), (acceptor, ACCEPTOR)] {
             let (config, listener, found, both_open) = (&config, fixture.listener(1), &found, &both_open);
             scope.spawn(move || {
-                open(config, replica, listener, &|binding| {
+                open(config, replica, &listener, &|binding| {
                     found.send(binding).unwrap();
                     both_open.wait();
                 });
@@ -167,10 +167,10 @@ mod wiping {
                 for (open, replica, listener) in
                     [(open_framed as Open, DIALER, &front), (open_compio, ACCEPTOR, &back)]
                 {
-                    let (config, listener, scanning) = (&config, listener.try_clone().unwrap(), &scanning);
+                    let (config, scanning) = (&config, &scanning);
                     // The link stays open from before the scan until after it.
                     scope.spawn(move || {
-                        open(config, replica, listener, &|_| _ = [scanning.wait(), scanning.wait()])
+                        open(config, replica, listener, &|_| _ = [scanning.wait(), scanning.wait()]);
                     });
                 }
                 let _sockets = relay_handshake(&front, &back, folder.path());

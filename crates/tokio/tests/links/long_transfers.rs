@@ -154,7 +154,9 @@ fn a_timer_fires_during_a_long_read() {
     run_without_forced_polls(|| async {
         let (near, mut far) = counted_link().await;
         far.send(&prepare(0, 24 * MIB), vec![7; 24 * MIB]).await.unwrap();
-        let receive = |mut near: FramedLink<Pipe>| async move { drop(near.receive().await.unwrap()) };
+        let receive = |mut near: FramedLink<Pipe>| async move {
+            assert_eq!(near.receive().await.unwrap().body().len(), 24 * MIB);
+        };
         let read = moved_before_a_due_timer(near, receive).await;
         assert!(read <= 2 * 128 * PIECE, "{read} bytes");
     });
@@ -210,12 +212,12 @@ impl Wake for WakeCount {
 
 /// Polls `future` to its end, as an executor other than tokio would. Returns how often it has yielded.
 fn count_yields(future: impl Future<Output = ()>) -> usize {
-    let wakes = Arc::<WakeCount>::default();
-    let waker = Waker::from(Arc::clone(&wakes));
+    let count = Arc::<WakeCount>::default();
+    let waker = Waker::from(Arc::clone(&count));
     let mut future = pin!(future);
     let mut yields = 0;
     while future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-        assert!(wakes.0.swap(0, Ordering::Relaxed) > 0, "the task would never run again");
+        assert!(count.0.swap(0, Ordering::Relaxed) > 0, "the task would never run again");
         yields += 1;
     }
     yields

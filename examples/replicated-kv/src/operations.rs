@@ -56,7 +56,9 @@ impl ConfigFile {
         // Refuse a file with which the next start would fail, or would come up as another replica.
         let settings = Settings::load(&self.arguments, &config)?;
         if settings.replica != self.settings.replica {
-            return Err("cluster.replica_id cannot change while the replica is running".into());
+            let problem = "cluster.replica_id cannot change while the replica is running; is this another \
+                           replica's file, or does the id come from a host name that has changed?";
+            return Err(problem.into());
         }
         let (respond, response) = oneshot::channel();
         self.reloads.blocking_send(Reload { config, respond }).map_err(|_| "the replica is stopping")?;

@@ -42,7 +42,7 @@ pub enum ReloadError {
     #[error("not reloaded, the old configuration stays in force: {0}")]
     Config(#[from] UnusableConfig),
     /// The new configuration changes the named setting, which requires a restart.
-    #[error("not reloaded, the old configuration stays in force: {0} can't change while running; restart")]
+    #[error("not reloaded, the old configuration stays in force: {} can't change while running; {}", .0, remedy(.0))]
     Fixed(&'static str),
     /// The node is shutting down or handing off.
     #[error("not reloaded: the node is stopping")]
@@ -50,6 +50,17 @@ pub enum ReloadError {
 }
 
 debug_as_display!(ReloadError);
+
+/// Returns what to do about a change of a fixed `setting`.
+fn remedy(setting: &str) -> &'static str {
+    match setting {
+        // A restart would come up as another replica.
+        "cluster.replica_id" => {
+            "is this another replica's file, or does the id come from a host name that has changed?"
+        }
+        _ => "restart",
+    }
+}
 
 impl Settings {
     pub(super) fn new(

@@ -345,7 +345,9 @@ fn reload_of_a_fixed_setting_is_refused_and_has_no_effect() {
         assert!(matches!(error, ReloadError::Config(_)), "the node is not on the roster: {error}");
         let mut another = fixture.config(AUTH, FAST_RECONNECT);
         another.replica_id = Some(ReplicaId(1));
-        assert_eq!(handle.reload(another).unwrap_err(), ReloadError::Fixed("cluster.replica_id"));
+        let refusal = handle.reload(another).unwrap_err();
+        assert_eq!(refusal, ReloadError::Fixed("cluster.replica_id"));
+        assert!(refusal.to_string().ends_with("a host name that has changed?"), "{refusal}");
         for _ in 0..20 {
             for replica in &mut replicas {
                 replica.poll(Duration::ZERO);

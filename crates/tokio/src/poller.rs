@@ -251,6 +251,12 @@ impl ReadyQueue {
         !state.tokens.is_empty()
     }
 
+    /// Undoes [`ReadyQueue::register_task`], for a task that will run again in any case.
+    pub(crate) fn forget_task(&self) {
+        let task = self.lock().task.take();
+        drop(task); // Outside the lock, because dropping a waker can run foreign code.
+    }
+
     /// Wakes the shard's task, and queues `token` if there is one.
     pub(crate) fn wake(&self, token: Option<Token>) {
         let mut state = self.lock();

@@ -208,6 +208,8 @@ impl<D: Driver> AsyncShard<D> {
             return Poll::Ready(());
         }
         self.turn = None;
+        // A stream's socket would wake the task ahead of those that the yield is meant to let run.
+        self.ready_queue.forget_task();
         // `yield_now` makes the runtime poll its sockets first. Waking the task directly would put that off
         // for many ticks.
         let _ = pin!(yield_now()).poll(context);

@@ -42,7 +42,7 @@ pub use crate::os::driver::system_calls::send as send_without_blocking;
 
 // For the shards of `replink-compio` and `replink-tokio`.
 #[cfg(feature = "node")]
-pub use crate::node::runtime::{end_absence, register_local_waker};
+pub use crate::node::runtime::{end_absence, has_reached_poll_bytes, register_local_waker};
 
 // For `replink-tokio`.
 #[cfg(feature = "node")]

@@ -1,5 +1,7 @@
 //! A node's shard as a task.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
 
@@ -42,6 +44,50 @@ fn a_shard_shares_its_thread_with_other_tasks() {
             handle.shutdown();
             echo.await.unwrap();
         }
+    });
+}
+
+/// Without the limit, a timer waits for the end of a slice, which can have many polls.
+#[test]
+fn a_due_timer_fires_after_each_poll_that_has_reached_poll_bytes() {
+    on_each_driver(async |_| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, &format!("{PATIENT}driver = \"poll\""));
+        let [mut shard, mut peer] = [0, 1].map(|id| {
+            let options = NodeOptions::new(ReplicaId(id)).poll_bytes(0);
+            let node = Node::with_listener(config.clone(), options, fixture.listener(id));
+            AsyncShard::new(node.unwrap().into_shards(1).unwrap().remove(0)).unwrap()
+        });
+        let _peer = spawn(async move {
+            loop {
+                let mut events = peer.poll(None).await.unwrap();
+                while events.next().is_some() {}
+            }
+        });
+        // The runtime polls its driver after each run of the main future, so this needs a task.
+        let sending = spawn(async move {
+            while !matches!(shard.poll(None).await.unwrap().next(), Some(Event::Up(_))) {}
+            let mut poll_to_the_limit = async || {
+                shard.shard().queue(ReplicaId(1), &prepare(0, 0), "").unwrap();
+                shard.shard().waker()(); // The shard is busy, and leaves the frame to its poll.
+                let mut events = shard.poll(None).await.unwrap();
+                while events.next().is_some() {}
+            };
+            for _ in 0..20 {
+                let has_fired = Rc::new(Cell::new(false));
+                let fired = Rc::clone(&has_fired);
+                let _timer = spawn(async move {
+                    sleep(Duration::from_micros(100)).await;
+                    fired.set(true);
+                });
+                for _ in 0..3 {
+                    poll_to_the_limit().await;
+                    thread::sleep(Duration::from_micros(100));
+                }
+                assert!(has_fired.get());
+            }
+        });
+        sending.await.unwrap();
     });
 }
 

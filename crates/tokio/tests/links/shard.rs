@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::task::Poll;
+use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
@@ -281,6 +281,34 @@ fn a_busy_shard_yields_after_each_long_poll() {
 fn the_real_time_ends_no_turn_while_the_runtimes_clock_is_paused() {
     crate::support::run_paused(async || {
         assert_eq!(polls_in_each_turn(Duration::from_millis(1)).await, [8; 5])
+    });
+}
+
+#[derive(Default)]
+struct WakeCounter(AtomicU32);
+
+impl Wake for WakeCounter {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Otherwise a stream's socket would put the shard ahead of the tasks that it has yielded to.
+#[test]
+fn new_work_does_not_cut_a_yield_short() {
+    on_one_thread(async || {
+        let fixture = ClusterFixture::new(2, "");
+        let mut shard = shards(&fixture, 1, 1, SILENT).remove(0);
+        // The shard stays busy, because its last event is never taken.
+        shard.handle().shutdown();
+        for _ in 0..20 {
+            drop(shard.poll().await.unwrap());
+        }
+        let wakes = Arc::<WakeCounter>::default();
+        let waker = Waker::from(Arc::clone(&wakes));
+        while pin!(shard.poll()).poll(&mut Context::from_waker(&waker)).is_ready() {}
+        shard.shard().waker()();
+        assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
     });
 }
 

@@ -195,8 +195,8 @@ impl NodeOptions {
     ///
     /// Every link makes progress with any value, including 0, because the limit is not exact:
     ///
-    /// - A poll stops reading after the receive that reaches the limit, which has about 128 KiB at most. The
-    ///   next poll continues with the other links.
+    /// - A poll reads in whole receives, of up to about 128 KiB, and makes at least one. The next poll
+    ///   continues with the other links.
     /// - Each link with queued frames gets one write in each poll, so that no frame waits for another link's
     ///   stream. A write has up to 512 KiB, or 1 MiB without encryption. A ping, a pong or a goodbye causes
     ///   one more.

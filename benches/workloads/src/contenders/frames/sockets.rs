@@ -120,7 +120,10 @@ impl Socket for CompioSocket {
 
     async fn yield_now() {
         // By itself, compio would run up to 61 ready tasks before it polls its driver.
-        Runtime::with_current(|runtime| runtime.poll_with(Some(Duration::ZERO)));
+        Runtime::with_current(|runtime| {
+            runtime.waker().wake(); // This spares the poll a kernel timer.
+            runtime.poll_with(Some(Duration::ZERO));
+        });
         let mut has_yielded = false;
         poll_fn(|context| {
             if mem::replace(&mut has_yielded, true) {

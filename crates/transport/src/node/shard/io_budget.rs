@@ -47,9 +47,12 @@ impl IoBudget {
         true
     }
 
+    /// Rounds to the nearest whole receive. Otherwise four that fall just short of the limit would be
+    /// followed by a fifth, and the poll would be a quarter too long.
     #[inline]
     pub(super) fn count_read(&mut self, len: usize) {
-        self.read_left = self.read_left.saturating_sub(len);
+        let left = self.read_left.saturating_sub(len);
+        self.read_left = if left < len / 2 { 0 } else { left };
     }
 
     #[inline]

@@ -13,6 +13,12 @@ pub fn end_absence<D: Driver>(shard: &mut Shard<D>) {
     shard.time_budget.end_absence(|| shard.driver.now());
 }
 
+/// Returns whether the last poll of `shard` has reached `NodeOptions::poll_bytes`, in either direction.
+#[inline]
+pub fn has_reached_poll_bytes<D: Driver>(shard: &Shard<D>) -> bool {
+    shard.io_budget.has_read_its_bytes() || shard.io_budget.has_written_its_bytes()
+}
+
 /// Like [`Shard::register_waker`], but only work from this thread wakes `task`. Other threads make the
 /// shard's descriptor readable.
 ///

@@ -152,7 +152,7 @@ impl PartWriter {
         let budget = ready!(coop::poll_proceed(context));
         let Conversation { shared, token, .. } = &self.conversation;
         let now = shared.clock.now();
-        let written = shared.poll_enqueue(&mut self.waiter, context, |layer, waiter| {
+        let written = shared.poll_enqueue(&mut self.waiter, context, 0, |layer, waiter| {
             layer.poll_write(*token, part, waiter, now)
         });
         let Poll::Ready(written) = written else {

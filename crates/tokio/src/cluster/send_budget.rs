@@ -5,14 +5,18 @@
 //! 128 small messages, which costs more than sending them. Only every eighth send is therefore charged, and
 //! the task yields after 1,024.
 //!
-//! A task that sends large messages also encrypts and writes them, so it pays for their bytes too. Once
-//! the budget is used up, the next send yields, whether or not it is an eighth.
+//! A task that sends large messages also encrypts and writes them, so it pays for their bytes too. A large
+//! message also counts as several sends, so that a charged send follows after 2 MiB.
 
 use std::task::{Context, Poll};
 
 use tokio::task::coop;
 
-const SENDS_PER_UNIT: u8 = 8;
+const SENDS_PER_UNIT: usize = 8;
+
+/// A large message counts as one send for each of these. With less, a sender would lose too much of its share
+/// of a busy thread.
+const BYTES_PER_SEND: usize = 256 * 1024;
 
 /// A whole budget pays for 512 KiB.
 const BYTES_PER_UNIT: usize = 4096;
@@ -21,7 +25,7 @@ const BYTES_PER_UNIT: usize = 4096;
 #[derive(Default)]
 pub(super) struct SendBudget {
     /// The number of sends before the next charged one.
-    free_sends: u8,
+    free_sends: usize,
 }
 
 impl SendBudget {
@@ -31,8 +35,9 @@ impl SendBudget {
     }
 
     #[inline]
-    pub(super) fn count_send(&mut self) {
-        self.free_sends = self.free_sends.checked_sub(1).unwrap_or(SENDS_PER_UNIT - 1);
+    pub(super) fn count_send(&mut self, len: usize) {
+        let paid = if self.charges_next_send() { SENDS_PER_UNIT } else { self.free_sends };
+        self.free_sends = paid.saturating_sub((len / BYTES_PER_SEND).max(1));
     }
 
     /// Spends the units for a message of `len` bytes, as far as the current task has any left.

@@ -56,7 +56,7 @@ impl Future for Sending<'_> {
             let offer = |layer: &mut Layer, waiter: &mut Waiter| {
                 layer.poll_send(*peer, *class, payload, Some(waiter))
             };
-            match ready!(sender.shared.poll_enqueue(&mut sender.waiter, context, offer)) {
+            match ready!(sender.shared.poll_enqueue(&mut sender.waiter, context, len, offer)) {
                 Ok(()) => {
                     SendBudget::charge_bytes(len, context);
                     return Poll::Ready(Ok(()));

@@ -48,13 +48,13 @@ async fn calls_in_one_run(calls: usize, mut call: impl AsyncFnMut()) -> usize {
 }
 
 #[test]
-fn a_task_yields_before_its_second_large_message() {
+fn a_task_yields_after_two_mebibytes_of_large_messages() {
     run(|| async {
-        let [(a, _from_b), _b] = pair("").await;
-        let message = numbered(0, 512 * 1024);
-        // Only every eighth send is charged, so two rounds cannot both succeed by chance.
-        for _ in 0..2 {
-            assert_eq!(calls_in_one_run(4, async || a.send(B, &message).await.unwrap()).await, 1);
+        for (len, expected) in [(256 * 1024, 8), (512 * 1024, 4), (1 << 20, 2), (2 << 20, 1)] {
+            let [(a, _from_b), _b] = pair("").await;
+            let message = numbered(0, len);
+            let sent = calls_in_one_run(16, async || a.send(B, &message).await.unwrap()).await;
+            assert_eq!(sent, expected, "messages of {len} bytes");
         }
     });
 }

@@ -346,13 +346,16 @@ fn a_wake_up_during_a_long_poll_keeps_the_next_poll_from_sleeping() {
     with_growing_times(|_| {
         let (_fixture, mut replicas) = connected(1, NO_TIMERS);
         let sender = replicas[0].handle().wait_until_up(ReplicaId(1), 0, Duration::ZERO).unwrap();
-        sender.queue_all((0..3).map(|view| (prepare(view, 0), Bytes::new()))).unwrap();
+        sender.queue_all((0..5).map(|view| (prepare(view, 0), Bytes::new()))).unwrap();
         poll_until(&mut replicas[..1], "the frames are written", |sending| {
-            sending[0].handle().stats().sent().written_frames >= 3
+            sending[0].handle().stats().sent().written_frames >= 5
         });
         let wake = replicas[1].shards[0].waker();
-        let mut left = 3;
+        let mut left = 5;
         while left > 0 {
+            // Each of the first three frames outlasts its poll, which doubles the time of the next. The last
+            // two then fit into one poll, even on a slow machine.
+            let work = Duration::from_millis(if left > 2 { 100 } else { 25 });
             // Staying away from the waiting frames earns the long poll.
             thread::sleep(Duration::from_millis(100));
             let shard = &mut replicas[1].shards[0];
@@ -361,7 +364,7 @@ fn a_wake_up_during_a_long_poll_keeps_the_next_poll_from_sleeping() {
             let mut frames = 0;
             while let Some(event) = events.next() {
                 frames += u32::from(matches!(event, Event::Frame { .. }));
-                thread::sleep(Duration::from_millis(25));
+                thread::sleep(work);
             }
             if frames > 1 {
                 return assert_eq!(shard.timeout(), Some(Duration::ZERO));

@@ -6,7 +6,7 @@
 //! the task yields after 1,024.
 //!
 //! A task that sends large messages also encrypts and writes them, so it pays for their bytes too. A large
-//! message also counts as several sends, so that a charged send follows after 2 MiB.
+//! message also counts as several sends, so that a charged send follows after 4 MiB.
 
 use std::task::{Context, Poll};
 
@@ -16,7 +16,7 @@ const SENDS_PER_UNIT: usize = 8;
 
 /// A large message counts as one send for each of these. With less, a sender would lose too much of its share
 /// of a busy thread.
-const BYTES_PER_SEND: usize = 256 * 1024;
+const BYTES_PER_SEND: usize = 512 * 1024;
 
 /// A whole budget pays for 512 KiB.
 const BYTES_PER_UNIT: usize = 4096;

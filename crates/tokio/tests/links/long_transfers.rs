@@ -144,7 +144,7 @@ fn a_timer_fires_during_a_long_flush() {
         let written =
             moved_before_a_due_timer(near, |mut near| async move { near.flush().await.unwrap() }).await;
         // The runtime may run the link's task once more before the timer's.
-        assert!(written <= 9 * MIB, "{written} bytes");
+        assert!(written <= 11 * MIB, "{written} bytes");
         receive_frames(&mut far).await;
     });
 }
@@ -177,8 +177,8 @@ fn a_timer_fires_while_one_task_reads_and_writes() {
             frame.unwrap().unwrap();
         };
         let moved = moved_before_a_due_timer(near, both).await;
-        // Two runs, in which each half writes 4 MiB and one reads 2 MiB.
-        assert!(moved <= 21 * MIB, "{moved} bytes");
+        // Two runs, in which each half writes 5 MiB and one reads 2 MiB.
+        assert!(moved <= 25 * MIB, "{moved} bytes");
     });
 }
 
@@ -235,7 +235,7 @@ fn another_executor_is_woken_after_each_yield() {
             [count_yields(async { near.flush().await.unwrap() }), count_yields(receive_frames(&mut near))]
         });
         let [writing, reading] = yields.await.unwrap();
-        assert!(writing >= 5 && reading >= 5, "{writing} and {reading} yields");
+        assert!(writing >= 4 && reading >= 5, "{writing} and {reading} yields");
         receive_frames(&mut far).await;
     });
 }

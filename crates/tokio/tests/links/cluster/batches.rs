@@ -48,9 +48,9 @@ async fn calls_in_one_run(calls: usize, mut call: impl AsyncFnMut()) -> usize {
 }
 
 #[test]
-fn a_task_yields_after_two_mebibytes_of_large_messages() {
+fn a_task_yields_after_four_mebibytes_of_large_messages() {
     run(|| async {
-        for (len, expected) in [(256 * 1024, 8), (512 * 1024, 4), (1 << 20, 2), (2 << 20, 1)] {
+        for (len, expected) in [(512 * 1024, 8), (1 << 20, 4), (2 << 20, 2), (4 << 20, 1)] {
             let [(a, _from_b), _b] = pair("").await;
             let message = numbered(0, len);
             let sent = calls_in_one_run(16, async || a.send(B, &message).await.unwrap()).await;

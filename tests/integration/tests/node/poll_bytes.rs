@@ -39,7 +39,7 @@ fn queue_stream(sender: &Replica) {
 
 fn assert_stream_is_whole(receiver: &Replica) {
     let views: Vec<_> = receiver.frames().map(|(_, _, frame)| frame.header.view.get()).collect();
-    assert_eq!(views, Vec::from_iter(0..FRAMES));
+    assert_eq!(views, (0..FRAMES).collect::<Vec<_>>());
 }
 
 /// Polls `replica` as an outer event loop does, until `is_done`.

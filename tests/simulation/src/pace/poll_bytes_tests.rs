@@ -33,6 +33,8 @@ fn linked_with_capacity(
     config.link.send_queue_frames = STREAM_FRAMES;
     change(&mut config);
     let network = Network::new(1, Trace::new(false));
+    // Without heartbeats, a keepalive probe can meet a peer that has closed a renewed link, and be reset.
+    network.lock().conditions.keeps_arrived_bytes = true;
     let new_options = move |_: &Network, id| match poll_bytes {
         Some(bytes) => NodeOptions::new(id).poll_bytes(bytes.try_into().unwrap()),
         None => NodeOptions::new(id),

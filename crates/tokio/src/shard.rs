@@ -3,7 +3,6 @@
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -12,12 +11,12 @@ use replink_transport::driver::Driver;
 use replink_transport::driver::poll::PollDriver;
 use replink_transport::internals::end_absence;
 use replink_transport::node::{Event, Events, Handle, Node, Shard};
-use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::alarm::Alarm;
 use crate::busy_poll::Spinner;
 use crate::poller::{ReadyQueue, RuntimePoller};
+use crate::yielding::yield_to_runtime;
 
 /// The number of consecutive polls after which a busy shard yields to other tasks.
 const POLLS_BEFORE_YIELD: u32 = 8;
@@ -210,10 +209,7 @@ impl<D: Driver> AsyncShard<D> {
         self.turn = None;
         // A stream's socket would wake the task ahead of those that the yield is meant to let run.
         self.ready_queue.forget_task();
-        // `yield_now` makes the runtime poll its sockets first. Waking the task directly would put that off
-        // for many ticks.
-        let _ = pin!(yield_now()).poll(context);
-        Poll::Pending
+        yield_to_runtime(context)
     }
 }
 

@@ -8,8 +8,9 @@
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::task::coop;
 use tokio::time::Instant;
+
+use crate::yielding::spend_unit;
 
 /// The calls between two readings of the clock, while they follow each other quickly.
 const FREE_CALLS: u8 = 3;
@@ -68,11 +69,10 @@ impl TimeBudget {
         // Even a quick call pays a little, because a test may have paused the clock.
         let units = if is_slow { UNITS_PER_PERIOD } else { 1 };
         for _ in 0..units {
-            let Poll::Ready(unit) = coop::poll_proceed(context) else {
+            if spend_unit(context).is_pending() {
                 self.period_start = None;
                 return Poll::Pending;
-            };
-            unit.made_progress();
+            }
         }
         if is_quick {
             self.free_calls = FREE_CALLS;

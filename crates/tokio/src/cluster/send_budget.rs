@@ -6,11 +6,13 @@
 //! the task yields after 1,024.
 //!
 //! A task that sends large messages also encrypts and writes them, so it pays for their bytes too. A large
-//! message also counts as several sends, so that a charged send follows after 4 MiB.
+//! message also counts as several sends, so that a charged send follows after 4 to 8 MiB.
 
-use std::task::{Context, Poll};
+use std::task::Context;
 
 use tokio::task::coop;
+
+use crate::yielding::spend_unit;
 
 const SENDS_PER_UNIT: usize = 8;
 
@@ -55,8 +57,6 @@ impl SendBudget {
     /// others.
     #[inline]
     pub(super) fn charge(context: &mut Context<'_>) {
-        if let Poll::Ready(unit) = coop::poll_proceed(context) {
-            unit.made_progress();
-        }
+        let _ = spend_unit(context);
     }
 }

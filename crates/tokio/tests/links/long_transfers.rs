@@ -4,7 +4,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Wake, Waker, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use tokio::task::coop::unconstrained;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{PLAIN, endpoint, frame, linked, run, run_paused};
+use crate::support::{PLAIN, WakeCount, endpoint, frame, linked, run, run_paused};
 
 const MIB: usize = 1 << 20;
 
@@ -201,15 +201,6 @@ fn a_paused_clock_stands_still_during_long_transfers() {
     });
 }
 
-#[derive(Default)]
-struct WakeCount(AtomicUsize);
-
-impl Wake for WakeCount {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
 /// Polls `future` to its end, as an executor other than tokio would. Returns how often it has yielded.
 fn count_yields(future: impl Future<Output = ()>) -> usize {
     let count = Arc::<WakeCount>::default();
@@ -217,7 +208,7 @@ fn count_yields(future: impl Future<Output = ()>) -> usize {
     let mut future = pin!(future);
     let mut yields = 0;
     while future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-        assert!(count.0.swap(0, Ordering::Relaxed) > 0, "the task would never run again");
+        assert!(count.take() > 0, "the task would never run again");
         yields += 1;
     }
     yields

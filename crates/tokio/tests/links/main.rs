@@ -9,5 +9,6 @@ mod long_transfers;
 mod messenger;
 mod safeguards;
 mod shard;
+mod steps;
 mod streams;
 mod support;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use replink_transport::node::{Event, Handle, Node, NodeOptions};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{LocalSet, spawn_local, yield_now};
+
+use crate::support::WakeCount;
 
 /// Link settings with no heartbeats, so that no timer hides a missed wake-up.
 const SILENT: &str = "heartbeat_interval = \"0s\"\nreconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n";
@@ -284,15 +286,6 @@ fn the_real_time_ends_no_turn_while_the_runtimes_clock_is_paused() {
     });
 }
 
-#[derive(Default)]
-struct WakeCounter(AtomicU32);
-
-impl Wake for WakeCounter {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
 /// Otherwise a stream's socket would put the shard ahead of the tasks that it has yielded to.
 #[test]
 fn new_work_does_not_cut_a_yield_short() {
@@ -304,11 +297,11 @@ fn new_work_does_not_cut_a_yield_short() {
         for _ in 0..20 {
             drop(shard.poll().await.unwrap());
         }
-        let wakes = Arc::<WakeCounter>::default();
+        let wakes = Arc::<WakeCount>::default();
         let waker = Waker::from(Arc::clone(&wakes));
         while pin!(shard.poll()).poll(&mut Context::from_waker(&waker)).is_ready() {}
         shard.shard().waker()();
-        assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
+        assert_eq!(wakes.take(), 0);
     });
 }
 

@@ -3,6 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Wake;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -63,4 +66,21 @@ pub fn frame(view: u32, body: usize) -> (GenericHeader, Bytes) {
 pub fn arrived(view: u32, body: usize) -> OwnedFrame {
     let (header, body) = frame(view, body);
     OwnedFrame::new(header, body)
+}
+
+/// A waker that counts its calls.
+#[derive(Default)]
+pub struct WakeCount(AtomicUsize);
+
+impl WakeCount {
+    /// Returns the count, and resets it.
+    pub fn take(&self) -> usize {
+        self.0.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl Wake for WakeCount {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
 }

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use super::*;
+use crate::steps::{assert_woken_after_step, with_runtime};
 
 #[test]
 fn a_full_batch_is_written_before_its_sender_yields() {
@@ -47,11 +48,20 @@ async fn calls_in_one_run(calls: usize, mut call: impl AsyncFnMut()) -> usize {
     completed
 }
 
+/// Returns two replicas, of which the first knows how much the second accepts. A large message waits for
+/// that.
+async fn pair_for_large_messages() -> [Replica; 2] {
+    let [(a, mut from_b), (b, from_a)] = pair("").await;
+    b.send(A, &numbered(0, 8)).await.unwrap();
+    message(&mut from_b).await;
+    [(a, from_b), (b, from_a)]
+}
+
 #[test]
 fn a_task_yields_after_four_mebibytes_of_large_messages() {
     run(|| async {
         for (len, expected) in [(512 * 1024, 8), (1 << 20, 4), (2 << 20, 2), (4 << 20, 1)] {
-            let [(a, _from_b), _b] = pair("").await;
+            let [(a, _from_b), _b] = pair_for_large_messages().await;
             let message = numbered(0, len);
             let sent = calls_in_one_run(16, async || a.send(B, &message).await.unwrap()).await;
             assert_eq!(sent, expected, "messages of {len} bytes");
@@ -82,6 +92,22 @@ fn a_task_that_computes_for_each_item_yields_after_a_few() {
         // The clock is read at every eighth item, and the second late reading ends the run.
         let items = calls_in_one_run(100, handle).await;
         assert!((1..=24).contains(&items), "{items} items");
+    });
+}
+
+#[test]
+fn a_yield_outlasts_the_step_of_a_runtime() {
+    with_runtime(|runtime| {
+        let [_a, (_b, mut incoming)] = runtime.block_on(with_waiting_messages(2000));
+        assert_woken_after_step(runtime, async { while incoming.recv().await.is_some() {} });
+
+        let [(a, _from_b), _b] = runtime.block_on(pair_for_large_messages());
+        let message = numbered(0, 512 * 1024);
+        assert_woken_after_step(runtime, async {
+            for _ in 0..16 {
+                a.send(B, &message).await.unwrap();
+            }
+        });
     });
 }
 

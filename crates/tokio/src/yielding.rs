@@ -1,0 +1,60 @@
+//! Yields to the runtime from a `poll` function, without losing the wake-up.
+//!
+//! tokio keeps the waker of a task that has yielded until it has polled its sockets and timers. If `block_on`
+//! returns before that, tokio drops the waker. A task in a `LocalSet` or a `FuturesUnordered` would then not
+//! run in the next `block_on`. So these functions hand over a waker that also wakes when it is dropped.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+/// Has tokio wake the task after it has polled its sockets and timers. A task that woke itself could put that
+/// off for 61 runs. Under another executor, this wakes the task at once.
+#[inline(never)]
+pub(crate) fn yield_to_runtime<T>(context: &mut Context<'_>) -> Poll<T> {
+    let task = context.waker().clone();
+    let waker = Waker::from(Arc::new(WakeOnce { task, has_woken: AtomicBool::new(false) }));
+    // The first poll hands over the waker, and the wake-up outlives the future.
+    let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&waker));
+    Poll::Pending
+}
+
+/// Spends one unit of the task's cooperative budget, or yields if none is left.
+#[cfg(any(feature = "cluster", feature = "stream"))]
+#[inline]
+pub(crate) fn spend_unit(context: &mut Context<'_>) -> Poll<()> {
+    match tokio::task::coop::poll_proceed(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(unit) => {
+            unit.made_progress();
+            Poll::Ready(())
+        }
+        Poll::Pending => yield_to_runtime(context),
+    }
+}
+
+/// Wakes a task exactly once: when it is woken, or else when it is dropped.
+struct WakeOnce {
+    task: Waker,
+    has_woken: AtomicBool,
+}
+
+impl WakeOnce {
+    fn wake_task(&self) {
+        if !self.has_woken.swap(true, Ordering::Relaxed) {
+            self.task.wake_by_ref();
+        }
+    }
+}
+
+impl Wake for WakeOnce {
+    fn wake(self: Arc<Self>) {
+        self.wake_task();
+    }
+}
+
+impl Drop for WakeOnce {
+    fn drop(&mut self) {
+        self.wake_task();
+    }
+}

@@ -202,6 +202,9 @@ impl NodeOptions {
     ///   one more.
     /// - [`Handle::send`](super::Handle::send) writes at once, and does not count.
     ///
+    /// With streams in both directions on many links, a poll thus writes much more than it reads, and input
+    /// waits for several such polls. Then allow 128 KiB for each link on which a stream arrives.
+    ///
     /// A server that is behind also gets more. If it has left frames waiting for 20 ms, the shard reads ahead
     /// on every link, to find the peers' pings. And in [a long poll](super::Events#the-length-of-a-poll), the
     /// limit starts anew each time that the shard has run its writes and timers.

@@ -1,7 +1,7 @@
 //! Runs a node's shard as a tokio task.
 
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};

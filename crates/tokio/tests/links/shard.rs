@@ -255,7 +255,7 @@ fn busy_shard_yields_to_other_tasks() {
 }
 
 /// Returns how many polls a busy shard makes in each of its turns, if the server works for `work` after each.
-async fn polls_in_each_turn(work: Duration) -> Vec<u32> {
+fn polls_in_each_turn(work: Duration) -> Vec<u32> {
     let fixture = ClusterFixture::new(2, "");
     let mut shard = shards(&fixture, 1, 1, SILENT).remove(0);
     let mut turns = Vec::new();
@@ -263,7 +263,7 @@ async fn polls_in_each_turn(work: Duration) -> Vec<u32> {
         let mut polls = 0;
         shard.shard().waker()();
         while let Some(polled) = shard.poll().now_or_never() {
-            drop(polled.unwrap());
+            let _ = polled.unwrap();
             polls += 1;
             thread::sleep(work);
             shard.shard().waker()();
@@ -275,14 +275,14 @@ async fn polls_in_each_turn(work: Duration) -> Vec<u32> {
 
 #[test]
 fn a_busy_shard_yields_after_each_long_poll() {
-    on_one_thread(async || assert_eq!(polls_in_each_turn(Duration::from_millis(1)).await, [1; 5]));
+    on_one_thread(async || assert_eq!(polls_in_each_turn(Duration::from_millis(1)), [1; 5]));
 }
 
 /// Otherwise the speed of the machine would change the run of a seed.
 #[test]
 fn the_real_time_ends_no_turn_while_the_runtimes_clock_is_paused() {
     crate::support::run_paused(async || {
-        assert_eq!(polls_in_each_turn(Duration::from_millis(1)).await, [8; 5])
+        assert_eq!(polls_in_each_turn(Duration::from_millis(1)), [8; 5]);
     });
 }
 
@@ -295,13 +295,13 @@ fn new_work_does_not_cut_a_yield_short() {
         // The shard stays busy, because its last event is never taken.
         shard.handle().shutdown();
         for _ in 0..20 {
-            drop(shard.poll().await.unwrap());
+            let _ = shard.poll().await.unwrap();
         }
-        let wakes = Arc::<WakeCount>::default();
-        let waker = Waker::from(Arc::clone(&wakes));
+        let count = Arc::<WakeCount>::default();
+        let waker = Waker::from(Arc::clone(&count));
         while pin!(shard.poll()).poll(&mut Context::from_waker(&waker)).is_ready() {}
         shard.shard().waker()();
-        assert_eq!(wakes.take(), 0);
+        assert_eq!(count.take(), 0);
     });
 }
 

@@ -26,12 +26,12 @@ pub(crate) fn with_runtime(test: impl FnOnce(&Runtime) + Send + 'static) {
 /// that `work` has yielded, and has been woken.
 #[track_caller]
 pub(crate) fn assert_woken_after_step(runtime: &Runtime, work: impl Future) {
-    let wakes = Arc::<WakeCount>::default();
-    let waker = Waker::from(Arc::clone(&wakes));
+    let count = Arc::<WakeCount>::default();
+    let waker = Waker::from(Arc::clone(&count));
     let mut work = pin!(work);
     let step = poll_fn(|_| work.as_mut().poll(&mut Context::from_waker(&waker)).is_pending().into());
     assert!(runtime.block_on(step), "the work has not yielded");
-    assert!(wakes.take() > 0, "the task would never run again");
+    assert!(count.take() > 0, "the task would never run again");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_busy_shard_is_woken() {
         shard.handle().shutdown();
         let mut poll_twenty_times = async || {
             for _ in 0..20 {
-                drop(shard.poll().await.unwrap());
+                let _ = shard.poll().await.unwrap();
             }
         };
         runtime.block_on(poll_twenty_times());

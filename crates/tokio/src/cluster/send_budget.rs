@@ -5,8 +5,8 @@
 //! 128 small messages, which costs more than sending them. Only every eighth send is therefore charged, and
 //! the task yields after 1,024.
 //!
-//! A task that sends large messages also encrypts and writes them, so it pays for their bytes too. A large
-//! message also counts as several sends, so that a charged send follows after 4 to 8 MiB.
+//! A task that sends large messages also encrypts and writes them, so it pays for their bytes too. After
+//! 4 MiB, the next send is charged even if it is not the eighth.
 
 use std::task::Context;
 
@@ -16,9 +16,12 @@ use crate::yielding::spend_unit;
 
 const SENDS_PER_UNIT: usize = 8;
 
-/// A large message counts as one send for each of these. With less, a sender would lose too much of its share
-/// of a busy thread.
-const BYTES_PER_SEND: usize = 512 * 1024;
+/// The bytes after which the next send is charged. With less, a sender would lose too much of its share of a
+/// busy thread.
+const BYTES_BETWEEN_CHARGES: usize = 4 << 20;
+
+/// What a smaller message counts as.
+const SEND_BYTES_MIN: usize = BYTES_BETWEEN_CHARGES / SENDS_PER_UNIT;
 
 /// A whole budget pays for 512 KiB.
 const BYTES_PER_UNIT: usize = 4096;
@@ -26,20 +29,20 @@ const BYTES_PER_UNIT: usize = 4096;
 /// Counts the sends of all tasks of one cluster.
 #[derive(Default)]
 pub(super) struct SendBudget {
-    /// The number of sends before the next charged one.
-    free_sends: usize,
+    /// The bytes that may be sent before the next charged send.
+    free_bytes: usize,
 }
 
 impl SendBudget {
     #[inline]
     pub(super) fn charges_next_send(&self) -> bool {
-        self.free_sends == 0
+        self.free_bytes == 0
     }
 
     #[inline]
     pub(super) fn count_send(&mut self, len: usize) {
-        let paid = if self.charges_next_send() { SENDS_PER_UNIT } else { self.free_sends };
-        self.free_sends = paid.saturating_sub((len / BYTES_PER_SEND).max(1));
+        let paid = if self.charges_next_send() { BYTES_BETWEEN_CHARGES } else { self.free_bytes };
+        self.free_bytes = paid.saturating_sub(len.max(SEND_BYTES_MIN));
     }
 
     /// Spends the units for a message of `len` bytes, as far as the current task has any left.

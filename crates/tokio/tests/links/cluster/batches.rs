@@ -60,7 +60,7 @@ async fn pair_for_large_messages() -> [Replica; 2] {
 #[test]
 fn a_task_yields_after_four_mebibytes_of_large_messages() {
     run(|| async {
-        for (len, expected) in [(512 * 1024, 8), (1 << 20, 4), (2 << 20, 2), (4 << 20, 1)] {
+        for (len, expected) in [(256 * 1024, 8), (768 * 1024, 6), (1 << 20, 4), (2 << 20, 2), (4 << 20, 1)] {
             let [(a, _from_b), _b] = pair_for_large_messages().await;
             let message = numbered(0, len);
             let sent = calls_in_one_run(16, async || a.send(B, &message).await.unwrap()).await;

@@ -1080,6 +1080,11 @@ impl Cluster {
             "{host:?}: process {} took {given} links from process {}; lost: {:?}",
             id.0, old.id.0, successor.lost
         ));
+        ledger.causes.handle_losses(id, &successor.lost);
+        ledger
+            .causes
+            .inherited_shut
+            .extend(successor.taken.iter().filter(|&&end| state.facts(end, 0).is_shut));
         if given > 0 && dies_after.is_none() {
             state.trace.count("hand-off: links transferred");
         }

@@ -564,6 +564,9 @@ impl EventChecker<'_> {
     fn check_reason(&self, down: &LinkDown, ledger: &Ledger) -> Result<(), Broken> {
         let state = self.network.lock();
         let Some(end) = state.end_of(self.id, Token(down.link.0)) else { return Ok(()) };
+        if ledger.causes.follows_gap(self.id, end, down) {
+            return Ok(());
+        }
         let (this, facts) = ((self.id, state.identity(self.id).replica), state.facts(end, self.since));
         let check = |peer: Option<ProcessId>| {
             let peer = peer.map(|peer| (peer, state.identity(peer).replica));

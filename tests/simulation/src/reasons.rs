@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use replink_frame::{GoodbyeReason, ReplicaId};
-use replink_sim::internals::network::{EndFacts, ProcessId, SECOND};
+use replink_sim::internals::network::{EndFacts, EndId, ProcessId, SECOND};
+use replink_transport::hand_off::HandOffError;
 use replink_transport::mesh::{DownReason, Loss};
+use replink_transport::node::LinkDown;
 
 use super::faults::FAULT_LATENESS;
 use super::rules::{Broken, broken};
@@ -23,6 +25,10 @@ pub(super) struct Causes {
     pub(super) off_roster: BTreeSet<ReplicaId>,
     /// Replicas that have called `end_link`, each with the peer of that link.
     pub(super) found_fault: BTreeSet<(ReplicaId, ReplicaId)>,
+    /// Connections that were shut down when a successor got them.
+    pub(super) inherited_shut: BTreeSet<EndId>,
+    /// Successors, each with a peer and a lane that its hand-off has reported as unfinished.
+    unfinished: BTreeSet<(ProcessId, ReplicaId, u16)>,
 }
 
 /// The least time that a peer host must be unresponsive before a link times out. It includes the delay before
@@ -33,6 +39,23 @@ const UNRESPONSIVE_MIN: u64 = 19 * SECOND;
 pub(super) const NOTICE_DELAY_MAX: u64 = 2 * FAULT_LATENESS.1 as u64;
 
 impl Causes {
+    /// Records the losses of a hand-off to `successor`.
+    pub(super) fn handle_losses(&mut self, successor: ProcessId, lost: &[HandOffError]) {
+        for error in lost {
+            if let HandOffError::Unfinished { peer, lane } = *error {
+                self.unfinished.insert((successor, peer, lane));
+            }
+        }
+    }
+
+    /// Returns whether `down` only reports that the predecessor of `process` has ended the connection,
+    /// because an older link of its lane had not delivered its frames.
+    pub(super) fn follows_gap(&self, process: ProcessId, end: EndId, down: &LinkDown) -> bool {
+        down.reason == DownReason::Lost(Loss::Ended)
+            && self.inherited_shut.contains(&end)
+            && self.unfinished.contains(&(process, down.peer.replica, down.peer.lane))
+    }
+
     /// Checks the `reason` that `this` process reported for its link to `peer` against the network's `facts`.
     pub(super) fn check(
         &self,

@@ -13,6 +13,8 @@ pub struct EndFacts {
     pub changed: bool,
     /// Whether the peer's FIN has arrived.
     pub peer_has_ended: bool,
+    /// Whether a process that holds this end has shut it down.
+    pub is_shut: bool,
     /// The longest recent period without a sign of liveness. See [`Liveness::silent_for`].
     pub silent_for: u64,
     /// Bytes sent by this end that the peer has not read: those in flight, and those that have arrived.

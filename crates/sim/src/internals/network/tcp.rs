@@ -855,6 +855,7 @@ impl Tcp {
             registration_failed: false,
             changed: false,
             peer_has_ended: connection.pipes[1 - end.side].end_arrived,
+            is_shut: this.shut,
             silent_for: this.liveness.silent_for(since, now),
             unread: [connection.pipes[end.side].bytes_in_flight, connection.pipes[end.side].arrived.len()],
             unresponsive_for: self.answered(end).map_or(0, |answered| now - answered),

@@ -4,6 +4,7 @@ use std::io;
 
 /// What really happened at one end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub struct EndFacts {
     /// The socket error, if the kernel failed the connection.
     pub failed: Option<io::ErrorKind>,

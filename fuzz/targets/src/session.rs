@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{GoodbyeReason, ReplicaId};
-use replink_requests::internals::{Class, Layer, Options, PeerLink, Phase};
+use replink_requests::Class;
+use replink_requests::internals::{Layer, Options, PeerLink, Phase};
 use replink_transport::mesh::{DownReason, Loss};
 
 use application::Application;

@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
+use replink_requests::Class;
 use replink_requests::ErrorKind;
 use replink_requests::internals::{
-    CallOptions, Class, Delivery, Layer, Mode, Options, PeerLink, Phase, Stage, Token, Waiter,
+    CallOptions, Delivery, Layer, Mode, Options, PeerLink, Phase, Stage, Token, Waiter,
 };
 use replink_simulation::{Pair, Testbed};
 use replink_transport::mesh::{DownReason, LinkId, Loss};

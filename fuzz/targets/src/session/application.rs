@@ -10,7 +10,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
-use replink_requests::internals::{CallOptions, Class, Delivery, Layer, Mode, Reason, Token, Waiter};
+use replink_requests::Class;
+use replink_requests::internals::{CallOptions, Delivery, Layer, Mode, Reason, Token, Waiter};
 use replink_requests::{ErrorKind, PeerError};
 
 use super::remote::{MAIN_LANE_BYTE, payload};

@@ -7,5 +7,4 @@ mod packages;
 mod pins;
 #[cfg(unix)]
 mod public_api;
-mod released_api;
 mod sans_io;

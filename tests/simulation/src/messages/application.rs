@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
+use replink_requests::Class;
 use replink_requests::ErrorKind;
-use replink_requests::internals::{CallOptions, Class, Delivery, Mode, Token};
+use replink_requests::internals::{CallOptions, Delivery, Mode, Token};
 use replink_sim::internals::network::{HostId, MILLISECOND, SECOND};
 
 use super::ledger::Route;

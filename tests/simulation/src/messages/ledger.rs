@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use replink_requests::internals::{Class, Mode};
+use replink_requests::Class;
+use replink_requests::internals::Mode;
 use replink_sim::internals::network::{HostId, Network, ProcessId};
 
 use super::calls::Call;

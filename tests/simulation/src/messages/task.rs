@@ -6,7 +6,8 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
-use replink_requests::internals::{Class, Mode, Reason, Token, Waiter};
+use replink_requests::Class;
+use replink_requests::internals::{Mode, Reason, Token, Waiter};
 use replink_requests::{ErrorKind, PeerError};
 use replink_sim::Random;
 use replink_sim::internals::network::MILLISECOND;

@@ -2,7 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use super::item::Class;
+use crate::Class;
 
 /// The credit that a sender may use while the peer sends no status (M-2).
 pub(crate) const INITIAL_CREDIT: u64 = 1 << 20;

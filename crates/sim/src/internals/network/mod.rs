@@ -71,7 +71,7 @@ impl fmt::Debug for Network {
 #[derive(Debug)]
 pub struct State {
     timeline: Timeline,
-    pub(super) tcp: Tcp,
+    pub(crate) tcp: Tcp,
     pub(super) drivers: Drivers,
     identities: BTreeMap<ProcessId, Identity>,
     pub random: Random,

@@ -30,7 +30,7 @@ pub struct SimListener {
 
 impl SimSocket {
     /// Wraps an end that the network has already counted as held by `process`.
-    pub(super) fn new(network: &Network, process: ProcessId, end: EndId, peer: SocketAddr) -> Self {
+    pub(crate) fn new(network: &Network, process: ProcessId, end: EndId, peer: SocketAddr) -> Self {
         Self { network: network.clone(), process, end, peer }
     }
 
@@ -54,6 +54,7 @@ impl SimSocket {
 }
 
 impl SimListener {
+    /// Makes `process` listen at `host`.
     pub fn new(network: &Network, host: HostId, process: ProcessId) -> Self {
         let number = network.lock().listen(host, Some(process));
         Self { network: network.clone(), host, number }
@@ -66,7 +67,7 @@ impl SimListener {
     }
 
     /// Returns the listener's host and number.
-    pub(super) fn id(&self) -> (HostId, u64) {
+    pub(crate) fn id(&self) -> (HostId, u64) {
         (self.host, self.number)
     }
 }

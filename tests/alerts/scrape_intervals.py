@@ -82,10 +82,7 @@ CASES = [
     Case("PeerDown", "replink_peer_up", one_sample(0, usual=1), lasting(0, usual=1)),
     Case("PortOpen", "replink_security_findings", always(0), one_sample(1), 'kind="migrating"'),
     Case("Refused", "replink_handshakes_total", always(0), lasting(1), 'status="bad_mac"'),
-    Case("ReloadFailed", "replink_reloads_total", always(0), lasting(1), 'result="failed"'),
-    # A later reload has succeeded.
-    Case("ReloadFailed", "replink_reloads_total", lasting(1), None, 'result="failed"',
-         ("replink_last_reload_successful", 1)),
+    Case("ReloadFailed", "replink_last_reload_successful", always(1), one_sample(0)),
     # It fires only after a day, which alerts_test.yml covers.
     Case("RotationUnfinished", "replink_key_links", always(0), None, 'offered="false"'),
     Case("SlowApplication", "replink_link_waits_for_credit", one_sample(1), with_dips(1)),

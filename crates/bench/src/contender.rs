@@ -55,8 +55,7 @@ pub struct Calls {
 
 impl Flow {
     /// Sums the results of parallel connections: bytes from `receivers` only, and CPU time from all threads.
-    #[doc(hidden)]
-    pub fn of<'a>(senders: &[Counted], receivers: impl IntoIterator<Item = &'a Counted>) -> Self {
+    pub(crate) fn of<'a>(senders: &[Counted], receivers: impl IntoIterator<Item = &'a Counted>) -> Self {
         let mut flow = Self::default();
         for counted in receivers {
             flow.bytes_per_second += counted.bytes_per_second();
@@ -124,8 +123,7 @@ pub struct Handshakes {
 
 impl Handshakes {
     /// Computes the result from the dialer's handshake count and both ends' CPU time.
-    #[doc(hidden)]
-    pub fn of(dialer: &Counted, acceptor: &Counted) -> Self {
+    pub(crate) fn of(dialer: &Counted, acceptor: &Counted) -> Self {
         let per_second = dialer.frames_per_second();
         Self {
             per_second,

@@ -7,7 +7,7 @@ use crate::Failure;
 
 /// A generator of equal-sized frames. All share one body, and each header has a sequence number in `view`.
 #[derive(Clone, Debug)]
-pub struct Frames {
+pub(crate) struct Frames {
     header: GenericHeader,
     body: Bytes,
     next: u32,
@@ -20,7 +20,7 @@ const BATCH_MAX: usize = 64;
 impl Frames {
     /// Creates a generator for frames of `size` bytes, including the header. A smaller `size` gives a bare
     /// header.
-    pub fn new(cluster: ClusterId, size: usize) -> Self {
+    pub(crate) fn new(cluster: ClusterId, size: usize) -> Self {
         let body = vec![7; size.saturating_sub(HEADER_SIZE)];
         let header = GenericHeader::new(cluster, Command::PREPARE, body.len());
         Self { header, body: Bytes::from(body), next: 0, headers: Vec::new() }
@@ -28,32 +28,32 @@ impl Frames {
 
     /// Returns the header of the next frame.
     #[inline]
-    pub fn header(&mut self) -> GenericHeader {
+    pub(crate) fn header(&mut self) -> GenericHeader {
         self.header.view = self.next.into();
         self.header
     }
 
     /// Returns the shared body without copying it.
     #[inline]
-    pub fn body(&self) -> Bytes {
+    pub(crate) fn body(&self) -> Bytes {
         self.body.clone()
     }
 
     /// Returns the size of each frame in bytes.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         HEADER_SIZE + self.body.len()
     }
 
     /// Moves on to the next frame. Call this once the current frame has been sent or queued.
     #[inline]
-    pub fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.advance_by(1);
     }
 
     /// Returns the next frames without advancing: at least one, and otherwise at most `bytes` in total.
     ///
     /// The headers are built beforehand, as they would be in an application that forwards existing frames.
-    pub fn upcoming(&mut self, bytes: usize) -> impl Iterator<Item = (&GenericHeader, Bytes)> {
+    pub(crate) fn upcoming(&mut self, bytes: usize) -> impl Iterator<Item = (&GenericHeader, Bytes)> {
         let count = (bytes / self.size()).clamp(1, BATCH_MAX);
         self.headers.resize(count, self.header);
         for (header, number) in self.headers.iter_mut().zip(self.next..) {
@@ -63,14 +63,14 @@ impl Frames {
     }
 
     /// Moves on by `count` frames.
-    pub fn advance_by(&mut self, count: u32) {
+    pub(crate) fn advance_by(&mut self, count: u32) {
         self.next = self.next.wrapping_add(count);
     }
 }
 
 /// Checks that the frames from a [`Frames`] generator arrive in sequence.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Order {
+pub(crate) struct Order {
     next: u32,
 }
 
@@ -81,7 +81,7 @@ impl Order {
     ///
     /// Fails if the command or the sequence number is not the expected one.
     #[inline]
-    pub fn check(&mut self, header: &GenericHeader) -> Result<u64, Failure> {
+    pub(crate) fn check(&mut self, header: &GenericHeader) -> Result<u64, Failure> {
         let number = header.view.get();
         if header.command != Command::PREPARE || number != self.next {
             return Err(format!("received frame {number}, expected frame {}", self.next).into());

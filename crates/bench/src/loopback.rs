@@ -5,14 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 /// How long a socket call may block before the measurement fails.
-pub const STALL_MAX: Duration = Duration::from_secs(10);
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Binds a listener to an ephemeral loopback port.
 ///
 /// # Errors
 ///
 /// Returns the error from `bind`.
-pub fn listener() -> io::Result<TcpListener> {
+pub(crate) fn listener() -> io::Result<TcpListener> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
 }
 
@@ -22,7 +22,7 @@ pub fn listener() -> io::Result<TcpListener> {
 /// # Errors
 ///
 /// Returns the error from `setsockopt`.
-pub fn set_up(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_up(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(STALL_MAX))?;
     stream.set_write_timeout(Some(STALL_MAX))
@@ -33,7 +33,7 @@ pub fn set_up(stream: &TcpStream) -> io::Result<()> {
 /// # Errors
 ///
 /// Returns the error from the system call that failed.
-pub fn connected_pair() -> io::Result<(TcpStream, TcpStream)> {
+pub(crate) fn connected_pair() -> io::Result<(TcpStream, TcpStream)> {
     let listener = listener()?;
     let ours = TcpStream::connect(listener.local_addr()?)?;
     let (theirs, _) = listener.accept()?;
@@ -46,7 +46,7 @@ pub fn connected_pair() -> io::Result<(TcpStream, TcpStream)> {
 ///
 /// The dialer holds it, so the acceptor wakes even if the dialer fails.
 #[derive(Debug)]
-pub struct WakeAcceptor(pub SocketAddr);
+pub(crate) struct WakeAcceptor(pub SocketAddr);
 
 impl Drop for WakeAcceptor {
     fn drop(&mut self) {

@@ -16,7 +16,7 @@ pub enum Placement {
 
 /// A thread's role on its connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub(crate) enum End {
     /// The end that sends, dials, or starts a round trip.
     Sender,
     /// The end that receives, accepts, or replies.

@@ -42,7 +42,7 @@ const EXTENSION_MAX: Duration = Duration::from_secs(5);
 
 /// The shared state of a running window. Threads read it to learn when to count and when to stop.
 #[derive(Default, Debug)]
-pub struct Run {
+pub(crate) struct Run {
     phase: AtomicU8,
     /// The number of counters that have not reported progress yet.
     waiting: AtomicUsize,
@@ -54,7 +54,7 @@ pub struct Run {
 
 impl Run {
     /// Returns whether the window has ended.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.phase() == Phase::Over
     }
 

@@ -11,19 +11,19 @@ use crate::{Counted, Failure};
 type Work<'a, T> = Box<dyn FnOnce(&Run) -> Result<T, Failure> + Send + 'a>;
 
 /// One thread's work during a window. The closure should run until the [`Run`] is over.
-pub struct Task<'a, T = Counted> {
+pub(crate) struct Task<'a, T = Counted> {
     end: End,
     work: Work<'a, T>,
 }
 
 impl<'a, T> Task<'a, T> {
     /// Creates the task for an end that sends, dials, or starts a round trip.
-    pub fn sending(work: impl FnOnce(&Run) -> Result<T, Failure> + Send + 'a) -> Self {
+    pub(crate) fn sending(work: impl FnOnce(&Run) -> Result<T, Failure> + Send + 'a) -> Self {
         Self { end: End::Sender, work: Box::new(work) }
     }
 
     /// Creates the task for an end that receives, accepts, or replies.
-    pub fn receiving(work: impl FnOnce(&Run) -> Result<T, Failure> + Send + 'a) -> Self {
+    pub(crate) fn receiving(work: impl FnOnce(&Run) -> Result<T, Failure> + Send + 'a) -> Self {
         Self { end: End::Receiver, work: Box::new(work) }
     }
 }
@@ -41,7 +41,7 @@ impl<T> fmt::Debug for Task<'_, T> {
 ///
 /// Returns the error of the first task that failed, in task order. Also fails if a thread cannot be spawned
 /// or pinned.
-pub fn on_threads<T: Send>(window: Window, tasks: Vec<Task<'_, T>>) -> Result<Vec<T>, Failure> {
+pub(crate) fn on_threads<T: Send>(window: Window, tasks: Vec<Task<'_, T>>) -> Result<Vec<T>, Failure> {
     let run = Run::default();
     let cores = match window.placement {
         Placement::Pinned => Some(Cores::allowed()?),

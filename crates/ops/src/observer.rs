@@ -3,15 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
-use replink_transport::frame::Status;
-use replink_transport::internals::failures::{self, Failures};
+use replink_transport::internals::failures::Failures;
 use replink_transport::node::{Event, Handle, PeerStats};
-
-/// Returns the name of `status` as the metrics spell it, or `status_N` if the code is unknown.
-#[doc(hidden)]
-pub fn status_name(status: Status) -> String {
-    failures::status_name(status)
-}
 
 /// Records the few facts that only a node's events provide: why links have ended, and when the configuration
 /// last changed. Clones share their state.

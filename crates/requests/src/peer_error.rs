@@ -64,8 +64,8 @@ pub enum ErrorKind {
     /// This replica's cluster has shut down or handed off.
     #[error("the local replica has stopped")]
     Stopped,
-    /// The peer runs a release that does not accept a request with a streamed body.
-    #[error("its release does not accept a request with a streamed body")]
+    /// The peer uses only the request tables, which do not accept a request with a streamed body.
+    #[error("it uses only the request tables, which do not accept a request with a streamed body")]
     Unsupported,
 }
 
@@ -90,8 +90,7 @@ impl PeerError {
     }
 
     /// Creates the error of a codec. `kind` is [`ErrorKind::Encode`] or [`ErrorKind::Decode`].
-    #[doc(hidden)]
-    pub fn from_codec(peer: ReplicaId, kind: ErrorKind, source: Arc<dyn Error + Send + Sync>) -> Self {
+    pub(crate) fn from_codec(peer: ReplicaId, kind: ErrorKind, source: Arc<dyn Error + Send + Sync>) -> Self {
         Self {
             may_have_arrived: kind == ErrorKind::Decode,
             source: Some(source),

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use replink_transport::GatherWrite;
+use replink_transport::codec::GatherWrite;
 use replink_transport::driver::Socket;
 
 use crate::internals::network::{EndId, HostId, Network, ProcessId};
@@ -33,24 +33,22 @@ impl SimSocket {
     pub(crate) fn new(network: &Network, process: ProcessId, end: EndId, peer: SocketAddr) -> Self {
         Self { network: network.clone(), process, end, peer }
     }
+}
 
-    #[doc(hidden)]
-    pub fn end(&self) -> EndId {
-        self.end
-    }
+/// Returns the network's name for the end that `socket` holds.
+pub fn end_of(socket: &SimSocket) -> EndId {
+    socket.end
+}
 
-    /// Duplicates the socket for another process, like passing a descriptor over a Unix socket.
-    #[doc(hidden)]
-    pub fn share(&self, process: ProcessId) -> Self {
-        self.network.lock().share(self.end, process);
-        Self { network: self.network.clone(), process, ..*self }
-    }
+/// Duplicates `socket` for another process, like passing a descriptor over a Unix socket.
+pub fn share(socket: &SimSocket, process: ProcessId) -> SimSocket {
+    socket.network.lock().share(socket.end, process);
+    SimSocket { network: socket.network.clone(), process, ..*socket }
+}
 
-    /// Returns a unique identifier, like the kernel's socket cookie.
-    #[doc(hidden)]
-    pub fn name(&self) -> Vec<u8> {
-        format!("{:?}", self.end).into_bytes()
-    }
+/// Returns a unique identifier of `socket`, like the kernel's socket cookie.
+pub fn cookie(socket: &SimSocket) -> Vec<u8> {
+    format!("{:?}", socket.end).into_bytes()
 }
 
 impl SimListener {

@@ -14,11 +14,12 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use replink_frame::{ReplicaId, Version};
-use replink_transport::OutboundLimits;
+use replink_transport::codec::OutboundLimits;
 use replink_transport::config::{
     ACCEPTED_SECRETS_MAX, Address, Config, ConfigErrors, Policy, SECRET_VARIABLE, SecretFileError,
-    SecretSource, Sources, parse_size, size_text,
+    SecretSource, Sources,
 };
+use replink_transport::internals::{parse_size, size_text};
 use zeroize::Zeroizing;
 
 const INLINE: usize = 0;

@@ -20,9 +20,9 @@ use replink_handshake::{
     cluster_id,
 };
 use replink_transport::exchange::{
-    AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, LINGER_BYTES_MAX, LINGER_TIME_MAX,
-    Leaving, Want,
+    AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, LINGER_TIME_MAX, Leaving, Want,
 };
+use replink_transport::internals::testing::LINGER_BYTES_MAX;
 use replink_transport::{Endpoint, EndpointSettings};
 
 use crate::node::{Randomness, Role};

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use arbitrary::Unstructured;
 use replink_frame::ReplicaId;
 use replink_handshake::{Availability, FlagPolicy};
+use replink_transport::codec::InboundError;
 use replink_transport::exchange::{Exchange, Want};
+use replink_transport::internals::membership::{CallError, Caller, Reply, Request};
 use replink_transport::membership::CommittedRoster;
-use replink_transport::membership::internals::{CallError, Caller, Reply, Request};
-use replink_transport::{Endpoint, EndpointSettings, InboundError};
+use replink_transport::{Endpoint, EndpointSettings};
 
 use crate::mac::subkey;
 use crate::node::{CLUSTER, Knobs, Randomness, Role};

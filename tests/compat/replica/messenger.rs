@@ -1,5 +1,5 @@
-//! One of two replicas on a `Messenger`, driven by `test_cluster_messenger.py`. It may use only the API of
-//! commit bf38dc8a.
+//! One of two replicas on a `Messenger`, driven by `test_cluster_messenger.py`. It must also build against
+//! the release.
 //!
 //! ```text
 //! compat-messenger CONFIG REPLICA_ID

@@ -12,9 +12,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use replink_tests::watchdog::test_deadline;
+use replink_transport::codec::Received;
 use replink_transport::frame::GoodbyeReason;
 use replink_transport::handshake::{Authenticated, Availability, ControlMessage, DialTarget};
-use replink_transport::{Endpoint, Link, Outbound, OwnedFrame, Received, ReplicaId, blocking};
+use replink_transport::{Endpoint, Link, Outbound, OwnedFrame, ReplicaId, blocking};
 
 use super::threads::spawn;
 

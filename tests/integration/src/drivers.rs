@@ -35,9 +35,9 @@ pub fn shards(node: Node, count: usize) -> Vec<Shard> {
         "poll" => SystemDriver::choose(Choice::Poll, Duration::ZERO, count).unwrap(),
         "io_uring" => SystemDriver::choose(Choice::IoUring, Duration::ZERO, count).unwrap(),
         #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
-        "oldest" => on_rings(count, IoUringDriver::as_on_the_oldest_kernel),
+        "oldest" => on_rings(count, replink_transport::internals::testing::oldest_ring),
         #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
-        "faults" => on_rings(count, || IoUringDriver::with_faults(seed())),
+        "faults" => on_rings(count, || replink_transport::internals::testing::faulty_ring(seed())),
         name => panic!("unknown driver {name:?} in {VARIABLE}"),
     };
     node.into_shards_on(drivers).unwrap()

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use replink_frame::{Command, CommandClass, Flags, GenericHeader, ReplicaId, Status, Version};
 use replink_handshake::{Authenticated, Availability, Receiving, Sending, Session, disabled};
-use replink_transport::OutboundLimits;
+use replink_transport::codec::OutboundLimits;
 use replink_transport::memory::BLOCK_SIZE;
 
 use crate::fixtures::{Sides, acceptor_config, local};

@@ -15,10 +15,11 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_handshake::{Authenticated, Availability, ControlMessage, DialTarget, Peer};
 use replink_transport::blocking::{self, LinkEnd};
+use replink_transport::codec::{GatherWrite, Received};
 use replink_transport::config::{Config, SecretFileError, Sources};
 use replink_transport::exchange::{AcceptFailure, DialFailure};
 use replink_transport::memory::SLICES_MAX;
-use replink_transport::{Endpoint, GatherWrite, Inbound, Link, Outbound, OwnedFrame, Received};
+use replink_transport::{Endpoint, Inbound, Link, Outbound, OwnedFrame};
 use zeroize::Zeroizing;
 
 use crate::frames::plain;

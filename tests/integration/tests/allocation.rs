@@ -20,11 +20,12 @@ use replink_tests::nodes::{
 };
 use replink_tests::skip::skipped;
 use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
+use replink_transport::codec::Received;
 use replink_transport::config::DriverChoice;
 use replink_transport::driver::SystemDriver;
 use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
-use replink_transport::{Inbound, Outbound, Received, blocking};
+use replink_transport::{Inbound, Outbound, blocking};
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;

@@ -7,7 +7,7 @@ use std::mem;
 use replink_frame::ReplicaId;
 use replink_handshake::Authentication;
 use replink_sim::Random;
-use replink_sim::internals::driver::SimSocket;
+use replink_sim::internals::driver::{SimSocket, cookie, end_of};
 use replink_sim::internals::network::{
     AcceptError, EndId, HostId, Identity, MILLISECOND, NORMAL_LATENESS, NameServer, Network, ProcessId,
     SECOND,
@@ -1065,11 +1065,11 @@ impl Cluster {
                 network.lock().trace.count("hand-off: sockets are mixed up");
                 return taken;
             }
-            take(&socket.name())?;
-            ledger.changed.inherit(socket.end().peer());
+            take(&cookie(socket))?;
+            ledger.changed.inherit(end_of(socket).peer());
             let mut state = network.lock();
             if state.has(Defect::HandedOverIsReset) {
-                state.cut(socket.end().connection);
+                state.cut(end_of(socket).connection);
             }
             Ok(())
         };

@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use replink_handshake::Nonce;
-use replink_sim::internals::driver::{SimListener, SimSocket};
+use replink_sim::internals::driver::{SimListener, SimSocket, cookie, end_of, share};
 use replink_sim::internals::network::{EndId, HostId, Identity, Network, ProcessId, SECOND};
 use replink_sim::internals::thread::{ShardThread, Site};
 use replink_sim::{Handle, Random};
 use replink_transport::config::Config;
 use replink_transport::hand_off::HandOffError;
-use replink_transport::node::{NodeOptions, Resolver, SimulatedExport, SimulatedImport};
+use replink_transport::internals::testing::{
+    SimulatedExport, SimulatedImport, simulate_hand_off, simulate_hand_off_with_grace,
+};
+use replink_transport::node::{NodeOptions, Resolver};
 
 /// How long a successor waits for the links.
 pub(super) const EXPORT_MAX: u64 = 4 * SECOND;
@@ -49,7 +52,7 @@ impl Export {
         handle: &Handle,
     ) -> Option<Self> {
         let listener = SimListener::share(network, host)?;
-        Some(Self { sender: handle.simulate_hand_off()?, listener, process })
+        Some(Self { sender: simulate_hand_off(handle)?, listener, process })
     }
 
     /// Like [`Export::begin`], and lets each `Messenger` drain for at most `grace`.
@@ -61,7 +64,7 @@ impl Export {
         grace: Duration,
     ) -> Option<Self> {
         let listener = SimListener::share(network, host)?;
-        Some(Self { sender: handle.simulate_hand_off_with_grace(grace)?, listener, process })
+        Some(Self { sender: simulate_hand_off_with_grace(handle, grace)?, listener, process })
     }
 
     /// Returns whether all links have been collected.
@@ -86,9 +89,9 @@ impl Export {
         let mut import = SimulatedImport::new(config, options, identity.incarnation, nonce).unwrap();
         let nonce = *import.nonce();
         let mut taken = Vec::new();
-        let (_, lost) = self.sender.give(&nonce, SimSocket::name, |socket, parcel| {
-            transfer(socket, &mut |name| import.take(socket.share(site.process), name, parcel))?;
-            taken.push(socket.end());
+        let (_, lost) = self.sender.give(&nonce, cookie, |socket, parcel| {
+            transfer(socket, &mut |name| import.take(share(socket, site.process), name, parcel))?;
+            taken.push(end_of(socket));
             Ok(())
         });
         Successor { site, identity, import, listener: self.listener, taken, lost }
@@ -97,7 +100,7 @@ impl Export {
 
 /// The `transfer` of [`Export::give`] without a fault.
 pub(super) fn faithfully(socket: &SimSocket, take: Take<'_>) -> Result<(), HandOffError> {
-    take(&socket.name())
+    take(&cookie(socket))
 }
 
 impl Successor<'_> {

@@ -13,6 +13,7 @@ use replink_sim::internals::network::{EndId, HostId, Identity, MILLISECOND, Netw
 use replink_sim::internals::thread::{ShardThread, Site};
 use replink_transport::config::Config;
 use replink_transport::driver::Token;
+use replink_transport::internals::testing::check_shard;
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
     EndedStats, Event, Handle, LinkDown, LinkStats, LinkUp, NodeOptions, Refusal, RejectedBy, Resolver,
@@ -193,7 +194,7 @@ impl Process {
             };
             checker.check(event, ledger, seen, &mut self.kept)?;
         }
-        slot.thread.shard.check_invariants();
+        check_shard(&slot.thread.shard);
         slot.thread.wait(None);
         // The last event taken may have been the last one available.
         slot.emptied |= slot.thread.waits_until > now;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use replink_sim::internals::network::EndId;
-use replink_transport::InboundError;
+use replink_transport::codec::InboundError;
 use replink_transport::handshake::RecordError;
 use replink_transport::mesh::{DownReason, Loss};
 

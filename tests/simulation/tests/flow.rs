@@ -642,7 +642,7 @@ fn a_disconnected_session_ignores_the_link_that_renews_it_and_asks_for_its_end()
     assert_eq!([0, 1].map(|replica| inbox_text(pair.layer(replica))), ["+-+", "+-+new"]);
 }
 
-/// Up to version 0.1.2, a peer ignores the flag *pausing*, so the predecessor must stop reading to finish.
+/// A peer may ignore the flag *pausing*, so the predecessor must stop reading to finish.
 #[test]
 fn pause_answers_a_peer_that_never_holds_its_requests_back() {
     let mut pair = connected(1, Options::default());

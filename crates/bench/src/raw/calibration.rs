@@ -20,7 +20,7 @@ pub(crate) const WINDOWS: u32 = (WRITES.len() * READS.len() + RETESTED_PAIRS * R
 
 /// The throughput measured for one pair of write and read sizes.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Trial {
+pub(crate) struct Trial {
     /// The write and read sizes.
     pub pieces: IoSizes,
     /// The median throughput, in 10⁹ bytes per second.
@@ -35,7 +35,11 @@ pub struct Trial {
 /// # Errors
 ///
 /// Fails if a loopback connection fails.
-pub fn calibrate(size: usize, connections: Connections, window: Window) -> Result<Vec<Trial>, Failure> {
+pub(crate) fn calibrate(
+    size: usize,
+    connections: Connections,
+    window: Window,
+) -> Result<Vec<Trial>, Failure> {
     let rate = |io_sizes| -> Result<f64, Failure> {
         let raw = Raw::with_io_sizes(io_sizes, connections);
         Ok(raw.throughput(size, window)?.gigabytes_per_second())

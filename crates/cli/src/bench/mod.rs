@@ -28,7 +28,6 @@ pub(crate) fn run(options: &BenchOptions) -> ExitCode {
     let shows_progress = stderr().is_terminal() && !would_corrupt_json;
     match measure(link, plan, shows_progress) {
         Ok(results) => {
-            let results = if link.sealed { only_sealed(results) } else { results };
             let text = if options.json {
                 Text::line(report::json(&link, plan, &results))
             } else {
@@ -47,18 +46,8 @@ fn measured_link(options: &BenchOptions) -> ReplicaLink {
         MeasuredDriver::Poll => Driver::Node(config::DriverChoice::Poll),
         MeasuredDriver::Blocking => Driver::Blocking,
     };
-    let BenchOptions { sealed, shards, busy_poll, .. } = *options;
-    ReplicaLink { shards, busy_poll, ..ReplicaLink::new(driver, sealed) }
-}
-
-/// Keeps the results of the sealed link and strips their suffix, for `--sealed`. The unsealed link is still
-/// measured, as the base of `to_unsealed`.
-fn only_sealed(results: Vec<Comparison>) -> Vec<Comparison> {
-    let rename = |mut result: Comparison| {
-        result.name = result.name.strip_suffix("_sealed")?;
-        Some(result)
-    };
-    results.into_iter().filter_map(rename).collect()
+    let BenchOptions { shards, busy_poll, .. } = *options;
+    ReplicaLink { shards, busy_poll, ..ReplicaLink::new(driver, false) }
 }
 
 /// Runs the measurement on another thread, so that the command still ends if it hangs.

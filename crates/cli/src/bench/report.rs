@@ -33,7 +33,6 @@ pub(super) fn json(link: &ReplicaLink, plan: Plan, results: &[Comparison]) -> Va
     };
     json!({
         "driver": link.driver.as_str(),
-        "sealed": link.sealed,
         "shards": link.shards,
         "busy_poll_us": u64::try_from(link.busy_poll.as_micros()).unwrap_or(u64::MAX),
         "pinned": plan.window.placement == Placement::Pinned,
@@ -50,8 +49,7 @@ pub(super) fn table(
 ) -> String {
     let shards = if link.shards == 1 { "1 shard" } else { &format!("{} shards", link.shards) };
     let placement = plan.window.placement.as_str();
-    let sealed = if link.sealed { "sealed, " } else { "" };
-    let mut text = format!("driver {}, {sealed}{shards}, {placement}", link.driver);
+    let mut text = format!("driver {}, {shards}, {placement}", link.driver);
     if let Some(reason) = not_pinned {
         let _ = write!(text, " ({reason})");
     }

@@ -83,9 +83,6 @@ fn is_shown(report: &Value, section: &str, key: &str, shows_all: bool) -> bool {
     let table = if section == "cluster" { "cluster".to_owned() } else { format!("cluster.{section}") };
     let is_set = report["origins"].get(format!("{table}.{key}")).is_some();
     match (section, key) {
-        // The default of these deprecated settings would mislead: `encryption` is `off` even if all links are
-        // sealed.
-        ("link", "encryption" | "renew_after") => is_set,
         // `encrypted` repeats `sealed`.
         ("cipher", _) | ("security", "encrypted") => shows_all,
         ("origins" | "security", _) => true,

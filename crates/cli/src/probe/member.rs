@@ -4,13 +4,14 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use replink_transport::codec::InboundError;
 use replink_transport::config::{Address, Config};
 use replink_transport::exchange::{DialFailure, UnreachableReason};
 use replink_transport::frame::{ReplicaId, Status};
 use replink_transport::handshake::DialTarget;
-use replink_transport::membership::internals::{CallError, Caller, Joiner, Reply, Request, call};
+use replink_transport::incarnation;
+use replink_transport::internals::membership::{CallError, Caller, Joiner, Reply, Request, call};
 use replink_transport::membership::{CommittedRoster, JoinError, Member};
-use replink_transport::{InboundError, incarnation};
 use serde_json::{Value, json};
 
 use super::{Outcome, ended, rejected, unreachable, unresolved};

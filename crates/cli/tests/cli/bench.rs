@@ -108,15 +108,12 @@ fn io_uring_is_measured_or_reported_as_unavailable() {
 }
 
 #[test]
-fn sealed_flag_reports_the_sealed_link_under_the_plain_names() {
-    let bench =
-        finish(replink().args(["bench", "--driver", "blocking", "--sealed", "--json", "--seconds", "0.1"]));
+fn the_blocking_driver_is_measured_and_a_debug_build_warns() {
+    let bench = finish(replink().args(["bench", "--driver", "blocking", "--json", "--seconds", "0.1"]));
     assert!(bench.status.success(), "{}", bench.stderr);
     let found: Value = serde_json::from_str(&bench.stdout).unwrap();
-    assert_eq!(found["sealed"], true);
     let has_warned = bench.stderr.contains("cargo run --release -- bench");
     assert_eq!(has_warned, cfg!(debug_assertions), "{}", bench.stderr);
     let results = found["results"].as_array().unwrap();
-    assert_eq!(results.iter().map(|result| result["name"].as_str().unwrap()).collect::<Vec<_>>(), NAMES[..7]);
-    assert!(results.iter().all(|result| result["to_unsealed"].is_object()), "{found}");
+    assert_eq!(results.iter().map(|result| result["name"].as_str().unwrap()).collect::<Vec<_>>(), NAMES);
 }

@@ -117,10 +117,6 @@ fn check_reports_which_links_are_sealed_and_forward_secret() {
         }
         let encrypted = report["security"]["encrypted"].as_str().unwrap();
         assert!(sealed.starts_with(&format!("{encrypted}:")), "{encrypted}");
-        assert_eq!(
-            (&report["link"]["encryption"], &report["link"]["renew_after"]),
-            (&"off".into(), &"0B".into())
-        );
     }
 }
 

@@ -10,7 +10,7 @@ use crate::support::process::Running;
 use crate::support::proxy::{self, Proxy, Tampering};
 use crate::support::scrape::Samples;
 use replink_tests::free_addresses::free_addresses;
-use replink_transport::InboundError;
+use replink_transport::codec::InboundError;
 use replink_transport::frame::{Command, ReplicaId};
 use replink_transport::handshake::RecordError;
 use replink_transport::mesh::{DownReason, Loss};

@@ -9,7 +9,7 @@ use replink_tests::links::{AUTH, receive_control};
 use replink_tests::nodes::{ClusterFixture, heartbeats};
 use replink_tests::own_buffers::Ledger;
 use replink_transport::OwnedFrame;
-use replink_transport::internals::copied_bytes;
+use replink_transport::internals::testing::copied_bytes;
 
 use crate::support::{
     PATIENT, endpoint, link, link_by_hand, numbered, on_each_driver, pair, send, sized, wait_until,

@@ -15,8 +15,8 @@ use replink_tests::fixtures::{
 };
 use replink_tests::raw_peer::{Frame, RawPeer, at, put};
 use replink_transport::exchange::{DialFailure, Dialing, Exchange, Want};
+use replink_transport::internals::membership::{CallError, Caller, Request};
 use replink_transport::membership::CommittedRoster;
-use replink_transport::membership::internals::{CallError, Caller, Request};
 use replink_transport::mesh::PROBE_LANE;
 use replink_transport::{Endpoint, EndpointSettings};
 

@@ -13,7 +13,8 @@ use replink_handshake::{
 use replink_tests::fixtures::supports;
 use replink_tests::frames::LARGE_LIMITS;
 use replink_tests::vectors::{self, VectorV1, VectorV2, unhex};
-use replink_transport::{Inbound, Received};
+use replink_transport::Inbound;
+use replink_transport::codec::Received;
 
 /// The inputs of a version 1 or version 2 vector, converted to API types. Arrays hold the dialer's value
 /// first.

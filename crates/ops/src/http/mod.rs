@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
-use replink_transport::internals::start_thread;
-use replink_transport::security::is_public;
+use replink_transport::internals::{is_public, start_thread};
 use tokio::sync::oneshot;
 
 pub use self::listener::{InvalidListenAddress, parse_listen_address};

@@ -140,9 +140,7 @@ fn sighup_reloads_and_the_process_is_identified_for_rotate() {
     let cluster = Cluster::new(1);
     let reloader = Reloader::new().on_sighup().unwrap();
     let server = cluster.start(0);
-    let Some(Value::Float(started)) = server.sample("process_start_time_seconds", &[]) else { panic!() };
     let pid = std::process::id().try_into().unwrap();
-    assert!(!replink_ops::reloads_on_sighup(pid, started));
 
     // A signal during startup is kept.
     write_private(&cluster.path("cluster.key"), OTHER_SECRET);
@@ -153,11 +151,17 @@ fn sighup_reloads_and_the_process_is_identified_for_rotate() {
     let path = cluster.path("cluster.toml");
     let info = || server.sample("replink_reload_info", &[("config", path.to_str().unwrap())]);
     assert!(info().is_some());
+    let mut identity = String::new();
+    server.monitor.visit(|family| {
+        if family.name == "replink_process_info" {
+            identity.clone_from(&family.samples[0].labels[0].1);
+        }
+    });
     // A listing of /proc can skip a thread while the threads of other tests exit.
-    wait_until("the thread is found", || replink_ops::reloads_on_sighup(pid, started));
-    assert!(!replink_ops::reloads_on_sighup(pid, started - 60.0));
+    wait_until("the thread is found", || replink_ops::reloads_on_sighup_by_identity(pid, &identity));
+    assert!(!replink_ops::reloads_on_sighup_by_identity(pid, "0123456789abcdef"));
 
     drop(reloader);
     assert_eq!(info(), None);
-    wait_until("the thread has ended", || !replink_ops::reloads_on_sighup(pid, started));
+    wait_until("the thread has ended", || !replink_ops::reloads_on_sighup_by_identity(pid, &identity));
 }

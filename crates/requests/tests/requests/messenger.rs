@@ -19,6 +19,7 @@ use replink_tests::shard_threads::wait_until;
 use replink_tests::watchdog::TEST_TIME_MAX;
 use replink_transport::config::Config;
 use replink_transport::driver::Waker;
+use replink_transport::internals::attach_layer;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, Placement, Shard};
 
 #[cfg(target_os = "linux")]
@@ -341,7 +342,7 @@ fn request_with_a_streamed_body_is_refused() {
         let node =
             Node::with_listener(config(&fixture, ""), NodeOptions::new(A), fixture.listener(0)).unwrap();
         let (mut shard, [b]) = (drivers::shards(node, 1).remove(0), start(&fixture, B, ""));
-        let host = shard.handle().attach_layer(COMMAND, LONG);
+        let host = attach_layer(&shard.handle(), COMMAND, LONG);
         let (mut layer, mut call) = (Layer::new(host, Options::default(), 0, 2, Instant::now()), None);
         let push = CallOptions {
             class: Class::Ordered,

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 #[cfg(target_os = "linux")]
 use std::{net::Shutdown, os::unix::net::UnixStream, time::Duration, time::Instant};
 
-use replink_transport::internals::start_thread;
+use replink_transport::internals::{check_external_poller, start_thread};
 use replink_transport::{Config, Node, NodeOptions};
 use tokio::sync::oneshot;
 
@@ -24,7 +24,7 @@ impl Origin {
     /// Creates the node, on a thread that may block. If the future is dropped, a take-over is aborted.
     pub(super) async fn open(self, config: Config, options: NodeOptions) -> Result<Node, StartError> {
         // A successor must not find this out when it already has the links.
-        Node::check_external_poller(&config)?;
+        check_external_poller(&config)?;
         match self {
             Self::Bind => blocking(move || Ok(Node::bind(config, options)?)).await,
             Self::Listener(listener) => {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use replink_transport::GatherWrite;
+use replink_transport::codec::GatherWrite;
 use replink_transport::driver::Socket;
 use replink_transport::memory::{ReceiveMemory, SendBatch};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

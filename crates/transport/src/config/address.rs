@@ -75,15 +75,13 @@ impl Address {
 
     /// Returns whether a peer can connect to this address. Port 0 and the unspecified address are valid only
     /// for a listener.
-    #[doc(hidden)]
-    pub fn is_dialable(&self) -> bool {
+    pub(crate) fn is_dialable(&self) -> bool {
         let unspecified = matches!(self, Self::Ip(address) if address.ip().to_canonical().is_unspecified());
         self.port() != 0 && !unspecified
     }
 
     /// Returns a form that is equal for all spellings of the same address.
-    #[doc(hidden)]
-    pub fn canonical(&self) -> Self {
+    pub(crate) fn canonical(&self) -> Self {
         match self {
             Self::Ip(address) => match address.ip().to_canonical() {
                 // Keep the scope id: the same IPv6 address on two interfaces is two addresses.
@@ -151,6 +149,30 @@ fn is_host_name(host: &str) -> bool {
     };
     let number = |label: &str| label.bytes().all(|byte| byte.is_ascii_digit());
     host.len() <= 253 && host.split('.').all(label) && !host.rsplit('.').next().is_some_and(number)
+}
+
+/// Returns whether `address` is routable on the internet.
+pub fn is_public(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => {
+            let [first, second, ..] = address.octets();
+            let shared = first == 100 && (64..128).contains(&second); // RFC 6598
+            !(address.is_loopback()
+                || address.is_private()
+                || address.is_link_local()
+                || address.is_unspecified()
+                || address.is_documentation()
+                || shared)
+        }
+        IpAddr::V6(address) => {
+            let documentation = address.segments()[..2] == [0x2001, 0x0db8];
+            !(address.is_loopback()
+                || address.is_unique_local()
+                || address.is_unicast_link_local()
+                || address.is_unspecified()
+                || documentation)
+        }
+    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,10 @@ use std::time::Instant;
 
 use replink_handshake::Peer;
 
-use super::internals::{CallError, Caller, Joiner, Reply};
+use super::caller::Caller;
+use super::joiner::Joiner;
+use super::request_stage::CallError;
+use super::wire::Reply;
 use super::{Join, JoinError, Joined};
 use crate::blocking::handshake::{Timeouts, connect_until};
 use crate::config::Config;

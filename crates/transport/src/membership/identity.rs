@@ -20,7 +20,8 @@ use crate::proto::mesh::Role;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct Identity(Origin);
 
-/// A stable format. Servers that follow the manual of 0.1.2 have stored an enum of their own with this shape.
+/// A stable format. Servers that followed the manual of 0.1.2 have stored an enum of their own with this
+/// shape.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename = "Identity"))]
 enum Origin {

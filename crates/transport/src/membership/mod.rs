@@ -15,8 +15,8 @@
 #[cfg(feature = "node")]
 mod announcer;
 #[cfg(feature = "blocking")]
-mod blocking;
-mod caller;
+pub(crate) mod blocking;
+pub(crate) mod caller;
 #[cfg(feature = "node")]
 mod claims;
 #[cfg(feature = "node")]
@@ -28,7 +28,7 @@ mod history;
 mod identity;
 #[cfg(feature = "node")]
 mod inquiry;
-mod joiner;
+pub(crate) mod joiner;
 #[cfg(feature = "node")]
 mod joins;
 #[cfg(feature = "node")]
@@ -37,7 +37,7 @@ mod log_rosters;
 mod not_serving;
 #[cfg(feature = "node")]
 mod request;
-mod request_stage;
+pub(crate) mod request_stage;
 mod roster;
 #[cfg(feature = "node")]
 mod rosters;
@@ -49,7 +49,7 @@ mod tests;
 mod tracker;
 #[cfg(feature = "node")]
 mod view;
-mod wire;
+pub(crate) mod wire;
 
 #[cfg(feature = "blocking")]
 pub use blocking::join;
@@ -66,19 +66,6 @@ pub use not_serving::NotServing;
 #[cfg(feature = "node")]
 pub use request::JoinRequest;
 pub use roster::{CommittedRoster, Member, Standing};
-
-/// The sans-I/O parts of an introduction, for the other crates of this workspace. They may change in any
-/// release.
-#[doc(hidden)]
-pub mod internals {
-    #[cfg(feature = "blocking")]
-    pub use super::blocking::call;
-
-    pub use super::caller::{Caller, Contact};
-    pub use super::joiner::Joiner;
-    pub use super::request_stage::CallError;
-    pub use super::wire::{Malformed, Reply, Request};
-}
 
 #[cfg(feature = "node")]
 pub(crate) use {

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_handshake::Secret;
 
-use super::internals::{CallError, Contact, Reply, Request};
 use super::{
     Action, CommittedRoster, Decision, HistoryId, Member, MembershipEvent, Rosters, Sender, Tracker, View,
 };
 use crate::config::{Address, Config};
+use crate::internals::membership::{CallError, Contact, Reply, Request};
 use crate::proto::mesh::Role;
 
 /// The tracker of the first member of a roster, in virtual time.

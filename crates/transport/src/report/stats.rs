@@ -49,8 +49,6 @@ pub struct NodeStats {
     /// Links ended by a record that failed verification ([S-3](crate::protocol#s-3)), by peer. Either the
     /// traffic was altered in transit or the peer is faulty. Peers with a count of zero are omitted.
     pub broken_records: Vec<(ReplicaId, u64)>,
-    /// The sum of `broken_records` over all peers.
-    pub broken_seals: u64,
     /// Links that came up without sealing or forward secrecy although this node offers it, by peer. The peer
     /// has the feature off or speaks version 1.
     pub weaker_links: Vec<(ReplicaId, u64)>,
@@ -469,7 +467,6 @@ impl Counters {
             broken: self.broken.load(Ordering::Relaxed),
             handshakes: self.handshakes.triples(),
             accept_errors: self.accept_errors.load(Ordering::Relaxed),
-            broken_seals: broken_records.iter().map(|(_, count)| count).sum(),
             broken_records,
             weaker_links: self.weaker.pairs(),
             links_ended: self.downs.triples(),

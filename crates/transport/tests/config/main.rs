@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod builder;
-mod deprecations;
 #[cfg(unix)]
 mod files;
 mod guessable;

@@ -1,7 +1,7 @@
 //! The files that tell a backup from a data directory.
 //!
-//! A backup has the same two databases as a data directory, so the `restore` of 0.1.2 can read it too. It
-//! adds their checksums, and its `owner` file matches no replica, so the `serve` of every version refuses it.
+//! A backup has the same two databases as a data directory. It adds their checksums, and its `owner` file
+//! matches no replica, so `serve` refuses it.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

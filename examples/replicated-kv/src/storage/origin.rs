@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The contents of the file [`ORIGIN`], as JSON. This is a stored format.
 ///
-/// The file stays with the data, also in a backup. 0.1.4 and older versions ignore it.
+/// The file stays with the data, also in a backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Origin {
     /// Where the data ended when `restore` wrote it.

@@ -3,7 +3,7 @@
 //! A file holds the magic, the metadata, each key followed by its value, an end marker, and a BLAKE3 hash of
 //! all the preceding bytes. The hash detects truncated and damaged files. The metadata, keys and values are
 //! fields with a little-endian `u32` length prefix. The metadata ends with the replica IDs that have been
-//! used and the history. Earlier releases may write neither, and ignore what they do not know.
+//! used and the history. A snapshot of 0.1.1 or older may have neither.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -53,8 +53,8 @@ impl Summary {
     /// - It is the unchanged result of a move whose source had `history`. Otherwise a move that has stopped
     ///   halfway could leave no history with a majority.
     /// - It has no history, or is the unchanged result of a source without one. Nothing then shows that it
-    ///   belongs to another. A replica has no history in the first moments of a store, and under 0.1.1 or
-    ///   older.
+    ///   belongs to another. A replica has no history in the first moments of a store, or in a directory of
+    ///   0.1.1 or older.
     pub(crate) fn may_belong_to(&self, history: Option<HistoryId>) -> bool {
         let effective_history = self.effective_position().history;
         self.position.history == history || effective_history == history || effective_history.is_none()

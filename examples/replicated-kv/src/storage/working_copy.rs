@@ -117,8 +117,8 @@ pub(super) async fn check_and_replay(source: &Path, directory: &Path) -> io::Res
     let reader = state.reader();
     let history = reader.history();
     let (_, membership) = state.applied()?;
-    // The `replace` of 0.1.4 leaves the origin of the old data behind. Without an origin, the data only looks
-    // later.
+    // A directory that 0.1.4 has replaced may still have the origin of the old data. Without an origin, the
+    // data only looks later.
     let origin = Origin::read(source).ok().flatten().filter(|origin| origin.result.history == history);
     Ok(Some(Summary {
         position: Position { history, last: last.into() },

@@ -1,7 +1,7 @@
 //! Moves the HTTP port from a predecessor to its successor.
 //!
 //! A successor that finds its port in use must know whether the predecessor holds it, before it stops that
-//! process. So each process records its address in the data directory. 0.1.2 and older versions do not.
+//! process. So each process records its address in the data directory.
 
 use std::fs;
 use std::io::{self, ErrorKind, Read};
@@ -35,8 +35,8 @@ fn recorded(directory: &Path) -> Option<SocketAddr> {
     if stamp == socket_stamp(directory).ok()? { address.parse().ok() } else { None }
 }
 
-/// Identifies the upgrade socket. Every version creates a new one when it starts, so a rollback outdates the
-/// record.
+/// Identifies the upgrade socket. Each process creates a new one when it starts, which outdates the record of
+/// the process before it.
 fn socket_stamp(directory: &Path) -> io::Result<String> {
     let socket = fs::metadata(socket_path(directory))?;
     Ok(format!("{}.{:09}", socket.mtime(), socket.mtime_nsec()))

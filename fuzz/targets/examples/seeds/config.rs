@@ -91,11 +91,9 @@ const AUTH: Settings = &[
 ];
 const LINK: Settings = &[
     ("sealed", &["\"optional\"", "\"off\"", "\"required\"", "true"]),
-    ("encryption", &["\"off\"", "\"optional\""]),
     ("forward_secrecy", &["\"off\"", "\"optional\"", "\"required\""]),
     ("lanes", &["1", "2", "0"]),
     ("busy_poll", &["\"0us\"", "\"7us\""]),
-    ("renew_after", &["\"0B\"", "\"1TiB\"", "\"16777216TiB\""]),
     ("driver", &["\"auto\"", "\"io_uring\"", "\"poll\""]),
     ("max_frame_size", &["\"64MiB\"", "\"256B\"", "\"255B\"", "\"4294967295B\"", "\"4GiB\""]),
     ("send_queue_frames", &["1024", "0"]),

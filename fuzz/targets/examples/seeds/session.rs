@@ -56,12 +56,12 @@ const ENDINGS: [&[Step]; 5] = [
     &[(Up, LANE_1, [0; 3]), (Status, LANE_1, [0; 3]), (Send, BULK, [0; 3]), (Down, LANE_1, [0; 3]), TAKE],
 ];
 
-/// Returns each kind of traffic with each ending, against a peer with the extension and one without.
+/// Returns each kind of traffic with each ending.
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for traffic in TRAFFIC {
-        for (ending, flags) in ENDINGS.into_iter().flat_map(|ending| [(ending, 0), (ending, 4)]) {
-            let steps = [&[plain(Up), (Status, 0, [flags, 0, 0])], traffic, ending].concat();
+        for ending in ENDINGS {
+            let steps = [&[plain(Up), (Status, 0, [0; 3])], traffic, ending].concat();
             let steps =
                 steps.into_iter().flat_map(|(action, route, [a, b, c])| [action as u8, route, a, b, c]);
             seeds.push([0].into_iter().chain(steps).collect());

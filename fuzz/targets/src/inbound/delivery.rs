@@ -8,8 +8,9 @@ use std::ops::Range;
 use arbitrary::Unstructured;
 use bytes::Bytes;
 use replink_frame::Command;
+use replink_transport::codec::{Found, InboundError, Received};
 use replink_transport::memory::BLOCK_SIZE;
-use replink_transport::{Found, Inbound, InboundError, Link, Received};
+use replink_transport::{Inbound, Link};
 
 use super::pair::{Expected, Fault, Item, Pair};
 use super::{Reached, sockets};

@@ -5,7 +5,7 @@ use std::ops::Range;
 use arbitrary::Unstructured;
 use replink_frame::GoodbyeReason;
 use replink_handshake::{ControlError, ControlMessage, PeerReject, Receiving, RecordError, Sending};
-use replink_transport::InboundError;
+use replink_transport::codec::InboundError;
 use replink_transport::memory::BLOCK_SIZE;
 
 use super::Reached;

@@ -5,17 +5,16 @@ use std::io::IoSlice;
 
 use bytes::Bytes;
 use replink_frame::{GenericHeader, GoodbyeReason};
-use replink_transport::{GatherWrite, Outbound, OutboundLimits, SendCause};
+use replink_transport::codec::{GatherWrite, OutboundLimits};
+use replink_transport::{Outbound, SendCause};
 
-use super::Reached;
 use super::pair::Pair;
-use super::sockets;
+use super::{Reached, sockets};
 use crate::frame_parse::link_fault;
-use crate::link;
-use crate::mac;
 use crate::node::{CLUSTER, Knobs};
 use crate::wire::{self, Frame};
 use crate::writer::Writer;
+use crate::{link, mac};
 
 /// The number of control frames that may be queued beyond the queue's limits.
 const CONTROL_FRAMES_MAX: usize = 64;

@@ -2,17 +2,16 @@
 
 use arbitrary::Unstructured;
 use bytes::Bytes;
-use replink_transport::OutboundLimits;
+use replink_transport::codec::OutboundLimits;
 use replink_transport::memory::BLOCK_SIZE;
 
 use super::Reached;
 use super::pair::Pair;
 use super::queue::{ControlKind, Queue};
-use crate::link;
-use crate::mac;
 use crate::node::{CLUSTER, Refusal};
 use crate::patch::{self, byte, change};
 use crate::wire::{self, Frame};
+use crate::{link, mac};
 
 /// The longest stream in bytes, which is more than twice the read-ahead buffer.
 const STREAM_MAX: usize = 640 * 1024;

@@ -3,7 +3,7 @@
 
 use replink_frame::ReplicaId;
 use replink_transport::config::Address;
-use replink_transport::membership::internals::{Reply, Request};
+use replink_transport::internals::membership::{Reply, Request};
 use replink_transport::membership::{CommittedRoster, HistoryId, Member};
 use replink_transport::mesh::Role;
 

@@ -1,8 +1,9 @@
 //! Feeds a stream of records to the `Inbound` codec under test, and checks which items it delivers and when.
 
 use replink_frame::Command;
+use replink_transport::Inbound;
+use replink_transport::codec::{Found, InboundError};
 use replink_transport::memory::BLOCK_SIZE;
-use replink_transport::{Found, Inbound, InboundError};
 
 use super::reference::Reference;
 use super::{FRAME_LIMIT, Reached};

@@ -6,7 +6,8 @@
 use arbitrary::Unstructured;
 use replink_frame::{GenericHeader, GoodbyeReason};
 use replink_handshake::{RecordSealer, SendingControl};
-use replink_transport::{Outbound, OutboundLimits};
+use replink_transport::Outbound;
+use replink_transport::codec::OutboundLimits;
 
 use super::FRAME_LIMIT;
 use crate::inbound::pair::Pair;

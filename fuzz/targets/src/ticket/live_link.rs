@@ -7,8 +7,9 @@
 use arbitrary::Unstructured;
 use replink_frame::{GenericHeader, Version};
 use replink_handshake::TICKET_LEN;
+use replink_transport::codec::OutboundLimits;
 use replink_transport::hand_off::RefusedLink;
-use replink_transport::{Endpoint, EndpointSettings, Inbound, Outbound, OutboundLimits};
+use replink_transport::{Endpoint, EndpointSettings, Inbound, Outbound};
 
 use super::forgery::forge;
 use super::state::State;

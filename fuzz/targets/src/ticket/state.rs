@@ -1,6 +1,6 @@
 //! A reference implementation of the section "State of a link" in `docs/internals/hand-off.md`.
 
-use replink_transport::OutboundLimits;
+use replink_transport::codec::OutboundLimits;
 
 use crate::node::CLUSTER;
 use crate::wire::{self, Frame};

@@ -3,8 +3,8 @@
 use replink_frame::{ClusterId, Command, GenericHeader};
 use replink_transport::OwnedFrame;
 use replink_transport::config::Address;
+use replink_transport::internals::membership::Request;
 use replink_transport::membership::Join;
-use replink_transport::membership::internals::Request;
 
 const PAYLOAD: &str = "card=4111";
 

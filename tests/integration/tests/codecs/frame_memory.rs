@@ -13,9 +13,10 @@ use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, prepare};
 use replink_tests::random::for_each_seed;
 use replink_tests::watchdog::with_watchdog;
+use replink_transport::codec::Received;
 use replink_transport::memory::{FrameBuffer, FrameMemory};
 use replink_transport::node::NodeOptions;
-use replink_transport::{Inbound, Outbound, Received, SendCause};
+use replink_transport::{Inbound, Outbound, SendCause};
 
 const ALIGNMENT: usize = 4096;
 

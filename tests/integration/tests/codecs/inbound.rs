@@ -11,8 +11,9 @@ use replink_tests::frames::{
     Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, body_len, frame, late_reject, plain, wire,
 };
 use replink_tests::random::{Random, for_each_seed};
+use replink_transport::codec::{Found, InboundError, Received};
 use replink_transport::memory::{BLOCK_SIZE, Block, ReceiveMemory};
-use replink_transport::{Found, Inbound, InboundError, Outbound, Received};
+use replink_transport::{Inbound, Outbound};
 
 const LIMIT: u32 = 4 << 20;
 

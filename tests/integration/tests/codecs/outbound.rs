@@ -9,7 +9,8 @@ use replink_frame::{Command, CommandClass, FrameError, GenericHeader, GoodbyeRea
 use replink_handshake::ControlMessage;
 use replink_tests::frames::{Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, body_len, frame, plain, wire};
 use replink_tests::random::{Random, for_each_seed};
-use replink_transport::{Inbound, Outbound, OutboundLimits, Received, SendCause};
+use replink_transport::codec::{OutboundLimits, Received};
+use replink_transport::{Inbound, Outbound, SendCause};
 
 /// Returns the queued bytes without consuming them.
 fn waiting(outbound: &mut Outbound) -> Vec<u8> {

@@ -7,9 +7,10 @@ use replink_frame::{FrameError, HEADER_SIZE};
 use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LinkKind, body_len, frame, plain, wire};
 use replink_tests::own_buffers::{Ledger, Tracked};
 use replink_tests::random::{Random, for_each_seed};
-use replink_transport::internals::copied_bytes;
+use replink_transport::codec::{InboundError, Received};
+use replink_transport::internals::testing::copied_bytes;
 use replink_transport::memory::{FrameMemory, OwnMemory, ReceiveMemory};
-use replink_transport::{Bytes, GenericHeader, Inbound, InboundError, Outbound, OwnedFrame, Received};
+use replink_transport::{Bytes, GenericHeader, Inbound, Outbound, OwnedFrame};
 
 /// Returns the bytes that carry `frames`, and a codec that receives them into `memory`.
 fn link(

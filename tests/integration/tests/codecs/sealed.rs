@@ -12,8 +12,9 @@ use replink_handshake::{
 use replink_tests::fixtures::Sides;
 use replink_tests::frames::{Ends, LARGE_LIMITS, LinkKind, body_len, frame, plain, wire};
 use replink_tests::random::{Random, for_each_seed};
+use replink_transport::codec::{InboundError, Received};
 use replink_transport::memory::BLOCK_SIZE;
-use replink_transport::{Inbound, InboundError, Outbound, OwnedFrame, Received};
+use replink_transport::{Inbound, Outbound, OwnedFrame};
 
 const LIMIT: u32 = 64 << 20;
 

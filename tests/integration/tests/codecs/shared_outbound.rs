@@ -18,12 +18,10 @@ use replink_tests::fixtures::local;
 use replink_tests::frames::{Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, plain, wire};
 use replink_tests::random::{Random, for_each_seed};
 use replink_tests::watchdog::with_watchdog;
-use replink_transport::codec::{NextWrite, OwnerRequest};
+use replink_transport::codec::{GatherWrite, OutboundLimits, Received, Sent};
+use replink_transport::internals::testing::{Flushed, NextWrite, OwnerRequest, SharedOutbound};
 use replink_transport::memory::SendBatch;
-use replink_transport::{
-    Flushed, GatherWrite, Inbound, Link, Outbound, OutboundLimits, Received, SendCause, SendError, Sent,
-    SharedOutbound,
-};
+use replink_transport::{Inbound, Link, Outbound, SendCause, SendError};
 
 /// The limit for every wait. A passing test never reaches it.
 const TIMEOUT: Duration = Duration::from_secs(120);

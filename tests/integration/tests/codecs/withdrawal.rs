@@ -9,10 +9,9 @@ use replink_frame::{Command, GenericHeader};
 use replink_tests::fixtures::local;
 use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LinkKind};
 use replink_tests::random::{Random, for_each_seed};
-use replink_transport::codec::NextWrite;
-use replink_transport::{
-    Flushed, GatherWrite, Inbound, Outbound, OutboundLimits, QueuedFrame, Received, SharedOutbound,
-};
+use replink_transport::codec::{GatherWrite, OutboundLimits, QueuedFrame, Received};
+use replink_transport::internals::testing::{Flushed, NextWrite, SharedOutbound};
+use replink_transport::{Inbound, Outbound};
 
 /// A socket with a byte budget. It blocks once the budget is spent, until `take_more` raises it.
 #[derive(Default)]

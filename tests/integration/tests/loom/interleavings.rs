@@ -4,8 +4,8 @@ use std::io;
 
 use replink_frame::GoodbyeReason;
 use replink_tests::frames::LinkKind;
-use replink_transport::codec::NextWrite;
-use replink_transport::{Flushed, SendCause};
+use replink_transport::SendCause;
+use replink_transport::internals::testing::{Flushed, NextWrite};
 
 use super::model::{Model, check};
 

@@ -12,11 +12,12 @@ use loom::thread;
 use replink_frame::{Command, GenericHeader};
 use replink_tests::fixtures::local;
 use replink_tests::frames::{Ends, LARGE_LIMITS, LinkKind};
-use replink_transport::codec::{NextWrite, OwnerRequest};
-use replink_transport::memory::{SLICES_MAX, SendBatch};
-use replink_transport::{
-    Flushed, GatherWrite, Inbound, Outbound, Received, Sent, SharedOutbound, TakeOutboundError,
+use replink_transport::codec::{GatherWrite, Received, Sent};
+use replink_transport::internals::testing::{
+    Flushed, NextWrite, OwnerRequest, SharedOutbound, TakeOutboundError,
 };
+use replink_transport::memory::{SLICES_MAX, SendBatch};
+use replink_transport::{Inbound, Outbound};
 
 /// A fake socket that accepts `room` more bytes in total and `at_once` bytes per write. It panics if two
 /// threads write concurrently.

@@ -10,9 +10,10 @@ use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, 
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
 use replink_tests::timeouts::{racing, with_growing_times};
 use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
+use replink_transport::codec::InboundError;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy};
-use replink_transport::{InboundError, Link, blocking};
+use replink_transport::{Link, blocking};
 
 /// Builds an acceptor's reply to a Hello.
 type Answer<'a> = Box<dyn Fn(&[u8; 256]) -> Vec<u8> + Send + Sync + 'a>;

@@ -25,6 +25,7 @@ use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::config::{Address, Config};
 use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
+use replink_transport::internals::testing::simulate_hand_off;
 use replink_transport::membership::{CommittedRoster, LogRosters};
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
@@ -358,7 +359,7 @@ fn hand_off_is_refused_after_shutdown() {
 fn dropped_shard_does_not_block_a_hand_off() {
     with_watchdog(|| {
         let (_fixture, mut replicas) = connected(2, "lanes = 2\n");
-        let export = replicas[0].handle().simulate_hand_off().unwrap();
+        let export = simulate_hand_off(&replicas[0].handle()).unwrap();
         drop(replicas[0].shards.remove(1));
         poll_until(&mut replicas, "the node has stopped", |replicas| replicas[0].shards[0].is_stopped());
         assert!(export.is_complete());
@@ -564,7 +565,7 @@ fn handshake_that_the_peer_has_finished_is_handed_off() {
         let hello = peer.hello();
         link.send(&hello);
         let challenge = poll_while(&mut node, || link.read());
-        let export = node[0].handle().simulate_hand_off().unwrap();
+        let export = simulate_hand_off(&node[0].handle()).unwrap();
         node[0].poll(Duration::ZERO);
         link.send(&peer.finish(&hello, &challenge));
         poll_until(&mut node, "the links are exported", |_| export.is_complete());

@@ -10,7 +10,7 @@ use replink_tests::nodes::{expect_no_link_timeout, poll_until, poll_while, prepa
 use replink_tests::raw_peer::{RawPeer, at, command, put};
 use replink_tests::timeouts::with_growing_times;
 use replink_tests::watchdog::with_watchdog;
-use replink_transport::Received;
+use replink_transport::codec::Received;
 use replink_transport::mesh::DownReason;
 
 use crate::mesh::{acceptor, dialed, dialed_by_hand};

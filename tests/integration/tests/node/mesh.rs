@@ -17,10 +17,10 @@ use replink_tests::raw_peer::{RawLink, RawPeer, at, command};
 use replink_tests::timeouts::with_growing_times;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::blocking::{self, LinkEnd};
-use replink_transport::mesh;
+use replink_transport::codec::{InboundError, Received};
 use replink_transport::mesh::{CommandPolicy, DownReason, Loss, MeshWarning};
 use replink_transport::node::{NodeOptions, Warning};
-use replink_transport::{InboundError, Received, SendCause};
+use replink_transport::{SendCause, mesh};
 
 /// Starts replica 1 of two, which accepts. The test plays replica 0.
 pub(crate) fn acceptor(link: &str) -> (ClusterFixture, [Replica; 1]) {

@@ -13,9 +13,11 @@ use replink_tests::nodes::{
 use replink_tests::timeouts::{timed_out, with_growing_times};
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
+use replink_transport::codec::{InboundError, OutboundLimits};
 use replink_transport::exchange::{Dialing, Exchange, Want};
+use replink_transport::internals::testing::simulate_hand_off;
 use replink_transport::node::{Node, NodeOptions};
-use replink_transport::{InboundError, Link, OutboundLimits, fresh};
+use replink_transport::{Link, fresh};
 
 const PATIENT: &str = "heartbeat_interval = '0s'\nheartbeat_timeout = '1h'\n";
 
@@ -152,7 +154,7 @@ fn hand_off_between_the_kem_records_takes_the_link_along() {
     with_watchdog(|| {
         let (fixture, mut node) = acceptor();
         let stalled = Stalled::dial(&fixture, &mut node, NewestLink::None);
-        let export = node[0].handle().simulate_hand_off().unwrap();
+        let export = simulate_hand_off(&node[0].handle()).unwrap();
         node[0].poll(Duration::ZERO);
         let _link = stalled.release_with_a_frame();
         poll_until(&mut node, "the links are exported", |_| export.is_complete());

@@ -18,7 +18,7 @@ use replink_tests::nodes::{ClusterFixture, Replica, connected, prepare};
 use replink_tests::shard_threads::wait_until;
 use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
-use replink_transport::Received;
+use replink_transport::codec::Received;
 use replink_transport::node::{Handle, Node, NodeOptions};
 
 use crate::mesh::dialed;

@@ -100,7 +100,7 @@ fn page_paths_are_found_in_comments() {
 /// Comments and the files in `deploy` cannot link to a page, so they give its path.
 #[test]
 fn every_page_that_another_file_names_exists() {
-    // The fixtures are files of older releases. The guest's paths are those of its container's mounts.
+    // The fixtures are frozen. The guest's paths are those of its container's mounts.
     const EXEMPT: [&str; 2] = ["tests/compat/fixtures", "tests/systemd/guest"];
     let mut named = 0;
     let mut missing = Vec::new();

@@ -20,10 +20,10 @@ use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command, put};
 use replink_tests::timeouts::{racing, timed_out, with_growing_times};
 use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
-use replink_transport::exchange::{
-    AcceptFailure, DialFailure, LINGER_BYTES_MAX, LINGER_TIME_MAX, Step, StreamError,
-};
-use replink_transport::{Endpoint, InboundError, Link};
+use replink_transport::codec::InboundError;
+use replink_transport::exchange::{AcceptFailure, DialFailure, LINGER_TIME_MAX, Step, StreamError};
+use replink_transport::internals::testing::LINGER_BYTES_MAX;
+use replink_transport::{Endpoint, Link};
 
 /// The handshake timeout of a server in tests that do not wait for it to expire.
 const HANDSHAKE_TIME: Duration = TEST_TIME_MAX;

@@ -15,13 +15,15 @@ use replink_tests::links::{
 };
 use replink_tests::random::Random;
 use replink_tests::watchdog::{test_deadline, with_watchdog};
+use replink_transport::codec::Received;
 use replink_transport::config::Policy;
 use replink_transport::hand_off::{
     HandOffError, Predecessor, RefusalCode, RefusedLink, StateError, Successor, Taken,
 };
+use replink_transport::internals::testing::{SharedOutbound, TakeOutboundError};
 use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::{
-    Endpoint, Inbound, Link, Outbound, OwnedFrame, Received, SendCause, SharedOutbound, TakeOutboundError,
+    Endpoint, Inbound, Link, Outbound, OwnedFrame, SendCause,
     blocking::{self, LinkEnd},
 };
 use socket2::SockRef;

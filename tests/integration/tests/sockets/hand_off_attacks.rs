@@ -19,10 +19,11 @@ use replink_tests::links::{
 use replink_tests::random::Random;
 use replink_tests::skip::skipped;
 use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
+use replink_transport::codec::Received;
 use replink_transport::hand_off::{
     DescriptorError, HandOffError, Predecessor, RefusalCode, RefusedLink, StateError, Successor, Taken,
 };
-use replink_transport::{Endpoint, Inbound, Link, Outbound, OwnedFrame, Received, blocking};
+use replink_transport::{Endpoint, Inbound, Link, Outbound, OwnedFrame, blocking};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags,

@@ -7,7 +7,7 @@ use replink_handshake::{EphemeralSecret, Fresh, Nonce, Peer};
 use replink_sim::Random;
 use replink_sim::internals::network::{EndId, HostId, Network, State};
 use replink_transport::exchange::{Exchange, Want};
-use replink_transport::membership::internals::{CallError, Caller, Reply};
+use replink_transport::internals::membership::{CallError, Caller, Reply};
 
 #[derive(Debug)]
 pub(super) struct Call {

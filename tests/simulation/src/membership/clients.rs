@@ -10,7 +10,7 @@ use replink_sim::internals::network::{EndId, HostId, address_of};
 use replink_transport::Endpoint;
 use replink_transport::codec::InboundError;
 use replink_transport::config::NodeConfig;
-use replink_transport::membership::internals::{CallError, Caller, Joiner, Reply, Request};
+use replink_transport::internals::membership::{CallError, Caller, Joiner, Reply, Request};
 use replink_transport::membership::{CommittedRoster, Member};
 use replink_transport::mesh::Role;
 use replink_transport::node::NodeOptions;

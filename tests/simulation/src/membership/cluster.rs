@@ -252,7 +252,7 @@ impl Cluster {
 
     /// Returns a random member that answers introductions.
     pub(super) fn draw_contact(&mut self) -> Member {
-        let answering = self.members().filter(|replica| !replica.is_legacy(&self.world.plan));
+        let answering = self.members().filter(|replica| !replica.is_silent(&self.world.plan));
         let mut members: Vec<_> = answering.map(|replica| replica.member.clone()).collect();
         members.swap_remove(self.world.random.below(members.len()))
     }

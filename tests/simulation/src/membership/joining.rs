@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use replink_frame::ReplicaId;
 use replink_sim::internals::network::{HostId, address_of};
 use replink_transport::config::{Address, NodeConfig};
-use replink_transport::membership::internals::Joiner;
+use replink_transport::internals::membership::Joiner;
 use replink_transport::membership::{Join, JoinError, Joined, Member};
 use replink_transport::mesh::Role;
 

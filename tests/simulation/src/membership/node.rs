@@ -11,6 +11,7 @@ use replink_sim::internals::network::{EndId, HostId, Identity, Network, ProcessI
 use replink_sim::internals::thread::{ShardThread, Site, no_names};
 use replink_transport::config::Config;
 use replink_transport::driver::Token;
+use replink_transport::internals::testing::check_shard;
 use replink_transport::membership::{JoinRequest, MembershipEvent};
 use replink_transport::node::{Event, Handle, NodeOptions};
 
@@ -133,7 +134,7 @@ impl Node {
     }
 
     pub(super) fn check_invariants(&self) {
-        self.thread.shard.check_invariants();
+        check_shard(&self.thread.shard);
     }
 
     pub(super) fn is_stopped(&self) -> bool {

@@ -61,7 +61,7 @@ impl Operator {
     pub(super) fn remove(&mut self, cluster: &mut Cluster, index: usize) {
         let (replica, world) = (&cluster.replicas[index], &cluster.world);
         // A replica that answers no introductions may never be told.
-        let is_deaf = replica.is_legacy(&world.plan) || world.plan.has(Defect::EmptyLogUnannounced);
+        let is_deaf = replica.is_silent(&world.plan) || world.plan.has(Defect::EmptyLogUnannounced);
         let id = replica.member.id;
         let is_needed = id == world.log.leader || world.plan.anchor == Some(id);
         if replica.is_member(&world.log) && !is_needed && cluster.can_commit() && cluster.can_spare(id) {
@@ -153,7 +153,7 @@ impl Operator {
     pub(super) fn elect(cluster: &mut Cluster, index: usize) {
         let (replica, world) = (&cluster.replicas[index], &cluster.world);
         let is_eligible = replica.applied == world.log.len()
-            && !replica.is_legacy(&world.plan)
+            && !replica.is_silent(&world.plan)
             && !replica.is_compromised
             && replica.has_majority(&world.log)
             && cluster.can_commit();
@@ -252,7 +252,7 @@ impl Operator {
                 let members = log.latest().members().iter();
                 node.id != replica.member.id
                     && members
-                        .filter(|member| plan.legacy != Some(member.id))
+                        .filter(|member| plan.silent != Some(member.id))
                         .any(|member| member.address == node.address)
             };
             // The members that a stored entry drops do not count. The replica forgets them when it applies

@@ -38,9 +38,9 @@ pub(super) struct Plan {
     pub(super) founders: u8,
     pub(super) in_pairs: bool,
     /// A founder that answers no introductions, and calls `set_nodes` instead.
-    pub(super) legacy: Option<ReplicaId>,
+    pub(super) silent: Option<ReplicaId>,
     /// A founder that stays a voter at its address, and that is never more than one entry behind. Pair
-    /// secrets and a legacy replica both need one.
+    /// secrets and a silent replica both need one.
     pub(super) anchor: Option<ReplicaId>,
     /// The replica that also accepts links without a key.
     pub(super) migrating: Option<ReplicaId>,
@@ -56,13 +56,13 @@ impl Plan {
         let (founders, in_pairs) = (random.pick(&[1, 2, 3, 3]), random.once_in(3));
         let founder = random.pick(&[1, founders]);
         let other = ReplicaId(founder % founders + 1);
-        let legacy = (founders > 1 && random.once_in(4)).then_some(other);
+        let silent = (founders > 1 && random.once_in(4)).then_some(other);
         let migrating = (!in_pairs && random.once_in(2)).then(|| ReplicaId(random.pick(&[1, 2, 3, 4])));
         Self {
             founders,
             in_pairs,
-            legacy,
-            anchor: (in_pairs || legacy.is_some()).then_some(ReplicaId(founder)),
+            silent,
+            anchor: (in_pairs || silent.is_some()).then_some(ReplicaId(founder)),
             migrating,
             lanes: random.pick(&[1, 1, 2]),
             is_sealed: migrating.is_none() && random.once_in(2),

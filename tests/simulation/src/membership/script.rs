@@ -73,7 +73,7 @@ impl Script {
         }
         self.heal()?;
         // A replica that answers no introductions cannot confirm a roster.
-        if self.cluster.world.plan.legacy.is_none() && self.cluster.world.random.once_in(2) {
+        if self.cluster.world.plan.silent.is_none() && self.cluster.world.random.once_in(2) {
             self.switch_off_removed();
             self.hand_off()?;
             self.restore()?;
@@ -240,7 +240,7 @@ impl Script {
     fn has_stale_majority(&self, replica: &Replica) -> bool {
         let Some(node) = &replica.node else { return false };
         let (roster, peers) = (node.handle.config().nodes, node.links());
-        let members = self.cluster.members().filter(|member| !member.is_legacy(&self.cluster.world.plan));
+        let members = self.cluster.members().filter(|member| !member.is_silent(&self.cluster.world.plan));
         let mut present = members.map(|member| &member.member.address);
         let voters = roster.iter().filter(|entry| entry.role == Role::Voter).map(|entry| entry.id);
         let linked =

@@ -8,6 +8,8 @@ use replink_sim::internals::network::{EndId, HostId, Identity, MILLISECOND, Netw
 use replink_sim::internals::thread::{ShardThread, Site, nanos, no_names};
 use replink_transport::config::Config;
 use replink_transport::driver::Token;
+use replink_transport::internals::testing::check_shard;
+use replink_transport::internals::{attach_layer, driver_random, poll_writes};
 use replink_transport::node::{Event, Handle, NodeOptions};
 
 use crate::defects::Defect;
@@ -50,13 +52,13 @@ impl Shell {
     pub(crate) fn new(site: Site<'_>, mut threads: Vec<ShardThread>, options: Options) -> Self {
         let mut thread = threads.remove(0);
         let handle = thread.shard.handle();
-        let node = handle.attach_layer(COMMAND, options.removal_grace);
+        let node = attach_layer(&handle, COMMAND, options.removal_grace);
         let instant = node.now();
         let now = site.network.lock().now();
         Self {
             id: site.process,
             host: site.host,
-            layer: Layer::new(node, options, 0, thread.shard.random(), instant),
+            layer: Layer::new(node, options, 0, driver_random(&mut thread.shard), instant),
             handle,
             thread,
             defect: None,
@@ -83,7 +85,7 @@ impl Shell {
         self.last_poll = now;
         self.flush(now);
         if self.layer.phase().is_paused() {
-            return self.thread.shard.poll_writes().unwrap();
+            return poll_writes(&mut self.thread.shard).unwrap();
         }
         let (takes_events, instant) = (self.takes_events(), self.instant(now));
         let mut events = self.thread.shard.poll(Some(Duration::ZERO)).unwrap();
@@ -146,7 +148,7 @@ impl Shell {
     }
 
     pub(crate) fn check_invariants(&self) {
-        self.thread.shard.check_invariants();
+        check_shard(&self.thread.shard);
         self.layer.check_invariants();
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use replink_sim::internals::network::Network;
 use replink_sim::internals::thread::ShardThread;
+use replink_transport::internals::testing::check_shard;
 use replink_transport::{Event, ReplicaId};
 
 use super::embedder::Embedder;
@@ -104,7 +105,7 @@ async fn serve(
             }
         }
         server.borrow_mut().handle_poll(now() - began);
-        thread.shard.check_invariants();
+        check_shard(&thread.shard);
         let due = (began + pace.tick).max(now() + frames * pace.store_time);
         thread.busy_until = due + server.borrow_mut().next_delay(frames);
         thread.wait((pace.tick > 0).then_some(Duration::ZERO));

@@ -5,9 +5,10 @@ use std::io::{self, IoSlice};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use replink_tests::frames::{Ends, LARGE_LIMITS, LinkKind, plain, wire};
-use replink_transport::codec::{GatherWrite, Inbound, NextWrite, Outbound, Received, SharedOutbound};
+use replink_transport::codec::{GatherWrite, Inbound, Outbound, Received};
 use replink_transport::frame::{GenericHeader, ReplicatedHeader, Version};
 use replink_transport::handshake::{RECORD_CIPHERTEXT_MAX, RECORD_OVERHEAD, RecordOpener, RecordSealer};
+use replink_transport::internals::testing::{NextWrite, SharedOutbound};
 
 use super::{BATCH, TIMES};
 

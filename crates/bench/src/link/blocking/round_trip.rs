@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use replink_transport::Received;
 use replink_transport::blocking::Receiver;
+use replink_transport::codec::Received;
 use replink_transport::frame::ClusterId;
 
 use super::{Halves, link};

@@ -1,7 +1,8 @@
 //! One-way throughput of blocking links.
 
+use replink_transport::SendCause;
+use replink_transport::codec::Received;
 use replink_transport::frame::ClusterId;
-use replink_transport::{Received, SendCause};
 
 use super::{Halves, link};
 use crate::link::{Cluster, node::BURST_BYTES};

@@ -11,7 +11,8 @@ pub use lanes::throughput_on_lanes;
 pub use round_trip::between as round_trip_between;
 pub(super) use round_trip::measure as round_trip;
 pub(super) use sender::BURST_BYTES;
-pub use sender::{connect, fill, next_frame};
+pub use sender::connect;
+pub(super) use sender::{fill, next_frame};
 pub use throughput::between as throughput_between;
 pub(super) use throughput::measure as throughput;
 

@@ -37,7 +37,12 @@ pub fn connect(shard: &mut Shard, peer: ReplicaId) -> Result<(), Failure> {
 /// # Errors
 ///
 /// Fails if polling fails, or the link goes down before the window ends.
-pub fn fill(shard: &mut Shard, peer: ReplicaId, frames: &mut Frames, run: &Run) -> Result<(), Failure> {
+pub(crate) fn fill(
+    shard: &mut Shard,
+    peer: ReplicaId,
+    frames: &mut Frames,
+    run: &Run,
+) -> Result<(), Failure> {
     let Some(sender) = shard.handle().sender(peer, shard.lane()) else {
         return if run.is_over() { Ok(()) } else { Err("the link is down".into()) };
     };
@@ -97,7 +102,7 @@ pub(super) fn queue(
 /// # Errors
 ///
 /// Fails if polling or `on_frame` fails, or a link goes down before the window ends.
-pub fn next_frame(
+pub(crate) fn next_frame(
     shard: &mut Shard,
     run: &Run,
     mut on_frame: impl FnMut(&GenericHeader, ReplicaId, u16) -> Result<(), Failure>,

@@ -1,6 +1,7 @@
 //! Long sequences of messages: their order, their batches, and the buffers that they pass through.
 
 use super::*;
+use replink_transport::internals::{attach_layer, frame_parts};
 
 /// Sizes on both sides of each limit for packs and pooled buffers.
 const SIZES: [usize; 10] = [0, 64, 4096, 9000, 16_383, 16_384, 70_000, 40_000, 1 << 20, 1_200_000];
@@ -71,7 +72,7 @@ fn a_link_frees_its_pool_when_only_small_messages_remain() {
         );
         let node = Node::with_listener(config, NodeOptions::new(A), fixture.listener(A.0)).unwrap();
         let mut shard = drivers::shards(node, 1).remove(0);
-        let host = shard.handle().attach_layer(COMMAND, LONG);
+        let host = attach_layer(&shard.handle(), COMMAND, LONG);
         let mut pool = None;
         let mut free_bytes_after = |len| {
             let header = GenericHeader::new(b.handle.cluster(), Command::PREPARE, len);
@@ -80,7 +81,7 @@ fn a_link_frees_its_pool_when_only_small_messages_remain() {
             while let Some(event) = events.next() {
                 if let Event::Frame { link, frame, .. } = event {
                     pool.get_or_insert_with(|| host.link(link).unwrap().pool());
-                    drop(frame.into_parts());
+                    drop(frame_parts(frame));
                 }
             }
             pool.as_ref().map_or(0, replink_transport::internals::BufferPool::free_bytes)

@@ -9,6 +9,6 @@
 )]
 pub(super) mod collector;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub(super) mod simulated;
+pub(crate) mod simulated;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(super) mod transfer;

@@ -5,5 +5,5 @@
 pub(super) mod departures;
 pub(crate) mod host;
 pub(super) mod introductions;
-pub(super) mod layer;
+pub(crate) mod layer;
 pub(super) mod parked;

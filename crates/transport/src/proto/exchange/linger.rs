@@ -16,7 +16,6 @@ use super::{Exchange, Step, Want};
 /// authenticating replica has nothing in flight, because it waits for the answer. Only a dialer without
 /// authentication ([H-12](crate::protocol#h-12)) or an unrelated client does, and the latter must not keep
 /// this end reading.
-#[doc(hidden)]
 pub const LINGER_BYTES_MAX: usize = 256 * 1024;
 
 /// The maximum time spent on a rejected peer.

@@ -1,5 +1,6 @@
 //! A frame borrows from `Inbound`, so it cannot be read after the next call may have overwritten it.
-use replink_transport::{Inbound, Received};
+use replink_transport::Inbound;
+use replink_transport::codec::Received;
 
 fn read(mut inbound: Inbound) {
     let first = inbound.next();

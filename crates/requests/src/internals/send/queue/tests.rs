@@ -13,7 +13,7 @@ use crate::internals::base::Options;
 const PEER: ReplicaId = ReplicaId(1);
 
 const LIMITS: PeerLimits =
-    PeerLimits { awaits_status: false, payload_max: 1 << 20, is_extended: true, lacks_extension: false };
+    PeerLimits { awaits_status: false, payload_max: 1 << 20, is_extended: true, is_plain: false };
 
 /// A node without links, which is all that a queue needs.
 struct IdleNode;

@@ -1,7 +1,7 @@
 //! Tests that the simulated driver panics when a shard breaks the `Driver` contract.
 
 use replink_transport::Bytes;
-use replink_transport::GatherWrite;
+use replink_transport::codec::GatherWrite;
 use replink_transport::memory::SendBatch;
 
 use super::*;

@@ -1,7 +1,8 @@
 //! Tests of sending and receiving.
 
+use crate::internals::driver::end_of;
 use replink_transport::Bytes;
-use replink_transport::GatherWrite;
+use replink_transport::codec::GatherWrite;
 use replink_transport::driver::Socket;
 use replink_transport::memory::SendBatch;
 use std::io::IoSlice;
@@ -196,7 +197,7 @@ fn a_reset_fails_operations_at_both_ends() {
         transfer.begin(world, &near.socket);
         let nanos = world.random.below(50) as u64 * MILLISECOND;
         transfer.run(world, &near.socket, nanos);
-        world.network.lock().cut(far.socket.end().connection);
+        world.network.lock().cut(end_of(&far.socket).connection);
         transfer.run(world, &near.socket, SECOND);
         assert!(transfer.all.starts_with(&transfer.received));
         let reset = Some(io::ErrorKind::ConnectionReset);

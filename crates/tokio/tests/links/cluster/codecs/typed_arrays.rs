@@ -1,4 +1,4 @@
-//! Tests that `Cbor` sends a list of bytes as a typed array only if replink 0.1.3 reads the same value from
+//! Tests that `Cbor` sends a list of bytes as a typed array only if plain ciborium reads the same value from
 //! it.
 
 use std::cell::Cell;
@@ -20,7 +20,7 @@ const LENGTHS: [usize; 10] = [0, 1, 15, 16, 23, 24, 255, 256, 4096, 4097];
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Form {
     Typed,
-    /// The bytes that replink 0.1.3 sends.
+    /// The bytes that plain ciborium writes.
     Plain,
 }
 
@@ -28,8 +28,8 @@ trait Message: Serialize + DeserializeOwned + PartialEq + Debug + 'static {}
 
 impl<T: Serialize + DeserializeOwned + PartialEq + Debug + 'static> Message for T {}
 
-/// Decodes as replink 0.1.3 does. Its codec and its adapters differ only in when they take the larger buffer.
-fn decode_as_released<T: DeserializeOwned>(payload: &[u8]) -> Option<T> {
+/// Decodes with ciborium alone. A type that borrows long text or bytes needs the larger buffer.
+fn decode_plainly<T: DeserializeOwned>(payload: &[u8]) -> Option<T> {
     let mut rest = payload;
     let value = ciborium::from_reader(&mut rest).or_else(|_| {
         rest = payload;
@@ -56,7 +56,7 @@ fn decode<T: Message>(payload: &[u8]) -> Option<T> {
 #[track_caller]
 fn send<T: Message>(value: &T) -> Form {
     let payload = encode(value);
-    assert_eq!(decode_as_released(&payload).as_ref(), Some(value));
+    assert_eq!(decode_plainly(&payload).as_ref(), Some(value));
     assert_eq!(decode(&payload).as_ref(), Some(value));
     if payload == plain(value) {
         return Form::Plain;
@@ -329,7 +329,7 @@ fn a_receiver_with_another_type_reads_a_typed_array_as_a_list() {
 
     let text = vec![b'a'; 5000];
     let payload = encode(&Put { value: text.clone() });
-    assert_eq!(decode_as_released(&payload), Some(Earlier {}));
+    assert_eq!(decode_plainly(&payload), Some(Earlier {}));
     assert_eq!(decode(&payload), Some(Earlier {}));
     assert_eq!(decode(&payload), Some(Flat { rest: Put { value: text.clone() } }));
     assert_eq!(decode(&payload), Some(serde_json::json!({ "value": text })));
@@ -337,7 +337,7 @@ fn a_receiver_with_another_type_reads_a_typed_array_as_a_list() {
     // Without the tag, both releases would take the bytes for a string.
     let payload = encode(&text);
     assert_eq!(decode(&payload), Some(Untagged::<String, Vec<u8>>::Second(text)));
-    assert_eq!(decode_as_released::<Untagged<String, Vec<u8>>>(&payload), None);
+    assert_eq!(decode_plainly::<Untagged<String, Vec<u8>>>(&payload), None);
 }
 
 #[test]

@@ -70,12 +70,9 @@ fn a_finish_that_a_later_handshake_has_overtaken_is_refused() {
         [0, 1, 2].map(|seconds| harness.now + std::time::Duration::from_secs(seconds));
     harness.now = third;
     assert_eq!(harness.mesh.handle_candidate(&dialer, address(0), second, third), Verdict::Admit);
-    let (link, _) = harness.establish(&dialer, 0);
+    harness.establish_accepted(&dialer, 0, second);
 
     let refusal = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
     assert_eq!(harness.mesh.handle_candidate(&dialer, address(0), first, third), refusal);
-    assert_eq!(
-        harness.mesh.handle_candidate(&dialer, address(0), third, third),
-        Verdict::Supersede { old: link }
-    );
+    assert_eq!(harness.mesh.handle_candidate(&dialer, address(0), third, third), Verdict::Admit);
 }

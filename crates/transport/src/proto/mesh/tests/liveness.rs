@@ -44,7 +44,7 @@ fn delayed_traffic_does_not_defend_an_old_link() {
     assert!(harness.now - died > Duration::from_secs(5), "the link has outlived the heartbeat timeout");
     assert_eq!(
         harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
-        Verdict::Supersede { old }
+        Verdict::Admit
     );
 }
 
@@ -67,7 +67,7 @@ fn an_inflated_round_trip_does_not_defend_an_old_link() {
     assert!(harness.mesh.round_trip(old).unwrap().smoothed > Duration::from_secs(3));
     assert_eq!(
         harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
-        Verdict::Supersede { old }
+        Verdict::Admit
     );
 }
 
@@ -85,13 +85,13 @@ fn a_pong_proves_liveness_at_the_time_of_its_ping() {
     harness.now += Duration::from_nanos(1);
     assert_eq!(
         harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
-        Verdict::Supersede { old }
+        Verdict::Admit
     );
     // A pong for a ping that was never sent proves nothing.
     harness.mesh.handle_pong(old, 77, harness.now);
     assert_eq!(
         harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
-        Verdict::Supersede { old }
+        Verdict::Admit
     );
 }
 
@@ -128,7 +128,7 @@ fn a_handshake_proves_liveness_for_two_intervals() {
     harness.now += Duration::from_millis(1);
     assert_eq!(
         harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
-        Verdict::Supersede { old }
+        Verdict::Admit
     );
 }
 
@@ -141,7 +141,7 @@ fn without_pings_the_newcomer_wins() {
     harness.mesh.handle_activity(old, harness.now);
     assert_eq!(
         harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
-        Verdict::Supersede { old }
+        Verdict::Admit
     );
 }
 

@@ -589,12 +589,12 @@ fn conflicting_link_values_are_refused() -> TestResult {
     );
     let both = text("", "", "heartbeat_interval = \"5s\"\nheartbeat_timeout = \"5s\"", "");
     let expected = "8: cluster.link.heartbeat_timeout: heartbeat_timeout (5s) is not above heartbeat_interval (5s); \
-                    set heartbeat_timeout above \"5s\", or heartbeat_interval to \"0s\" for no heartbeats";
+                    set heartbeat_timeout above \"5s\", or lower heartbeat_interval; \"0s\" means no heartbeats";
     assert_errors(&with_secret(), &both, &[expected]);
     assert_link(
         "heartbeat_timeout = \"0s\"",
         "heartbeat_timeout: heartbeat_timeout (0s) is not above heartbeat_interval (1s); \
-         set heartbeat_timeout above \"1s\", or heartbeat_interval to \"0s\" for no heartbeats",
+         set heartbeat_timeout above \"1s\", or lower heartbeat_interval; \"0s\" means no heartbeats",
     );
     let both = text("", "", "reconnect_min = \"3s\"\nreconnect_max = \"2s\"", "");
     let expected = "7: cluster.link.reconnect_min: reconnect_min (3s) is above reconnect_max (2s); \

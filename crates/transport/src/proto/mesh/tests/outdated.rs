@@ -119,7 +119,7 @@ fn a_connection_that_began_before_the_change_is_renewed_too() {
         acceptor.now += SECOND;
         let (dialer, began) = (peer(0, Side::Acceptor), if began_before { before } else { acceptor.now });
         assert_eq!(acceptor.mesh.handle_candidate(&dialer, address(9), began, acceptor.now), Verdict::Admit);
-        let (link, _) = acceptor.establish(&dialer, 9);
+        let (link, _) = acceptor.establish_accepted(&dialer, 9, began);
         assert_eq!(wait(&mut acceptor, MINUTE).contains(&request(link)), began_before);
     }
 }

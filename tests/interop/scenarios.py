@@ -134,7 +134,7 @@ def version_1(start):
         refused(serve, Dialing(client(5), SERVED, version=1), "directional_rule", authenticated=False)
         other_cluster = End("another", 0, Key(SECRET))
         refused(serve, Dialing(other_cluster, SERVED, version=1), "cluster_mismatch", authenticated=False)
-        bad = Dialing(client(secret=b"another secret, which is long enough"), SERVED, version=1)
+        bad = Dialing(client(secret=b"another-secret-which-is-long-enough"), SERVED, version=1)
         challenge = serve.answer(bad.hello)
         assert not bad.verifies(challenge)
     with start() as serve:

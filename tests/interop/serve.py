@@ -16,7 +16,7 @@ from link import DEADLINE_SECONDS, Link, read_exactly
 from wire import HEADER_BYTES, POST_QUANTUM
 
 CLUSTER = "interop"
-SECRET = b"a secret of this test alone, long enough"
+SECRET = b"a-secret-of-this-test-alone-long-enough"
 # Below the ephemeral range, so that no outgoing connection takes a port before the server binds it.
 PORTS = itertools.count(7400)
 SERVED = 1  # the server's id; it accepts replica 0 and dials replica 2, and this client plays both

@@ -108,7 +108,7 @@ fn variables_alone_can_set_lists_the_roster_and_numeric_names() {
         std::fs::write(&path, format!("{SECRET}{name}")).unwrap();
         std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)).unwrap();
     }
-    let secret = format!("{SECRET},with a comma");
+    let secret = format!("{SECRET},with-a-comma");
     for (lists, keys) in [
         (&[("ACCEPT_SECRET_FILES", "2"), ("ACCEPT_SECRETS", secret.as_str())][..], 3),
         (&[("ACCEPT_SECRET_FILES", "2,b.key"), ("ACCEPT_SECRETS", "")], 3),
@@ -146,6 +146,35 @@ fn settings_get_the_errors_of_a_file() {
     assert_eq!(sorted(&errors), sorted(&parse(&text).unwrap_err()));
     assert_eq!(errors.iter().count(), 8, "{errors}");
     assert!(errors.iter().all(|error| error.file.is_none() && error.line.is_none()), "{errors}");
+}
+
+#[test]
+fn settings_cannot_bring_a_guessable_secret_or_drop_the_allow_list() {
+    let error_of = |auth: Value| {
+        let settings =
+            json!({"name": "orders", "auth": auth, "nodes": [{"id": 0, "address": "10.0.0.1:7400"}]});
+        serde_json::from_value::<ClusterSettings>(settings).unwrap().build().unwrap_err().to_string()
+    };
+    assert!(error_of(json!({"shared_secret": "0".repeat(64)})).contains("others could guess"));
+    // YAML gives null for a list whose entries are all commented out.
+    assert!(error_of(json!({"shared_secret": SECRET, "allow": null})).contains("allow: is an empty list"));
+}
+
+#[test]
+fn a_secret_from_a_file_that_all_users_can_read_is_refused() {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    let (stored, text) = (tempfile::NamedTempFile::new().unwrap(), file("", ""));
+    let build = || Config::loader().build_for_file(&from_toml(&text).cluster, stored.path());
+    fs::write(&stored, &text).unwrap();
+    build().unwrap();
+    fs::set_permissions(&stored, Permissions::from_mode(0o644)).unwrap();
+    let errors = build().unwrap_err().to_string();
+    assert!(errors.contains("readable by all users"), "{errors}");
+    // Now the secret comes from another layer.
+    fs::write(&stored, text.replace(SECRET, "")).unwrap();
+    build().unwrap();
 }
 
 #[test]

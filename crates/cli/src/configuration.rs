@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use replink_transport::config::{Config, ConfigErrors, ConfigLoader, Sources, SystemSources, TakenVariable};
+use replink_transport::internals::for_repair;
 
 use crate::arguments::OwnFile;
 use crate::output::Text;
@@ -41,6 +42,12 @@ pub(crate) fn load(path: &Path) -> Result<Config, ConfigErrors> {
 /// Returns the loader of all commands.
 pub(crate) fn loader(own: &OwnFile) -> ConfigLoader<'_> {
     Config::loader().sources(sources()).environment_overrides().own_keys(&own.keys).default_nodes(&own.nodes)
+}
+
+/// Like [`loader`], but also loads secrets that others could guess, read or replace. `rotate`, `probe` and
+/// `status` need that to move a running cluster away from such a secret.
+pub(crate) fn repair_loader(own: &OwnFile) -> ConfigLoader<'_> {
+    for_repair(loader(own))
 }
 
 /// Returns the source of the secret files and variables that a configuration refers to.

@@ -19,6 +19,10 @@ pub enum ChannelBinding {
 }
 
 impl ChannelBinding {
+    pub(crate) fn is_tls(&self) -> bool {
+        matches!(self, Self::TlsExporter(_))
+    }
+
     pub(crate) fn mode(&self) -> u8 {
         match self {
             Self::None => 0,

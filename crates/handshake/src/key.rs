@@ -53,7 +53,8 @@ impl Key {
     /// ```
     /// use replink_handshake::{App, Key, Secret};
     ///
-    /// let secret = Secret::new(b"use a file, and 32 bytes or more".to_vec())?;
+    /// # let bytes_from_a_private_file = vec![7; 32];
+    /// let secret = Secret::new(bytes_from_a_private_file)?;
     /// let key = Key::derive(&App::default(), &secret);
     /// let snapshots = key.subkey("snapshots");
     /// assert_ne!(snapshots.bytes(), key.subkey("tokens").bytes());

@@ -47,7 +47,8 @@ impl fmt::Display for PeerReject {
             // An acceptor with authentication disabled has no key for a MAC (H-12).
             (Status::POLICY_MISMATCH, false) => {
                 f.write_str(
-                    "most likely cluster.auth.enabled is false there, and not here; compare it on both ends",
+                    "most likely cluster.auth.enabled is false there, and not here; compare it on both ends, and inside \
+                     TLS, check that both bind the handshake to the same session",
                 )?;
             }
             (status, _) => f.write_str(status.advice())?,

@@ -14,7 +14,7 @@ pub(crate) const LONE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Returns the only shard of a replica without peers.
 pub(crate) fn lone_shard() -> Shard {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let secret = Secret::new(vec![7; 32]).unwrap();
+    let secret = Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap();
     let config = Config::builder("orders").node(ReplicaId(0), listener.local_addr().unwrap());
     let mut config = config.shared_secret(secret).build().unwrap();
     config.link.heartbeat_interval = Duration::from_millis(20);

@@ -193,7 +193,7 @@ impl Admission {
         if let Some(slot) = self.slot.take() {
             self.acceptor.lock().gate.authenticated(slot, &link, Instant::now().into_std());
         }
-        Ok(FramedLink::opened(link, &self.endpoint, inside_tls))
+        Ok(FramedLink::opened(link, &self.endpoint, inside_tls).accepted_from(self.address))
     }
 }
 

@@ -19,7 +19,7 @@ use replink_transport::{DURATION_MAX, Endpoint, Heartbeat};
 /// let config = Config::builder("orders") // or Config::load("cluster.toml")
 ///     .node(ReplicaId(0), "10.0.0.1:7400".parse::<std::net::SocketAddr>()?)
 ///     .node(ReplicaId(1), "10.0.0.2:7400".parse::<std::net::SocketAddr>()?)
-///     .shared_secret(Secret::new(b"use a file, and 32 bytes or more".to_vec())?)
+///     .shared_secret(Secret::new(replink_tokio::transport::secret_bytes()?.to_vec())?)
 ///     .build()?;
 /// let endpoint = StreamEndpoint::of(&config, ReplicaId(0), None, incarnation()?)?;
 /// # let _ = endpoint;

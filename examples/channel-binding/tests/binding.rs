@@ -116,13 +116,21 @@ async fn relay_goes_undetected_without_a_binding() {
 }
 
 #[tokio::test]
-async fn binding_on_one_side_only_is_refused() {
-    for dialer_is_bound in [true, false] {
-        let identity = Identity::generate().unwrap();
-        let (address, accepting) = acceptor(&identity, !dialer_is_bound).await;
-        let dialed = dial(address, &[&identity], dialer_is_bound).await;
-        assert_dialer_refuses(dialed, accepting.await.unwrap());
-    }
+async fn binding_only_at_the_acceptor_is_refused() {
+    let identity = Identity::generate().unwrap();
+    let (address, accepting) = acceptor(&identity, true).await;
+    let dialed = dial(address, &[&identity], false).await;
+    assert_dialer_refuses(dialed, accepting.await.unwrap());
+}
+
+/// The acceptor then requires sealing, which a dialer inside TLS does not offer.
+#[tokio::test]
+async fn binding_only_at_the_dialer_is_refused() {
+    let identity = Identity::generate().unwrap();
+    let (address, accepting) = acceptor(&identity, false).await;
+    let error = dial(address, &[&identity], true).await.unwrap_err().to_string();
+    assert!(error.contains("both bind the handshake"), "{error}");
+    accepting.await.unwrap().unwrap_err();
 }
 
 /// TLS itself stops a relay whose certificate the dialer does not trust.

@@ -157,7 +157,7 @@ fn configuration(directory: &Path, sealed: &str) -> std::path::PathBuf {
         writeln!(text, "[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"").unwrap();
     }
     let key = directory.join("key");
-    fs::write(&key, "a secret for tests, 32 bytes or more").unwrap();
+    fs::write(&key, "a-secret-for-tests-32-bytes-or-more").unwrap();
     fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
     let config = directory.join("cluster.toml");
     fs::write(&config, text).unwrap();

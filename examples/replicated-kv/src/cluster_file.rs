@@ -38,7 +38,7 @@ mod tests {
     fn load(extra: &str, mode: u32) -> Result<Config, String> {
         let directory = tempfile::TempDir::new().unwrap();
         let path = directory.path().join("cluster.toml");
-        let key = "a secret of a test, of 32 bytes or more";
+        let key = "a-secret-of-a-test-of-32-bytes-or-more";
         fs::write(&path, format!("[cluster]\nname = 'test'\nauth.shared_secret = '{key}'\n{extra}")).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         read(&path)
@@ -64,14 +64,11 @@ mod tests {
     }
 
     #[test]
-    fn readable_key_is_reported_with_or_without_a_roster() {
-        for (mode, is_reported) in [(0o666, true), (0o644, true), (0o600, false)] {
-            for nodes in [NODES, ""] {
-                let warnings = load(nodes, mode).unwrap().auth.secret_remarks;
-                let warns =
-                    warnings.iter().any(|warning| warning.to_string().contains(&format!("{mode:04o}")));
-                assert_eq!(warns, is_reported, "{warnings:?}");
-            }
+    fn readable_key_is_refused_with_or_without_a_roster() {
+        for nodes in [NODES, ""] {
+            let error = load(nodes, 0o644).unwrap_err();
+            assert!(error.contains("mode 0644"), "{error}");
+            load(nodes, 0o600).unwrap();
         }
     }
 }

@@ -28,7 +28,7 @@ type Trace = Rc<RefCell<Vec<Printed>>>;
 
 fn config() -> turmoil::Result<Config> {
     // A fixed key is fit only for a test.
-    let secret = Secret::new(vec![7; 32])?;
+    let secret = Secret::new(b"only-a-simulation-has-this-fixed-key".to_vec())?;
     let mut builder = Config::builder("tutorial").shared_secret(secret);
     for id in 0..REPLICAS {
         let address: Address = format!("replica-{id}:7400").parse()?;

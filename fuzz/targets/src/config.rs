@@ -337,11 +337,10 @@ struct Fake {
 
 impl Sources for Fake {
     fn environment(&self, name: &str) -> Option<Zeroizing<Vec<u8>>> {
-        // The parser looks this up when a path starts with it. Leave it unset.
-        if name == "CREDENTIALS_DIRECTORY" {
+        // The parser also looks up the protections, and `CREDENTIALS_DIRECTORY`. Leave those unset.
+        if name != SECRET_VARIABLE {
             return None;
         }
-        assert_eq!(name, SECRET_VARIABLE);
         let value = match self.environment {
             0 => return None,
             1 => SECRETS[IN_ENVIRONMENT].as_bytes().to_vec(),

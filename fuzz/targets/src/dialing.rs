@@ -206,7 +206,7 @@ impl Dialing {
                 assert_eq!(finish, knobs.finish(hello, frame, &key));
                 assert_eq!(wire::handshake_fault(&finish, wire::FINISH), None);
                 assert_eq!(link.predecessor().is_none(), wire::is_zero(&finish[wire::TAG]), "R-2");
-                let peer = peer(frame[wire::REPLICA], Side::Dialer, &key, frame, frame);
+                let peer = peer(frame[wire::REPLICA], Side::Dialer, &key, knobs.binding(), frame, frame);
                 let session = key.session([hello, frame, &finish], knobs.binding(), &shared);
                 let session = (!knobs.v1()).then_some(session);
                 let dialed = Dialed { challenge: Some(*frame), ..dialed };

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use replink_frame::ReplicaId;
 use replink_transport::config::{Config, SECRET_FILE_BYTES_MAX, SecretFileError, Sources};
+use replink_transport::internals::for_repair;
 use zeroize::Zeroizing;
 
 use crate::mac::Keys;
@@ -54,8 +55,10 @@ pub fn run(data: &[u8]) -> Reached {
             _ => bytes.push(byte),
         }
     }
-    let result =
-        Config::parse(&configuration(replica), Path::new("/etc/replink/cluster.toml"), &Fake(&bytes));
+    // Most generated secrets look guessable, which would hide what the parser makes of the file.
+    let sources = Fake(&bytes);
+    let loader = for_repair(Config::loader().sources(&sources));
+    let result = loader.parse(&configuration(replica), Path::new("/etc/replink/cluster.toml"));
     let shown = match &result {
         Ok(config) => format!("{config:?}"),
         Err(errors) => format!("{errors}\n{errors:?}"),
@@ -134,9 +137,7 @@ impl PairFile {
     /// `None`.
     fn of(bytes: &[u8], reached: &mut Reached) -> Result<Self, Vec<Option<u32>>> {
         let text = std::str::from_utf8(bytes).map_err(|_| vec![None])?;
-        if text.starts_with('\u{feff}') {
-            return Err(vec![Some(1)]);
-        }
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let body = text.strip_suffix('\n').unwrap_or(text);
         let line_end = if body.contains('\n') { '\n' } else { '\r' };
         let lines = body.split(line_end).map(|line| line.strip_suffix('\r').unwrap_or(line));

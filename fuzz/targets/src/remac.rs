@@ -130,7 +130,7 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
     reached.named_renewals += usize::from(verified.predecessor().is_some());
     reached.shared += usize::from(shared != [0; 32]);
     let verified_with = knobs.finish_key(&hello, &challenge, &finish, &key);
-    let peer = peer(dialer.replica, Side::Acceptor, &verified_with, &hello, &challenge);
+    let peer = peer(dialer.replica, Side::Acceptor, &verified_with, knobs.binding(), &hello, &challenge);
     assert_eq!(verified.peer(), &peer);
 
     let choice = byte(input);
@@ -382,7 +382,7 @@ fn man_in_the_middle(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opt
     reached.shared += usize::from(shared != [0; 32]);
     let v2 = hello[wire::VERSION] == 2;
     let verified_with = acceptor.finish_key(&hello, &challenge, &finish, &key);
-    let peer = peer(dialer.replica, Side::Acceptor, &verified_with, &hello, &challenge);
+    let peer = peer(dialer.replica, Side::Acceptor, &verified_with, acceptor.binding(), &hello, &challenge);
     let session = key.session([&hello, &challenge, &finish], acceptor.binding(), &shared);
     // Both ends are checked against the same session key, including the keys that they export.
     let mut far = End::new(verified.admit(), &acceptor, peer, v2.then_some(session), None);

@@ -98,11 +98,20 @@ pub(crate) async fn a_link_has_the_protection_that_the_policies_agree_on(stage: 
     }
 }
 
+pub(crate) async fn a_peer_cannot_make_the_defaults_give_up_a_protection(stage: &Stage) {
+    for line in ["sealed = 'off'", "forward_secrecy = 'off'"] {
+        let failure = refused(stage, &Settings::patient(), &Settings::patient().and_link(line)).await;
+        assert!(failure.contains("policy_mismatch"), "{failure}");
+    }
+}
+
 pub(crate) async fn a_link_with_less_protection_than_offered_causes_a_warning(stage: &Stage) {
     let log = Log::start();
     linked(stage, &Settings::patient(), &Settings::patient()).await;
     assert_eq!(log.count("sealed"), 0);
-    linked(stage, &Settings::patient(), &Settings::patient().and_link("sealed = 'off'")).await;
+    let [optional, off] =
+        ["sealed = 'optional'", "sealed = 'off'"].map(|line| Settings::patient().and_link(line));
+    linked(stage, &optional, &off).await;
     stage.until("the server has warned", || log.count("sealed") > 0).await;
 }
 

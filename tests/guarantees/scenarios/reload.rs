@@ -58,9 +58,28 @@ pub(crate) async fn a_removed_peer_loses_its_link_and_no_frame(stage: &Stage) {
     check_close(stage, &old, &old.without_the_peer(), GoodbyeReason::OPERATOR).await;
 }
 
+pub(crate) async fn a_narrower_allow_list_closes_an_accepted_link(stage: &Stage) {
+    let old = settings(stage).with_the_dialer_behind_a_proxy();
+    check_close_in(Role::Accepts, stage, &old, &old.with_a_narrow_allow_list(), GoodbyeReason::OPERATOR)
+        .await;
+}
+
+pub(crate) async fn a_narrower_allow_list_leaves_a_dialed_link(stage: &Stage) {
+    let old = settings(stage);
+    let site = stage.site_in(Role::Dials, &old);
+    let (link, peer) = site.link(&old, Habits::HEALTHY).await;
+    site.reload(&old.with_a_narrow_allow_list()).await;
+    Inbox::start(stage, link.receiver).assert_link_works(stage, &link.sender, &peer).await;
+}
+
 pub(crate) async fn requiring_encryption_closes_an_unsealed_link(stage: &Stage) {
     let [old, new] = ["sealed = 'off'", "sealed = 'required'"].map(|line| settings(stage).and_link(line));
     check_close(stage, &old, &new, GoodbyeReason::KEY_RETIRED).await;
+}
+
+pub(crate) async fn a_return_to_the_defaults_closes_an_unsealed_link(stage: &Stage) {
+    let new = settings(stage);
+    check_close(stage, &new.and_link("sealed = 'off'"), &new, GoodbyeReason::KEY_RETIRED).await;
 }
 
 pub(crate) async fn requiring_version_2_closes_a_link_of_version_1(stage: &Stage) {
@@ -140,8 +159,9 @@ pub(crate) async fn a_handshake_that_overlaps_a_reload_delivers_nothing_on_the_o
 
 /// The server has checked the peer's Hello against the old settings.
 pub(crate) async fn a_reload_before_the_last_frame_of_a_handshake_stops_the_link(stage: &Stage) {
-    let old = Settings::patient().and_auth("handshake_timeout = '1h'");
-    for new in [old.with_next_key(), old.without_the_peer()] {
+    let old = Settings::patient().and_auth("handshake_timeout = '1h'").and_link("sealed = 'optional'");
+    let old = old.with_the_dialer_behind_a_proxy();
+    for new in [old.with_next_key(), old.without_the_peer(), old.with_a_narrow_allow_list()] {
         let site = stage.site(&old);
         let peer = RawPeer::new(0, SECRET.as_bytes());
         let mut connection = RawLink(site.connect());

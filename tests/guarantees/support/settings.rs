@@ -1,7 +1,7 @@
 //! The text of the configurations.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use replink_transport::Config;
@@ -11,6 +11,8 @@ use zeroize::Zeroizing;
 pub(crate) const SECRET: &str = "8d0f3c6b51a94e27b6c2f9e04a7d13859e6b0c42f1a8d735";
 const NEXT_SECRET: &str = "27c9e5a0b4f6138d5e0a7b92c3d84f61a5097be3c28d6f14";
 const PAIR_SECRET: &str = "b7e1520c9a4f6d38e05c71a2f98b3d46c1e0a5927f4b8d63a0c5e9127b4f8d3e";
+
+const LISTED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 /// `[cluster.link]` settings with frequent pings, and a timeout that no scenario reaches.
 pub(crate) const PATIENT: &str = "heartbeat_interval = '50ms'\nheartbeat_timeout = '1h'";
@@ -28,13 +30,15 @@ pub(crate) struct Settings {
     link: String,
     /// Whether the roster lists only the replica that loads these settings.
     is_alone: bool,
+    /// Whether the roster lists replica 0 at [`LISTED_ADDRESS`], from which it does not dial.
+    is_behind_a_proxy: bool,
 }
 
 impl Settings {
     /// Returns the default settings with the first key, and these lines in `[cluster.link]`.
     pub(crate) fn link(lines: &str) -> Self {
         let keys = format!("shared_secret = '{SECRET}'");
-        Self { keys, auth: String::new(), link: lines.to_owned(), is_alone: false }
+        Self { keys, auth: String::new(), link: lines.to_owned(), is_alone: false, is_behind_a_proxy: false }
     }
 
     pub(crate) fn defaults() -> Self {
@@ -84,8 +88,20 @@ impl Settings {
         Self { is_alone: true, ..self.clone() }
     }
 
+    pub(crate) fn with_the_dialer_behind_a_proxy(&self) -> Self {
+        Self { is_behind_a_proxy: true, ..self.clone() }
+    }
+
+    /// Excludes the address from which the peer connects.
+    pub(crate) fn with_a_narrow_allow_list(&self) -> Self {
+        self.and_auth(&format!("allow = ['{LISTED_ADDRESS}']"))
+    }
+
     /// Returns the configuration of `replica`. `roster` has the addresses of replicas 0 and 1.
-    pub(crate) fn config(&self, replica: u8, roster: [SocketAddr; 2]) -> Config {
+    pub(crate) fn config(&self, replica: u8, mut roster: [SocketAddr; 2]) -> Config {
+        if self.is_behind_a_proxy {
+            roster[0].set_ip(LISTED_ADDRESS.into());
+        }
         let members = (0..).zip(roster).filter(|&(id, _)| id == replica || !self.is_alone);
         let nodes: Vec<_> = members
             .map(|(id, address)| format!("[[cluster.nodes]]\nid = {id}\naddress = '{address}'\n"))

@@ -35,6 +35,10 @@ pub const ACCEPTOR: u8 = 3;
 /// The default contents of `[cluster.auth]`.
 pub const AUTH: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"";
 
+/// `[cluster.link]` settings that admit a peer without sealing, such as a
+/// [`RawPeer`](crate::raw_peer::RawPeer).
+pub const PLAIN_PEERS: &str = "sealed = \"optional\"\n";
+
 /// Configuration sources without any environment variables or secret files.
 #[derive(Clone, Copy, Debug)]
 pub struct NoSources;

@@ -18,7 +18,7 @@ use replink_transport::node::{
 use replink_transport::{Endpoint, Link, OwnedFrame};
 
 use crate::drivers;
-use crate::links::{AUTH, NoSources};
+use crate::links::{AUTH, NoSources, PLAIN_PEERS};
 use crate::raw_peer::RawLink;
 use crate::timeouts::timed_out;
 use crate::watchdog::{TEST_TIME_MAX, test_deadline};
@@ -109,9 +109,10 @@ impl ClusterFixture {
         self.addresses[usize::from(replica)]
     }
 
-    /// Builds an endpoint for the blocking driver that acts as `replica` with this `incarnation`.
+    /// Builds an endpoint for the blocking driver that acts as `replica` with this `incarnation`. It offers
+    /// every protection, and requires none.
     pub fn endpoint(&self, replica: u8, incarnation: u64) -> Endpoint {
-        self.config(AUTH, "").endpoint(ReplicaId(replica), 7, incarnation).unwrap()
+        self.config(AUTH, PLAIN_PEERS).endpoint(ReplicaId(replica), 7, incarnation).unwrap()
     }
 
     /// Opens a raw connection to `replica` from the loopback address 127.0.0.`from`.

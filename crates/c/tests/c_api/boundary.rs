@@ -265,7 +265,8 @@ fn reduced_protection_is_logged() {
     // When the peer has sealing off.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (shard, handle) = start(&TEXT.replace("127.0.0.1:1", &address.to_string()));
+    let (shard, handle) =
+        start(&(TEXT.replace("127.0.0.1:1", &address.to_string()) + "[cluster.link]\nsealed = 'optional'"));
     let secret = Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap();
     let peers = Config::builder("orders").shared_secret(secret).sealed(Policy::Off);
     let peers = peers.node(ReplicaId(0), SocketAddr::from(([127, 0, 0, 1], 2)));

@@ -58,7 +58,7 @@ fn flood_does_not_disrupt_links_metrics_or_logs() {
 
 fn flood_a_replica() {
     // The flood comes from 127.0.0.10 and up, which are not in the roster.
-    let cluster = Cluster::new("", "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"1h\"");
+    let cluster = Cluster::for_scripted_peers("", "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"1h\"");
     let metrics = free_addresses(1)[0];
     let mut command = serve_command(&cluster.config(), 1);
     let mut serve = Running::listening(command.args(["--metrics", &metrics.to_string()]));

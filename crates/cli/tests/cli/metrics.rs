@@ -100,7 +100,7 @@ fn replica_does_not_start_without_a_working_health_check() {
 
 #[test]
 fn a_running_serve_shows_its_links_keys_and_handshakes() {
-    let cluster = Cluster::new("", "heartbeat_interval = \"20ms\"");
+    let cluster = Cluster::for_scripted_peers("", "heartbeat_interval = \"20ms\"");
     let address = free_addresses(1)[0];
     let mut serve =
         Running::serve(&cluster.config(), 1, &["--metrics", &address.to_string(), "--shards", "3"]);
@@ -218,7 +218,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
 
 #[test]
 fn counters_never_decrease_while_links_come_and_go() {
-    let cluster = Cluster::new("", "");
+    let cluster = Cluster::for_scripted_peers("", "");
     let address = free_addresses(1)[0];
     let mut serve = Running::serve(&cluster.config(), 1, &["--metrics", &address.to_string()]);
     let done = Arc::new(AtomicBool::new(false));

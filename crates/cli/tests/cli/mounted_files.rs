@@ -46,12 +46,21 @@ impl Drop for Mount {
     }
 }
 
-/// Returns the log of a replica that reloads after `change`.
-fn log_of_reload(cluster: &Cluster, change: impl FnOnce()) -> String {
+#[derive(Clone, Copy)]
+enum Reload {
+    Applied,
+    Refused,
+}
+
+/// Returns the log of a replica whose reload after `change` ends with `outcome`.
+fn log_of_reload(cluster: &Cluster, outcome: Reload, change: impl FnOnce()) -> String {
     let mut serve = Running::serve(&cluster.config(), 0, &[]);
     change();
     serve.signal("HUP");
-    serve.event("reloaded");
+    match outcome {
+        Reload::Applied => serve.event("reloaded"),
+        Reload::Refused => serve.event_where("warning", |warning| warning["kind"] == "not_reloaded"),
+    };
     serve.signal("TERM");
     serve.finish().stderr
 }
@@ -63,25 +72,25 @@ fn edit_in_place(cluster: &Cluster) {
 }
 
 #[test]
-fn a_reload_names_a_mounted_file_that_was_replaced() {
+fn a_reload_is_refused_for_a_mounted_file_that_was_replaced() {
     in_own_network(|| {
         let cluster = Cluster::new("", "");
-        assert!(!log_of_reload(&cluster, || ()).contains(CAUSE));
+        assert!(!log_of_reload(&cluster, Reload::Applied, || ()).contains(CAUSE));
 
         let mount = Mount::new(&cluster, "cluster.toml");
-        assert!(!log_of_reload(&cluster, || edit_in_place(&cluster)).contains(CAUSE));
-        let log = log_of_reload(&cluster, || mount.replace_source());
+        assert!(!log_of_reload(&cluster, Reload::Applied, || edit_in_place(&cluster)).contains(CAUSE));
+        let log = log_of_reload(&cluster, Reload::Refused, || mount.replace_source());
         assert!(log.contains(&format!("cluster.toml is {CAUSE}")), "{log}");
     });
 }
 
 #[test]
-fn a_reload_that_changes_other_settings_names_a_replaced_key_file() {
+fn a_reload_that_changes_other_settings_is_refused_for_a_replaced_key_file() {
     in_own_network(|| {
         let cluster = Cluster::new("", "");
         let mount = Mount::new(&cluster, "cluster.key");
-        assert!(!log_of_reload(&cluster, || ()).contains(CAUSE));
-        let log = log_of_reload(&cluster, || {
+        assert!(!log_of_reload(&cluster, Reload::Applied, || ()).contains(CAUSE));
+        let log = log_of_reload(&cluster, Reload::Refused, || {
             mount.replace_source();
             edit_in_place(&cluster);
         });

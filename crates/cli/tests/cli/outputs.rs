@@ -89,7 +89,7 @@ fn gone() -> Stdio {
 
 #[test]
 fn full_or_closed_output_is_counted_and_not_fatal() {
-    let cluster = Cluster::new("", "");
+    let cluster = Cluster::for_scripted_peers("", "");
     for (which, output, metric) in [
         ("stdout", full(), "replink_events_dropped_total"),
         ("stdout", gone(), "replink_events_dropped_total"),
@@ -242,7 +242,7 @@ fn hanging_reload_does_not_block_signals() {
         skipped("cannot block file opens (fanotify, CAP_SYS_ADMIN)");
         return;
     };
-    let cluster = Cluster::new("", "");
+    let cluster = Cluster::for_scripted_peers("", "");
     let serve = Running::serve(&cluster.config(), 1, &[]);
     let mut peer = peer::dial(cluster.addresses[1], 0, 2);
     // From now on, opening the file waits for a permission response that never comes.

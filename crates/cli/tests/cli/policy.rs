@@ -87,9 +87,10 @@ fn link_is_unsealed_if_one_end_is_off_and_neither_requires_sealing() {
 fn check_reports_which_links_are_sealed_and_forward_secret() {
     let cluster = Cluster::new("", "");
     for (auth, link, sealed, forward_secret) in [
+        (AUTH, "", "every link outside TLS: encrypted and authenticated", "every link outside TLS"),
         (
             AUTH,
-            "",
+            "sealed = \"optional\"",
             "version 2 links to peers whose sealed is not off: encrypted and authenticated; on other links",
             "version 2 links to peers whose forward_secrecy is not off; on other links anyone with the secret",
         ),

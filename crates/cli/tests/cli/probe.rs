@@ -187,7 +187,7 @@ fn probe_by_address_is_no_refusal_for_a_replica_without_a_log() {
 /// Probes a scripted replica, which completes the handshake and then calls `act`. The result of `act`
 /// outlives the probe.
 fn probe_scripted<T>(timeout: &str, act: impl FnOnce(Peer) -> T) -> (Option<i32>, Value) {
-    let cluster = Cluster::new("", "");
+    let cluster = Cluster::for_scripted_peers("", "");
     let listener = peer::listen(cluster.addresses[1]);
     thread::scope(|scope| {
         let probing =

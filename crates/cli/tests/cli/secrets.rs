@@ -47,16 +47,19 @@ fn fifo_without_a_writer_does_not_block() {
 }
 
 #[test]
-fn a_secret_in_a_world_readable_configuration_raises_a_warning() {
+fn a_secret_in_a_world_readable_configuration_is_refused() {
     let cluster = Cluster::new("", "");
     let secret = std::str::from_utf8(SECRET).unwrap();
     cluster.write_config(&format!("shared_secret = \"{secret}\""), "");
     assert!(finish(&mut check(&cluster, &[])).status.success());
     fs::set_permissions(cluster.config(), fs::Permissions::from_mode(0o644)).unwrap();
     let checked = finish(&mut check(&cluster, &["--json"]));
-    assert_eq!(checked.status.code(), Some(0));
-    let report: Value = serde_json::from_str(&checked.stdout).unwrap();
-    assert!(report["warnings"][0].as_str().unwrap().contains("(mode 0644); run chmod"), "{report}");
+    assert_eq!(checked.status.code(), Some(1));
+    assert!(
+        checked.stdout.contains("(mode 0644)") && checked.stdout.contains("run chmod"),
+        "{}",
+        checked.stdout
+    );
 }
 
 /// After startup the process's environment no longer holds the value, but a reload still has the secret.
@@ -91,7 +94,7 @@ fn trailing_whitespace_in_a_secret_raises_a_warning() {
     };
     cluster.write_secret("cluster.key", format!("{secret} \n").as_bytes());
     let found = warnings(finish(&mut check(&cluster, &["--json"])));
-    assert!(found.contains("cluster.key ends with a space (byte 0x20)"), "{found}");
+    assert!(found.contains("cluster.key has a byte order mark or blanks"), "{found}");
     cluster.write_config("", "");
     let found = warnings(finish(check(&cluster, &["--json"]).env(VARIABLE, format!("{secret}\n"))));
     assert!(found.contains("ends with a newline (byte 0x0A)"), "{found}");

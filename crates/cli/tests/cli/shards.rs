@@ -56,7 +56,7 @@ fn replicas_find_each_other_by_name() {
 
 #[test]
 fn standby_that_leads_or_votes_is_disconnected() {
-    let cluster = Cluster::new("", "");
+    let cluster = Cluster::for_scripted_peers("", "");
     let toml = std::fs::read_to_string(cluster.config()).unwrap();
     std::fs::write(cluster.config(), toml.replace("id = 0\n", "id = 0\nrole = \"standby\"\n")).unwrap();
     let mut serve = Running::serve(&cluster.config(), 1, &["--print-frames"]);
@@ -118,7 +118,7 @@ fn acknowledgements_wait_for_a_peer_that_reads_late() {
 /// Pending acknowledgements move to a link's replacement, so one thread must own both links.
 #[test]
 fn links_of_one_peer_are_on_one_shard() {
-    let cluster = Cluster::new("", "");
+    let cluster = Cluster::for_scripted_peers("", "");
     let mut serve = Running::serve(&cluster.config(), 2, &["--shards", "2"]);
     for _ in 0..2 {
         for peer in [0, 1] {

@@ -94,8 +94,8 @@ fn stray_characters_that_change_the_key_are_named() {
     let replica = Replica::start("");
     let key = "shared_secret_file = 'cluster.key'";
     assert_code(&replica.compare(&format!("{key}\napp = 'replink '")), 2, "note that cluster.auth.app");
-    replica.cluster.write_secret("cluster.key", &[SECRET, b"\n\n"].concat());
-    assert_code(&replica.compare(key), 2, "newline");
+    replica.cluster.write_secret("cluster.key", &[SECRET, b"\0"].concat());
+    assert_code(&replica.compare(key), 2, "a zero byte");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use replink_tests::free_addresses::free_addresses;
 pub struct Cluster {
     directory: tempfile::TempDir,
     pub addresses: Vec<SocketAddr>,
+    allows_plaintext: bool,
 }
 
 impl Cluster {
@@ -24,9 +25,17 @@ impl Cluster {
         cluster
     }
 
+    /// Like [`Cluster::new`], for replicas that link with a scripted peer, which does not seal. Each of its
+    /// configurations allows that.
+    pub fn for_scripted_peers(auth: &str, link: &str) -> Self {
+        let cluster = Self { allows_plaintext: true, ..Self::of(free_addresses(3)) };
+        cluster.write_config(&format!("shared_secret_file = \"cluster.key\"\n{auth}"), link);
+        cluster
+    }
+
     /// Creates a cluster with these addresses. Writes `cluster.key`, but no configuration.
     pub fn of(addresses: Vec<SocketAddr>) -> Self {
-        let cluster = Self { directory: tempfile::tempdir().unwrap(), addresses };
+        let cluster = Self { directory: tempfile::tempdir().unwrap(), addresses, allows_plaintext: false };
         cluster.write_secret("cluster.key", SECRET);
         cluster
     }
@@ -59,6 +68,7 @@ impl Cluster {
     }
 
     pub fn toml(&self, name: &str, auth: &str, link: &str) -> String {
+        let link = if self.allows_plaintext { &format!("sealed = \"optional\"\n{link}") } else { link };
         let addresses = self.addresses.iter().enumerate();
         let node = |(id, address)| format!("[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n");
         let nodes: String = addresses.map(node).collect();

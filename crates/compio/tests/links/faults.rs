@@ -21,7 +21,7 @@ use crate::support::{
     PATIENT, endpoint, join, link, numbered, on_each_driver, pair, pair_by_hand, send, sized,
 };
 
-const NEW_AUTH: &str = "shared_secret = \"the next secret, which is as long as it must be\"";
+const NEW_AUTH: &str = "shared_secret = \"the-next-secret-which-is-as-long-as-it-must-be\"";
 
 /// Queues large frames until the socket and the queue are full. Returns their number.
 async fn fill(link: &AsyncLink) -> u32 {

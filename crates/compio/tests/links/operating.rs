@@ -1,7 +1,7 @@
 //! What an endpoint tells its operator.
 
 use std::io::Write;
-use std::net::{Shutdown, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
@@ -11,7 +11,7 @@ use futures_lite::future::zip;
 use replink_compio::LinkEndpoint;
 use replink_tests::alone::alone;
 use replink_tests::fixtures::SECRET;
-use replink_tests::links::AUTH;
+use replink_tests::links::{AUTH, PLAIN_PEERS};
 use replink_tests::nodes::ClusterFixture;
 use replink_tests::raw_peer::RawPeer;
 use replink_tests::watchdog::with_watchdog;
@@ -32,7 +32,7 @@ fn lanes(endpoint: &LinkEndpoint) -> Vec<(u16, bool)> {
 fn a_handshake_that_its_dialer_does_not_finish_is_recorded_for_that_peer() {
     on_each_driver(async |_| {
         let fixture = ClusterFixture::new(2, "");
-        let one = endpoint(&fixture.config(AUTH, ""), 1);
+        let one = endpoint(&fixture.config(AUTH, PLAIN_PEERS), 1);
         let mut dialer = TcpStream::connect(fixture.address(1)).unwrap();
         dialer.write_all(&RawPeer::new(0, SECRET).hello()).unwrap();
         dialer.shutdown(Shutdown::Write).unwrap();
@@ -149,11 +149,27 @@ async fn reload_with_warnings() {
     let answer = async { one.accept(next_socket(&fixture).await).await };
     let (dialed, accepted) = zip(zero.dial(ReplicaId(1), [fixture.address(1)]), answer).await;
     assert!(dialed.is_err() && accepted.is_err());
-    assert_eq!([count("key_dropped"), count("own_address"), count("voters_removed")], [2, 0, 0]);
+    assert_eq!([count("key_dropped"), count("own_address")], [2, 0]);
 
     let mut moved = new.clone();
-    moved.nodes.truncate(1);
-    moved.nodes[0].address = fixture.address(2).into();
+    moved.nodes[0].address = SocketAddr::from(([127, 0, 0, 9], 7400)).into();
     reload(&moved);
-    assert_eq!([count("own_address"), count("voters_removed")], [1, 1]);
+    assert_eq!(count("own_address"), 1);
+}
+
+#[test]
+fn an_unsafe_reload_is_refused_and_keeps_the_link() {
+    on_each_driver(async |_| {
+        let fixture = ClusterFixture::new(3, "");
+        let config = fixture.config(AUTH, PATIENT);
+        let [zero, one] = [0, 1].map(|replica| endpoint(&config, replica));
+        let _links = link(&fixture, &zero, &one).await;
+        let half_a_file = fixture.roster(AUTH, PATIENT, |id| (id == 1).then_some(""));
+        let without_a_member = fixture.config(&format!("{AUTH}\nallow = ['192.0.2.0/24']"), PATIENT);
+        for (config, remedy) in [(half_a_file, "several reloads"), (without_a_member, "allow that address")] {
+            let error = one.reload(&config).unwrap_err().to_string();
+            assert!(error.contains(remedy), "{error}");
+        }
+        assert_eq!(one.handle().stats().links.len(), 1);
+    });
 }

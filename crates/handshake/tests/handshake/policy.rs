@@ -4,7 +4,7 @@
 use replink_frame::{Flags, ReplicaId, Status, Version};
 use replink_handshake::{DialError, FlagPolicy};
 use replink_tests::fixtures::{HYBRID, SECRET};
-use replink_tests::links::{ACCEPTOR, AUTH, config_with, endpoint_with, shake_hands};
+use replink_tests::links::{ACCEPTOR, AUTH, PLAIN_PEERS, config_with, endpoint_with, shake_hands};
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until};
 use replink_tests::raw_peer::{RawPeer, at, put};
 use replink_tests::watchdog::with_watchdog;
@@ -226,7 +226,8 @@ fn node_warns_once_about_links_that_lack_an_optional_flag() {
     with_watchdog(|| {
         for (setting, flag) in SETTINGS {
             let lanes = "lanes = 2\n";
-            let (optional, off) = (lanes.to_owned(), format!("{lanes}{setting} = \"off\"\n"));
+            let [optional, off] =
+                ["optional", "off"].map(|policy| format!("{lanes}{setting} = \"{policy}\"\n"));
             for (files, offering) in [([&optional, &off], 0), ([&off, &optional], 1)] {
                 let (_fixture, mut replicas) = start_pair(files[0], files[1]);
                 let up = |replicas: &mut [Replica]| replicas.iter().all(|replica| replica.ups().count() == 2);
@@ -274,7 +275,8 @@ fn silent_close_after_a_declined_flag_causes_a_warning() {
     with_watchdog(|| {
         for (setting, flag) in SETTINGS {
             let fixture = ClusterFixture::new(2, "");
-            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{setting} = \"off\"\n"));
+            let others = if flag == Flags::EPHEMERAL { PLAIN_PEERS } else { "" };
+            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{others}{setting} = \"off\"\n"));
             let mut replicas = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1)];
             let mut older = fixture.raw(1, 1);
             let mut hello = RawPeer::new(0, SECRET).hello();
@@ -297,7 +299,7 @@ fn silent_close_after_a_declined_flag_causes_a_warning() {
 fn silent_close_without_a_declined_flag_causes_no_warning() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
-        let config = fixture.config(AUTH, FAST_RECONNECT);
+        let config = fixture.config(AUTH, PLAIN_PEERS);
         let mut replicas = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1)];
         let mut client = fixture.raw(1, 1);
         client.send(&RawPeer::new(0, SECRET).hello());

@@ -43,7 +43,7 @@ fn reloads(server: &Server, result: &str) -> Option<Value> {
 
 #[test]
 fn changes_to_the_configuration_and_to_the_key_files_that_it_names_are_loaded() {
-    const THIRD_SECRET: &[u8] = b"a third secret for tests, 32 bytes or more";
+    const THIRD_SECRET: &[u8] = b"a-third-secret-for-tests-32-bytes-or-more";
 
     let cluster = Cluster::new(1);
     let server = cluster.start(0);

@@ -24,7 +24,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A key or a variable that seems to be meant for replink, but may not have the intended effect.
+/// A key or a variable that seems to be meant for replink, but is ignored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum LoadWarning {
@@ -44,18 +44,6 @@ pub enum LoadWarning {
         /// The known variable with the most similar name, if any is close.
         closest: Option<String>,
     },
-    /// A size or a rate has a unit such as `Mb`. It was read as bytes, but may mean bits.
-    #[non_exhaustive]
-    AmbiguousUnit {
-        /// The full key, such as `cluster.link.bulk_rate`, or the environment variable.
-        key: String,
-        /// The unit that was assumed, such as `MB`.
-        unit: &'static str,
-        /// The value that was read.
-        bytes: u64,
-        /// Whether the value is per second.
-        is_rate: bool,
-    },
 }
 
 impl fmt::Display for LoadWarning {
@@ -66,15 +54,6 @@ impl fmt::Display for LoadWarning {
                 "{key} in line {line} is outside [cluster], so replink ignores it; if it is the server's, declare \
                  it as an own key, and otherwise {hint}"
             ),
-            Self::AmbiguousUnit { key, unit, bytes, is_rate } => {
-                let per_second = if *is_rate { " per second" } else { "" };
-                let prefix = unit.trim_end_matches('B');
-                write!(
-                    f,
-                    "{key} is read as {bytes} bytes{per_second}, but the b in its unit could mean bits; write \
-                     {unit} for bytes or {prefix}bit for bits"
-                )
-            }
             Self::UnknownVariable { name, closest } => {
                 write!(f, "the environment variable {name} overrides no key and is ignored; ")?;
                 match closest {

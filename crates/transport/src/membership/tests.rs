@@ -26,7 +26,8 @@ struct Bench {
 impl Bench {
     fn new(ids: impl IntoIterator<Item = u8>) -> Self {
         let roster = roster(1, ids);
-        let builder = Config::builder("orders").shared_secret(Secret::new(vec![7; 32]).unwrap());
+        let builder = Config::builder("orders")
+            .shared_secret(Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap());
         let nodes = roster.nodes().into_iter();
         let config =
             nodes.fold(builder, |builder, node| builder.node(node.id, node.address)).build().unwrap();
@@ -48,7 +49,8 @@ impl Bench {
     }
 
     fn replace_key(&mut self) {
-        let rotated = Config::builder("orders").shared_secret(Secret::new(vec![8; 32]).unwrap());
+        let rotated = Config::builder("orders")
+            .shared_secret(Secret::new(b"another-secret-for-tests-32-bytes-or-more".to_vec()).unwrap());
         self.config.auth = rotated.node(ReplicaId(0), address(1)).build().unwrap().auth;
         self.tracker.reconfigure(View { config: &self.config, rosters: &self.rosters });
     }

@@ -52,7 +52,10 @@ mod tests {
     #[test]
     fn a_failed_lane_is_missed_until_a_redial_is_overdue() {
         let builder = Config::builder("orders").node(ReplicaId(0), SocketAddr::from(([127, 0, 0, 1], 7400)));
-        let mut config = builder.shared_secret(Secret::new(vec![7; 32]).unwrap()).build().unwrap();
+        let mut config = builder
+            .shared_secret(Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap())
+            .build()
+            .unwrap();
         let failed_at = Instant::now();
         let lane = Lane { missed_at: Some(failed_at), ..Lane::default() };
         let after = |seconds| failed_at + Duration::from_secs(seconds);

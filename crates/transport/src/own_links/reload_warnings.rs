@@ -5,7 +5,7 @@ use replink_handshake::Peer;
 
 use crate::config::Config;
 use crate::proto::mesh::CommandPolicy;
-use crate::report::reload_checks::{DroppedKeyCheck, removed_voters};
+use crate::report::reload_checks::DroppedKeyCheck;
 use crate::report::warning::Warning;
 
 /// They are found under the endpoint's locks. They are logged afterwards, because a log may block.
@@ -13,7 +13,7 @@ use crate::report::warning::Warning;
 #[must_use = "log them"]
 pub struct ReloadWarnings {
     replica: ReplicaId,
-    warnings: Vec<Warning>,
+    dropped_key: Option<Warning>,
     has_moved: bool,
 }
 
@@ -29,13 +29,12 @@ impl ReloadWarnings {
         let has_moved = address(before) != address(after) || before.listen != after.listen;
         let before = before.mesh_settings(CommandPolicy::default());
         let after = after.mesh_settings(CommandPolicy::default());
-        let warnings = [dropped_key.handle_reload(&before, &after, links), removed_voters(&before, &after)];
-        Self { replica, warnings: warnings.into_iter().flatten().collect(), has_moved }
+        Self { replica, dropped_key: dropped_key.handle_reload(&before, &after, links), has_moved }
     }
 
     /// Logs the warnings through `tracing`.
     pub fn log(self) {
-        for warning in &self.warnings {
+        if let Some(warning) = &self.dropped_key {
             log_warning(self.replica, warning);
         }
         if self.has_moved {

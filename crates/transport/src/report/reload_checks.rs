@@ -1,19 +1,10 @@
-//! Finds reloads that are valid but probably mistakes, on a node or on an endpoint.
+//! [`DroppedKeyCheck`]: finds a reload that has probably dropped a key by mistake, on a node or on an endpoint.
 
 use replink_frame::{KeyId, Status};
 use replink_handshake::Peer;
 
 use super::warning::Warning;
-use crate::proto::mesh::{MeshSettings, Role};
-
-/// Returns a warning if a reload has removed a majority of the voters, as a template with incomplete input
-/// might.
-pub(crate) fn removed_voters(before: &MeshSettings, after: &MeshSettings) -> Option<Warning> {
-    let voters = before.roster().filter(|&(_, role)| role == Role::Voter).map(|(id, _)| id);
-    let removed: Vec<_> = voters.clone().filter(|id| after.members.get(id) != Some(&Role::Voter)).collect();
-    let before = voters.count();
-    (removed.len() > before / 2).then_some(Warning::VotersRemoved { removed, before })
-}
+use crate::proto::mesh::MeshSettings;
 
 /// Warns if a reload has dropped the key of every link to a member, so that no peer has proved a key that
 /// remains.

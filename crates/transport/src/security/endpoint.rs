@@ -36,10 +36,10 @@ impl Config {
         // A lookup could block, so a peer with a host name gets no reserved slots.
         let peers = self.nodes.iter().filter(|node| node.id != replica);
         let addresses = peers.filter_map(|node| match &node.address {
-            Address::Ip(address) => Some(address.ip()),
+            Address::Ip(address) => Some((node.id, address.ip().to_canonical())),
             Address::Name { .. } => None,
         });
-        let gate = EndpointGate::new(Terms::from(&self.auth), addresses);
+        let gate = EndpointGate::new(Terms::from(&self.auth), addresses.collect());
         let lanes_and_age =
             LanesAndAge::new(replica, self.link.lanes, self.link.link_max_age, self.link.reconnect_max);
         Ok(endpoint.with_safeguards(gate, lanes_and_age))

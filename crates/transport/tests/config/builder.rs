@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
-use crate::support::{Fake, FakeFile, SECRET, text};
+use crate::support::{Fake, FakeFile, PAIR_SECRET, SECRET, text};
 use replink_transport::DURATION_MAX;
 use replink_transport::config::{
     Address, Config, ConfigBuilder, DriverChoice, NodeConfig, Policy, SecretSource,
@@ -146,8 +146,7 @@ fn secrets_come_from_one_source() {
 
 #[test]
 fn a_pair_file_must_belong_to_the_replica_and_cover_its_peers() {
-    let line = |peer: u8| format!("{peer} {:02x}{}\n", peer, "5e".repeat(31));
-    let keys = format!("pair secrets of replica 0, app replink\n{}", line(1));
+    let keys = format!("pair secrets of replica 0, app replink\n1 {PAIR_SECRET}\n");
     let file = Fake::default().file("0.keys", keys.as_bytes());
     let mut config = nodes().pairwise("0.keys").build_with(&file).unwrap();
     assert_eq!(config.auth.pairwise.as_ref().unwrap().replica, ReplicaId(0));
@@ -360,25 +359,35 @@ fn debug_output_and_errors_contain_no_secret() {
 }
 
 #[test]
-fn a_placeholder_given_in_code_causes_a_warning() {
+fn a_placeholder_given_in_code_is_refused() {
     let secret_of = |bytes: &[u8]| Secret::new(bytes.to_vec()).unwrap();
     let config = nodes()
         .shared_secret(secret_of(b"${REPLINK_CLUSTER_AUTH_SHARED_SECRET}"))
         .accept_secret(secret_of(SECRET.as_bytes()))
         .accept_secret(secret_of(b"/etc/replink/keys/previous-cluster.key"));
-    let warnings = crate::support::warnings(&config.build().unwrap());
-    let [offered, accepted] = &warnings[..] else { panic!("{warnings:?}") };
+    let errors: Vec<_> = config.build().unwrap_err().iter().map(ToString::to_string).collect();
+    let [offered, accepted] = &errors[..] else { panic!("{errors:?}") };
     assert!(
-        offered.starts_with("INSECURE: the secret of cluster.auth.shared_secret looks like an unexpanded")
+        offered.contains("the secret of cluster.auth.shared_secret looks like an unexpanded"),
+        "{offered}"
     );
     assert!(
-        accepted.starts_with("INSECURE: the secret of cluster.auth.accept_secrets[1] looks like a file path")
+        accepted.contains("the secret of cluster.auth.accept_secrets[1] looks like a file path"),
+        "{accepted}"
     );
 }
 
 #[test]
+fn a_network_with_host_bits_given_in_code_is_refused() {
+    let builder = nodes().shared_secret(secret()).allow(["10.0.0.5/24".parse().unwrap()]);
+    let errors = builder.build().unwrap_err().to_string();
+    assert!(errors.contains("\"10.0.0.5\" for that host, or \"10.0.0.0/24\""), "{errors}");
+}
+
+#[test]
 fn the_key_files_that_were_read_are_listed() {
-    let sources = Fake::default().file("/etc/orders/new", SECRET.as_bytes()).file("/old", &[0xFF; 32]);
+    let sources =
+        Fake::default().file("/etc/orders/new", SECRET.as_bytes()).file("/old", PAIR_SECRET.as_bytes());
     let auth = "shared_secret_file = 'new'\naccept_secret_files = ['/old']";
     let files = sources.parse(&text("", auth, "", "")).unwrap().auth.key_files;
     assert_eq!(files, ["/etc/orders/new", "/old"].map(std::path::PathBuf::from));

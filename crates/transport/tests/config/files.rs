@@ -10,8 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::{SECRET, text, warnings};
-use replink_transport::config::{Config, Outline, SecretRemark, open_file};
-use replink_transport::security::SecurityStatus;
+use replink_transport::config::{Config, Outline, open_file};
 
 /// Turns a blocking read into a test failure.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -107,20 +106,21 @@ fn load_warnings(toml: &Path) -> Vec<String> {
 }
 
 #[test]
-fn an_inline_secret_in_an_accessible_file_loads_with_a_warning() {
+fn an_inline_secret_is_refused_in_a_file_that_other_users_can_access() {
     let both = format!("shared_secret_file = \"cluster.key\"\naccept_secrets = [\"another-{SECRET}\"]");
     for auth in [&format!("shared_secret = \"{SECRET}\""), &both] {
         let (_folder, toml, _) = folder(auth);
+        let file = toml.display();
+        let problem = |access| format!("{file} holds a secret and is {access}; run chmod g-w,o= {file}");
         for (mode, access) in [
             (0o644, "readable by all users (mode 0644)"),
             (0o666, "readable and writable by all users (mode 0666)"),
-            (0o660, "writable by its group (mode 0660)"),
         ] {
             set_mode(&toml, mode);
-            let file = toml.display();
-            let expected = format!("{file} holds a secret and is {access}; run chmod g-w,o= {file}");
-            assert_eq!(load_warnings(&toml), [expected]);
+            assert!(load(&toml).ends_with(&problem(access)), "{}", load(&toml));
         }
+        set_mode(&toml, 0o660);
+        assert_eq!(load_warnings(&toml), [problem("writable by its group (mode 0660)")]);
         for mode in [0o400, 0o440, 0o600, 0o640] {
             set_mode(&toml, mode);
             assert_eq!(load_warnings(&toml), [""; 0]);
@@ -132,6 +132,18 @@ fn an_inline_secret_in_an_accessible_file_loads_with_a_warning() {
         set_mode(&toml, 0o644);
         assert_eq!(load_warnings(&toml), [""; 0]);
     }
+}
+
+#[test]
+fn a_suggested_command_quotes_its_path() {
+    let (folder, toml, key) = folder("shared_secret_file = 'a key; $(true)'");
+    let odd = folder.path().join("a key; $(true)");
+    fs::rename(key, &odd).unwrap();
+    set_mode(&odd, 0o644);
+    let error = load(&toml);
+    let (_, command) = error.split_once("; run ").unwrap();
+    assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
+    assert_eq!(load(&toml), "");
 }
 
 /// Returns each way to name `cluster.key` in `[cluster.auth]`, with suitable content for the file.
@@ -208,33 +220,21 @@ fn a_pipe_whose_writer_never_finishes_times_out() {
 }
 
 #[test]
-fn a_world_writable_directory_raises_a_warning() {
+fn a_secret_in_a_world_writable_directory_is_refused() {
     for auth in
         ["shared_secret_file = \"below/cluster.key\"".to_owned(), format!("shared_secret = \"{SECRET}\"")]
     {
         let (folder, toml, key) = folder(&auth);
         fs::create_dir(folder.path().join("below")).unwrap();
         fs::rename(&key, folder.path().join("below/cluster.key")).unwrap();
-        for (mode, expect_warning) in [(0o755, false), (0o1777, false), (0o777, true), (0o702, true)] {
+        let remedy = format!("run chmod o-w {}", fs::canonicalize(folder.path()).unwrap().display());
+        for mode in [0o755, 0o775, 0o1777] {
             set_mode(folder.path(), mode);
-            let config = Config::load(&toml).unwrap();
-            let directories: Vec<&Path> = config
-                .auth
-                .secret_remarks
-                .iter()
-                .map(|remark| match remark {
-                    SecretRemark::OpenDirectory { directory, .. } => &**directory,
-                    other => panic!("{other}"),
-                })
-                .collect();
-            let expected =
-                if expect_warning { vec![fs::canonicalize(folder.path()).unwrap()] } else { Vec::new() };
-            assert_eq!(directories, expected, "{mode:o}");
-            let warned = SecurityStatus::of(&config, None)
-                .warnings()
-                .iter()
-                .any(|warning| warning.to_string().starts_with("all users can write to "));
-            assert_eq!(warned, expect_warning);
+            assert_eq!(load_warnings(&toml), [""; 0]);
+        }
+        for mode in [0o777, 0o702] {
+            set_mode(folder.path(), mode);
+            assert!(load(&toml).ends_with(&remedy), "{mode:o}: {}", load(&toml));
         }
     }
 }

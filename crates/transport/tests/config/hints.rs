@@ -49,7 +49,7 @@ fn keys_of_other_products_point_to_their_equivalent() {
         (NODE, "ip = '127.0.0.1'", "use address"),
         (NODE, "ports = { tcp = 8090 }", "use address"),
         (NODE, "name = 'node-0'", "only an id"),
-        (CLUSTER, "tls.enabled = true", "sealed = \"required\""),
+        (CLUSTER, "tls.enabled = true", "encrypted by default"),
         (LINK, "SEALED = 'required'", "did you mean sealed?"),
     ] {
         let hint = error(table, line).cure;

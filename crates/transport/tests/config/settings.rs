@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::support::{FILE, Fake, FakeFile, SECRET, text, warnings};
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{Rng, SeedableRng};
 use replink_frame::{ReplicaId, Version};
 use replink_handshake::{App, Key, KeyRing, Secret, cluster_id};
 use replink_transport::config::{
     CONFIG_FILE_BYTES_MAX, Config, DriverChoice, LinkConfig, Policy, SECRET_FILE_BYTES_MAX, SECRET_VARIABLE,
-    SecretSource,
+    SecretRemark, SecretSource,
 };
 use replink_transport::mesh::Role;
 
@@ -103,8 +105,8 @@ fn the_defaults_are_the_documented_ones() -> TestResult {
 
     let link = &config.link;
     assert_eq!(link, &LinkConfig::default());
-    // Two nodes with default settings get sealing and forward secrecy (S-5).
-    assert_eq!([link.sealed, link.forward_secrecy, link.post_quantum], [Policy::Optional; 3]);
+    assert_eq!([link.sealed, link.forward_secrecy], [Policy::RequiredOutsideTls; 2]);
+    assert_eq!(link.post_quantum, Policy::Optional);
     assert_eq!((link.lanes, link.driver), (1, DriverChoice::Auto));
     assert_eq!((link.max_frame_size, link.send_queue_frames), (64 << 20, 1024));
     assert_eq!((link.send_queue_bytes, link.busy_poll), (128 << 20, Duration::ZERO));
@@ -503,12 +505,36 @@ fn version_1_has_no_forward_secrecy() -> TestResult {
 }
 
 #[test]
+fn choosing_links_in_plaintext_waives_sealing_and_forward_secrecy() -> TestResult {
+    use Policy::{Off, Optional, Required, RequiredOutsideTls};
+
+    for (auth, link, expected) in [
+        ("enabled = false", "", [Optional, Optional]),
+        ("migrating = true", "", [Optional, Optional]),
+        ("min_version = 1", "", [Optional, Optional]),
+        ("", "sealed = 'optional'", [Optional, Optional]),
+        ("", "sealed = 'off'", [Off, Optional]),
+        ("", "sealed = 'required'", [Required, RequiredOutsideTls]),
+        ("", "forward_secrecy = 'off'", [RequiredOutsideTls, Off]),
+    ] {
+        let config = with_secret().parse(&text("", auth, link, ""))?;
+        assert_eq!([config.link.sealed, config.link.forward_secrecy], expected, "{auth}{link}");
+    }
+    Ok(())
+}
+
+#[test]
 fn invalid_allow_lists_are_refused() {
     for bad in ["10.0.0.0/33", "localhost", "10.0.0.1:7400"] {
         let line = format!("allow = [\"::1\", \"{bad}\"]");
         assert_auth(&line, &format!("allow[1]: is \"{bad}\"; {NETWORK}"));
     }
     assert_auth("allow = [\"\"]", &format!("allow[0]: is an empty string; {NETWORK}"));
+    assert_auth(
+        "allow = ['10.0.0.5/24']",
+        "allow[0]: is \"10.0.0.5/24\", which could mean one host or its whole network; write \"10.0.0.5\" for that host, \
+         or \"10.0.0.0/24\" for the network",
+    );
     let hint = "list the addresses and networks that may connect";
     assert_auth("allow = []", &format!("allow: is an empty list; {hint}"));
     let lines = text("", "allow = [\n\"::1\",\n\n\"x\",\n]", "", "");
@@ -754,14 +780,26 @@ fn an_unusable_secret_file_is_refused() {
 }
 
 #[test]
-fn one_newline_at_the_end_of_a_file_is_not_part_of_the_secret() -> TestResult {
-    for (end, counts) in
-        [("", ""), ("\n", ""), ("\r\n", ""), ("\n\n", "\n"), ("\r\n\r\n", "\r\n"), ("\r", "\r"), (" \n", " ")]
-    {
-        let fake = Fake::default().file("/etc/orders/k", format!("{SECRET}{end}").as_bytes());
-        let config = fake.parse(&text("", "shared_secret_file = \"k\"", "", ""))?;
-        assert_keys(&config, &format!("{SECRET}{counts}"), &[])?;
+fn blanks_around_the_secret_in_a_text_file_are_not_part_of_it() -> TestResult {
+    let load = |content: &[u8]| {
+        let fake = Fake::default().file("/etc/orders/k", content);
+        fake.parse(&text("", "shared_secret_file = \"k\"", "", ""))
+    };
+    for end in ["", "\n", "\r\n"] {
+        assert_keys(&load(format!("{SECRET}{end}").as_bytes())?, SECRET, &[])?;
     }
+    // K-1: the key that includes the padding, without one final newline, is accepted too.
+    for (before, after, counted) in
+        [("", "\n\n", "\n"), ("", "\r", "\r"), ("", " \r\n", " "), ("\u{FEFF}", "\r\n", ""), ("\n\t", "", "")]
+    {
+        let config = load(format!("{before}{SECRET}{after}").as_bytes())?;
+        assert_keys(&config, SECRET, &[&format!("{before}{SECRET}{counted}")])?;
+        assert!(matches!(config.auth.secret_remarks[..], [SecretRemark::Padded { .. }]));
+    }
+    // A file that is not UTF-8 counts byte for byte.
+    let raw = [b" \xFF", SECRET.as_bytes(), b" "].concat();
+    let keys = load(&raw)?.auth.keys.ok_or("no keys")?;
+    assert!(keys.ids().eq([Key::derive(&App::default(), &Secret::new(raw)?).id()]));
     // A newline in the environment variable or an inline secret is kept.
     let config = Fake::default().variable(format!("{SECRET}\n").as_bytes()).parse(&text("", "", "", ""))?;
     assert_keys(&config, &format!("{SECRET}\n"), &[])?;
@@ -852,7 +890,9 @@ fn loads_from_the_file_system() -> TestResult {
         "{}",
         shown(&path)
     );
-    std::fs::write(&key, vec![b'x'; SECRET_FILE_BYTES_MAX])?;
+    let mut longest = vec![0; SECRET_FILE_BYTES_MAX];
+    Xoshiro256PlusPlus::seed_from_u64(1).fill_bytes(&mut longest);
+    std::fs::write(&key, longest)?;
     Config::load(&path)?;
     Ok(())
 }

@@ -52,15 +52,27 @@ fn a_misspelled_cluster_table_is_an_error() {
 }
 
 #[test]
-fn a_setting_outside_the_cluster_table_causes_a_warning() {
+fn a_protection_outside_the_cluster_table_is_refused_unless_it_is_declared() {
+    for (other, key, line, home) in [
+        ("[auth]\nusers = []\nallow = ['::1']", "auth.allow", 3, "[cluster.auth]"),
+        ("[link]\nsealed = 'required'", "link.sealed", 2, "[cluster.link]"),
+        ("[auth]\npost_quantum = 'required'", "auth.post_quantum", 2, "[cluster.link]"),
+        ("[link]\nallow = ['::1']", "link.allow", 2, "[cluster.auth]"),
+        ("[Auth]\nallow = ['::1']", "Auth.allow", 2, "[cluster.auth]"),
+        ("allow = ['::1']", "allow", 1, "[cluster.auth]"),
+        ("forward_secrecy = 'required'", "forward_secrecy", 1, "[cluster.link]"),
+    ] {
+        let errors = parse(&after(other), &[]).unwrap_err().to_string();
+        assert!(errors.starts_with(&format!("{FILE}:{line}: {key}: is outside [cluster]")), "{errors}");
+        assert!(errors.contains(&format!("move it to {home}")), "{errors}");
+        assert_eq!(warnings(&parse(&after(other), &[key]).unwrap()), [""; 0]);
+    }
+}
+
+#[test]
+fn another_setting_outside_the_cluster_table_causes_a_warning() {
     for (other, key, line, advice) in [
-        ("[auth]\nusers = []\nallow = ['::1']", "auth.allow", 3, "move it to [cluster.auth]"),
-        ("[link]\nsealed = 'required'", "link.sealed", 2, "move it to [cluster.link]"),
-        ("[auth]\nsealed = 'required'", "auth.sealed", 2, "move it to [cluster.link]"),
-        ("[link]\nallow = ['::1']", "link.allow", 2, "move it to [cluster.auth]"),
-        ("[Auth]\nallow = ['::1']", "Auth.allow", 2, "move it to [cluster.auth]"),
         ("[LINK]\nlisten = '[::]:80'", "LINK.listen", 2, "move it to [cluster]"),
-        ("sealed = 'required'", "sealed", 1, "move it to [cluster.link]"),
         ("listen = '[::]:80'", "listen", 1, "move it to [cluster]"),
         ("[[nodes]]\nid = 2\naddress = 'a:1'", "nodes", 1, "move it to [[cluster.nodes]]"),
         ("[auth]\nenabled = false", "auth.enabled", 2, "remove it"),

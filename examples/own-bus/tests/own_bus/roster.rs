@@ -68,6 +68,9 @@ fn a_replica_outlives_the_removal_of_all_its_peers() {
         let text = fs::read_to_string(cluster.path("0.toml")).unwrap();
         let _servers = REPLICAS.map(|replica| cluster.start(replica));
         cluster.wait_for_links();
+        // One reload may remove only half of the voters.
+        cluster.configure(&[0], without_last_replica(&text));
+        wait_until("it has one peer", || cluster.sum(0, "replink_peer_up{") == 1);
         cluster.configure(&[0], without_last_replica(without_last_replica(&text)));
         wait_until("it has no peer", || cluster.sum(0, "replink_peer_up{") == 0);
         cluster.configure(&[0], &text);

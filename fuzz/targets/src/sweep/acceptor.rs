@@ -61,6 +61,6 @@ fn establish(acceptor: &Acceptor, handshake: &Handshake) -> End {
     let shared =
         knobs.expected_for_finish(&hello, &challenge, &finish, &key, &randomness).expect("a genuine Finish");
     let session = key.session([&hello, &challenge, &finish], knobs.binding(), &shared);
-    let peer = peer(handshake.dialer.replica, Side::Acceptor, &key, &hello, &challenge);
+    let peer = peer(handshake.dialer.replica, Side::Acceptor, &key, knobs.binding(), &hello, &challenge);
     End::new(link, knobs, peer, handshake.v2.then_some(session), None)
 }

@@ -16,7 +16,7 @@ use replink_transport::exchange::UnreachableReason;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, NodeStats, RejectedBy, Unreachable};
 
-use super::mesh::{acceptor, dialed_by_hand};
+use super::mesh::{acceptor, dialed_by_hand, lenient_acceptor};
 
 /// Starts replica 0 of two, which dials replica 1.
 fn dialer(fixture: &ClusterFixture) -> [Replica; 1] {
@@ -173,7 +173,7 @@ fn lost_link_reports_its_reason_and_undelivered_frames() {
     let lose: [(&str, Lose); 2] = [("reset", reset), ("ended", end)];
     for (name, lose) in lose {
         with_watchdog(move || {
-            let (fixture, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
+            let (fixture, mut node) = lenient_acceptor("heartbeat_interval = \"0s\"\n");
             let (link, _) = dialed_by_hand(&fixture, &mut node);
             // The peer reads nothing, and each frame exceeds the socket buffers.
             let body = Bytes::from(vec![7; 30 << 20]);
@@ -198,7 +198,7 @@ fn lost_link_reports_its_reason_and_undelivered_frames() {
 #[test]
 fn a_frame_that_is_too_large_names_the_setting() {
     with_watchdog(|| {
-        let (fixture, mut node) = acceptor("max_frame_size = \"1MiB\"\n");
+        let (fixture, mut node) = lenient_acceptor("max_frame_size = \"1MiB\"\n");
         let (mut link, _) = dialed_by_hand(&fixture, &mut node);
         let header = prepare(1, 2 << 20);
         link.send(header.bytes());

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use replink_frame::{Command, ReplicaId, Status};
 use replink_handshake::{Availability, Side};
 use replink_tests::fixtures::SECRET;
-use replink_tests::links::AUTH;
+use replink_tests::links::{AUTH, PLAIN_PEERS};
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while};
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
 use replink_tests::timeouts::{racing, with_growing_times};
@@ -21,7 +21,7 @@ type Answer<'a> = Box<dyn Fn(&[u8; 256]) -> Vec<u8> + Send + Sync + 'a>;
 /// Starts replica 0 of two. It dials replica 1, which the test plays.
 fn start_dialer(auth: &str) -> (ClusterFixture, [Replica; 1]) {
     let fixture = ClusterFixture::new(2, "");
-    let config = fixture.config(&format!("{AUTH}\n{auth}"), FAST_RECONNECT);
+    let config = fixture.config(&format!("{AUTH}\n{auth}"), &format!("{FAST_RECONNECT}{PLAIN_PEERS}"));
     let replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(0)), 1);
     (fixture, [replica])
 }

@@ -2,26 +2,29 @@
 
 use std::time::{Duration, Instant};
 
-use replink_frame::{GoodbyeReason, ReplicaId, Status};
-use replink_handshake::{DialError, DialTarget};
+use replink_frame::{Flags, GoodbyeReason, ReplicaId, Status};
+use replink_handshake::{
+    App, ChannelBinding, DialError, DialTarget, Dialer, DialerConfig, FlagPolicy, Local, cluster_id,
+};
 use replink_tests::descriptors::with_descriptors;
-use replink_tests::fixtures::{OTHER_SECRET, SECRET};
-use replink_tests::links::AUTH;
+use replink_tests::fixtures::{OTHER_SECRET, SECRET, fresh, ring};
+use replink_tests::links::{AUTH, PLAIN_PEERS};
 use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, start_all,
 };
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
 use replink_tests::skip::{has_other_loopback_addresses, local_host_or_1};
 use replink_tests::timeouts::{racing, with_growing_times};
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::exchange::DialFailure;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy, Warning};
+use replink_transport::{Link, blocking};
 
 /// Starts only replica 2 of three. The test plays the others.
 fn start_acceptor(auth: &str) -> (ClusterFixture, [Replica; 1]) {
     let fixture = ClusterFixture::new(3, "");
-    let config = fixture.config(&format!("{AUTH}\n{auth}"), FAST_RECONNECT);
+    let config = fixture.config(&format!("{AUTH}\n{auth}"), &format!("{FAST_RECONNECT}{PLAIN_PEERS}"));
     let replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(2)), 1);
     (fixture, [replica])
 }
@@ -335,5 +338,51 @@ fn one_poll_accepts_at_most_64_connections() {
                 assert!(polls > clients.len() / 64);
             }
         });
+    });
+}
+
+/// H-11: a lane that came up first would take frames and lose them.
+#[test]
+fn a_lane_that_only_the_dialer_has_never_comes_up() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let start = |id, lanes| {
+            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}lanes = {lanes}"));
+            Replica::start(&fixture, config, NodeOptions::new(ReplicaId(id)), 1)
+        };
+        let mut nodes = [start(0, 2), start(1, 1)];
+        poll_until(&mut nodes, "one lane is up and the other is refused", |nodes| {
+            nodes.iter().all(|node| node.ups().count() > 0 && node.refusals().count() > 0)
+        });
+        assert!(nodes.iter().flat_map(Replica::ups).all(|up| up.peer.lane == 0));
+        assert_eq!(nodes[0].downs().count(), 0);
+
+        // A dialer that offers no renewal is refused as early.
+        let (endpoint, link) = (fixture.endpoint(0, 9), Link::new(fixture.raw(1, 1).0).unwrap());
+        let target = DialTarget::new(ReplicaId(1)).lane(1);
+        let dialed =
+            poll_while(&mut nodes[1..], || blocking::initiate(link, &endpoint, target, test_deadline()));
+        let failure = dialed.unwrap_err().to_string();
+        assert!(failure.contains("cluster.link.lanes"), "{failure}");
+    });
+}
+
+/// The settings are those on the front page of `replink-handshake`.
+#[test]
+fn a_default_node_accepts_a_peer_that_runs_the_handshake_itself() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut node =
+            [Replica::start(&fixture, fixture.config(AUTH, ""), NodeOptions::new(ReplicaId(1)), 1)];
+        let local = Local::new(App::default(), cluster_id("orders"), ReplicaId(0));
+        let flags = FlagPolicy::new(Flags::NONE, Flags::SEALED | Flags::EPHEMERAL);
+        let dialer = Dialer::new(DialerConfig::new(local, ring(&[SECRET])).flags(flags));
+        let (dialing, hello) =
+            dialer.begin((), DialTarget::new(ReplicaId(1)), ChannelBinding::None, fresh(1)).unwrap();
+        let mut link = fixture.raw(1, 1);
+        link.send(hello.bytes());
+        let (_dialed, finish) = dialing.receive(&poll_while(&mut node, || link.read())).unwrap();
+        link.send(finish.bytes());
+        poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
     });
 }

@@ -14,7 +14,7 @@ use replink_frame::{GoodbyeReason, ReplicaId};
 use replink_handshake::cluster_id;
 use replink_tests::alone::alone;
 use replink_tests::fixtures::SECRET;
-use replink_tests::links::{AUTH, receive, shake_hands};
+use replink_tests::links::{AUTH, PLAIN_PEERS, receive, shake_hands};
 use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, expect_no_link_timeout, heartbeats, poll_until,
     poll_while, prepare, replaced,
@@ -540,7 +540,7 @@ fn successor_with_another_key_gets_no_link() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let handle = replicas[0].handle();
         let config =
-            fixture.config("shared_secret = \"quite another secret of 32 bytes or more\"", FAST_RECONNECT);
+            fixture.config("shared_secret = \"quite-another-secret-of-32-bytes-or-more\"", FAST_RECONNECT);
         let giving = thread::spawn(move || handle.hand_over(&ours, test_deadline()));
         let taking = thread::spawn(move || {
             Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, test_deadline())
@@ -560,7 +560,7 @@ fn handshake_that_the_peer_has_finished_is_handed_off() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
         let options = NodeOptions::new(ReplicaId(1));
-        let mut node = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 1)];
+        let mut node = [Replica::start(&fixture, fixture.config(AUTH, PLAIN_PEERS), options, 1)];
         let (peer, mut link, _silent) = (RawPeer::new(0, SECRET), fixture.raw(1, 1), fixture.raw(1, 1));
         let hello = peer.hello();
         link.send(&hello);
@@ -579,7 +579,7 @@ fn handshake_that_the_peer_has_finished_is_handed_off() {
 /// never.
 fn hand_off_during_a_handshake(delay: Option<Duration>, time: Duration) -> HandedOver {
     let fixture = ClusterFixture::new(2, "");
-    let config = fixture.config(&format!("{AUTH}\nhandshake_timeout = \"10m\""), FAST_RECONNECT);
+    let config = fixture.config(&format!("{AUTH}\nhandshake_timeout = \"10m\""), PLAIN_PEERS);
     let options = || NodeOptions::new(ReplicaId(1));
     let mut node = [Replica::start(&fixture, config.clone(), options(), 1)];
     let (peer, mut link) = (RawPeer::new(0, SECRET), fixture.raw(1, 1));

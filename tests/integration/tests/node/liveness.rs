@@ -13,7 +13,7 @@ use replink_tests::watchdog::with_watchdog;
 use replink_transport::codec::Received;
 use replink_transport::mesh::DownReason;
 
-use crate::mesh::{acceptor, dialed, dialed_by_hand};
+use crate::mesh::{acceptor, dialed, dialed_by_hand, lenient_acceptor};
 
 /// An on-path attacker delays the traffic of a replica that has since died, and releases it slowly: frames,
 /// and pongs for old pings. The restarted replica must still be admitted at once.
@@ -64,7 +64,7 @@ fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
 #[test]
 fn link_waiting_for_its_predecessor_sends_pings() {
     with_watchdog(|| {
-        let (fixture, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
+        let (fixture, mut node) = lenient_acceptor("heartbeat_interval = \"0s\"\n");
         let peer = RawPeer::new(0, SECRET);
         let mut frame = peer.frame(command::PREPARE);
         put(&mut frame, at::SIZE, &100_256u32.to_le_bytes());

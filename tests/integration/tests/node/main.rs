@@ -24,6 +24,7 @@ mod placement;
 mod poll_bytes;
 mod pollers;
 mod post_quantum;
+mod refused_reloads;
 mod release;
 mod reload;
 mod send_queue;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use replink_frame::{Command, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::{ControlMessage, Side};
 use replink_tests::fixtures::SECRET;
-use replink_tests::links::{AUTH, receive, receive_control};
+use replink_tests::links::{AUTH, PLAIN_PEERS, receive, receive_control};
 use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, expect_no_link_timeout, heartbeats, poll_until,
     poll_while, prepare, start_all,
@@ -28,6 +28,11 @@ pub(crate) fn acceptor(link: &str) -> (ClusterFixture, [Replica; 1]) {
     let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{link}"));
     let replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1);
     (fixture, [replica])
+}
+
+/// Like [`acceptor`], for a test that calls [`dialed_by_hand`].
+pub(crate) fn lenient_acceptor(link: &str) -> (ClusterFixture, [Replica; 1]) {
+    acceptor(&format!("{PLAIN_PEERS}{link}"))
 }
 
 /// Connects as replica 0 with this `incarnation`, and waits until the node reports the link.
@@ -162,7 +167,7 @@ fn duplicate_replica_is_rejected_while_the_first_is_alive() {
 #[test]
 fn peer_that_stops_answering_times_out() {
     with_growing_times(|scale| {
-        let (fixture, mut node) = acceptor(&heartbeats(20, 1500 * scale));
+        let (fixture, mut node) = lenient_acceptor(&heartbeats(20, 1500 * scale));
         let (mut link, session) = dialed_by_hand(&fixture, &mut node);
         // The link stays up while the peer answers pings.
         let peer = RawPeer::new(0, SECRET);
@@ -197,7 +202,7 @@ fn peer_that_stops_answering_times_out() {
 #[test]
 fn down_reason_distinguishes_a_goodbye_from_a_loss() {
     with_watchdog(|| {
-        let (fixture, mut node) = acceptor("");
+        let (fixture, mut node) = lenient_acceptor("");
         for (reason, expected) in [
             (Some(GoodbyeReason::SHUTDOWN), DownReason::Left(GoodbyeReason::SHUTDOWN)),
             (Some(GoodbyeReason::OPERATOR), DownReason::Left(GoodbyeReason::OPERATOR)),

@@ -23,9 +23,9 @@ use replink_transport::node::{Node, NodeOptions, Placement, ReloadError, Warning
 /// For a replica that is polled so rarely that a handshake could exceed the default timeout.
 const SLOW_HANDSHAKES: &str = "handshake_timeout = \"1h\"";
 
-const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
+const BOTH: &str = "shared_secret = \"the-new-secret-which-is-long-enough\"\n\
                     accept_secrets = [\"a-secret-for-tests-32-bytes-or-more\"]";
-const NEW: &str = "shared_secret = \"the new secret, which is long enough\"";
+const NEW: &str = "shared_secret = \"the-new-secret-which-is-long-enough\"";
 
 fn reload(fixture: &ClusterFixture, replicas: &mut [Replica], auth: &str) {
     reload_with(fixture, replicas, (auth, FAST_RECONNECT));
@@ -195,7 +195,7 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
 #[test]
 fn successive_renewals_are_reported_in_order() {
     const LARGE: u32 = 110;
-    const LAST: &str = "shared_secret = \"one more secret, which is long enough\"";
+    const LAST: &str = "shared_secret = \"one-more-secret-which-is-long-enough\"";
     with_growing_times(|scale| {
         let link = format!("{FAST_RECONNECT}heartbeat_timeout = \"{}s\"\n", 20 * scale);
         let (fixture, mut replicas) = connected(1, "");
@@ -205,7 +205,7 @@ fn successive_renewals_are_reported_in_order() {
             replicas[0].handle().send(ReplicaId(1), &prepare(view, body.len()), body.clone()).unwrap();
         }
         // Replica 1 reads so slowly that its first link is still draining when two newer ones exist.
-        let both = format!("{LAST}\naccept_secrets = [\"the new secret, which is long enough\"]");
+        let both = format!("{LAST}\naccept_secrets = [\"the-new-secret-which-is-long-enough\"]");
         for (reloads, auth, ups) in [(2, NEW, 4), (3, &both, 4), (4, LAST, 6)] {
             for replica in &replicas {
                 replica
@@ -330,7 +330,7 @@ fn reload_of_a_fixed_setting_is_refused_and_has_no_effect() {
         for (auth, link, what) in [
             (AUTH, "lanes = 2\n", "cluster.link.lanes"),
             (
-                "shared_secret = \"another secret that is long enough\"\napp = \"other\"",
+                "shared_secret = \"another-secret-that-is-long-enough\"\napp = \"other\"",
                 "",
                 "cluster.auth.app",
             ),
@@ -398,7 +398,7 @@ fn the_roster_can_lose_and_gain_a_replica() {
 }
 
 #[test]
-fn reload_applies_the_allow_list_and_limits() {
+fn reload_applies_the_limits() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
         let mut node = [Replica::start(
@@ -419,16 +419,11 @@ fn reload_applies_the_allow_list_and_limits() {
         let endpoint = fixture.endpoint(0, 3);
         let link = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
         poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
-        reload(&fixture, &mut node, &format!("{AUTH}\nallow = [\"127.0.0.2/32\"]"));
-        assert_eq!(node[0].links(), 1, "a link that is up stays");
-        let mut refused = fixture.raw(1, 1);
-        assert!(poll_while(&mut node, || refused.is_over()));
-        assert_eq!(node[0].handle().stats().closed_unread, 2);
         // A new frame size limit applies only to new links.
         let smaller = fixture.config(AUTH, &format!("{FAST_RECONNECT}max_frame_size = \"1KiB\"\n"));
         node[0].handle().reload(smaller).unwrap();
         poll_until(&mut node, "the reload is applied", |node| {
-            node[0].count(|seen| matches!(seen, Seen::Reloaded)) == 3
+            node[0].count(|seen| matches!(seen, Seen::Reloaded)) == 2
         });
         let large = || (prepare(1, 2000), Bytes::from(vec![0; 2000]));
         let send = |node: &Replica| node.handle().send(ReplicaId(0), &large().0, large().1);

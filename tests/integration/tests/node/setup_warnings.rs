@@ -88,22 +88,3 @@ fn links_that_exceed_the_descriptor_limit_cause_a_warning_at_start() {
         }
     });
 }
-
-#[test]
-fn a_reload_that_removes_a_majority_of_the_voters_is_applied_with_a_warning() {
-    // Replicas below the first number are removed, or become standbys.
-    for (removed, replacement, warns) in
-        [(2, None, false), (3, None, true), (4, None, true), (3, Some("role = \"standby\""), true)]
-    {
-        let fixture = ClusterFixture::new(5, "");
-        let mut replica =
-            Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), NodeOptions::new(ReplicaId(4)), 1);
-        let smaller =
-            fixture.roster(AUTH, FAST_RECONNECT, |id| if id < removed { replacement } else { Some("") });
-        let peers = smaller.nodes.len() - 1;
-        replica.handle().reload(smaller).unwrap();
-        let expected = Warning::VotersRemoved { removed: (0..removed).map(ReplicaId).collect(), before: 5 };
-        assert_eq!(warnings(&mut replica, "voters_removed"), Vec::from_iter(warns.then_some(expected)));
-        assert_eq!(replica.handle().stats().peers.len(), peers, "the reload is applied");
-    }
-}

@@ -13,9 +13,9 @@ use replink_transport::node::NodeOptions;
 use replink_transport::{Link, SendCause, blocking};
 
 const OLD: &str = AUTH;
-const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
+const BOTH: &str = "shared_secret = \"the-new-secret-which-is-long-enough\"\n\
                     accept_secrets = [\"a-secret-for-tests-32-bytes-or-more\"]";
-const NEW: &str = "shared_secret = \"the new secret, which is long enough\"";
+const NEW: &str = "shared_secret = \"the-new-secret-which-is-long-enough\"";
 
 /// Starts a replica that dials with `version` and accepts both versions.
 fn start(fixture: &ClusterFixture, id: u8, auth: &str, version: u8) -> Replica {
@@ -55,7 +55,7 @@ fn a_cluster_with_links_of_version_1_can_rotate() {
 /// D-6: otherwise an attacker could make a replica's handshakes fail during a rotation just by connecting.
 #[test]
 fn only_failures_from_roster_addresses_advance_the_next_key() {
-    const OTHER: &str = "shared_secret = \"somebody else's secret, which is long enough\"";
+    const OTHER: &str = "shared_secret = \"the-secret-of-somebody-else-which-is-long-enough\"";
     if !has_other_loopback_addresses() {
         return;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
-use replink_tests::links::AUTH;
+use replink_tests::links::{AUTH, PLAIN_PEERS};
 use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, poll_while, prepare,
 };
@@ -200,8 +200,8 @@ fn counters_do_not_decrease_when_a_link_is_renewed() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(3, "");
         let unsealed = fixture.config(AUTH, &format!("{FAST_RECONNECT}sealed = \"off\"\n"));
-        let mut nodes =
-            [Replica::start(&fixture, unsealed, NodeOptions::new(ReplicaId(0)), 1), replica(&fixture, 1)];
+        let start = |id, config| Replica::start(&fixture, config, NodeOptions::new(ReplicaId(id)), 1);
+        let mut nodes = [start(0, unsealed), start(1, fixture.config(AUTH, PLAIN_PEERS))];
         poll_until(&mut nodes, "the nodes are linked", |nodes| nodes[0].links() == 1);
         let handle = nodes[0].handle();
         handle.send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap();

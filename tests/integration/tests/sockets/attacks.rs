@@ -13,7 +13,7 @@ use replink_handshake::{
 };
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::links::{
-    ACCEPTOR, AUTH, Event, Server, endpoint, endpoint_with, listen, receive, sockets,
+    ACCEPTOR, AUTH, Event, PLAIN_PEERS, Server, endpoint_with, listen, receive, sockets,
 };
 use replink_tests::random::Random;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command, put};
@@ -32,6 +32,11 @@ const HANDSHAKE_TIME: Duration = TEST_TIME_MAX;
 const DRIP_PAUSE: Duration = Duration::from_millis(100);
 
 const V1: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nversion = 1\nmin_version = 1";
+
+/// Builds an endpoint that admits the attacker, which does not seal.
+fn endpoint(replica: u8, auth: &str) -> Endpoint {
+    endpoint_with(replica, auth, PLAIN_PEERS)
+}
 
 /// The attacker: replica 1, which holds the cluster secret.
 fn insider() -> RawPeer<'static> {
@@ -890,7 +895,7 @@ fn dialer_refuses_a_replayed_challenge() {
 fn a_low_order_share_is_refused() {
     // K-4
     with_watchdog(|| {
-        let dialer = endpoint_with(0, AUTH, "forward_secrecy = \"required\"");
+        let dialer = endpoint_with(0, AUTH, &format!("{PLAIN_PEERS}forward_secrecy = \"required\""));
         for share in [[0; 32], changed([0; 256], 0, &[1])[..32].try_into().unwrap()] {
             let failure = dial(&dialer, TEST_TIME_MAX / 2, |link| {
                 let hello = link.read();
@@ -908,8 +913,7 @@ fn a_low_order_share_is_refused() {
         assert!(matches!(failure, Err(DialFailure::Handshake(DialError::Policy { .. }))));
 
         // The acceptor also refuses a low-order share from a dialer.
-        let server =
-            Server::start(endpoint_with(ACCEPTOR, AUTH, "forward_secrecy = \"optional\""), HANDSHAKE_TIME);
+        let server = Server::start(endpoint(ACCEPTOR, AUTH), HANDSHAKE_TIME);
         let mut link = RawLink(server.connect());
         let peer = insider();
         let hello = changed(peer.hello(), at::FLAGS, &[4]);

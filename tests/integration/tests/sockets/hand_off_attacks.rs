@@ -14,7 +14,8 @@ use replink_frame::ReplicaId;
 use replink_handshake::{ControlMessage, TICKET_LEN, TicketError};
 use replink_tests::frames::plain;
 use replink_tests::links::{
-    ACCEPTOR, AUTH, Got, config_with, endpoint, endpoint_with, listen, receive, shake_hands, write_to,
+    ACCEPTOR, AUTH, Got, PLAIN_PEERS, config_with, endpoint, endpoint_with, listen, receive, shake_hands,
+    write_to,
 };
 use replink_tests::random::Random;
 use replink_tests::skip::skipped;
@@ -46,7 +47,7 @@ fn node() -> Endpoint {
 
 /// Opens an unsealed link with a partly received frame and two queued frames, the first partly written.
 fn link() -> (Parts, Peer) {
-    let (node, peer) = (node(), endpoint_with(0, AUTH, ""));
+    let (node, peer) = (node(), endpoint_with(0, AUTH, PLAIN_PEERS));
     let (dialed, accepted) = shake_hands(&peer, &node);
     let (link, session) = accepted.unwrap().into_parts();
     let (receiving, sending) = session.split();
@@ -637,7 +638,7 @@ fn a_slow_successor_gets_no_more_time() {
 fn a_successor_with_another_configuration_takes_nothing() {
     with_watchdog(|| {
         let with = |auth: &str, replica: u8, incarnation: u64| {
-            config_with(auth, "").endpoint(ReplicaId(replica), 7, incarnation).unwrap()
+            config_with(auth, PLAIN_PEERS).endpoint(ReplicaId(replica), 7, incarnation).unwrap()
         };
         let incarnation = node().local().incarnation;
         let other_key = "shared_secret = \"another-secret-which-is-as-long-as-it-must-be\"";

@@ -30,7 +30,7 @@ struct Row {
 const DISABLED: &str = "enabled = false";
 const VERSION_1: &str =
     "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nversion = 1\nmin_version = 1";
-const OTHER_SECRET: &str = "shared_secret = \"another secret for tests, 32 bytes or more\"";
+const OTHER_SECRET: &str = "shared_secret = \"another-secret-for-tests-32-bytes-or-more\"";
 const OTHER_APP: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\napp = \"other\"";
 const NARROW: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nallow = [\"10.0.0.0/8\"]";
 
@@ -77,28 +77,28 @@ fn rows() -> Vec<Row> {
         Row::new("min_version", both("cluster.auth.min_version")).auth(VERSION_1, AUTH),
         Row::new("allow", ["", "cluster.auth.allow"]).auth(AUTH, NARROW),
         Row::new("sealed, which the acceptor requires", both("compare cluster.link.sealed on"))
-            .link("sealed = \"off\"", "sealed = \"required\""),
-        Row::new("sealed, which the dialer requires", both("compare cluster.link.sealed on"))
-            .link("sealed = \"required\"", "sealed = \"off\""),
-        Row::new("sealed, which the acceptor prefers", ["", "compare cluster.link.sealed and"])
             .link("sealed = \"off\"", ""),
-        Row::new("sealed, which the dialer prefers", ["compare cluster.link.sealed and", ""])
+        Row::new("sealed, which the dialer requires", both("compare cluster.link.sealed on"))
             .link("", "sealed = \"off\""),
+        Row::new("sealed, which the acceptor prefers", ["", "compare cluster.link.sealed and"])
+            .link("sealed = \"off\"", "sealed = \"optional\""),
+        Row::new("sealed, which the dialer prefers", ["compare cluster.link.sealed and", ""])
+            .link("sealed = \"optional\"", "sealed = \"off\""),
         Row::new(
             "forward_secrecy, which the acceptor requires",
             both("compare cluster.link.forward_secrecy on"),
         )
-        .link("forward_secrecy = \"off\"", "forward_secrecy = \"required\""),
+        .link("forward_secrecy = \"off\"", ""),
         Row::new(
             "forward_secrecy, which the dialer requires",
             both("compare cluster.link.forward_secrecy on"),
         )
-        .link("forward_secrecy = \"required\"", "forward_secrecy = \"off\""),
+        .link("", "forward_secrecy = \"off\""),
         Row::new(
             "forward_secrecy, which the dialer prefers",
             ["compare cluster.link.forward_secrecy and", ""],
         )
-        .link("", "forward_secrecy = \"off\""),
+        .link("forward_secrecy = \"optional\"", "forward_secrecy = \"off\""),
         Row::new("release of the dialer", both("cluster.releases")).change(|config, which| {
             (config.release, config.releases) = if which == 0 { (3, 0..=9) } else { (4, 4..=5) };
         }),

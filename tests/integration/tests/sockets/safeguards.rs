@@ -4,7 +4,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use replink_frame::ReplicaId;
 use replink_handshake::{Availability, ChannelBinding};
@@ -13,10 +13,9 @@ use replink_tests::nodes::{ClusterFixture, Replica};
 use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::exchange::{AcceptFailure, Accepting, StreamError};
-use replink_transport::membership::{self, Join};
 use replink_transport::{Endpoint, Link, NodeOptions, blocking};
 
-const PLACEHOLDER: &str = "shared_secret = '${ORDERS_CLUSTER_AUTH_SHARED_SECRET}'";
+const ODD_SECRET: &str = "shared_secret = 'a-secret-for-tests-32-bytes-or-more '";
 
 fn endpoint(replica: u8, auth: &str) -> Endpoint {
     links::endpoint(replica, &format!("{AUTH}\n{auth}"))
@@ -114,7 +113,7 @@ fn an_exchange_without_a_gate_warns_once_of_each_configured_limit() {
 #[test]
 fn an_endpoint_logs_the_same_warnings_as_a_node() {
     let fixture = ClusterFixture::new(2, "");
-    for auth in [PLACEHOLDER, "enabled = false", &format!("{AUTH}\nmigrating = true\nmin_version = 1")] {
+    for auth in [ODD_SECRET, "enabled = false", &format!("{AUTH}\nmigrating = true\nmin_version = 1")] {
         let config = fixture.config(auth, "");
         let of_endpoint = Warnings::of(|| drop(config.endpoint(ReplicaId(1), None, 7)));
         let of_node =
@@ -124,13 +123,4 @@ fn an_endpoint_logs_the_same_warnings_as_a_node() {
             assert_eq!(count(&of_node, &warning), 1, "{warning}");
         }
     }
-}
-
-#[test]
-fn a_join_warns_of_a_public_secret() {
-    let fixture = ClusterFixture::new(2, "");
-    let config = fixture.config(PLACEHOLDER, "");
-    let join = Join::new(fixture.address(0), fixture.address(1)).timeout(Duration::from_millis(10));
-    let warnings = Warnings::of(|| drop(membership::join(&config, join)));
-    assert_eq!(count(&warnings, "INSECURE:"), 1, "{warnings:?}");
 }

@@ -41,7 +41,8 @@ pub(crate) fn founders(count: u8) -> BTreeMap<u128, Replica> {
 }
 
 pub(crate) fn config(founders: u8) -> ConfigBuilder {
-    let config = Config::builder("raft").shared_secret(Secret::new(vec![7; 32]).unwrap());
+    let config = Config::builder("raft")
+        .shared_secret(Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap());
     (0..founders).fold(config, |config, n| config.node(ReplicaId(n), address(n)))
 }
 

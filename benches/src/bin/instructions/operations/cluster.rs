@@ -134,7 +134,7 @@ fn run<F: Future<Output = ()> + Send + 'static>(
 async fn connect(count: u8) -> Vec<Replica> {
     let bind = |id| (ReplicaId(id), TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
     let listeners: Vec<_> = (0..count).map(bind).collect();
-    let secret = Secret::new(b"this key protects only benchmark traffic".to_vec()).unwrap();
+    let secret = Secret::new(b"this-key-protects-only-benchmark-traffic".to_vec()).unwrap();
     let mut builder = Config::builder("instructions").shared_secret(secret);
     for (id, listener) in &listeners {
         builder = builder.node(*id, listener.local_addr().unwrap());

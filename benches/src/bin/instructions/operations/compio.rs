@@ -108,7 +108,7 @@ fn run(times: usize, Traffic { body_len, answer_len, burst }: Traffic) {
 async fn connect() -> (AsyncLink, AsyncLink) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let secret = Secret::new(b"this key protects only benchmark traffic".to_vec()).unwrap();
+    let secret = Secret::new(b"this-key-protects-only-benchmark-traffic".to_vec()).unwrap();
     // The dialer has the lower id, so its own address is never dialed.
     let unused = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let builder = Config::builder("instructions").node(ReplicaId(0), unused).node(ReplicaId(1), address);

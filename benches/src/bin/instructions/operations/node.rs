@@ -62,7 +62,7 @@ fn poll(shard: &mut Shard) -> usize {
 /// Returns the shards of the sender and the receiver, once their link is up.
 fn connect() -> [Shard; 2] {
     let listeners = [SENDER, RECEIVER].map(|id| (id, TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap()));
-    let secret = Secret::new(b"this key protects only benchmark traffic".to_vec()).unwrap();
+    let secret = Secret::new(b"this-key-protects-only-benchmark-traffic".to_vec()).unwrap();
     let mut builder =
         Config::builder("instructions").shared_secret(secret).sealed(Policy::Off).driver(DriverChoice::Poll);
     for (id, listener) in &listeners {

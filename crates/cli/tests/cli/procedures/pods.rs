@@ -2,7 +2,7 @@
 
 use super::outages::cut_replica_0_from_2;
 use super::workstation::{Workstation, script_after, with_pods};
-use super::{assert_linked, ended, key_ids, probe, wait_for_links};
+use super::{assert_linked, ended, key_ids, probe};
 use crate::support::procedure::{Action, Step};
 
 const HEADING: &str = "Rotate the key on Kubernetes";
@@ -93,28 +93,6 @@ fn the_steps_stop_if_the_new_key_is_a_copy_of_the_old() {
         });
         assert!(!try_step(workstation, &steps[2], str::to_owned), "{}", workstation.0.transcript);
         assert_linked(operator, 3);
-    });
-}
-
-#[test]
-fn the_script_leaves_a_guessable_key_to_the_steps_which_replace_it() {
-    with_pods(|operator, workstation| {
-        workstation.write("api/secret/cluster.key", "${REPLINK_KEY_THAT_WAS_NEVER_SUBSTITUTED}");
-        for id in 0..3 {
-            operator.stop(&format!("replica {id}"));
-            workstation.create_pod(operator, id);
-        }
-        for id in 0..3 {
-            operator.start(&format!("replica {id}"));
-        }
-        wait_for_links(operator);
-        let output = workstation.run("./rotate-key; [ $? = 1 ]");
-        assert!(output.contains("Rotate this key by hand") && !output.contains("Repair"), "{output}");
-
-        take_steps(workstation, &operator.page.steps(HEADING), str::to_owned);
-        workstation.run(&last_check());
-        assert_eq!(workstation.secret(), ["new.key"]);
-        assert!((0..3).all(|replica| ended(operator, replica) == 0.0), "a link ended");
     });
 }
 

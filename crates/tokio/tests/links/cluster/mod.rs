@@ -463,8 +463,8 @@ fn either_end_can_abandon_a_stream() {
 
 #[test]
 fn key_rotation_loses_no_message_or_request() {
-    const OLD: &str = "the key before the rotation, 32 bytes or more";
-    const NEW: &str = "the key after the rotation, 32 bytes or more";
+    const OLD: &str = "the-key-before-the-rotation-32-bytes-or-more";
+    const NEW: &str = "the-key-after-the-rotation-32-bytes-or-more";
     run(|| async {
         let fixture = ClusterFixture::new(2, "");
         let with = |key, accepted: &str| {

@@ -271,7 +271,7 @@ fn the_roster_is_bounded() {
 
 /// Runs a handshake from replica 0 to replica 1 and returns the acceptor's result.
 fn handshake() -> Authenticated<()> {
-    let text = "[cluster]\nname = 'orders'\n[cluster.auth]\nshared_secret = 'this is a test and 32 bytes long'\n\
+    let text = "[cluster]\nname = 'orders'\n[cluster.auth]\nshared_secret = 'this-is-a-test-and-32-bytes-long'\n\
                 [cluster.link]\npost_quantum = 'off'\n\
                 [[cluster.nodes]]\nid = 0\naddress = '127.0.0.1:1'\n[[cluster.nodes]]\nid = 1\naddress = '127.0.0.1:2'\n";
     let config = Config::parse(text, "cluster.toml".as_ref(), &SystemSources).unwrap();

@@ -20,6 +20,7 @@ pub(super) fn address(n: u8) -> Address {
 }
 
 pub(super) fn config(replicas: u8) -> ConfigBuilder {
-    let config = Config::builder("orders").shared_secret(Secret::new(vec![7; 32]).unwrap());
+    let config = Config::builder("orders")
+        .shared_secret(Secret::new(b"a-secret-for-tests-32-bytes-or-more".to_vec()).unwrap());
     (0..replicas).fold(config, |config, n| config.node(ReplicaId(n), address(n)))
 }

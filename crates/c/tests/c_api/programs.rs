@@ -198,6 +198,11 @@ fn failure_to_allocate_a_body_is_an_error() {
 }
 
 #[test]
+fn a_forked_child_leaves_the_links_of_its_parent_alone() {
+    run_limits_case("forked_child");
+}
+
+#[test]
 fn oversized_configuration_is_refused_unread() {
     run_limits_case("large_text");
 }

@@ -1,5 +1,6 @@
 /*
- * Checks that sizes from the caller are refused before anything is read or allocated for them.
+ * Checks that sizes from the caller are refused before anything is read or allocated for them, and that
+ * calls from a forked child are refused.
  *
  *   limits CONFIG CASE
  *
@@ -10,6 +11,7 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "replink.h"
@@ -22,7 +24,7 @@ enum { PREPARE = 6 };
 static struct ReplinkConfig *config;
 static struct ReplinkShard *shards[2];
 static struct ReplinkHandle *handle;
-static int ups, drains;
+static int ups, drains, frames_received;
 
 static void expect(enum ReplinkStatus found, enum ReplinkStatus wanted, int line) {
     if (found != wanted) {
@@ -60,6 +62,7 @@ static void limit_memory(size_t spare) {
 static int on_event(void *user, const struct ReplinkEvent *event) {
     (void)user;
     ups += event->kind == REPLINK_EVENT_KIND_UP;
+    frames_received += event->kind == REPLINK_EVENT_KIND_FRAME;
     drains += event->kind == REPLINK_EVENT_KIND_DRAINED;
     return 0;
 }
@@ -128,6 +131,31 @@ static void no_memory(void) {
     EXPECT(offer(body, 100000, 100000), OK);
 }
 
+/* A record from the child would take the number of the parent's next one, and break the link. */
+static void forked_child(void) {
+    start();
+    poll_until(&ups, 2);
+    pid_t child = fork();
+    if (child == 0) {
+        EXPECT(offer("child", 5, 5), DEAD);
+        EXPECT(replink_shard_poll(shards[0], 0, on_event, NULL), DEAD);
+        EXPECT(replink_reload(handle, config), DEAD);
+        EXPECT(replink_wake(handle), DEAD);
+        EXPECT(replink_shutdown(handle), DEAD);
+        EXPECT(replink_shard_free(shards[0]), DEAD);
+        bool is_stopped = replink_is_stopped(handle) && replink_shard_is_stopped(shards[1]);
+        replink_handle_free(handle);
+        exit(!is_stopped);
+    }
+    int status;
+    if (waitpid(child, &status, 0) != child || status != 0) {
+        fprintf(stderr, "the child has failed\n");
+        exit(1);
+    }
+    EXPECT(offer("parent", 6, 6), OK);
+    poll_until(&frames_received, 2);
+}
+
 static void large_text(void) {
     struct ReplinkConfig *parsed;
     EXPECT(replink_config_parse(map(2 * MIB, PROT_NONE), 2 * MIB, "cluster.toml", &parsed), CONFIG);
@@ -166,7 +194,7 @@ int main(int argc, char **argv) {
     } cases[] = {
         { "no_link", no_link },       { "large_body", large_body }, { "full_queue", full_queue },
         { "no_memory", no_memory },   { "large_text", large_text }, { "long_path", long_path },
-        { "many_shards", many_shards },
+        { "many_shards", many_shards }, { "forked_child", forked_child },
     };
     for (size_t i = 0; argc == 3 && i < sizeof cases / sizeof *cases; i++) {
         if (strcmp(argv[2], cases[i].name) == 0) {

@@ -105,7 +105,7 @@ fn variables_alone_can_set_lists_the_roster_and_numeric_names() {
     let directory = tempfile::tempdir().unwrap();
     for name in ["1", "2", "b.key"] {
         let path = directory.path().join(name);
-        std::fs::write(&path, format!("{SECRET}{name}")).unwrap();
+        std::fs::write(&path, format!("{name}{SECRET}")).unwrap();
         std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)).unwrap();
     }
     let secret = format!("{SECRET},with-a-comma");

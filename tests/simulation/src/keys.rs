@@ -37,7 +37,7 @@ const SECRETS_MAX: u32 = 100;
 /// Returns the bytes of shared secret `number`.
 pub(super) fn secret_bytes(number: u32) -> &'static [u8] {
     static ALL: LazyLock<Vec<String>> = LazyLock::new(|| {
-        (0..SECRETS_MAX).map(|number| format!("secret-{number}-of-a-simulated-cluster")).collect()
+        (0..SECRETS_MAX).map(|number| format!("the-secret-{number}-of-a-simulated-cluster")).collect()
     });
     ALL[number as usize].as_bytes()
 }

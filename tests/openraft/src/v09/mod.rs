@@ -10,7 +10,7 @@ use replink_openraft_09::{Directory, Group, Replica};
 pub use runtime::Runtime;
 pub use storage::StoredTypes;
 // This version has no setting for leader restore, or for a log that goes back.
-pub use {raft_config as reverting_config, raft_config as safe_config};
+pub use raft_config as reverting_config;
 
 use crate::disk;
 

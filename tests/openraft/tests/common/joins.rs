@@ -15,7 +15,7 @@ use crate::node::{
     Disk, LATENCY, Raft, address, config, connect, founders, leads, node_id, raft_config, run_host, run_test,
     simulation, until,
 };
-use crate::version::{give_way, safe_config};
+use crate::version::give_way;
 
 /// Runs `test` with the leader and its cluster.
 fn with_founders(test: impl AsyncFnOnce(Raft, Cluster) + 'static) {
@@ -158,11 +158,12 @@ fn a_leader_that_restarts_after_removing_itself_frees_its_slot() {
         raft.shutdown().await.unwrap();
         cluster.shutdown(LATENCY).await;
 
-        for settings in [raft_config(), safe_config()] {
+        // The first start must leave a disk on which the second ends as well.
+        for _ in 0..2 {
             let (cluster, incoming) =
                 start_cluster(config(2).build().unwrap(), ReplicaId(0), 0).await.unwrap();
             let network = Network::new(cluster);
-            let raft = disk.start(node_id(0), settings, &network.group(0)).await;
+            let raft = disk.start(node_id(0), raft_config(), &network.group(0)).await;
             network.group(0).drive_roster(&raft);
             network.serve(incoming, drop).await;
             raft.shutdown().await.unwrap();

@@ -14,7 +14,7 @@ use crate::node::{
     Disk, LATENCY, Raft, SECOND, address, config, leads, metrics, node_id, run_host, run_test, simulation,
     until,
 };
-use crate::version::safe_config;
+use crate::version::raft_config;
 
 /// Each node's number, which is its slot, and its host.
 type Places = &'static [(u8, u8)];
@@ -62,7 +62,7 @@ impl Server {
         for id in [0, 1] {
             let group = network.group(id).directory(table(places));
             let disk = Disk::default();
-            let raft = disk.start(node_id(n), safe_config(), &group).await;
+            let raft = disk.start(node_id(n), raft_config(), &group).await;
             if id == 0 && roster == Roster::DrivenByFirstGroup {
                 group.drive_roster(&raft);
             }

@@ -23,7 +23,7 @@ use crate::node::{
     Disk, LATENCY, Raft, SECOND, address, config, founders, leads, metrics, node_id, run_host, run_test,
     simulation, until,
 };
-use crate::version::{LogId, SnapshotMeta, Vote, safe_config};
+use crate::version::{LogId, SnapshotMeta, Vote, raft_config};
 
 const BARRIER: &str = "barrier";
 
@@ -78,7 +78,7 @@ impl Host {
             may_found = group.check_empty_log(&self.id, 4 * SECOND).await.unwrap() == Discovery::NoCluster;
         }
         follow_history(network, &self.disk);
-        let settings = openraft::Config { max_payload_entries: 1, ..safe_config() };
+        let settings = openraft::Config { max_payload_entries: 1, ..raft_config() };
         let raft = self.disk.start(self.id, settings, &group).await;
         group.drive_roster(&raft);
         if may_found {

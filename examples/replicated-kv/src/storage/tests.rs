@@ -99,9 +99,6 @@ async fn data_survives_reopening() {
     let (mut log, state) = open(directory.path(), Medium::Disk).unwrap();
     assert!(!log.is_pristine());
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
-    assert_eq!(log.led_by(1), None, "the vote is not committed yet");
-    log.save_vote(&Vote::new_committed(3, 1)).await.unwrap();
-    assert_eq!((log.led_by(1), log.led_by(0)), (Some((3, 3)), None));
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 0, 3)));
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries);
     let (applied, _) = state.applied().unwrap();

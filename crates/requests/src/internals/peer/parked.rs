@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use replink_frame::ReplicaId;
 
 use crate::internals::context::Context;
-use crate::internals::recv::Arrival;
+use crate::internals::recv::{Arrival, Content};
 use crate::internals::wire::Class;
 
 /// How long items wait for the main lane to come up.
@@ -38,10 +38,22 @@ impl Parked {
     /// Parks the items that have joined the inbox behind `end`.
     pub(super) fn park(&mut self, peer: ReplicaId, end: InboxEnd, cx: &mut Context, now: Instant) {
         for (class, count) in CLASSES.into_iter().zip(end.0) {
+            let first_new = self.items.len();
             cx.inbox_mut().withdraw(peer, class, count, &mut self.items);
+            self.merge_gap(first_new);
         }
         if !self.items.is_empty() {
             cx.wake_at(*self.until.get_or_insert(now + PARK_MAX));
+        }
+    }
+
+    /// Removes the item at `index` if it is a gap that follows another in its class. Gaps have no cost, so
+    /// only the items between them bound their number.
+    fn merge_gap(&mut self, index: usize) {
+        let Some(gap) = self.items.get(index).filter(|item| item.content == Content::Gap) else { return };
+        let previous = self.items[..index].iter().rfind(|item| item.class == gap.class);
+        if previous.is_some_and(|item| item.content == Content::Gap) {
+            self.items.remove(index);
         }
     }
 

@@ -6,8 +6,10 @@
 mod empty_log;
 mod existing_log;
 mod groups;
+mod hosts;
 mod joins;
 pub(crate) mod logs;
+mod lost_disks;
 pub(crate) mod node;
 mod other_history;
 mod own_membership;

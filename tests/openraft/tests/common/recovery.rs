@@ -1,163 +1,17 @@
-//! Lost disks and restores, with the steps of `docs/cluster/recovery.md`. The test is host 9.
-//!
-//! The line `history N` commits a history. A node's replay can be halted at the line [`BARRIER`].
+//! Replays and restores, with the steps of `docs/cluster/recovery.md`.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
-use adapter::{Discovery, Network, Replica, join_as};
-use futures_util::future::LocalBoxFuture;
+use adapter::{EmptyLogError, Replica};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
-use openraft::{ChangeMembers, EntryPayload, RaftLogReader, StoredMembership};
+use openraft::{EntryPayload, RaftLogReader, StoredMembership};
 use replink_openraft_tests::disk::Image;
-use replink_tokio::turmoil::{join, start_cluster};
-use replink_tokio::{Cluster, ClusterOptions, HistoryId, Incoming, Join, Joined, Received, ReplicaId};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::sync::oneshot;
-use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::hosts::{BARRIER, Host, Node, leader, with_hosts};
 use crate::logs;
-use crate::node::{
-    Disk, LATENCY, Raft, SECOND, address, config, founders, leads, metrics, node_id, run_host, run_test,
-    simulation, until,
-};
-use crate::version::{LogId, SnapshotMeta, Vote, raft_config};
-
-const BARRIER: &str = "barrier";
-
-/// A machine, and what it keeps through a restart.
-#[derive(Clone)]
-struct Host {
-    n: u8,
-    jobs: UnboundedSender<LocalBoxFuture<'static, ()>>,
-    id: u128,
-    disk: Disk,
-    joined: Option<Joined>,
-    /// While this is set, the node drops the append that has [`BARRIER`].
-    is_halted: Rc<Cell<bool>>,
-}
-
-struct Node {
-    raft: Raft,
-    cluster: Cluster,
-}
-
-impl Host {
-    async fn run<T: 'static>(&self, job: impl Future<Output = T> + 'static) -> T {
-        let (sender, result) = oneshot::channel();
-        self.jobs.send(Box::pin(async { drop(sender.send(job.await)) })).unwrap();
-        result.await.unwrap()
-    }
-
-    async fn start(&self) -> Node {
-        self.run(self.clone().boot()).await
-    }
-
-    async fn join(&mut self, contact: &Self) -> Node {
-        let request = join_as(&self.id, Join::new(address(self.n), address(contact.n))).unwrap();
-        let joined = self.run(async { join(&config(1).build().unwrap(), request).await }).await;
-        self.joined = Some(joined.unwrap());
-        self.start().await
-    }
-
-    async fn boot(mut self) -> Node {
-        let mut file = config(self.n + 1).build().unwrap();
-        let mut options = ClusterOptions::new(ReplicaId(self.n));
-        if let Some(joined) = &self.joined {
-            file = file.with_nodes(joined.roster.nodes()).unwrap();
-            options = ClusterOptions::new(joined.member.id).joined_in(joined.roster.clone());
-        }
-        let (cluster, incoming) = start_cluster(file, options, 0).await.unwrap();
-        let network = Network::new(cluster.clone());
-        let group = network.group(0);
-        spawn_local(serve(network.clone(), incoming, Rc::clone(&self.is_halted)));
-        let mut may_found = false;
-        if self.disk.get_log_state().await.unwrap().last_log_id.is_none() {
-            may_found = group.check_empty_log(&self.id, 4 * SECOND).await.unwrap() == Discovery::NoCluster;
-        }
-        follow_history(network, &self.disk);
-        let settings = openraft::Config { max_payload_entries: 1, ..raft_config() };
-        let raft = self.disk.start(self.id, settings, &group).await;
-        group.drive_roster(&raft);
-        if may_found {
-            raft.initialize(founders(1)).await.unwrap();
-        }
-        Node { raft, cluster }
-    }
-
-    async fn applies(&self, line: &str) {
-        until(|| self.disk.lines().iter().any(|applied| applied == line)).await;
-    }
-}
-
-impl Node {
-    async fn stop(self) {
-        self.raft.shutdown().await.unwrap();
-        self.cluster.shutdown(LATENCY).await;
-    }
-
-    async fn write(&self, lines: &[&str]) {
-        until(|| leads(&self.raft)).await;
-        for &line in lines {
-            self.raft.client_write(line.to_owned()).await.unwrap();
-        }
-    }
-
-    async fn promote(&self, host: &Host) {
-        self.raft.change_membership(ChangeMembers::AddVoterIds([host.id].into()), false).await.unwrap();
-    }
-
-    fn history(&self) -> Option<u64> {
-        self.cluster.stats().membership?.roster.history().map(HistoryId::get)
-    }
-}
-
-async fn serve(network: Network, mut incoming: Incoming, is_halted: Rc<Cell<bool>>) {
-    while let Some(received) = incoming.recv().await {
-        let has_barrier = matches!(&received, Received::Request(bytes, _) if String::from_utf8_lossy(bytes).contains(BARRIER));
-        if !(has_barrier && is_halted.get()) {
-            network.handle(received);
-        }
-    }
-}
-
-/// Names the history on `disk` now, and each one that is applied later.
-fn follow_history(network: Network, disk: &Disk) {
-    let last_history = |lines: &[String]| {
-        lines.iter().rev().find_map(|line| HistoryId::new(line.strip_prefix("history ")?.parse().ok()?))
-    };
-    let mut lines = disk.machine.lines.subscribe();
-    let mut history = last_history(&lines.borrow());
-    network.set_history(history);
-    spawn_local(async move {
-        while let Ok(lines) = lines.wait_for(|lines| last_history(lines) != history).await {
-            history = last_history(&lines);
-            network.set_history(history);
-        }
-    });
-}
-
-fn with_hosts(test: impl AsyncFnOnce([Host; 4]) + 'static) {
-    logs::capture();
-    let mut sim = simulation();
-    let hosts = [0, 1, 2, 3].map(|n| {
-        let (jobs, mut requested) = unbounded_channel::<LocalBoxFuture<'static, ()>>();
-        run_host(&mut sim, n, async move || {
-            while let Some(job) = requested.recv().await {
-                job.await;
-            }
-        });
-        Host { n, jobs, id: node_id(n), disk: Disk::default(), joined: None, is_halted: Rc::default() }
-    });
-    run_test(sim, 9, async move || test(hosts).await);
-}
-
-async fn leader(nodes: &[Node]) -> &Node {
-    until(|| nodes.iter().any(|node| leads(&node.raft))).await;
-    nodes.iter().find(|node| leads(&node.raft)).unwrap()
-}
+use crate::node::{Disk, SECOND, founders, leads, metrics, node_id, until};
+use crate::version::{LogId, SnapshotMeta, Vote};
 
 /// Host 0 founds a cluster alone and writes `lines`. Then hosts 1 and 2 become voters.
 async fn grow(hosts: &mut [Host; 4], lines: &[&str]) -> Vec<Node> {
@@ -171,6 +25,13 @@ async fn grow(hosts: &mut [Host; 4], lines: &[&str]) -> Vec<Node> {
     }
     sleep(SECOND).await;
     nodes
+}
+
+/// Replaces the disk of a stopped voter that keeps its ID.
+async fn wipe_and_add_again(host: &mut Host, others: &[Node]) {
+    host.disk = Disk::default();
+    leader(others).await.remove(host).await;
+    leader(others).await.add_learner(host).await;
 }
 
 /// Steps 3 to 5 of a restore: returns one node's disk.
@@ -200,12 +61,12 @@ async fn restore(mut backup: Disk, history: &str, members: BTreeMap<u128, Replic
 
 #[test]
 fn a_wiped_founder_neither_leads_nor_refutes_while_it_replays_its_time_as_the_only_voter() {
-    with_hosts(async |mut hosts| {
+    with_hosts(1, async |mut hosts| {
         let mut nodes = grow(&mut hosts, &["history 1", "alone", BARRIER]).await;
         nodes.remove(0).stop().await;
         leader(&nodes).await.write(&["last"]).await;
         let wiped = &mut hosts[0];
-        wiped.disk = Disk::default();
+        wipe_and_add_again(wiped, &nodes).await;
         wiped.is_halted.set(true);
         // The second start has a log, and so skips the check.
         for _ in 0..2 {
@@ -223,6 +84,8 @@ fn a_wiped_founder_neither_leads_nor_refutes_while_it_replays_its_time_as_the_on
         assert_eq!(logs::count("another history"), 0);
 
         // It campaigns again.
+        leader(&nodes).await.promote(wiped).await;
+        sleep(SECOND).await;
         nodes.sort_by_key(|other| leads(&other.raft));
         nodes[0].raft.runtime_config().elect(false);
         nodes.remove(1).stop().await;
@@ -232,7 +95,7 @@ fn a_wiped_founder_neither_leads_nor_refutes_while_it_replays_its_time_as_the_on
 
 #[test]
 fn a_replayed_history_does_not_lock_a_joiner_out() {
-    with_hosts(async |[founder, mut joiner, ..]| {
+    with_hosts(1, async |[founder, mut joiner]| {
         let before = founder.start().await;
         before.write(&["history 1", "old", BARRIER]).await;
         before.stop().await;
@@ -257,12 +120,12 @@ fn a_replayed_history_does_not_lock_a_joiner_out() {
 
 #[test]
 fn a_replayed_history_does_not_lock_a_wiped_founder_out() {
-    with_hosts(async |mut hosts| {
+    with_hosts(1, async |mut hosts| {
         let mut nodes = grow(&mut hosts, &["history 1", "old", BARRIER, "history 2", "new"]).await;
         nodes.remove(0).stop().await;
         leader(&nodes).await.write(&["last"]).await;
         let wiped = &mut hosts[0];
-        wiped.disk = Disk::default();
+        wipe_and_add_again(wiped, &nodes).await;
         wiped.is_halted.set(true);
         let node = wiped.start().await;
         wiped.applies("old").await;
@@ -276,11 +139,11 @@ fn a_replayed_history_does_not_lock_a_wiped_founder_out() {
 
 #[test]
 fn a_node_that_has_lost_its_disk_returns_under_a_new_id() {
-    with_hosts(async |mut hosts| {
+    with_hosts(1, async |mut hosts| {
         let mut nodes = grow(&mut hosts, &["history 1", "first"]).await;
         let [founder, _, lost, _] = &mut hosts;
         nodes.remove(2).stop().await;
-        nodes[0].raft.change_membership(ChangeMembers::RemoveVoters([lost.id].into()), false).await.unwrap();
+        nodes[0].remove(lost).await;
         lost.disk = Disk::default();
         lost.id = node_id(7);
         nodes.push(lost.join(founder).await);
@@ -294,7 +157,7 @@ fn a_node_that_has_lost_its_disk_returns_under_a_new_id() {
 
 #[test]
 fn a_restored_cluster_takes_a_late_member_and_a_joiner_but_no_leftover() {
-    with_hosts(async |mut hosts| {
+    with_hosts(1, async |mut hosts| {
         let mut nodes = grow(&mut hosts, &["history 1", "kept"]).await;
         nodes.remove(1).stop().await;
         let backup = hosts[1].disk.clone();
@@ -323,19 +186,19 @@ fn a_restored_cluster_takes_a_late_member_and_a_joiner_but_no_leftover() {
 }
 
 #[test]
-fn a_joined_voter_that_has_lost_only_its_log_waits_for_a_leader() {
-    with_hosts(async |mut hosts| {
+fn a_joined_voter_that_has_lost_only_its_log_waits_for_a_leader_and_is_refused() {
+    with_hosts(1, async |mut hosts| {
         for node in grow(&mut hosts, &["first"]).await {
             node.stop().await;
         }
         let [founder, wiped, other, _] = &mut hosts;
         wiped.disk = Disk::default();
         let other = other.start().await;
-        tokio::join!(wiped.start(), async {
+        let (started, _founder) = tokio::join!(wiped.try_start(), async {
             sleep(10 * SECOND).await;
             assert!(!leads(&other.raft));
             founder.start().await
         });
-        wiped.applies("first").await;
+        assert!(matches!(started, Err(EmptyLogError::LostLog)));
     });
 }

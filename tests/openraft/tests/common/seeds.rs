@@ -7,6 +7,8 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::ops::Range;
+use std::panic::{RefUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -398,23 +400,21 @@ impl Run {
     }
 }
 
-#[test]
-fn the_history_is_linearizable_under_random_faults() {
+/// Calls `run` with each seed, on every core, and returns the seeds. There are `count` by default.
+pub(super) fn for_each_seed(
+    count: u64,
+    run: impl Fn(u64) -> turmoil::Result + Sync + RefUnwindSafe,
+) -> Range<u64> {
     let variable = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
     let seeds =
-        variable("REPLINK_SEED").map_or(0..variable("REPLINK_SEEDS").unwrap_or(SEEDS), |seed| seed..seed + 1);
-    let (next, completed, reused_slots) = (AtomicU64::new(seeds.start), AtomicU64::new(0), AtomicU64::new(0));
+        variable("REPLINK_SEED").map_or(0..variable("REPLINK_SEEDS").unwrap_or(count), |seed| seed..seed + 1);
+    let next = AtomicU64::new(seeds.start);
     let run_seeds = || {
         let mut failures = Vec::new();
         while let Some(seed) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| seeds.contains(seed))
         {
-            match std::panic::catch_unwind(|| Run::new(seed).run()).unwrap_or_else(|_| Err("panicked".into()))
-            {
-                Ok(world) => {
-                    completed.fetch_add(world.borrow().history.completed() as u64, Ordering::Relaxed);
-                    reused_slots.fetch_add(world.borrow().joins, Ordering::Relaxed);
-                }
-                Err(error) => failures.push(format!("REPLINK_SEED={seed}: {error}")),
+            if let Err(error) = catch_unwind(|| run(seed)).unwrap_or_else(|_| Err("panicked".into())) {
+                failures.push(format!("REPLINK_SEED={seed}: {error}"));
             }
         }
         failures
@@ -426,6 +426,18 @@ fn the_history_is_linearizable_under_random_faults() {
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    seeds
+}
+
+#[test]
+fn the_history_is_linearizable_under_random_faults() {
+    let (completed, reused_slots) = (AtomicU64::new(0), AtomicU64::new(0));
+    let seeds = for_each_seed(SEEDS, |seed| {
+        let world = Run::new(seed).run()?;
+        completed.fetch_add(world.borrow().history.completed() as u64, Ordering::Relaxed);
+        reused_slots.fetch_add(world.borrow().joins, Ordering::Relaxed);
+        Ok(())
+    });
     let (completed, reused_slots) = (completed.into_inner(), reused_slots.into_inner());
     println!("seeds {seeds:?}: {completed} operations completed, {reused_slots} slots reused");
     assert!(reused_slots >= seeds.end - seeds.start, "only {reused_slots} slots were reused");

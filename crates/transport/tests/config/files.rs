@@ -220,6 +220,15 @@ fn a_pipe_whose_writer_never_finishes_times_out() {
 }
 
 #[test]
+fn a_configuration_in_a_world_writable_directory_is_refused() {
+    let (_private, _, key) = folder("");
+    let (open, toml, _) = folder(&format!("shared_secret_file = '{}'", key.display()));
+    set_mode(open.path(), 0o777);
+    let remedy = format!("run chmod o-w {}", fs::canonicalize(open.path()).unwrap().display());
+    assert!(load(&toml).ends_with(&remedy), "{}", load(&toml));
+}
+
+#[test]
 fn a_secret_in_a_world_writable_directory_is_refused() {
     for auth in
         ["shared_secret_file = \"below/cluster.key\"".to_owned(), format!("shared_secret = \"{SECRET}\"")]

@@ -59,6 +59,8 @@ fn a_protection_outside_the_cluster_table_is_refused_unless_it_is_declared() {
         ("[auth]\npost_quantum = 'required'", "auth.post_quantum", 2, "[cluster.link]"),
         ("[link]\nallow = ['::1']", "link.allow", 2, "[cluster.auth]"),
         ("[Auth]\nallow = ['::1']", "Auth.allow", 2, "[cluster.auth]"),
+        ("[auth]\nAllow = ['::1']", "auth.Allow", 2, "[cluster.auth]"),
+        ("[link]\npost-quantum = 'required'", "link.post-quantum", 2, "[cluster.link]"),
         ("allow = ['::1']", "allow", 1, "[cluster.auth]"),
         ("forward_secrecy = 'required'", "forward_secrecy", 1, "[cluster.link]"),
     ] {

@@ -71,3 +71,12 @@ fn an_allow_list_that_excludes_a_linked_member_is_refused() {
         assert_eq!(replicas[2].downs().count(), 0);
     });
 }
+
+#[test]
+fn an_allow_list_that_excludes_a_member_that_is_down_is_refused() {
+    let fixture = ClusterFixture::new(2, "");
+    let node = Replica::start(&fixture, first(&fixture, 2, AUTH), NodeOptions::new(ReplicaId(1)), 1);
+    let narrow = first(&fixture, 2, &format!("{AUTH}\nallow = ['192.0.2.0/24']"));
+    let error = node.handle().reload(narrow).unwrap_err();
+    assert!(error.to_string().contains("replica 0 at its own address"), "{error}");
+}

@@ -64,6 +64,8 @@ pub struct Reached {
     pub losses: usize,
     pub packs_sent: usize,
     pub pieces_sent: usize,
+    /// Gaps in the place of requests that the application has left behind.
+    pub gaps_sent: usize,
     pub renewals: usize,
     /// Removed members whose links had drained.
     pub released: usize,

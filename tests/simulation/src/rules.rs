@@ -50,7 +50,8 @@ pub enum Rule {
     Counters = 20,
     /// Messages, requests and parts arrive at most once, unchanged and in their order.
     Order = 21,
-    /// The loss of a message is reported to its sender, and a gap to its receiver.
+    /// The loss of a message, or of a request that is left behind, is reported to its sender, and a gap to
+    /// its receiver.
     Silent = 22,
     /// Without a fault there is no `PeerDown`, even across renewals and hand-offs.
     Calm = 23,

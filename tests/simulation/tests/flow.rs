@@ -907,3 +907,34 @@ fn pause_admits_waiting_senders_only_within_the_credit_of_a_slow_reader() {
     }
     assert_eq!(lossy, []);
 }
+
+/// M-63: a sender that has not returned holds up the gap, which is the only item left.
+#[test]
+fn hand_off_reports_a_gap_that_is_still_queued() {
+    let options = Options { receive_window: Some(64 * KIB as u64), ..Options::default() };
+    let mut testbed = Testbed::new(2, NEAR, MIB, options);
+    let leave_behind = |testbed: &mut Testbed, len| {
+        let (now, options) = (testbed.now(), call_options(Class::Ordered, Mode::Single));
+        let call = testbed.layer(0).request(ReplicaId(1), vec![0; len].into(), &options, now).unwrap();
+        testbed.layer(0).leave_behind(call);
+    };
+    (0..31).for_each(|_| leave_behind(&mut testbed, 128 * KIB));
+    fill_queue(&mut testbed, 1, Class::Ordered, &Bytes::new(), &mut Waiter::default());
+    leave_behind(&mut testbed, 512 * KIB);
+    testbed.run(500 * MILLISECOND, |testbed| {
+        while let Some(delivery) = testbed.layer(1).take_delivery() {
+            assert!(matches!(delivery, Delivery::Request(..)), "{delivery:?}");
+        }
+        false
+    });
+
+    let now = testbed.now();
+    testbed.layer(0).pause(now, now);
+    assert!(testbed.run(SECOND, |testbed| testbed.layer(0).phase() == Phase::Paused));
+    let now = testbed.now();
+    assert!(testbed.layer(0).begin_hand_off(now));
+    testbed.export_links(0);
+    let is_down = |testbed: &mut Testbed| matches!(testbed.layer(1).take_delivery(), Some(Delivery::Down(_)));
+    assert!(testbed.run(100 * MILLISECOND, is_down));
+    assert!(testbed.layer(0).undelivered().eq([(ReplicaId(1), 1)]));
+}

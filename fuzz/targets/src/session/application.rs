@@ -86,6 +86,8 @@ enum Operation {
     PollAccepted(Token),
     /// Drop a call if its request has been queued, as a caller does that needs no reply.
     DropIfAccepted(Token),
+    /// Leave a call's request behind, as a caller does that has its quorum.
+    LeaveBehind(Token),
     /// Stop waiting to write the body of a call, and poll for its reply.
     PollPushReply(Token),
     /// Start to stream the reply to a peer's request.
@@ -113,6 +115,7 @@ impl Operation {
             }
 
             State::SingleCall { token, .. } if step.is_unusual() => Self::DropIfAccepted(token),
+            State::SingleCall { token, .. } if step.arguments[1] % 4 == 2 => Self::LeaveBehind(token),
             State::SingleCall { token, .. } => Self::PollAccepted(token),
 
             State::Received(token, Mode::Stream) if !skips_stream => Self::StartReplyStream(token),
@@ -248,6 +251,10 @@ impl Application {
                 false
             }
             Operation::DropIfAccepted(token) => layer.poll_accepted(token).is_ready(),
+            Operation::LeaveBehind(token) => {
+                layer.leave_behind(token);
+                true
+            }
             Operation::PollPushReply(token) => {
                 layer.cancel_send(waiter);
                 layer.poll_push_result(token, now).is_ready()

@@ -23,6 +23,9 @@ pub(super) const MESSAGE: u8 = 1;
 pub(super) const REQUEST: u8 = 2;
 pub(super) const REPLY: u8 = 3;
 
+/// The kind byte in the mark of a gap (M-63).
+pub(super) const GAP: u8 = 10;
+
 /// The offsets of a status's fields. `SENT` and `LIMITS` are for ordered items, bulk items, pieces and urgent
 /// items.
 pub(super) const FLAGS: usize = 3;
@@ -135,6 +138,7 @@ pub(super) struct Traffic {
     offset: usize,
     pub(super) packs: usize,
     pub(super) pieces: usize,
+    pub(super) gaps: usize,
     /// How often the session has changed.
     pub(super) restarts: usize,
 }
@@ -195,11 +199,12 @@ impl Traffic {
         let (costs_credit, is_counted) = match (kind, tag) {
             (MESSAGE, _) | (REQUEST, Some(0 | 3..=5)) => (true, true),
             (REQUEST, Some(7 | 8)) | (REPLY, Some(0..=2)) => (false, true),
-            (REQUEST, Some(1 | 2 | 6 | 9)) | (REPLY, Some(3..=5)) => (false, false),
+            (REQUEST, Some(1 | 2 | 6 | 9 | GAP)) | (REPLY, Some(3..=5)) => (false, false),
             other => panic!("an unknown item: {other:?}"),
         };
         let account = [0, 1, 3][usize::from(class)];
         self.items += u64::from(is_counted);
+        self.gaps += usize::from((kind, tag) == (REQUEST, Some(GAP)));
         if costs_credit {
             self.totals[account] += len as u64 + ITEM_COST;
             self.requests.extend((kind == REQUEST).then(|| get::<16>(mark, 0)));

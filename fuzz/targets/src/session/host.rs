@@ -89,6 +89,7 @@ impl Node {
             let sent = &link.state().sent;
             reached.packs_sent += sent.packs;
             reached.pieces_sent += sent.pieces;
+            reached.gaps_sent += sent.gaps;
             reached.losses += sent.restarts;
         }
     }

@@ -76,6 +76,7 @@ impl Remote {
         let [choice, target, _] = step.arguments;
         let (kind, tag) = match choice % 17 {
             0 => (MESSAGE, 0),
+            10 if choice >= 128 => (REQUEST, frames::GAP),
             choice @ 1..=10 => (REQUEST, choice - 1),
             choice => (REPLY, choice - 11),
         };

@@ -47,7 +47,7 @@ reaches! {
     config: valid inline files environment disabled errors secrets_in_errors;
     pair_file: valid several unused joining unfit header lines of_two_pairs too_many;
     session: messages requests replies timeouts parts_read parts_written queue_full waits losses packs_sent
-        pieces_sent renewals released exported shutdowns;
+        pieces_sent gaps_sent renewals released exported shutdowns;
     introduction: requests replies malformed answered bad_frames bad_records late_rejects cut unsealed;
     live: frames graceful retired violations silent unanswered lost write_errors survived renewed renewals reconnections discards;
     typed_arrays: unchanged malformed compared;

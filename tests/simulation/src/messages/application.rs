@@ -23,6 +23,9 @@ const TIMEOUTS: [u64; 4] = [15 * MILLISECOND, 400 * MILLISECOND, 3_600 * SECOND,
 /// The most that a sender that cannot wait may queue for one peer and class, with a margin.
 const FLOOD_MAX: usize = 10 << 20;
 
+/// The size of the requests that outrun a peer. It exceeds the backlog and what a link takes at once.
+const OUTRUN_SIZE: usize = 7 << 20;
+
 #[derive(Debug, Default)]
 pub(super) struct Application {
     tasks: Vec<Task>,
@@ -173,6 +176,10 @@ impl Application {
                 0 | 1 => _ = try_send(route, len, cx),
                 2..=4 => self.send(route, len, cx)?,
                 5 => broadcast(route.class, len, cx),
+                6 if route.class != Class::Bulk => {
+                    let delay = cx.random.pick(&[0, 0, 1, 10, 200]) * MILLISECOND;
+                    self.request_for_quorum(route, len, delay, cx)?;
+                }
                 _ => self.request(route, len, cx)?,
             }
             cx.shell.after_call(cx.now);
@@ -196,6 +203,22 @@ impl Application {
         Err(broken!(Memory, "one queue has accepted {FLOOD_MAX} bytes"))
     }
 
+    /// Leaves requests behind faster than a peer can take them, with a few messages among them.
+    pub(super) fn outrun(&mut self, cx: &mut Context<'_>) -> Result<(), Broken> {
+        let route = Route { class: Class::Ordered, ..draw_route(cx) };
+        for _ in 0..OUTRUN_SIZE / cx.len_max {
+            let delay = if cx.random.once_in(8) { MILLISECOND } else { 0 };
+            self.request_for_quorum(route, cx.len_max, delay, cx)?;
+            match cx.random.below(12) {
+                0 => _ = try_send(route, payload::LEN_MIN, cx),
+                1 => self.send(route, payload::LEN_MIN, cx)?,
+                _ => {}
+            }
+            cx.shell.after_call(cx.now);
+        }
+        Ok(())
+    }
+
     fn send(&mut self, route: Route, len: usize, cx: &mut Context<'_>) -> Result<(), Broken> {
         let (item, payload) = offer(route, None, len, cx);
         self.start(Task::send(item, ReplicaId(route.to.0), route.class, payload, cx.now), cx)
@@ -204,25 +227,24 @@ impl Application {
     fn request(&mut self, route: Route, len: usize, cx: &mut Context<'_>) -> Result<(), Broken> {
         let mode = cx.random.pick(&[Mode::Single, Mode::Single, Mode::Single, Mode::Stream, Mode::Push]);
         let (timeout, waits) = (cx.random.pick(&TIMEOUTS), !cx.random.once_in(4));
-        let options = CallOptions {
-            class: route.class,
-            mode,
-            timeout: Duration::from_nanos(timeout),
-            waits,
-            notifies: None,
-        };
-        let (item, payload) = offer(route, Some(mode), len, cx);
-        match cx.shell.layer.request(ReplicaId(route.to.0), payload, &options, cx.shell.instant(cx.now)) {
-            Ok(token) => {
-                cx.ledger.accept(item);
-                cx.ledger.call(item).waits_until = Some(cx.now + timeout);
-                self.start(Task::call(item, token, mode, timeout, cx.now), cx)
-            }
-            Err(error) => {
-                note_error(item, &error, cx);
-                Ok(())
-            }
+        start_call(route, len, mode, timeout, waits, cx).map_or(Ok(()), |task| self.start(task, cx))
+    }
+
+    /// Makes one request of `request_all`, and leaves it behind unless it has ended after `delay`.
+    fn request_for_quorum(
+        &mut self,
+        route: Route,
+        len: usize,
+        delay: u64,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Broken> {
+        let timeout = cx.random.pick(&TIMEOUTS);
+        let Some(mut task) = start_call(route, len, Mode::Single, timeout, true, cx) else { return Ok(()) };
+        task.leave_behind_at(cx.now + delay);
+        if !task.run(cx)? {
+            self.tasks.push(task);
         }
+        Ok(())
     }
 
     /// Runs a new task at once, and keeps it if it has to wait.
@@ -248,6 +270,30 @@ fn draw_route(cx: &mut Context<'_>) -> Route {
 fn offer(route: Route, mode: Option<Mode>, len: usize, cx: &mut Context<'_>) -> (ItemId, Bytes) {
     let item = cx.ledger.offer(cx.shell.id, route, mode, len);
     (item, payload::write(item, Content::Item, len))
+}
+
+/// Starts a request. Returns its task, unless the layer refuses it.
+fn start_call(
+    route: Route,
+    len: usize,
+    mode: Mode,
+    timeout: u64,
+    waits: bool,
+    cx: &mut Context<'_>,
+) -> Option<Task> {
+    let options = CallOptions {
+        class: route.class,
+        mode,
+        timeout: Duration::from_nanos(timeout),
+        waits,
+        notifies: None,
+    };
+    let (item, payload) = offer(route, Some(mode), len, cx);
+    let result = cx.shell.layer.request(ReplicaId(route.to.0), payload, &options, cx.shell.instant(cx.now));
+    let token = result.inspect_err(|error| note_error(item, error, cx)).ok()?;
+    cx.ledger.accept(item);
+    cx.ledger.call(item).waits_until = Some(cx.now + timeout);
+    Some(Task::call(item, token, mode, timeout, cx.now))
 }
 
 fn try_send(route: Route, len: usize, cx: &mut Context<'_>) -> Result<(), ErrorKind> {

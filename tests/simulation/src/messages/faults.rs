@@ -30,6 +30,8 @@ pub(super) enum Fault {
     /// A pause or a hand-off that may run out of time, or whose successor may die.
     HastyHandOff,
     Flood,
+    /// A leader leaves more requests behind than its backlog holds.
+    Outrun,
     HandOff,
     Renewal,
     Rotation,
@@ -56,6 +58,8 @@ impl Fault {
         Self::HastyHandOff,
         Self::HastyHandOff,
         Self::Flood,
+        Self::Outrun,
+        Self::Outrun,
     ];
 
     /// The faults that must lose nothing.
@@ -180,6 +184,11 @@ impl Faults {
             Fault::Flood if may_flood => {
                 self.has_flooded = true;
                 process.act(&mut around, Application::flood)?;
+            }
+            Fault::Outrun if may_flood => {
+                record(&network, "requests outrun a peer");
+                self.has_flooded = true;
+                process.act(&mut around, Application::outrun)?;
             }
             Fault::HandOff | Fault::HastyHandOff if process.shell.layer.phase() == Phase::Running => {
                 let is_hasty = fault == Fault::HastyHandOff;

@@ -53,12 +53,21 @@ struct Item {
     offered: Tick,
     accepted: Option<Tick>,
     delivered: Option<Tick>,
+    left_behind: Option<LeftBehind>,
     /// Whether the item was reported to its sender as lost.
     is_withdrawn: bool,
     /// Whether a later item has arrived in its place, after a report.
     is_passed: bool,
-    /// Whether the receiver closed its inbox while the item was in flight.
+    /// Whether the receiver closed its inbox, or refused such requests, while the item was in flight.
     is_discardable: bool,
+}
+
+/// The moment at which a caller left its request behind (M-63).
+#[derive(Clone, Copy, Debug)]
+struct LeftBehind {
+    at: Tick,
+    /// Whether the layer was free to skip the request then.
+    is_skippable: bool,
 }
 
 impl Item {
@@ -74,9 +83,14 @@ impl Item {
             && self.accepted.is_some_and(|tick| tick < other.offered)
     }
 
-    /// Returns whether this is an accepted message that the receiver should have, and has not.
+    /// Returns when the layer promised to deliver the item, or else to report its loss at both ends.
+    fn promised(&self) -> Option<Tick> {
+        if self.call.is_none() { self.accepted } else { self.left_behind.map(|left| left.at) }
+    }
+
+    /// Returns whether the receiver should have the item, and has not.
     fn is_missing(&self) -> bool {
-        self.call.is_none() && self.accepted.is_some() && self.delivered.is_none() && !self.is_discardable
+        self.promised().is_some() && self.delivered.is_none() && !self.is_discardable
     }
 }
 
@@ -95,6 +109,8 @@ pub(super) struct Life {
     pub(super) is_deaf: bool,
     /// Whether the process has begun to export its links, which makes every peer go down for it.
     pub(super) is_exporting: bool,
+    /// For each peer, whether the layer may have skipped a request that was left behind.
+    pub(super) may_skip: PerReplica<bool>,
     pub(super) successor: Option<ProcessId>,
     pub(super) meter: RateMeter,
 }
@@ -165,6 +181,7 @@ impl Ledger {
             offered,
             accepted: None,
             delivered: None,
+            left_behind: None,
             is_withdrawn: false,
             is_passed: false,
             is_discardable: false,
@@ -178,6 +195,16 @@ impl Ledger {
 
     pub(super) fn accept(&mut self, item: ItemId) {
         self.item(item).accepted = Some(self.tick());
+    }
+
+    /// Records that a request is left behind. One that may be skipped ends the calm, because both ends then
+    /// get `PeerDown`.
+    pub(super) fn leave_behind(&mut self, item: ItemId, is_skippable: bool) {
+        self.item(item).left_behind = Some(LeftBehind { at: self.tick(), is_skippable });
+        if is_skippable {
+            self.count("a waiting request may be skipped");
+            self.is_calm = false;
+        }
     }
 
     /// Records that the sender got a report that `item` has not arrived and never will.
@@ -235,27 +262,32 @@ impl Ledger {
 
     /// Checks that `id` has not been overtaken, and that any gap before it was reported.
     fn check_order(&mut self, id: ItemId) -> Result<(), Broken> {
-        let (earlier, [item, later @ ..]) = self.items.split_at_mut(id.0 as usize) else { unreachable!() };
+        let [item, later @ ..] = &self.items[id.0 as usize..] else { unreachable!() };
         let has_overtaken =
             |other: &&Item| other.delivered.is_some() && other.is_ordered() && item.precedes(other);
         if let Some(other) = later.iter().find(has_overtaken) {
             return Err(broken!(Order, "{:?} has overtaken {item:?}", other.id));
         }
-        let reported = self.breaks[usize::from(item.route.to.0)][usize::from(item.route.from.0)];
-        for index in 0..earlier.len() {
-            let missing = &earlier[index];
-            if missing.is_missing() && !missing.is_passed && missing.precedes(item) {
-                let before = earlier.iter().filter(|before| before.precedes(missing));
-                if before.filter_map(|before| before.delivered).any(|delivered| delivered > reported) {
+        for index in 0..id.0 as usize {
+            let missing = &self.items[index];
+            if missing.is_missing() && !missing.is_passed && missing.precedes(&self.items[id.0 as usize]) {
+                if !self.is_gap_reported(missing) {
                     return Err(broken!(
                         Silent,
                         "{id:?} arrived without a PeerDown for the gap: {missing:?}"
                     ));
                 }
-                earlier[index].is_passed = true;
+                self.items[index].is_passed = true;
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the receiver of `missing` has learned of a loss since it took the items before it.
+    fn is_gap_reported(&self, missing: &Item) -> bool {
+        let reported = self.breaks[usize::from(missing.route.to.0)][usize::from(missing.route.from.0)];
+        let before = self.items[..missing.id.0 as usize].iter().filter(|before| before.precedes(missing));
+        before.filter_map(|before| before.delivered).all(|delivered| delivered < reported)
     }
 
     /// Checks a part that an application has read.
@@ -301,10 +333,24 @@ impl Ledger {
             .for_each(|item| item.is_discardable = true);
     }
 
+    /// Excuses the loss of the requests that are in flight from `from` to `to`, which refuses them.
+    pub(super) fn refuse_requests(&mut self, from: HostId, to: HostId) {
+        self.items
+            .iter_mut()
+            .filter(|item| item.call.is_some() && (item.route.from, item.route.to) == (from, to))
+            .for_each(|item| item.is_discardable = true);
+    }
+
     // ---- Audits ----
 
-    /// Checks that every missing message was reported to its sender.
+    /// Checks that every missing item was reported to its sender. The receiver must know of a missing request
+    /// too, even if no later item has arrived.
     pub(super) fn check_losses(&self) -> Result<(), Broken> {
+        let mut last =
+            self.items.iter().filter(|item| item.call.is_some() && item.is_missing() && !item.is_passed);
+        if let Some(item) = last.find(|item| !self.is_gap_reported(item)) {
+            return Err(broken!(Silent, "the receiver got no PeerDown, but this is lost: {item:?}"));
+        }
         match self.items.iter().find(|item| item.is_missing() && !self.is_reported(item)) {
             Some(item) if self.lives[&item.sender].undelivered.is_some() => {
                 Err(broken!(Drains, "undelivered() is zero, but this is lost: {item:?}"))
@@ -316,7 +362,7 @@ impl Ledger {
 
     fn is_reported(&self, item: &Item) -> bool {
         let (life, to) = (&self.lives[&item.sender], usize::from(item.route.to.0));
-        let is_later = |tick: Tick| item.accepted.is_some_and(|accepted| tick > accepted);
+        let is_later = |tick: Tick| item.promised().is_some_and(|promised| tick > promised);
         let is_reported = match life.undelivered {
             None => is_later(life.downs[to]) && !self.has(Defect::PeerDownUnreported),
             Some(undelivered) => {
@@ -336,13 +382,15 @@ impl Ledger {
         is_reported || life.is_deaf || successors.any(is_reported_to_successor)
     }
 
-    /// Checks that every message from `first` on has arrived, if `is_drained` selects its route.
+    /// Checks that every promised item from `first` on has arrived, if `is_drained` selects its route.
     pub(super) fn check_drained(
         &self,
         first: ItemId,
         is_drained: impl Fn(Route) -> bool,
     ) -> Result<(), Broken> {
-        match self.items[first.0 as usize..].iter().find(|item| item.is_missing() && is_drained(item.route)) {
+        let is_skippable = |item: &Item| item.left_behind.is_some_and(|left| left.is_skippable);
+        let is_lost = |item: &&Item| item.is_missing() && !is_skippable(item) && is_drained(item.route);
+        match self.items[first.0 as usize..].iter().find(is_lost) {
             Some(item) => Err(broken!(Drains, "a drain had time, but this is lost: {item:?}")),
             None => Ok(()),
         }

@@ -10,13 +10,13 @@
 //! that.
 //!
 //! Each layer is driven as `Cluster` drives it. The applications send, broadcast, request, stream, push,
-//! cancel, stall and reply late. They retry an operation only when the layer wakes it. All layers have the
-//! same release, and no command policy.
+//! cancel, leave requests behind, stall and reply late. They retry an operation only when the layer wakes it.
+//! All layers have the same release, and no command policy.
 //!
 //! A run has these phases:
 //!
 //! - **Faults:** Slow links, partitions, resets, crashes, busy shards, removals, changed frame limits, closed
-//!   inboxes, full queues, and pauses and shutdowns that run out of time.
+//!   inboxes, full queues, requests that outrun a peer, and pauses and shutdowns that run out of time.
 //! - **Calm:** Renewals, key rotations, stalls, changes of `bulk_rate`, and hand-offs that have time, also of
 //!   two replicas at once.
 //! - **Drains:** A removal, or the shutdown of one or two replicas, with items in flight.

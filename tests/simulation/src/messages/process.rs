@@ -78,6 +78,7 @@ impl Process {
         action: impl FnOnce(&mut Application, &mut Context<'_>) -> Result<(), Broken>,
     ) -> Result<(), Broken> {
         let Surroundings { ledger, random, now, len_max } = around;
+        self.record_refusals(ledger);
         let cx = &mut Context { shell: &mut self.shell, ledger, random, now: *now, len_max: *len_max };
         action(&mut self.application, cx)?;
         if let Some(hand_off) = self.hand_off.take() {
@@ -93,6 +94,16 @@ impl Process {
         }
         self.shell.schedule(*now);
         Ok(())
+    }
+
+    /// Tells the ledger whose requests the layer refuses. Only a caller that still waits learns of a refusal.
+    fn record_refusals(&self, ledger: &mut Ledger) {
+        for peer in (0..REPLICAS).filter(|&peer| peer != self.shell.host.0) {
+            let is_member = self.shell.layer.members().any(|(member, _)| member == ReplicaId(peer));
+            if self.is_shutting_down || !is_member {
+                ledger.refuse_requests(HostId(peer), self.shell.host);
+            }
+        }
     }
 
     pub(super) fn shut_down(&mut self, grace: Duration, around: &mut Surroundings<'_>) -> Result<(), Broken> {

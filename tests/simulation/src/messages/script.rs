@@ -187,8 +187,10 @@ impl Script {
                 .check_drained(first, |route| stopping.contains(&route.from) && !stopping.contains(&route.to))
         })?;
         for id in ids {
-            let undelivered = self.cluster.ledger.life(id).undelivered.unwrap_or_default();
-            if (0..).zip(undelivered).any(|(peer, items)| items > 0 && !stopping.contains(&HostId(peer))) {
+            let life = self.cluster.ledger.life(id);
+            let undelivered = life.undelivered.unwrap_or_default();
+            let may_lose = |peer| stopping.contains(&HostId(peer)) || life.may_skip[usize::from(peer)];
+            if (0..).zip(undelivered).any(|(peer, items)| items > 0 && !may_lose(peer)) {
                 return Err(broken!(Drains, "{id:?} had time, but reports {undelivered:?} as undelivered"));
             }
         }

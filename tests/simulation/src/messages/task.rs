@@ -7,7 +7,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_requests::Class;
-use replink_requests::internals::{Mode, Reason, Token, Waiter};
+use replink_requests::internals::{Mode, Phase, Reason, Token, Waiter};
 use replink_requests::{ErrorKind, PeerError};
 use replink_sim::Random;
 use replink_sim::internals::network::MILLISECOND;
@@ -18,6 +18,9 @@ use super::plan::draw_len;
 use super::shell::Shell;
 use crate::defects::Defect;
 use crate::rules::{Broken, broken};
+
+/// M-63: the cost of the waiting items up to which a running layer must keep a request that is left behind.
+const BACKLOG_MAX: u64 = 4 << 20;
 
 /// What an application works with.
 pub(super) struct Context<'a> {
@@ -38,6 +41,8 @@ pub(super) struct Task {
     pub(super) resumes_at: Option<u64>,
     /// When the application gives the task up.
     pub(super) cancels_at: Option<u64>,
+    /// Whether it then leaves the request behind, as a caller does that has its quorum.
+    leaves_behind: bool,
 }
 
 #[derive(Debug)]
@@ -86,7 +91,14 @@ enum Progress {
 
 impl Task {
     fn new(item: ItemId, work: Work, resumes_at: u64) -> Self {
-        Self { item, work, waiter: Waiter::default(), resumes_at: Some(resumes_at), cancels_at: None }
+        Self {
+            item,
+            work,
+            waiter: Waiter::default(),
+            resumes_at: Some(resumes_at),
+            cancels_at: None,
+            leaves_behind: false,
+        }
     }
 
     /// Creates a task that waits to send a message.
@@ -103,6 +115,11 @@ impl Task {
     /// Creates a task that starts to answer a request at the time `at`.
     pub(super) fn serve(item: ItemId, token: Token, at: u64) -> Self {
         Self::new(item, Work::Serve { token, step: Step::Decide }, at)
+    }
+
+    /// Makes a caller leave its request behind at the time `at`.
+    pub(super) fn leave_behind_at(&mut self, at: u64) {
+        (self.cancels_at, self.leaves_behind) = (Some(at), true);
     }
 
     pub(super) fn is_responder(&self) -> bool {
@@ -133,7 +150,10 @@ impl Task {
     pub(super) fn run(&mut self, cx: &mut Context<'_>) -> Result<bool, Broken> {
         if self.cancels_at.is_some_and(|at| at <= cx.now) {
             cx.ledger.note(format_args!("process {}: gives up {:?}", cx.shell.id.0, self.item));
-            cx.ledger.count("operation cancelled");
+            match self.work {
+                Work::Call { token, .. } if self.leaves_behind => leave_behind(self.item, token, cx),
+                _ => cx.ledger.count("operation cancelled"),
+            }
             self.end(cx);
             return Ok(true);
         }
@@ -343,6 +363,33 @@ impl Step {
         }
         Progress::Moved
     }
+}
+
+/// Leaves a request behind, unless it has ended. From now on, the ledger expects it like a message.
+fn leave_behind(item: ItemId, token: Token, cx: &mut Context<'_>) {
+    let layer = &mut cx.shell.layer;
+    if layer.take_result(token).is_some() {
+        return;
+    }
+    cx.ledger.count("a request is left behind");
+    let mut is_skippable = false;
+    if layer.poll_accepted(token).is_pending() {
+        cx.ledger.count("a waiting request is left behind");
+        let may_be_full = layer.usage(token.peer()).outbox + cx.len_max as u64 + 64 > BACKLOG_MAX;
+        // A drain lowers the capacity of the queues.
+        let may_be_limited = layer.phase() != Phase::Running;
+        // After one skip, a waiting sender is enough for the next.
+        let may_skip = &mut cx.ledger.life(cx.shell.id).may_skip[usize::from(token.peer().0)];
+        *may_skip |= may_be_full || may_be_limited;
+        is_skippable = *may_skip;
+    }
+    cx.ledger.leave_behind(item, is_skippable);
+    if cx.ledger.has(Defect::LeftRequestCancelled) {
+        layer.close(token);
+    } else {
+        layer.leave_behind(token);
+    }
+    cx.shell.after_call(cx.now);
 }
 
 fn await_reply(item: ItemId, token: Token, cx: &mut Context<'_>) -> Result<Polled, Broken> {

@@ -14,6 +14,7 @@ use replink_transport::node::NodeOptions;
 
 use super::plan::builder;
 use super::shell::Shell;
+use crate::hand_off::Export;
 
 /// A connected cluster in virtual time. Replica IDs start at 0, and links are not sealed.
 #[derive(Debug)]
@@ -23,6 +24,7 @@ pub struct Testbed {
     scheduler: Scheduler<usize>,
     shells: Vec<Shell>,
     config: Config,
+    exports: Vec<Export>,
 }
 
 impl Testbed {
@@ -39,7 +41,8 @@ impl Testbed {
             Shell::start(&network, ProcessId(u32::from(host)), node_options, config.clone(), options)
         };
         let shells = (0..replicas).map(start).collect();
-        let mut testbed = Self { scheduler: Scheduler::new(&network), shells, network, config };
+        let mut testbed =
+            Self { scheduler: Scheduler::new(&network), shells, network, config, exports: Vec::new() };
         testbed.run(Duration::from_secs(2), |_| false);
         for shell in &mut testbed.shells {
             assert!((0..replicas).all(|peer| peer == shell.host.0 || shell.layer.is_up(ReplicaId(peer))));
@@ -63,6 +66,12 @@ impl Testbed {
         let mut config = self.config.clone();
         config.link.bulk_rate = rate;
         self.shells[usize::from(replica)].handle.reload(config).unwrap();
+    }
+
+    /// Makes the node of a paused replica export its links. No successor takes them.
+    pub fn export_links(&mut self, replica: u8) {
+        let Shell { host, id, handle, .. } = &self.shells[usize::from(replica)];
+        self.exports.push(Export::begin(&self.network, *host, *id, handle).unwrap());
     }
 
     /// Runs for at most `time`. Calls `step` whenever a node may have changed, and stops if it returns

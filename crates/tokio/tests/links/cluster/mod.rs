@@ -1,5 +1,6 @@
 //! Tests of the async API on real sockets.
 
+mod backlog;
 mod batches;
 mod codecs;
 mod last_warning;

@@ -30,7 +30,7 @@ class UpgradeSteps(support.TestCase):
 
     def assert_only_restarts_end_links(self, replica: Process) -> None:
         reasons = {event["reason"] for event in replica.events() if event["event"] == "down"}
-        self.assertLessEqual(reasons, {"closed", "goodbye"})
+        self.assertLessEqual(reasons, {"left", "goodbye_shutdown"})
 
     def upgrade_each(self) -> None:
         self.command("check", "--config", self.config)

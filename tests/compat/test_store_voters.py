@@ -1,0 +1,89 @@
+"""A store of two voters loses one of them while it promotes a third."""
+
+import contextlib
+import json
+import shutil
+import signal
+import threading
+from pathlib import Path
+
+from support import CURRENT, Process, free_addresses, request, wait_for
+from test_store import StoreTest
+
+ATTEMPTS = 4
+
+
+class InterruptedPromotion(StoreTest):
+    def start_replica(self, build: Path, replica: int, *more: str) -> Process:
+        return self.store(build, self.configs[replica], replica, self.https[replica], *more)
+
+    def attempt(self, name: str, first: Path, others: Path) -> bool:
+        """Stops a cluster in the middle of a promotion. Returns whether its leader has written the joint membership."""
+        addresses = free_addresses(6)
+        self.https = addresses[3:]
+        config = self.write_config(addresses[:2], name=name, link='reconnect_max = "200ms"')
+        listen = f'[cluster]\nlisten = "{addresses[2]}"'.encode()
+        third = self.write_private(f"{name}-third.toml", config.read_bytes().replace(b"[cluster]", listen))
+        self.configs = [config, config, third]
+        running = [self.start_replica(first, replica) for replica in range(2)]
+        for replica in range(2):
+            self.wait_until_voting(config, replica, self.https[replica])
+        self.put(self.https[0], "early", b"value")
+        self.leader = wait_for(lambda: (found := self.status(self.https[0]))["leader"] is not None and found, "a leader")["leader"]
+        self.partner, http = 1 - self.leader, self.https[self.leader]
+        running[self.partner].kill()
+        running[self.partner] = self.start_replica(others, self.partner)
+        self.put(self.https[self.partner], "early", b"value")
+        running.append(self.start_replica(others, 2))
+        wait_for(lambda: self.status(self.https[2]), "the third replica")
+
+        def add() -> None:
+            with contextlib.suppress(OSError):
+                request(http, "POST", "/cluster/replicas", json.dumps({"id": 2, "address": addresses[2]}).encode())
+
+        def has_learner() -> bool:
+            replicas = self.status(http)["replicas"]
+            return len(replicas) == 3 and replicas[self.leader]["last_log"] == replicas[self.leader]["applied"]
+
+        # The promotion waits for the learner to catch up, and so comes after the crash of the partner.
+        running[2].child.send_signal(signal.SIGSTOP)
+        threading.Thread(target=add, daemon=True).start()
+        wait_for(has_learner, "the learner")
+        running[self.partner].kill()
+        running[2].child.send_signal(signal.SIGCONT)
+        # Otherwise a leader that then lost its disk could copy its partner, which lacks this write.
+        self.assertNotEqual(request(http, "PUT", "/kv/late", b"value")[0], 204)
+        voters = [replica for replica in self.status(http)["replicas"] if replica["role"] != "learner"]
+        for process in running:
+            process.kill()
+        return len(voters) == 3
+
+    def interrupt(self, first: Path, others: Path) -> None:
+        """Leaves the leader, which ran the build `first`, in a joint membership that its partner lacks."""
+        if not any(self.attempt(f"attempt{number}", first, others) for number in range(ATTEMPTS)):
+            self.skipTest("on this machine the leader's lease ends before the learner has caught up")
+
+    def completes(self, first: Path, others: Path, then: Path) -> None:
+        self.interrupt(first, others)
+        running = [self.start_replica(then, replica) for replica in range(3)]
+        wait_for(lambda: request(self.https[2], "GET", "/kv/early")[0] == 200, "the promotion")
+        # Only the final membership can commit without the partner.
+        self.put(self.https[2], "promoted", b"value")
+        running[self.partner].kill()
+        self.put(self.https[2], "after", b"value")
+
+    def test_todays_stores_complete_their_own_change(self) -> None:
+        self.completes(CURRENT, CURRENT, CURRENT)
+
+    def test_released_stores_complete_the_change_of_todays(self) -> None:
+        self.completes(CURRENT, self.RELEASE, self.RELEASE)
+
+    def test_todays_stores_complete_the_change_of_a_released_one(self) -> None:
+        self.completes(self.RELEASE, CURRENT, CURRENT)
+
+    def test_a_released_store_may_copy_the_partner_of_todays_leader(self) -> None:
+        self.interrupt(CURRENT, self.RELEASE)
+        shutil.rmtree(self.directory / f"{self.configs[0].stem}-{self.leader}")
+        for replica in range(2):
+            self.start_replica(self.RELEASE, replica, "--no-founding")
+        self.assertEqual(self.contents(self.https[self.leader]), {"early": b"value"})

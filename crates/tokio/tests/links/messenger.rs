@@ -7,6 +7,7 @@ use replink_requests::{Class, Messenger, Received as Item};
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT};
+use replink_tests::watchdog::with_watchdog;
 use replink_tokio::{Bytes, Cluster, ClusterOptions, ErrorKind, Raw, Received, ReplicaId};
 use replink_transport::{Node, NodeOptions, Shard};
 
@@ -129,6 +130,63 @@ fn cluster_and_messenger_exchange_messages_and_requests() {
             assert!(matches!(incoming.recv().await, Some(Received::PeerDown(_))));
             cluster.shutdown(LONG).await;
             mirror.join().unwrap();
+        }
+    });
+}
+
+/// Each poll reads only one of the two links.
+#[test]
+fn a_reply_that_has_arrived_counts_although_poll_bytes_ends_a_poll_before_it() {
+    const LIMIT: Duration = Duration::from_millis(500);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
+        let [mut caller, mut responders @ ..] = [0, 1, 2].map(|id| {
+            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}heartbeat_timeout = \"60s\"\n"));
+            let options = NodeOptions::new(ReplicaId(id)).poll_bytes(0);
+            let node = Node::with_listener(config, options, fixture.listener(id)).unwrap();
+            let mut shard = drivers::shards(node, 1).remove(0);
+            (Messenger::new(&mut shard), shard)
+        });
+        let step = |(messenger, shard): &mut (Messenger, Shard)| {
+            messenger.flush();
+            let mut events = shard.poll(Some(Duration::from_millis(1))).unwrap();
+            while let Some(event) = events.next() {
+                messenger.handle_event(event);
+            }
+            messenger.recv()
+        };
+        let mut ups = 0;
+        while ups < 2 {
+            ups += u8::from(matches!(step(&mut caller), Some(Item::PeerUp(_))));
+            for responder in &mut responders {
+                step(responder);
+            }
+        }
+        for peer in [1, 2] {
+            caller.0.request(ReplicaId(peer), Class::Ordered, Bytes::new(), LIMIT).unwrap();
+        }
+        // A poll also writes to only one link.
+        for _ in 0..10 {
+            step(&mut caller);
+        }
+        for responder in &mut responders {
+            let open = loop {
+                if let Some(Item::Request(_, open)) = step(responder) {
+                    break open;
+                }
+            };
+            responder.0.reply(open, Bytes::new()).unwrap();
+            for _ in 0..10 {
+                step(responder);
+            }
+        }
+        thread::sleep(LIMIT);
+        let mut replies = 0;
+        while replies < 2 {
+            if let Some(Item::Reply(_, reply)) = step(&mut caller) {
+                reply.unwrap();
+                replies += 1;
+            }
         }
     });
 }

@@ -61,6 +61,8 @@ pub(crate) struct EndToEnd {
 pub(crate) const END_TO_END: &[EndToEnd] = &[
     EndToEnd { name: "cluster_commit", run: cluster::commit, times: 512 },
     EndToEnd { name: "cluster_commit_x64", run: cluster::commit_pipelined, times: 4096 },
+    EndToEnd { name: "cluster_crowd", run: cluster::crowd, times: 16_384 },
+    EndToEnd { name: "cluster_decode_256KiB", run: cluster::decode_large_field, times: 16 },
     EndToEnd { name: "cluster_request", run: cluster::request, times: 512 },
     EndToEnd { name: "cluster_stream_64B", run: cluster::stream, times: 16_384 },
     EndToEnd { name: "compio_round_trip", run: compio::round_trip, times: 512 },

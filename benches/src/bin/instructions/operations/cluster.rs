@@ -3,10 +3,11 @@
 //! A count covers all replicas, and tokio. The replicas share one thread, so their tasks always run in the
 //! same order and form the same batches.
 
+use std::hint::black_box;
 use std::net::{Ipv4Addr, TcpListener};
 
 use bytes::Bytes;
-use replink_tokio::{Cluster, ClusterOptions, Incoming, Received};
+use replink_tokio::{Cbor, Cluster, ClusterOptions, Codec, Incoming, Received};
 use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
 use replink_transport::handshake::Secret;
@@ -51,6 +52,36 @@ pub(crate) fn stream(times: usize) {
             if sent.is_multiple_of(BURST) {
                 leader.next_sender().await;
             }
+        }
+    });
+}
+
+/// Like [`stream`], with 1,024 tasks that each send 100 B at a time, and so wait for the queue.
+pub(crate) fn crowd(times: usize) {
+    const TASKS: usize = 1024;
+    let receive = |follower| acknowledge(follower, times / 4);
+    run(times, 2, receive, &async |leader, messages| {
+        for _ in 0..TASKS {
+            let cluster = leader.cluster.clone();
+            tokio::spawn(async move {
+                let message = Bytes::from_static(&[1; 100]);
+                for _ in 0..messages / TASKS {
+                    cluster.send(FOLLOWER, &message).await.unwrap();
+                }
+            });
+        }
+        for _ in 0..messages / (times / 4) {
+            leader.next_sender().await;
+        }
+    });
+}
+
+/// Decodes a CBOR message that is one `Bytes` of 256 KiB.
+pub(crate) fn decode_large_field(times: usize) {
+    let payload = Cbor::<Bytes>::encode_message(&vec![1; 256 << 10].into()).unwrap();
+    counted(|| {
+        for _ in 0..times {
+            black_box(Cbor::<Bytes>::decode_message(payload.clone()).unwrap());
         }
     });
 }

@@ -3,6 +3,7 @@
 
 mod backlog;
 mod credit;
+mod line;
 mod outbox;
 mod pacer;
 mod packs;

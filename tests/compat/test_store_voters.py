@@ -5,9 +5,10 @@ import json
 import shutil
 import signal
 import threading
+import time
 from pathlib import Path
 
-from support import CURRENT, Process, free_addresses, request, wait_for
+from support import CURRENT, DEADLINE_SECONDS, Process, free_addresses, request, wait_for
 from test_store import StoreTest
 
 ATTEMPTS = 4
@@ -41,27 +42,33 @@ class InterruptedPromotion(StoreTest):
             with contextlib.suppress(OSError):
                 request(http, "POST", "/cluster/replicas", json.dumps({"id": 2, "address": addresses[2]}).encode())
 
-        def has_learner() -> bool:
-            replicas = self.status(http)["replicas"]
-            return len(replicas) == 3 and replicas[self.leader]["last_log"] == replicas[self.leader]["applied"]
+        def last_entry() -> int:
+            return self.status(http)["replicas"][self.leader]["last_log"]
 
-        # The promotion waits for the learner to catch up, and so comes after the crash of the partner.
-        running[2].child.send_signal(signal.SIGSTOP)
+        # The promotion follows once the learner has caught up. It is stopped at its first entries.
+        log = self.directory / f"{third.stem}-2/log.redb"
+        unchanged, learner_entry = log.stat().st_mtime_ns, last_entry() + 1
         threading.Thread(target=add, daemon=True).start()
-        wait_for(has_learner, "the learner")
+        deadline = time.monotonic() + DEADLINE_SECONDS
+        while log.stat().st_mtime_ns == unchanged and time.monotonic() < deadline:
+            time.sleep(0.0005)
+        running[2].child.send_signal(signal.SIGSTOP)
+        is_in_time = last_entry() == learner_entry
         running[self.partner].kill()
         running[2].child.send_signal(signal.SIGCONT)
-        # Otherwise a leader that then lost its disk could copy its partner, which lacks this write.
-        self.assertNotEqual(request(http, "PUT", "/kv/late", b"value")[0], 204)
-        voters = [replica for replica in self.status(http)["replicas"] if replica["role"] != "learner"]
+        time.sleep(1)
+        is_joint = is_in_time and last_entry() > learner_entry
+        if is_joint:
+            # Otherwise a leader that then lost its disk could copy its partner, which lacks this write.
+            self.assertNotEqual(request(http, "PUT", "/kv/late", b"value")[0], 204)
         for process in running:
             process.kill()
-        return len(voters) == 3
+        return is_joint
 
     def interrupt(self, first: Path, others: Path) -> None:
         """Leaves the leader, which ran the build `first`, in a joint membership that its partner lacks."""
         if not any(self.attempt(f"attempt{number}", first, others) for number in range(ATTEMPTS)):
-            self.skipTest("on this machine the leader's lease ends before the learner has caught up")
+            self.skipTest("the partner never crashed between the learner's first entry and its promotion")
 
     def completes(self, first: Path, others: Path, then: Path) -> None:
         self.interrupt(first, others)

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::future::{BoxFuture, Fuse};
+use futures_util::{FutureExt, Stream, StreamExt};
 use replink_tokio::HistoryId;
 
 use crate::batch::Batch;
@@ -41,6 +42,8 @@ pub struct Pipeline<'a, T: Types, I> {
     in_flight_bytes: usize,
     /// The limit on the length of `in_flight`.
     requests_max: usize,
+    /// Ends when the group's `Raft` has stopped.
+    stopped: Fuse<BoxFuture<'static, ()>>,
 }
 
 impl<'a, T: Types, I: Stream<Item = Append<T>> + Unpin> Pipeline<'a, T, I> {
@@ -51,6 +54,7 @@ impl<'a, T: Types, I: Stream<Item = Append<T>> + Unpin> Pipeline<'a, T, I> {
         let requests_max = if sender.is_refused() { 1 } else { IN_FLIGHT_REQUESTS_MAX };
         Self {
             requests_max,
+            stopped: sender.target.router.group_stopped(sender.target.group).fuse(),
             history: sender.target.history(),
             envelope: sender.open_stream(kind, suggested),
             sender,
@@ -69,6 +73,13 @@ impl<'a, T: Types, I: Stream<Item = Append<T>> + Unpin> Pipeline<'a, T, I> {
         while self.in_flight.len() < self.requests_max && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX {
             let Some((rpc, sent)) = self.next_unsent(context) else { break };
             self.send_batch(rpc, sent, context);
+        }
+        // openraft reads the responses to the end even after a shutdown, and keeps its log open meanwhile. A
+        // paused cluster or a frozen peer gives none, so a successor could not open that log until
+        // the time limit.
+        if self.stopped.poll_unpin(context).is_ready() {
+            self.stop_sending();
+            self.in_flight.clear();
         }
         let Some(batch) = self.in_flight.front_mut() else {
             return if self.input.is_some() { Poll::Pending } else { Poll::Ready(None) };

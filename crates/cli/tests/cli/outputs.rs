@@ -112,7 +112,7 @@ fn full_or_closed_output_is_counted_and_not_fatal() {
 #[test]
 #[ignore = "slow: .ci/run full runs it"]
 fn unread_output_blocks_neither_links_nor_signals() {
-    let cluster = Cluster::new("", "");
+    let cluster = Cluster::for_scripted_peers("", "");
     let mut serve = Serve::start(&cluster, Stdio::piped(), Stdio::piped());
     let mut peer = peer::dial(cluster.addresses[1], 0, 2);
     // Each Prepare prints an event of about 100 bytes. Fill the pipe, and then the queue behind it.

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     /// Embedders protect stored data with subkeys, so the derivation must never change. The expected value
-    /// comes from the independent implementation in `tests/interop`.
+    /// comes from the independent implementation in `tests/protocol/interop`.
     #[test]
     fn subkey_derivation_is_stable() {
         let secret = Secret::new(Vec::from(*b"use a file, and 32 bytes or more")).unwrap();

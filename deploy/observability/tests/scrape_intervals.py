@@ -11,7 +11,7 @@ from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
-RULES = Path(__file__).resolve().parents[2] / "deploy/observability/alerts.yml"
+RULES = Path(__file__).resolve().parents[1] / "alerts.yml"
 
 # All times are in seconds. Prometheus scrapes every 60 by default, and its Kubernetes operator every 30.
 INTERVALS = [15, 30, 60]

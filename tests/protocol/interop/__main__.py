@@ -1,6 +1,6 @@
-"""An independent client of the protocol: python3 tests/interop [REPLINK [SCENARIO...]]
+"""An independent client of the protocol: python3 tests/protocol/interop [REPLINK [SCENARIO...]]
 
-It always checks its own cryptography and tests/vectors. Given a `replink` binary, it also runs the scenarios.
+It always checks its own cryptography and tests/protocol/vectors. Given a `replink` binary, it also runs the scenarios.
 """
 
 import argparse

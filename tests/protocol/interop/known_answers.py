@@ -1,4 +1,4 @@
-"""Recomputes the test vectors in tests/vectors with this client, and compares them byte for byte."""
+"""Recomputes the test vectors in tests/protocol/vectors with this client, and compares them byte for byte."""
 
 import json
 from pathlib import Path

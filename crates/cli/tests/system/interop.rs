@@ -7,7 +7,7 @@ use crate::support::process::finish;
 use replink_tests::children::Guard;
 use replink_tests::skip::{has_other_loopback_addresses, skipped};
 
-const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop");
+const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/protocol/interop");
 
 /// A script that fails if Python is too old for the client.
 const RECENT: &str = "import sys; sys.exit(sys.version_info < (3, 8))";

@@ -1,5 +1,5 @@
 //! Feeds every kind of frame to every handshake state. The outcomes are recorded one per line in
-//! `tests/snapshots/state_table.txt`, so any change shows up in review.
+//! `tests/integration/snapshots/state_table.txt`, so any change shows up in review.
 
 use std::fmt::Write as _;
 

@@ -37,7 +37,7 @@ pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 14] {
         .iter()
         .flat_map(|name| {
             let text =
-                fs::read_to_string(root.join("../../tests/vectors").join(name)).expect("the test vectors");
+                fs::read_to_string(root.join("../../tests/protocol/vectors").join(name)).expect("the test vectors");
             serde_json::from_str::<Vec<Value>>(&text).expect("a list of test vectors")
         })
         .collect();

@@ -101,7 +101,7 @@ fn page_paths_are_found_in_comments() {
 #[test]
 fn every_page_that_another_file_names_exists() {
     // The fixtures are frozen. The guest's paths are those of its container's mounts.
-    const EXEMPT: [&str; 2] = ["tests/compat/fixtures", "tests/systemd/guest"];
+    const EXEMPT: [&str; 2] = ["tests/compat/fixtures", "deploy/systemd/tests/guest"];
     let mut named = 0;
     let mut missing = Vec::new();
     for file in files(root()) {

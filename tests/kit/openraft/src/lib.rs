@@ -20,5 +20,5 @@ pub mod v09;
 /// Runs the examples in `docs/cluster/openraft.md` as doctests, except those that quote
 /// `examples/durable-log`.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/cluster/openraft.md")]
+#[doc = include_str!("../../../../docs/cluster/openraft.md")]
 pub struct Manual;

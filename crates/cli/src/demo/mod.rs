@@ -20,7 +20,6 @@ use replink_transport::config::open_file;
 
 use crate::arguments::DemoOptions;
 use crate::exit::{self, fail};
-use crate::hex;
 use crate::output::Text;
 use capture::Capture;
 use cluster::{Cluster, NAME};
@@ -57,7 +56,7 @@ fn demonstrate(options: &DemoOptions) -> Result<(), DemoError> {
         if hash != original {
             return Err(DemoError::Differs { replica });
         }
-        print(&format!("replica {replica} holds an identical copy: blake3 {}", hex::encode(&hash)))?;
+        print(&format!("replica {replica} holds an identical copy: blake3 {}", blake3::Hash::from(hash)))?;
     }
     check_interrupt()?;
     for rejection in impostors::try_all(&cluster)? {

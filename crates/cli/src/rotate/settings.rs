@@ -5,11 +5,9 @@
 
 use std::ops::Range;
 
-use toml_parser::parser::{Event, EventKind, RecursionGuard, parse_document};
-use toml_parser::{ParseError, Source};
-
-/// The nesting limit, which bounds the parser's recursion.
-const DEPTH_MAX: u32 = 80;
+use replink_transport::internals::masked_toml;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
 /// A key of `[cluster.auth]` that a rotation changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,31 +48,40 @@ pub(super) struct Setting {
 }
 
 /// The positions of the tokens inside an array.
-#[derive(Default)]
 pub(super) struct Array {
     pub(super) items: Vec<Range<usize>>,
     pub(super) commas: Vec<Range<usize>>,
     pub(super) has_comment: bool,
 }
 
+impl Array {
+    fn of(value: &Spanned<DeValue<'_>>, masked: &str) -> Option<Self> {
+        let items = value.get_ref().as_array()?.iter().map(Spanned::span).collect();
+        let commas = value.span().filter(|&at| masked.as_bytes()[at] == b',').map(|at| at..at + 1).collect();
+        Some(Self { items, commas, has_comment: masked[value.span()].contains('#') })
+    }
+}
+
 /// The secret settings that a text contains.
 pub(super) struct Settings(Vec<Setting>);
 
 impl Settings {
-    /// Returns `None` if `text` is not valid TOML.
+    /// Returns `None` if `text` is not valid TOML, or has no `[cluster.auth]`.
     pub(super) fn locate(text: &str) -> Option<Self> {
-        let source = Source::new(text);
-        let (mut events, mut error) = (Vec::<Event>::new(), None::<ParseError>);
-        let tokens = source.lex().into_vec();
-        parse_document(&tokens, &mut RecursionGuard::new(&mut events, DEPTH_MAX), &mut error);
-        if error.is_some() {
-            return None;
-        }
-        let mut walker = Walker::default();
-        for event in events {
-            walker.visit(source, event);
-        }
-        Some(Self(walker.found))
+        // `toml` copies what it parses, so it gets a text whose strings and comments are blanked out.
+        let masked = masked_toml(text)?;
+        let root = DeTable::parse(&masked).ok()?.into_inner();
+        let cluster = root.get("cluster")?;
+        let auth = cluster.get_ref().get("auth")?;
+        let is_in_inline_table = [cluster, auth].iter().any(|table| masked[table.span()].starts_with('{'));
+        let setting = |key: Key| {
+            let (name, value) = auth.get_ref().as_table()?.get_key_value(key.name())?;
+            let before = &masked[..name.span().start];
+            let dotted_prefix = before.rsplit(['\n', '{', ',', '\u{feff}']).next()?.trim_start();
+            let (start, array) = (before.len() - dotted_prefix.len(), Array::of(value, &masked));
+            Some(Setting { key, start, name: name.span(), value: value.span(), is_in_inline_table, array })
+        };
+        Some(Self(Key::ALL.into_iter().filter_map(setting).collect()))
     }
 
     pub(super) fn get(&self, key: Key) -> Option<&Setting> {
@@ -84,117 +91,5 @@ impl Settings {
 
 /// Decodes the TOML string at `range` of `text`. Not for secrets: the result is not wiped.
 pub(super) fn decode_string(text: &str, range: Range<usize>) -> Option<String> {
-    let source = Source::new(text.get(range)?);
-    let mut decoded = String::new();
-    let _kind = source.get(source.lex().next()?)?.decode_scalar(&mut decoded, &mut ());
-    Some(decoded)
-}
-
-/// How far a key path has followed `cluster.auth.<key>`.
-#[derive(Clone, Copy, Default)]
-enum Scope {
-    #[default]
-    Root,
-    Cluster,
-    Auth,
-    Setting(Key),
-    Elsewhere,
-}
-
-impl Scope {
-    fn child(self, name: &str) -> Self {
-        match (self, name) {
-            (Self::Root, "cluster") => Self::Cluster,
-            (Self::Cluster, "auth") => Self::Auth,
-            (Self::Auth, _) => {
-                Key::ALL.into_iter().find(|key| key.name() == name).map_or(Self::Elsewhere, Self::Setting)
-            }
-            _ => Self::Elsewhere,
-        }
-    }
-}
-
-/// Tracks the key path through the parser's flat list of events.
-#[derive(Default)]
-struct Walker {
-    /// The scope of the last `[table]` header.
-    table: Scope,
-    /// The scopes of the arrays and inline tables that are open, outermost first.
-    open: Vec<Scope>,
-    /// The scope of the key that is being read, until its value begins.
-    key: Option<Scope>,
-    key_start: usize,
-    key_name: Range<usize>,
-    found: Vec<Setting>,
-}
-
-impl Walker {
-    fn visit(&mut self, source: Source<'_>, event: Event) {
-        let span = event.span().start()..event.span().end();
-        match event.kind() {
-            EventKind::StdTableOpen => self.key = Some(Scope::Root),
-            EventKind::ArrayTableOpen => self.key = Some(Scope::Elsewhere),
-            EventKind::StdTableClose | EventKind::ArrayTableClose => {
-                self.table = self.key.take().unwrap_or(Scope::Elsewhere);
-            }
-            EventKind::SimpleKey => {
-                let mut name = String::new();
-                if let Some(raw) = source.get(event) {
-                    raw.decode_key(&mut name, &mut ());
-                }
-                if self.key.is_none() {
-                    self.key_start = span.start;
-                }
-                let parent = self.key.or(self.open.last().copied()).unwrap_or(self.table);
-                (self.key, self.key_name) = (Some(parent.child(&name)), span);
-            }
-            EventKind::Scalar => {
-                if let Some(array) = self.open_array() {
-                    array.items.push(span.clone());
-                }
-                self.begin_value(span, None);
-            }
-            EventKind::ArrayOpen => {
-                let scope = self.begin_value(span, Some(Array::default()));
-                self.open.push(if matches!(scope, Scope::Setting(_)) { scope } else { Scope::Elsewhere });
-            }
-            EventKind::InlineTableOpen => {
-                let scope = self.key.take().filter(|scope| !matches!(scope, Scope::Setting(_)));
-                self.open.push(scope.unwrap_or(Scope::Elsewhere));
-            }
-            EventKind::ArrayClose | EventKind::InlineTableClose => {
-                if let (Some(Scope::Setting(_)), Some(setting)) = (self.open.pop(), self.found.last_mut()) {
-                    setting.value.end = span.end;
-                }
-            }
-            EventKind::ValueSep => {
-                if let Some(array) = self.open_array() {
-                    array.commas.push(span);
-                }
-            }
-            EventKind::Comment => {
-                if let Some(array) = self.open_array() {
-                    array.has_comment = true;
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Ends the current key, records the pair if it is a secret setting, and returns its scope.
-    fn begin_value(&mut self, value: Range<usize>, array: Option<Array>) -> Scope {
-        let scope = self.key.take().unwrap_or(Scope::Elsewhere);
-        if let Scope::Setting(key) = scope {
-            let (start, name) = (self.key_start, self.key_name.clone());
-            let is_in_inline_table = !self.open.is_empty();
-            self.found.push(Setting { key, start, name, value, is_in_inline_table, array });
-        }
-        scope
-    }
-
-    /// Returns the innermost open array if it is the value of a secret setting.
-    fn open_array(&mut self) -> Option<&mut Array> {
-        let Some(Scope::Setting(_)) = self.open.last() else { return None };
-        self.found.last_mut()?.array.as_mut()
-    }
+    Some(DeValue::parse(text.get(range)?).ok()?.get_ref().as_str()?.to_owned())
 }

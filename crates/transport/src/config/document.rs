@@ -17,7 +17,6 @@ use replink_handshake::SECRET_LEN_MIN;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use toml_parser::decoder::{ScalarKind, StringBuilder};
-use toml_parser::lexer::{Token, TokenKind};
 use toml_parser::parser::{Event, EventKind, RecursionGuard, ValidateWhitespace, parse_document};
 use toml_parser::{ErrorSink, Expected, ParseError, Raw, Source};
 use zeroize::{Zeroize, Zeroizing};
@@ -25,7 +24,6 @@ use zeroize::{Zeroize, Zeroizing};
 use super::error::ERRORS_MAX;
 use super::keys;
 use super::reader::{Collector, key_text};
-use super::text::{first_non_ascii, is_code_fence};
 
 /// The parsed tree. Its strings may be secrets, so they are wiped on drop.
 pub(super) struct Document<'masked>(DeTable<'masked>);
@@ -33,6 +31,12 @@ pub(super) struct Document<'masked>(DeTable<'masked>);
 /// Runs the first pass. Reports the syntax errors and returns `None` if there are any.
 pub(super) fn mask(text: &str, collector: &Collector<'_>) -> Option<Masked> {
     Masked::of(text, collector).map_err(|errors| report_all(text, collector, &errors)).ok()
+}
+
+/// Returns `text` with its strings and comments blanked out, or `None` if it has a syntax error. Every byte
+/// offset is unchanged.
+pub fn masked_toml(text: &str) -> Option<Zeroizing<String>> {
+    Some(Masked::of(text, &Collector::without_file()).ok()?.text)
 }
 
 impl<'masked> Document<'masked> {
@@ -232,43 +236,6 @@ impl SyntaxError {
             is_duplicate_key: description == "duplicate key",
         }
     }
-
-    /// Replaces the parser's description if the line shows damage from copying or saving the file. The parser
-    /// reports only the symptom, and the cause is often invisible in an editor.
-    fn with_cause(mut self, text: &str, tokens: &[Token]) -> Self {
-        let cause = self.span.as_ref().and_then(|span| line_damage(text, tokens, span.start));
-        if let Some((cause, hint)) = cause {
-            self.problem = format!("is not valid TOML: {cause}");
-            hint.clone_into(&mut self.hint);
-        }
-        self
-    }
-}
-
-/// Returns the cause and the remedy if the line around `offset` has a kind of damage that we recognize.
-fn line_damage(text: &str, tokens: &[Token], offset: usize) -> Option<(String, &'static str)> {
-    let (before, after) = text.split_at_checked(offset)?;
-    let start = before.rfind('\n').map_or(0, |newline| newline + 1);
-    let end = after.find('\n').map_or(text.len(), |newline| offset + newline);
-    if is_code_fence(&text[start..end]) {
-        return Some(("the line is a Markdown code fence".to_owned(), "remove it"));
-    }
-    let first = tokens.partition_point(|token| token.span().start() < start);
-    tokens[first..].iter().take_while(|token| token.span().start() < end).find_map(|token| {
-        let raw = text.get(token.span().start()..token.span().end())?;
-        match token.kind() {
-            TokenKind::Newline if raw == "\r" => {
-                let cause = "the line ends with a carriage return alone".to_owned();
-                Some((cause, "save the file with LF or CRLF line endings"))
-            }
-            // An atom is text outside strings and comments.
-            TokenKind::Atom => {
-                let cause = format!("the line has {} outside a string", first_non_ascii(raw)?);
-                Some((cause, "retype it with plain ASCII spaces and quotes"))
-            }
-            _ => None,
-        }
-    })
 }
 
 impl Masked {
@@ -314,7 +281,7 @@ impl Masked {
             return Err(vec![SyntaxError { span: Some(span), problem, hint, is_duplicate_key: false }]);
         }
         let errors = parse_errors.by_line.values().chain(decode_errors.by_line.values());
-        let errors: Vec<_> = errors.map(|error| SyntaxError::from(error).with_cause(text, &tokens)).collect();
+        let errors: Vec<_> = errors.map(SyntaxError::from).collect();
         if !errors.is_empty() {
             return Err(errors);
         }

@@ -96,35 +96,22 @@ fn the_size_limit_of_secret_files_applies_to_custom_sources() {
 }
 
 #[test]
-fn damage_from_copying_a_file_is_named() {
-    let valid = text("", "", "", "");
-    for (text, cause) in [
-        (format!("```toml\n{valid}```\n"), "Markdown code fence"),
-        (format!("~~~\n{valid}"), "Markdown code fence"),
-        (valid.replace("name =", "name\u{A0}="), "no-break space"),
-        (valid.replace("name = ", "name =\u{A0}"), "no-break space"),
-        (valid.replace("id = 1", "\u{A0}\u{A0}id = 1"), "no-break space"),
-        (valid.replace("id = 1", "id = 1\u{200B}"), "invisible character"),
-        (valid.replace("\"orders\"", "\u{201C}orders\u{201D}"), "typographic quote"),
-        (valid.replace('\n', "\r"), "carriage return alone"),
-    ] {
-        let errors = sources().parse(&text).unwrap_err();
-        assert!(errors.iter().all(|error| error.problem.contains(cause)), "{errors}");
+fn a_file_that_is_not_utf_8_is_refused_with_its_line() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("cluster.toml");
+    let utf16: Vec<_> = "\u{FEFF}[cluster]".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (bytes, line) in [(&utf16[..], 1), (b"# a\n\n# caf\xE9\n", 3)] {
+        std::fs::write(&path, bytes).unwrap();
+        let pairs = Fake::default().file("/k", bytes).parse(&text("", "pairwise = '/k'", "", ""));
+        for errors in [Config::load(&path).unwrap_err(), pairs.unwrap_err()] {
+            assert!(errors.to_string().contains(&format!(":{line}: is not UTF-8 text")), "{errors}");
+        }
     }
-    // The same characters are harmless in a comment, and a leading byte order mark is skipped.
-    let errors = sources().parse("name = orders # \u{A0}").unwrap_err().to_string();
-    assert!(!errors.contains("no-break"), "{errors}");
-    sources().parse(&format!("\u{FEFF}# \u{A0}\n{valid}")).unwrap();
 }
 
 #[test]
-fn a_utf_16_file_is_named() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("cluster.toml");
-    for text in ["\u{FEFF}[cluster]", "[cluster]"] {
-        std::fs::write(&path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
-        assert!(Config::load(&path).unwrap_err().to_string().contains("is UTF-16 text"));
-    }
+fn a_leading_byte_order_mark_is_skipped() {
+    sources().parse(&format!("\u{FEFF}{}", text("", "", "", ""))).unwrap();
 }
 
 #[test]

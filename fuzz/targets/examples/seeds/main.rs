@@ -36,8 +36,8 @@ pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 14] {
     let vectors: Vec<Value> = ["handshake_v1.json", "handshake_v2.json"]
         .iter()
         .flat_map(|name| {
-            let text =
-                fs::read_to_string(root.join("../../tests/protocol/vectors").join(name)).expect("the test vectors");
+            let text = fs::read_to_string(root.join("../../tests/protocol/vectors").join(name))
+                .expect("the test vectors");
             serde_json::from_str::<Vec<Value>>(&text).expect("a list of test vectors")
         })
         .collect();

@@ -1,6 +1,6 @@
 //! Checks that each program in `compile_fail/` fails to compile, and for the intended reason.
-//! `tests/integration/snapshots/compile_fail.txt` records every error with its line and column. `just compile-fail`
-//! updates it.
+//! `tests/integration/snapshots/compile_fail.txt` records every error with its line and column. `just
+//! compile-fail` updates it.
 //!
 //! The test runs `rustc` on each program separately, against library metadata from `cargo check`, which is
 //! usually cached.

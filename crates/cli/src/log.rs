@@ -4,7 +4,7 @@ use std::env;
 use std::io::{self, Write};
 use std::sync::{OnceLock, mpsc};
 
-use replink_transport::internals::LOGGED_EVENT;
+use replink_transport::internals::{LOGGED_EVENT, in_one_line};
 use thiserror::Error;
 use tracing::Subscriber;
 use tracing_subscriber::filter::{Targets, filter_fn};
@@ -17,7 +17,7 @@ use tracing_subscriber::{Layer, Registry, fmt};
 pub(crate) use tracing_subscriber::filter::LevelFilter;
 
 use crate::arguments::LogFormat;
-use crate::output::{Color, FLUSH_MAX, Output, Text, in_one_line, is_colored};
+use crate::output::{Color, FLUSH_MAX, Output, Text, is_colored};
 
 /// The variables that set the log filter. The first non-empty one wins.
 const VARIABLES: [&str; 2] = ["REPLINK_LOG", RUST_LOG];
@@ -200,7 +200,7 @@ mod tests {
         let hostile = "\r\x1b[8m\u{9b}\x0b\u{202e}";
         for format in [LogFormat::Text, LogFormat::Json] {
             let text = capture(format, || tracing::warn!(path = %hostile, "{hostile}"));
-            assert!(!text.as_str().contains(crate::output::is_control), "{text:?}");
+            assert!(!text.as_str().contains(char::is_control), "{text:?}");
         }
     }
 

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, io, process, thread};
 
+use replink_transport::internals::in_one_line;
 use replink_transport::internals::start_thread;
 use replink_transport::node::Handle;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::healthy;
 use crate::notify_socket::NotifySocket;
-use crate::text::printable_line;
 
 /// How often a successor feeds the watchdog if its environment does not give the timeout.
 const SUCCESSOR_WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ impl Systemd {
     /// Reports that a reload failed. The status text is the only way for `systemctl` to show the `problem`.
     /// It is cut to fit systemd's limit of 4096 bytes.
     pub fn not_reloaded(&self, problem: &str) {
-        self.notify(&format!("READY=1\nSTATUS={}", printable_line(problem)));
+        self.notify(&format!("READY=1\nSTATUS={}", in_one_line(problem)));
     }
 
     /// Reports that shutdown has begun. Waits up to a second for a busy manager.

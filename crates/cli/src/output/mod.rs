@@ -15,7 +15,7 @@ use std::thread;
 use std::time::Duration;
 
 use queue::Queue;
-pub(crate) use text::{Color, Text, is_control};
+pub(crate) use text::{Color, Text};
 
 /// How long an exiting replica waits for its queued lines to be written.
 pub(crate) const FLUSH_MAX: Duration = Duration::from_millis(500);
@@ -88,11 +88,6 @@ pub(crate) fn is_one_stream() -> bool {
 /// Returns whether stdout and stderr are the same terminal.
 pub(crate) fn is_one_terminal() -> bool {
     io::stdout().is_terminal() && is_one_stream()
-}
-
-/// Joins the lines of a multi-line message into one.
-pub(crate) fn in_one_line(text: &str) -> String {
-    text.replace(":\n", ": ").replace('\n', "; ")
 }
 
 /// Writes `text` and a newline to stdout, blocking until they are written.

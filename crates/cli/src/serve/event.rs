@@ -5,11 +5,11 @@ use std::fmt::{Display, Write as _};
 use std::net::SocketAddr;
 
 use replink_transport::frame::{Command, Flags, ReplicaId};
+use replink_transport::internals::in_one_line;
 use replink_transport::node::{LinkDown, LinkUp, Refusal, Reloaded, Unreachable};
 use serde_json::{Value, json};
 
 use crate::labels::{incarnation_text, status_name};
-use crate::output::in_one_line;
 
 /// The name of each variant of [`Line`].
 pub(crate) const NAMES: [&str; 8] =

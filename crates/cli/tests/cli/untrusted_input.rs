@@ -72,7 +72,7 @@ fn control_characters_in_a_usage_error_are_escaped() {
     for arguments in [&[HOSTILE][..], &["check", &flag], &["probe", "--peer", HOSTILE]] {
         let ended = finish(replink().args(arguments));
         assert_eq!(ended.status.code(), Some(1), "{arguments:?}");
-        assert!(ended.stderr.contains(r"\u000d\u000aforged"), "{:?}", ended.stderr);
+        assert!(ended.stderr.contains(r"\r\nforged"), "{:?}", ended.stderr);
         assert_harmless(&ended);
     }
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
 use replink_transport::config::Origin;
+use replink_transport::internals::{escaped, in_one_line};
 use replink_transport::internals::{is_mount_point, start_thread};
 use replink_transport::node::Handle;
 
@@ -22,7 +23,6 @@ use crate::Systemd;
 use crate::active_config::ReloaderInfo;
 use crate::monitor::ReloaderFn;
 use crate::process::{SIGHUP_THREAD, own_identity};
-use crate::text::printable_line;
 
 /// The default interval between two checks of the files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ pub struct Reloader {
 impl Reloader {
     /// Creates a reloader that reloads only on [`RunningReloader::request`].
     pub fn new() -> Self {
-        let log = |problem: &str| tracing::warn!("can't reload: {}", printable_line(problem));
+        let log = |problem: &str| tracing::warn!("can't reload: {}", in_one_line(problem));
         Self {
             created_at: SystemTime::now(),
             channel: None,
@@ -208,7 +208,7 @@ impl Reloader {
             tracing::warn!(
                 "{} is mounted as a single file, so replacing it on the host causes no reload; mount the directory \
                  instead",
-                printable_line(&path.to_string_lossy())
+                escaped(path.display())
             );
         }
         let (trigger, requests) = self.channel.map_or_else(trigger::pair, Ok)?;

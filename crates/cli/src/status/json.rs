@@ -1,51 +1,53 @@
 //! Renders a replica's status as JSON. The field names are a public interface.
 
-use std::fmt::{self, Display};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
+use crate::output::Text;
 use crate::scrape::{ClosingLinks, Failure, Link, Membership, ReplicaMetrics};
 
-/// Displays the status as one JSON object.
-///
-/// The links are serialized one at a time. A `Value` that held all of them would take many times the memory
-/// of its text.
+/// Renders `value` as one line of JSON.
+pub(super) fn line(value: &impl Serialize) -> Text {
+    Text::line(serde_json::to_string(value).expect("every key is a string"))
+}
+
+/// Serializes the status as one JSON object.
 pub(super) struct Json<'a> {
     pub(super) metrics: &'a ReplicaMetrics,
     pub(super) now: SystemTime,
 }
 
-impl Display for Json<'_> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Serialize for Json<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let metrics = self.metrics;
-        write!(
-            formatter,
-            r#"{{"answered":true,"replica":{},"version":{},"healthy":{},"ready":{},"links":["#,
-            json!(metrics.replica),
-            json!(metrics.version),
-            json!(metrics.healthy),
-            json!(metrics.ready),
-        )?;
-        for (index, link) in metrics.links.iter().enumerate() {
-            write!(formatter, "{}{}", if index == 0 { "" } else { "," }, self.link(link))?;
-        }
-        formatter.write_str(r#"],"closing_links":["#)?;
-        for (index, links) in metrics.closing_links.iter().enumerate() {
-            write!(formatter, "{}{}", if index == 0 { "" } else { "," }, closing(links))?;
-        }
-        write!(formatter, r#"],"keys_not_offered":{}"#, json!(metrics.keys_not_offered()))?;
-        write!(
-            formatter,
-            r#","keys_offered":{},"security_findings":{},"last_reload_successful":{}"#,
-            json!(metrics.keys_offered()),
-            json!(metrics.findings),
-            json!(metrics.last_reload_successful),
-        )?;
+        let mut object = serializer.serialize_map(None)?;
+        object.serialize_entry("answered", &true)?;
+        object.serialize_entry("replica", &metrics.replica)?;
+        object.serialize_entry("version", &metrics.version)?;
+        object.serialize_entry("healthy", &metrics.healthy)?;
+        object.serialize_entry("ready", &metrics.ready)?;
+        object.serialize_entry("links", &Array(metrics.links.iter().map(|link| self.link(link))))?;
+        object.serialize_entry("closing_links", &Array(metrics.closing_links.iter().map(closing)))?;
+        object.serialize_entry("keys_not_offered", &metrics.keys_not_offered())?;
+        object.serialize_entry("keys_offered", &metrics.keys_offered())?;
+        object.serialize_entry("security_findings", &metrics.findings)?;
+        object.serialize_entry("last_reload_successful", &metrics.last_reload_successful)?;
         if metrics.membership.version.is_some() {
-            write!(formatter, r#","membership":{}"#, membership(&metrics.membership))?;
+            object.serialize_entry("membership", &membership(&metrics.membership))?;
         }
-        formatter.write_str("}")
+        object.end()
+    }
+}
+
+/// Serializes an iterator's items one at a time. A `Value` that held all of them would take many times the
+/// memory of its text.
+struct Array<I>(I);
+
+impl<I: Iterator<Item = Value> + Clone> Serialize for Array<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
     }
 }
 

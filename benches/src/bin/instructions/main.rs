@@ -46,28 +46,28 @@ fn main() -> ExitCode {
 
 /// Fails if an operation exceeds its budget, or if the operations and the budgets do not match.
 fn check() -> Result<(), String> {
-    let Some(found) = count()? else {
+    let Some(machine) = callgrind::machine()? else {
         println!("{NO_VALGRIND}");
         return Ok(());
     };
-    let budgets = read()?;
-    let report = report::of(budgets.get(&found.machine), &found);
+    let report = report::of(&machine, read()?.get(&machine), &count()?);
     print!("{report}");
     if report.fails() { Err("the instruction budget check failed; see above".to_owned()) } else { Ok(()) }
 }
 
 /// Saves the current counts as the budgets for this machine class.
 fn update() -> Result<(), String> {
-    let found = count()?.ok_or(NO_VALGRIND)?;
+    let machine = callgrind::machine()?.ok_or(NO_VALGRIND)?;
+    let found = count()?;
     let mut budgets = read()?;
-    print!("{}", report::of(budgets.get(&found.machine), &found));
-    budgets.set(found);
-    fs::write(BUDGET_FILE, budgets.to_string()).map_err(|error| format!("{BUDGET_FILE}: {error}"))
+    print!("{}", report::of(&machine, budgets.get(&machine), &found));
+    budgets.insert(machine, found);
+    let text = budget::format(&budgets).map_err(|error| error.to_string())?;
+    fs::write(BUDGET_FILE, text).map_err(|error| format!("{BUDGET_FILE}: {error}"))
 }
 
-/// Counts every operation. Returns `None` if valgrind is not installed.
-fn count() -> Result<Option<Budget>, String> {
-    let Some(machine) = callgrind::machine()? else { return Ok(None) };
+/// Counts every operation.
+fn count() -> Result<Budget, String> {
     let mut counts = BTreeMap::new();
     for operation in OPERATIONS {
         counts.insert(operation.name.to_owned(), callgrind::count(operation.name)?);
@@ -77,12 +77,12 @@ fn count() -> Result<Option<Budget>, String> {
         counts.insert(operation.name.to_owned(), callgrind::count_end_to_end(operation, &clock)?);
     }
     let rustc = env!("REPLINK_RUSTC").to_owned();
-    Ok(Some(Budget { machine, rustc, counts }))
+    Ok(Budget { rustc, counts })
 }
 
 fn read() -> Result<Budgets, String> {
     let text = fs::read_to_string(BUDGET_FILE).map_err(|error| format!("{BUDGET_FILE}: {error}"))?;
-    Budgets::parse(&text).map_err(|error| format!("{BUDGET_FILE}: {error}"))
+    budget::parse(&text).map_err(|error| format!("{BUDGET_FILE}: {error}"))
 }
 
 /// Runs one operation `times` times. This is the subcommand that callgrind measures.

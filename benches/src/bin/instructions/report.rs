@@ -20,8 +20,8 @@ struct Line {
     verdict: Option<Verdict>,
 }
 
-/// Compares `found` with `budget`, the entry for this machine class if there is one.
-pub(crate) fn of(budget: Option<&Budget>, found: &Budget) -> Report {
+/// Compares `found` with `budget`, the entry for the class `machine` if there is one.
+pub(crate) fn of(machine: &str, budget: Option<&Budget>, found: &Budget) -> Report {
     let lines: Vec<Line> = found
         .counts
         .iter()
@@ -34,7 +34,7 @@ pub(crate) fn of(budget: Option<&Budget>, found: &Budget) -> Report {
     let has = |verdict| lines.iter().any(|line| line.verdict == Some(verdict));
     let mut notes = Vec::new();
     match budget {
-        None => notes.push(format!("there is no budget for this kind of machine, {}", found.machine)),
+        None => notes.push(format!("there is no budget for this kind of machine, {machine}")),
         Some(budget) if budget.rustc != found.rustc => {
             notes.push(format!(
                 "the budget was recorded with rustc {}, this is {}",
@@ -102,13 +102,15 @@ fn change(budget: u64, found: u64) -> String {
 mod tests {
     use super::*;
 
+    const MACHINE: &str = "x86_64 linux avx2";
+
     fn counts(rustc: &str, counts: &[(&str, u64)]) -> Budget {
         let counts = counts.iter().map(|&(name, count)| (name.to_owned(), count)).collect();
-        Budget { machine: "x86_64 linux avx2".to_owned(), rustc: rustc.to_owned(), counts }
+        Budget { rustc: rustc.to_owned(), counts }
     }
 
     fn report(budget: &[(&str, u64)], found: &[(&str, u64)]) -> (bool, String) {
-        let report = of(Some(&counts("1.95.0", budget)), &counts("1.95.0", found));
+        let report = of(MACHINE, Some(&counts("1.95.0", budget)), &counts("1.95.0", found));
         (report.fails(), report.to_string())
     }
 
@@ -149,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_machine_without_a_budget_passes_and_says_so() {
-        let report = of(None, &counts("1.95.0", &[("queue", 100)]));
+        let report = of(MACHINE, None, &counts("1.95.0", &[("queue", 100)]));
         assert!(!report.fails());
         assert!(report.to_string().contains("no budget for this kind of machine, x86_64 linux avx2"));
     }
@@ -157,7 +159,7 @@ mod tests {
     #[test]
     fn different_compiler_is_noted_and_the_budget_still_applies() {
         let budget = counts("1.95.0", &[("queue", 100)]);
-        let report = of(Some(&budget), &counts("1.96.0", &[("queue", 106)]));
+        let report = of(MACHINE, Some(&budget), &counts("1.96.0", &[("queue", 106)]));
         assert!(report.fails());
         assert!(report.to_string().contains("rustc 1.95.0, this is 1.96.0"));
     }

@@ -13,6 +13,7 @@ from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, P
 BOTH = EPHEMERAL | SEALED
 HYBRID = BOTH | POST_QUANTUM
 SUPERSEDED, KEY_RETIRED = 1, 2
+OPTIONAL = 'sealed = "optional"\nforward_secrecy = "optional"'
 OFF = 'sealed = "off"\nforward_secrecy = "off"'
 
 
@@ -69,7 +70,7 @@ def refused(serve, dialing, status, authenticated=True, source=None):
 
 def both_roles_with_each_flag(start):
     """Links come up in both roles, with and without sealing, forward secrecy and ML-KEM."""
-    with start() as serve:
+    with start(link=OPTIONAL) as serve:
         for flags in (0, EPHEMERAL, SEALED, BOTH, HYBRID):
             dialing = Dialing(client(), SERVED, flags=flags)
             link = dials(serve, dialing, lane=0, **flag_fields(flags))
@@ -86,8 +87,9 @@ def policies(start):
         dials(serve, Dialing(client(), SERVED, flags=BOTH), **flag_fields(0))
         accepting = accepts(serve, client(2), select=BOTH, **flag_fields(0)).handshake
         assert accepting.fields.flags == RENEWAL
-    with start(link='sealed = "required"') as serve:
-        refused(serve, Dialing(client(), SERVED, flags=EPHEMERAL), "policy_mismatch")
+    with start() as serve:
+        for flags in (0, EPHEMERAL, SEALED):
+            refused(serve, Dialing(client(), SERVED, flags=flags), "policy_mismatch")
         # D-12: as the dialer, the server sees the mismatch in the challenge and rejects it.
         with serve.accept() as sock:
             accepting = Accepting(client(2), read_exactly(sock, HEADER_BYTES), select=EPHEMERAL)
@@ -101,7 +103,7 @@ def policies(start):
 
 def kem_records(start):
     """K-6: ML-KEM needs the other two flags, and neither end continues after a KEM record that does not verify."""
-    with start() as serve:
+    with start(link=OPTIONAL) as serve:
         for other in (EPHEMERAL, SEALED):
             dials(serve, Dialing(client(), SERVED, flags=other | POST_QUANTUM), **flag_fields(other)).leave()
             serve.event("down", peer=0)
@@ -143,7 +145,7 @@ def version_1(start):
 
 def rotation(start):
     """K-2: the acceptor uses the key that the Hello names, and the dialer tries each key in its ring."""
-    old, new = b"the old secret of this cluster, 32 bytes", b"the new secret of this cluster, 32 bytes"
+    old, new = hash(b"old").hex().encode(), hash(b"new").hex().encode()
     files = {"new.key": new, "old.key": old}
     with start(auth='shared_secret_file = "new.key"\naccept_secret_files = ["old.key"]', files=files) as serve:
         for secret in (old, new):
@@ -288,7 +290,7 @@ def draining(start):
 
 def late_rejects(start):
     """H-9, D-7: a late reject is sent in clear instead of the first record, with the challenge's nonce and a MAC."""
-    with start() as serve:
+    with start(link=OPTIONAL) as serve:
         for flags in (0, BOTH):
             for change in ("mac", "lane"):
                 dialing = Dialing(client(), SERVED, flags=flags)
@@ -457,7 +459,7 @@ def broken_records(start):
 
 def control_frames(start):
     """Section 4: a wrong MAC or counter is a violation, which the server reports in its goodbye."""
-    with start() as serve:
+    with start(link=OPTIONAL) as serve:
         for flags in (0, BOTH):
             for reserved in ("mac", "counter"):
                 link = serve.dial(Dialing(client(), SERVED, flags=flags))

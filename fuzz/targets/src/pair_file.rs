@@ -136,11 +136,17 @@ impl PairFile {
     /// Parses a file, or returns the line number of each error. An error that concerns the whole file has
     /// `None`.
     fn of(bytes: &[u8], reached: &mut Reached) -> Result<Self, Vec<Option<u32>>> {
-        let text = std::str::from_utf8(bytes).map_err(|_| vec![None])?;
+        let mut raw_lines = (1..).zip(bytes.split(|&byte| byte == b'\n'));
+        if let Some((number, _)) = raw_lines.find(|(_, line)| std::str::from_utf8(line).is_err()) {
+            return Err(vec![Some(number)]);
+        }
+        let text = std::str::from_utf8(bytes).expect("each line is text");
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let body = text.strip_suffix('\n').unwrap_or(text);
-        let line_end = if body.contains('\n') { '\n' } else { '\r' };
-        let lines = body.split(line_end).map(|line| line.strip_suffix('\r').unwrap_or(line));
+        if !body.contains('\n') && body.trim().contains('\r') {
+            return Err(vec![Some(1)]);
+        }
+        let lines = body.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line));
         let mut lines = (1..)
             .zip(lines)
             .filter(|(_, line)| !matches!(line.trim_start().chars().next(), None | Some('#')));

@@ -24,6 +24,7 @@ use zeroize::{Zeroize, Zeroizing};
 use super::error::ERRORS_MAX;
 use super::keys;
 use super::reader::{Collector, key_text};
+use super::text::unusual_character;
 
 /// The parsed tree. Its strings may be secrets, so they are wiped on drop.
 pub(super) struct Document<'masked>(DeTable<'masked>);
@@ -83,10 +84,14 @@ fn report(text: &str, collector: &Collector<'_>, error: &SyntaxError, line: Opti
         collector.report(line, key_text(raw), "is defined twice".to_owned(), hint);
         return;
     }
-    // Name the line's key only if it is a known key. Any other text could be a misplaced secret.
     let start = error.span.as_ref().map_or(0, |span| span.start);
-    let key = text.get(..start).and_then(|before| before.rsplit('\n').next()).and_then(key_of);
-    collector.report(line, key.unwrap_or_default().to_owned(), error.problem.clone(), error.hint.clone());
+    let (before, after) = text.split_at_checked(start).unwrap_or_default();
+    let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
+    let line_end = before.len() + after.find('\n').unwrap_or(after.len());
+    // Name the line's key only if it is a known key. Any other text could be a misplaced secret.
+    let key = key_of(&before[line_start..]).unwrap_or_default().to_owned();
+    let problem = format!("{}{}", error.problem, unusual_character(&text[line_start..line_end]));
+    collector.report(line, key, problem, error.hint.clone());
 }
 
 fn key_of(line: &str) -> Option<&'static str> {

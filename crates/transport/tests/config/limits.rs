@@ -96,6 +96,31 @@ fn the_size_limit_of_secret_files_applies_to_custom_sources() {
 }
 
 #[test]
+fn an_error_says_if_its_line_has_a_character_that_an_editor_may_hide() {
+    const CLAUSE: &str = "the line has a character that is not printable ASCII";
+    let valid = text("", "", "", "");
+    for damaged in [
+        valid.replace("name =", "name\u{A0}="),
+        valid.replace("name = ", "name =\u{A0}"),
+        valid.replace("id = 1", "\u{A0}\u{A0}id = 1"),
+        valid.replace("id = 1", "id = 1\u{200B}"),
+        valid.replace("\"orders\"", "\u{201C}orders\u{201D}"),
+    ] {
+        let errors = sources().parse(&damaged).unwrap_err();
+        assert!(errors.iter().all(|error| error.problem.contains(CLAUSE)), "{errors}");
+    }
+    let errors = sources().parse("# \u{A0}\r\n\tname = orders\r\n# \u{A0}").unwrap_err();
+    assert!(!errors.to_string().contains(CLAUSE), "{errors}");
+
+    let pairs = format!("pair secrets of replica 0, app replink\n1 {}\n", "5e".repeat(32));
+    for damaged in [pairs.replace("pair ", "pair\u{A0}"), pairs.replace("1 ", "1\u{A0}")] {
+        let fake = Fake::default().file("/k", damaged.as_bytes());
+        let errors = fake.parse(&text("", "pairwise = '/k'", "", "")).unwrap_err();
+        assert!(errors.to_string().contains(CLAUSE), "{errors}");
+    }
+}
+
+#[test]
 fn a_file_that_is_not_utf_8_is_refused_with_its_line() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cluster.toml");

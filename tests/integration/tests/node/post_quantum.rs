@@ -15,6 +15,7 @@ use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::codec::{InboundError, OutboundLimits};
 use replink_transport::exchange::{Dialing, Exchange, Want};
+#[cfg(target_os = "linux")]
 use replink_transport::internals::testing::simulate_hand_off;
 use replink_transport::node::{Node, NodeOptions};
 use replink_transport::{Link, fresh};

@@ -12,12 +12,17 @@ pub(crate) fn fail(problem: impl Display) -> ExitCode {
     fail_with(Text::line(problem))
 }
 
-/// Reports a `problem` of any number of lines on stderr and returns exit code 1. Write errors are ignored.
+/// Reports a `problem` of any number of lines on stderr and returns exit code 1.
 pub(crate) fn fail_with(problem: Text) -> ExitCode {
+    print_problem(problem);
+    ExitCode::FAILURE
+}
+
+/// Reports `problem` on stderr. Write errors are ignored.
+pub(crate) fn print_problem(problem: Text) {
     if !log::fail(&problem) {
         drop(writeln!(io::stderr(), "{}", problem.prefixed("replink: ")));
     }
-    ExitCode::FAILURE
 }
 
 /// Prints a command's report and returns `code`, or a failure if the report could not be written.

@@ -60,7 +60,7 @@ impl Identity {
         let generated = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
         let certificate = generated.cert.der().clone();
         let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = provider();
         let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_no_client_auth()
@@ -84,10 +84,16 @@ pub fn client(trusted: &[&Identity]) -> Result<Arc<ClientConfig>, Failure> {
     for identity in trusted {
         roots.add(identity.certificate.clone())?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots)
         .with_no_client_auth();
     Ok(Arc::new(client))
+}
+
+/// ring is quick to build, but has no post-quantum key exchange. For that, use the provider in `aws_lc_rs`.
+#[expect(deprecated, reason = "aws-lc takes minutes to build")]
+fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }

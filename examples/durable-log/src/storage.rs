@@ -2,6 +2,8 @@
 //!
 //! Each change rewrites the whole log, which snapshots keep short. A real server appends to a file.
 
+#![expect(clippy::result_large_err, reason = "openraft chooses the type of the error")]
+
 use std::collections::BTreeMap;
 use std::io::{self, Cursor};
 use std::ops::RangeBounds;

@@ -143,7 +143,7 @@ impl Host {
         let file = self.path("server.toml");
         let mut text = format!("{:?}", Config::load(&file));
         if let Ok(settings) =
-            Figment::from(Toml::file_exact(&file)).extract_inner::<ClusterSettings>("cluster")
+            Figment::from(Toml::file(&file).search(false)).extract_inner::<ClusterSettings>("cluster")
         {
             let config = Config::loader().build_for_file(&settings, &file);
             write!(text, "{settings:?} {} {config:?}", serde_json::to_string(&settings).unwrap()).unwrap();

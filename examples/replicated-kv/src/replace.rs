@@ -46,7 +46,7 @@ pub fn replace(arguments: &ReplaceArguments) -> Result<(), Box<dyn Error + Send 
             format!("--dir and --with are both {}; give --dir the data directory", source.display()).into()
         );
     }
-    let replica = storage::owner_id(dir).map(|id| format!("{id}-")).unwrap_or_default();
+    let replica = storage::owner_id(dir).map_or_default(|id| format!("{id}-"));
     let kept = keep_in.join(format!("replaced-{replica}{:016x}", incarnation()?));
     let staging = Staging::new(&kept)?;
     staging.refuse_inside_data()?;

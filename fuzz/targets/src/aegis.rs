@@ -110,8 +110,8 @@ fn blocks(part: &[u8]) -> [u128; 2 * DEGREE] {
 
 fn bytes(blocks: [u128; 2 * DEGREE]) -> [u8; RATE] {
     let mut bytes = [0; RATE];
-    for (place, block) in bytes.chunks_exact_mut(16).zip(blocks) {
-        place.copy_from_slice(&block.to_le_bytes());
+    for (place, block) in bytes.as_chunks_mut().0.iter_mut().zip(blocks) {
+        *place = block.to_le_bytes();
     }
     bytes
 }

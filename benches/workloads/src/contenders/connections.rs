@@ -24,6 +24,7 @@ pub(super) fn select_provider(provider: Provider) -> Result<()> {
     PROVIDER.get_or_init(|| match provider {
         #[cfg(feature = "aws-lc")]
         Provider::AwsLc => rustls::crypto::aws_lc_rs::default_provider(),
+        #[expect(deprecated, reason = "ring is one of the contenders")]
         _ => ring::default_provider(),
     });
     Ok(())

@@ -63,8 +63,7 @@ pub(super) fn table(
         let ratio = &one.ratio;
         let figure = |figure: f64| format!("{} {:<4}", rounded(figure), one.unit);
         let spread = format!("{:.2} to {:.2}", ratio.lowest, ratio.highest);
-        let to_unsealed =
-            one.to_unsealed.map(|ratio| format!("  {:>11.2}", ratio.median)).unwrap_or_default();
+        let to_unsealed = one.to_unsealed.map_or_default(|ratio| format!("  {:>11.2}", ratio.median));
         let row = format!(
             "{:<24} {:>15} {:>15} {:>7.2}   {spread:<13}{to_unsealed}",
             one.name,

@@ -28,7 +28,7 @@ pub(super) fn text(report: &Value, shows_all: bool, is_colored: bool) -> Text {
             lines.extend(section.iter().map(|line| format!("  {line}")));
         }
     }
-    let warnings = report["warnings"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let warnings = report["warnings"].as_array().map_or_default(Vec::as_slice);
     lines.push(String::new());
     lines.push(match warnings.len() {
         0 => "valid".to_owned(),

@@ -50,7 +50,7 @@ pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {
             Some("replicated") => {
                 bar.finish_and_clear();
                 let (bytes, micros) = (number("bytes"), number("micros").max(1));
-                let caveat = unoptimized_warning("demo").map(|text| format!(" ({text})")).unwrap_or_default();
+                let caveat = unoptimized_warning("demo").map_or_default(|text| format!(" ({text})"));
                 return print(&format!(
                     "every backup wrote and acknowledged {bytes} bytes in {:.3} s: {:.1} MB/s to each{caveat}",
                     as_f64(micros) / 1e6,

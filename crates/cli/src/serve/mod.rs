@@ -18,8 +18,8 @@ use replink_transport::node::{BindError, Node, NodeOptions, Placement, Shard};
 
 use crate::arguments::ServeOptions;
 use crate::command_policy::command_policy;
-use crate::exit::{fail, fail_with};
-use crate::output::{FLUSH_MAX, Output};
+use crate::exit::{fail, fail_with, print_problem};
+use crate::output::{FLUSH_MAX, Output, Text};
 use crate::shard_threads::ShardThreads;
 use crate::signals::Signals;
 use crate::{configuration, dns, log, process_memory};
@@ -74,7 +74,7 @@ fn serve(
     let metrics = match options.metrics.as_ref().map(|address| (address, bind(address))) {
         Some((_, Ok(server))) => Some(server),
         Some((address, Err(error))) => {
-            fail(format_args!("can't serve metrics on {address}: {error}"));
+            print_problem(Text::line(format_args!("can't serve metrics on {address}: {error}")));
             return ExitCode::from(CANNOT_LISTEN);
         }
         None => None,
@@ -85,7 +85,7 @@ fn serve(
     let node = match Node::bind(config, node_options) {
         Ok(node) => node,
         Err(error @ BindError::Listen { .. }) => {
-            fail(error);
+            print_problem(Text::line(error));
             return ExitCode::from(CANNOT_LISTEN);
         }
         Err(error) => return fail(error),

@@ -41,8 +41,8 @@ fn replicas_find_each_other_by_name() {
     let cluster = Cluster::new("", "");
     let named = |id: usize| format!("localhost:{}", cluster.addresses[id].port());
     let mut toml = std::fs::read_to_string(cluster.config()).unwrap();
-    for id in 0..3 {
-        toml = toml.replace(&cluster.addresses[id].to_string(), &named(id));
+    for (id, address) in cluster.addresses.iter().enumerate() {
+        toml = toml.replace(&address.to_string(), &named(id));
     }
     std::fs::write(cluster.config(), toml).unwrap();
     let mut one = Running::serve(&cluster.config(), 1, &[]);

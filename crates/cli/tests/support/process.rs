@@ -207,6 +207,6 @@ impl Running {
     /// Kills the process and its descendants, and returns their stderr.
     fn kill(&mut self) -> String {
         self.child.kill_all();
-        self.stderr.take().map(|stderr| stderr.join().unwrap()).unwrap_or_default()
+        self.stderr.take().map_or_default(|stderr| stderr.join().unwrap())
     }
 }

@@ -37,6 +37,7 @@ impl Tls {
         let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
         let mut roots = RootCertStore::empty();
         roots.add(identity.cert.der().clone()).unwrap();
+        #[expect(deprecated, reason = "aws-lc takes minutes to build")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let client =
             ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();

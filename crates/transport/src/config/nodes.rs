@@ -210,8 +210,7 @@ pub(super) fn check_replica(
             RosterSource::Settings => "cluster.nodes",
             RosterSource::DefaultNodes => "the roster from --node or from the server",
         };
-        let origin =
-            host_name.map(|name| format!(" from the host name {}", quoted(name))).unwrap_or_default();
+        let origin = host_name.map_or_default(|name| format!(" from the host name {}", quoted(name)));
         let problem = format!("is {id}{origin}, which is not in {roster}");
         reporter.error("replica_id", problem, format!("must be one of {}", ids.join(", ")));
     }

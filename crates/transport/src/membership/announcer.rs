@@ -52,7 +52,7 @@ impl Announcer {
     /// Lists the addresses of the members, of the `learned` roster and of the file. Each new member gets one
     /// announcement.
     pub(super) fn reconfigure(&mut self, view: View<'_>, learned: Option<&CommittedRoster>) {
-        let learned = learned.map(|roster| view.learned_nodes(roster)).unwrap_or_default();
+        let learned = learned.map_or_default(|roster| view.learned_nodes(roster));
         let members = view.config.nodes.iter().chain(&learned).filter(|node| node.id != view.local());
         let own_address = view.config.node(view.local()).map(|node| &node.address);
         let nodes = members

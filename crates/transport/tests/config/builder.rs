@@ -103,7 +103,7 @@ fn the_builder_covers_every_setting() {
         .heartbeat_timeout(Duration::from_millis(201))
         .reconnect_min(Duration::from_secs(1))
         .reconnect_max(Duration::from_secs(4))
-        .link_max_age(Duration::from_secs(6 * 3600))
+        .link_max_age(Duration::from_hours(6))
         .build_with(&read)
         .unwrap();
     assert_eq!(shown(built), shown(expected));

@@ -24,7 +24,7 @@ fn with_deadline<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
 
 fn load(path: &Path) -> String {
     let path = path.to_owned();
-    with_deadline(move || Config::load(path).err().map(|errors| errors.to_string()).unwrap_or_default())
+    with_deadline(move || Config::load(path).err().map_or_default(|errors| errors.to_string()))
 }
 
 fn set_mode(path: &Path, mode: u32) {

@@ -198,7 +198,7 @@ fn every_setting_is_read() -> TestResult {
     link.heartbeat_timeout = Duration::from_millis(201);
     link.reconnect_min = Duration::from_secs(1);
     link.reconnect_max = Duration::from_secs(1);
-    link.link_max_age = Duration::from_secs(86_400);
+    link.link_max_age = Duration::from_hours(24);
     assert_eq!(config.link, link);
 
     assert!(config.roster().iter().eq([ReplicaId(0), ReplicaId(255)]));
@@ -854,7 +854,7 @@ fn loads_from_the_file_system() -> TestResult {
     let key = directory.path().join("cluster.key");
     std::fs::write(&path, text("", "shared_secret_file = \"cluster.key\"", "", ""))?;
 
-    let shown = |path: &Path| Config::load(path).err().map(|errors| errors.to_string()).unwrap_or_default();
+    let shown = |path: &Path| Config::load(path).err().map_or_default(|errors| errors.to_string());
     let prefix = format!("{}:5: cluster.auth.shared_secret_file: names a file ", path.display());
     assert!(
         shown(&path).starts_with(&format!("{prefix}that can't be read: No such file")),
@@ -901,7 +901,7 @@ fn loads_from_the_file_system() -> TestResult {
 fn a_missing_binary_or_oversized_file_is_refused() -> TestResult {
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("cluster.toml");
-    let shown = || Config::load(&path).err().map(|errors| errors.to_string()).unwrap_or_default();
+    let shown = || Config::load(&path).err().map_or_default(|errors| errors.to_string());
     let prefix = path.display();
     assert!(shown().starts_with(&format!("{prefix}: can't be read: No such file")), "{}", shown());
     std::fs::write(&path, b"[cluster]\nname = \"\xff\"")?;

@@ -59,7 +59,7 @@ async fn receive(cluster: Cluster, mut incoming: Incoming) {
 /// Starts again at each `PeerUp`. Your server would begin at the first entry that `peer` has not
 /// acknowledged.
 async fn send(cluster: Cluster, peer: ReplicaId) {
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let entry = Bytes::from(format!("entry {number}"));
         // This waits while the peer is slow. Skipping a refused entry would leave a gap, and not every
         // refusal is followed by the `PeerDown` that ends this task.

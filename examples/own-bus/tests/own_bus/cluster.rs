@@ -136,7 +136,7 @@ impl Cluster {
             let _ = stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n");
             let _ = stream.read_to_string(&mut page);
         }
-        page.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
+        page.split_once("\r\n\r\n").map_or_default(|(_, body)| body.to_owned())
     }
 
     /// Returns the sum of the series of `replica` that begin with `prefix`.

@@ -57,7 +57,7 @@ pub(super) async fn remove(
 fn is_cross_origin(headers: &HeaderMap) -> bool {
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
     let origin = headers.get(ORIGIN).map(text);
-    let host = headers.get(HOST).map(text).unwrap_or_default();
+    let host = headers.get(HOST).map_or_default(text);
     origin.is_some_and(|origin| origin != format!("http://{host}"))
 }
 

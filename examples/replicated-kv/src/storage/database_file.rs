@@ -60,11 +60,15 @@ impl DatabaseFile {
         if file.metadata()?.len() == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty").into());
         }
-        Ok(Self { backend: FileBackend::new(file)?, name, cause, pending })
+        Ok(Self { backend: FileBackend::new(file), name, cause, pending })
     }
 
-    fn call<T>(&self, action: &str, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        self.pending.track(call).map_err(|error| self.failed(action, &error))
+    fn call<T>(
+        &self,
+        action: &str,
+        call: impl FnOnce() -> Result<T, BackendError>,
+    ) -> Result<T, BackendError> {
+        self.pending.track(call).map_err(|error| self.failed(action, &error.into()).into())
     }
 
     fn failed(&self, action: &str, error: &io::Error) -> io::Error {
@@ -75,27 +79,27 @@ impl DatabaseFile {
 }
 
 impl StorageBackend for DatabaseFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.call("get the size of", || self.backend.len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.call("read", || self.backend.read(offset, out))
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.call("resize", || self.backend.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.call("sync", || self.backend.sync_data())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.call("write", || self.backend.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.backend.close()
     }
 

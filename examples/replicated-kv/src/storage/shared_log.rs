@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft::EntryPayload;
-use redb::TableDefinition;
+use redb::{ReadableTable, TableDefinition};
 
 use super::decoded;
 use super::disk::{Database, Medium, db_error};

@@ -11,7 +11,7 @@ use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Seek, Write};
 
 use replink_tokio::HistoryId;
 
-use super::{decoded, encoded};
+use super::{decoded, encoded, undecodable};
 use crate::types::data::{KEY_BYTES_MAX, SnapshotMeta, VALUE_BYTES_MAX};
 
 const MAGIC: &[u8; 8] = b"RKVSNAP1";
@@ -88,10 +88,11 @@ impl SnapshotReader {
             return Err(corrupt("wrong magic number"));
         }
         let meta = reader.field(META_BYTES_MAX)?.ok_or_else(|| corrupt("missing metadata"))?;
-        let (meta, rest) = postcard::take_from_bytes(&meta).map_err(|error| corrupt(&error.to_string()))?;
+        let (meta, rest) =
+            postcard::take_from_bytes(&meta).map_err(|error| corrupt(&undecodable(error).to_string()))?;
         if !rest.is_empty() {
             let (used_ids, rest) =
-                postcard::take_from_bytes(rest).map_err(|error| corrupt(&error.to_string()))?;
+                postcard::take_from_bytes(rest).map_err(|error| corrupt(&undecodable(error).to_string()))?;
             reader.used_ids = used_ids;
             if !rest.is_empty() {
                 reader.history = HistoryId::new(decoded(rest)?);

@@ -156,8 +156,7 @@ fn every_test_in_the_security_claims_exists() {
     let pieces: Vec<&str> = claims.split('`').collect();
     let (mut cited, mut missing) = (0, Vec::new());
     let mut file = None;
-    for pair in pieces.chunks_exact(2) {
-        let (separator, code) = (pair[0], pair[1]);
+    for &[separator, code] in pieces.as_chunks().0 {
         if Path::new(code).extension().is_some_and(|extension| extension == "rs") {
             file = Some(code);
             if !root().join(code).exists() {

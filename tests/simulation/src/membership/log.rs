@@ -39,7 +39,7 @@ impl Log {
 
     /// Returns the roster of a replica that has applied `count` entries.
     pub(super) fn after(&self, count: usize) -> CommittedRoster {
-        count.checked_sub(1).map(|index| self.entries[index].clone()).unwrap_or_default()
+        count.checked_sub(1).map_or_default(|index| self.entries[index].clone())
     }
 
     /// Returns whether `roster` was ever committed.

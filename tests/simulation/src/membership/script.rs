@@ -310,7 +310,7 @@ impl Script {
         self.run_for(2 * SECOND)?;
         let node =
             self.cluster.members().find(|replica| replica.member == target).and_then(|it| it.node.as_ref());
-        let mut links = node.map(Node::links).unwrap_or_default();
+        let mut links = node.map_or_default(Node::links);
         let world = &mut self.cluster.world;
         links.retain(|&(peer, _)| world.log.latest().get(peer).is_some());
         let reset = links.get(world.random.below(links.len())).map(|&(peer, end)| {

@@ -43,7 +43,7 @@ impl Transmitter {
         let payload_max = queue.as_ref().map_or(cx.settings().payload_max, |queue| queue.payload_max());
         Self {
             link,
-            pool: queue.as_ref().map(|queue| queue.pool()).unwrap_or_default(),
+            pool: queue.as_ref().map_or_default(|queue| queue.pool()),
             queue,
             payload_max,
             unsent: None,

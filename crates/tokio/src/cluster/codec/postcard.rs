@@ -7,14 +7,13 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use bytes::Bytes;
-use postcard::ser_flavors::Flavor;
 use replink_requests::internals::Throttle;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{CodecError, scratch};
 use crate::cluster::node::lock;
-use crate::internals::{Decoded, check_round_trip_cached};
+use crate::internals::{Decoded, check_round_trip_cached, postcard};
 
 /// The codec for serde types in the compact [postcard](https://docs.rs/postcard) format. Prefer `Cbor`, unless size
 /// or speed matters and the types never change.
@@ -33,49 +32,21 @@ pub struct Postcard<Message, Request = (), Reply = ()>(PhantomData<(Message, Req
 serde_codec!(Postcard);
 
 fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Bytes, CodecError> {
-    let payload = scratch::encode(|buffer| postcard::serialize_with_flavor(value, Append(buffer)))
-        .map_err(CodecError::new)?;
+    let payload = scratch::encode(|buffer| postcard::write(buffer, value))?;
     check_round_trip_cached(value, "postcard", || decode_own(&payload)).map_err(CodecError::new)?;
     Ok(payload)
 }
 
-/// Makes postcard write to an existing buffer.
-struct Append<'a>(&'a mut Vec<u8>);
-
-impl Flavor for Append<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        match bytes {
-            // Most lengths and variants take one byte, which is not worth a call of `memcpy`.
-            [byte] => self.0.push(*byte),
-            _ => self.0.extend_from_slice(bytes),
-        }
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
-}
-
 /// Decodes the sender's own payload.
-fn decode_own<T: DeserializeOwned>(payload: &[u8]) -> postcard::Result<Decoded<T>> {
-    let (mut decoded, leftover) = postcard::take_from_bytes::<Decoded<T>>(payload)?;
+fn decode_own<T: DeserializeOwned>(payload: &[u8]) -> Result<Decoded<T>, CodecError> {
+    let (mut decoded, leftover) = postcard::take::<Decoded<T>>(payload)?;
     // Leftover bytes are a field that `T` ignores.
     decoded.depends_on_content |= !leftover.is_empty();
     Ok(decoded)
 }
 
 fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
-    let (value, leftover) = postcard::take_from_bytes(payload).map_err(CodecError::new)?;
+    let (value, leftover) = postcard::take(payload)?;
     if !leftover.is_empty() {
         warn_of_leftover(type_name::<T>(), leftover.len());
     }

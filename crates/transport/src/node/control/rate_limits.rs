@@ -41,7 +41,7 @@ const PEER_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 /// How often a node in migration mode repeats its warning.
-const MIGRATION_REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
+const MIGRATION_REMINDER_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The source of a failed incoming connection. It selects the rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -26,9 +26,6 @@ impl WrittenLinks {
 
     /// Removes and returns all links, if it is time to check them.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<LinkId> {
-        self.next_check
-            .take_if(|due| *due <= now)
-            .map(|_| std::mem::take(&mut self.links))
-            .unwrap_or_default()
+        self.next_check.take_if(|due| *due <= now).map_or_default(|_| std::mem::take(&mut self.links))
     }
 }

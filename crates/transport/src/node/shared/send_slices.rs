@@ -78,7 +78,7 @@ impl SendSlices {
     pub(in crate::node) async fn yield_now(&self) {
         let slice = self.of_this_thread();
         slice.calls.store(0, Relaxed);
-        if slice.yields_to_skip.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
+        if slice.yields_to_skip.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
             return;
         }
         let open = OpenYield(slice);

@@ -27,7 +27,7 @@ use crate::os::link::Link;
 use crate::report::warning::Warning;
 
 /// A timeout or delay that outlasts the test.
-const NEVER: Duration = Duration::from_secs(12 * 3600);
+const NEVER: Duration = Duration::from_hours(12);
 
 #[expect(clippy::unnecessary_wraps, reason = "it is the type of `Node::resolver`")]
 fn resolver(

@@ -120,7 +120,7 @@ fn enclosing_networks(source: Source) -> impl Iterator<Item = ((u8, Ipv6Addr), u
 pub const PROVEN_MAX: usize = 1024;
 
 /// How long an address stays exempt from the per-address limit after a successful handshake.
-pub const PROVEN_FOR: Duration = Duration::from_secs(60 * 60);
+pub const PROVEN_FOR: Duration = Duration::from_hours(1);
 
 /// The time of the last successful handshake from each address. Only a holder of the key can add an entry.
 #[derive(Default, Debug)]

@@ -387,8 +387,9 @@ fn a_response_about_other_entries_is_an_error() {
             start_cluster::<Raw>(config(2).build().unwrap(), ReplicaId(1), 0).await.unwrap();
         let wrong: [StreamAppendResult<Types>; 2] =
             [Ok(Some(log_id(9))), Err(StreamAppendError::Conflict(log_id(9)))];
-        let mut replies =
-            wrong.iter().map(|response| Bytes::from(postcard::to_extend(response, vec![0]).unwrap()));
+        let mut replies = wrong
+            .iter()
+            .map(|response| Bytes::from(postcard::serialize_with_flavor(response, vec![0]).unwrap()));
         while let Some(received) = incoming.recv().await {
             if let Received::Request(_, responder) = received {
                 responder.reply(&replies.next().unwrap()).await.unwrap();

@@ -147,7 +147,7 @@ fn cbor_accepts_exactly_the_values_that_arrive_unchanged() {
 
 #[test]
 fn postcard_accepts_exactly_the_values_that_arrive_unchanged() {
-    check_random_trees::<Postcard<Tree>>(|value| postcard::to_stdvec(value).ok());
+    check_random_trees::<Postcard<Tree>>(|value| postcard::to_vec(value).ok());
 }
 
 fn cbor_error<T: Serialize + DeserializeOwned + 'static>(value: &T) -> String {

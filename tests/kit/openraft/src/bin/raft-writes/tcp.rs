@@ -56,6 +56,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 impl Client {
+    #[expect(clippy::result_large_err, reason = "openraft chooses the type of the error")]
     async fn call<T: DeserializeOwned, E: DeserializeOwned + Error>(
         &mut self,
         request: Request,
@@ -136,7 +137,9 @@ impl Connection {
         let size = loop {
             match postcard::to_slice(&message, &mut self.outgoing[LENGTH_SIZE..]).map(|body| body.len()) {
                 Ok(size) => break size,
-                Err(postcard::Error::SerializeBufferFull) => self.outgoing.resize(2 * self.outgoing.len(), 0),
+                Err(postcard::SerializerError::PushError(postcard::BufferFull)) => {
+                    self.outgoing.resize(2 * self.outgoing.len(), 0);
+                }
                 Err(error) => return Err(io::Error::other(error)),
             }
         };

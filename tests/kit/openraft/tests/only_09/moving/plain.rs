@@ -48,6 +48,7 @@ impl RaftNetworkFactory<Types> for OldNetwork {
 }
 
 impl OldClient {
+    #[expect(clippy::result_large_err, reason = "openraft chooses the type of the error")]
     async fn call<T: DeserializeOwned, E: DeserializeOwned + std::error::Error>(
         &self,
         request: Request,
@@ -103,7 +104,7 @@ async fn answer(raft: Raft, mut stream: TcpStream) -> io::Result<()> {
 }
 
 async fn write(stream: &mut TcpStream, message: &impl Serialize) -> io::Result<()> {
-    stream.write_all(&postcard::to_stdvec(message).unwrap()).await?;
+    stream.write_all(&postcard::to_vec(message).unwrap()).await?;
     stream.shutdown().await
 }
 

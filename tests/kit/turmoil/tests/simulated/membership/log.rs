@@ -143,7 +143,7 @@ impl Log {
 
     pub(crate) fn latest_members(&self) -> Vec<NodeConfig> {
         let state = self.0.borrow();
-        let mut nodes = state.disk.entries.last().map(CommittedRoster::nodes).unwrap_or_default();
+        let mut nodes = state.disk.entries.last().map_or_default(CommittedRoster::nodes);
         for node in &mut nodes {
             if let Some(address) = state.moved.get(&node.id) {
                 node.address = address.clone();

@@ -68,10 +68,10 @@ fn an_identity_keeps_its_stored_form() {
     let joined: Joined = serde_json::from_str(STORED).unwrap();
     let founder = StoredIdentity::Founder { member: joined.member.clone(), roster: joined.roster.clone() };
     for released in [founder, StoredIdentity::Joiner(joined.clone())] {
-        let bytes = postcard::to_stdvec(&released).unwrap();
+        let bytes = postcard::to_vec(&released).unwrap();
         let identity: Identity = postcard::from_bytes(&bytes).unwrap();
         assert_eq!((identity.member(), identity.roster()), (&joined.member, &joined.roster));
-        assert_eq!(postcard::to_stdvec(&identity).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&identity).unwrap(), bytes);
         assert_eq!(serde_json::to_string(&identity).unwrap(), serde_json::to_string(&released).unwrap());
     }
 }

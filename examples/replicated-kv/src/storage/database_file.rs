@@ -3,7 +3,7 @@
 //! redb returns an I/O error once, to whichever thread caused it, and from then on answers every caller with
 //! "Previous I/O error occurred". The error that stops Raft is usually one of the later ones.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
@@ -37,10 +37,21 @@ impl Cause {
     }
 }
 
+/// Returns whether redb has the database in `file` open, in any program.
+pub(super) fn is_open_in_redb(file: &File) -> bool {
+    let is_locked = |file| FileBackend::new(file).query_lock_range(Bound::Unbounded, Bound::Unbounded);
+    matches!(file.try_clone().map(is_locked), Ok(Ok(true)))
+}
+
 /// redb's own file backend, with errors that name the file and are recorded in a [`Cause`].
+///
+/// It also holds `flock` on the file. `backup`, `confirm` and `replace` find a running replica by that lock,
+/// and on Linux it is independent of redb's locks of byte ranges.
 #[derive(Debug)]
 pub(super) struct DatabaseFile {
     backend: FileBackend,
+    /// A duplicate of the backend's descriptor, so that our lock and redb's never exclude each other.
+    file: File,
     name: &'static str,
     cause: Cause,
     pending: PendingIo,
@@ -60,7 +71,7 @@ impl DatabaseFile {
         if file.metadata()?.len() == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty").into());
         }
-        Ok(Self { backend: FileBackend::new(file), name, cause, pending })
+        Ok(Self { backend: FileBackend::new(file.try_clone()?), file, name, cause, pending })
     }
 
     fn call<T>(
@@ -100,13 +111,19 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn close(&self) -> Result<(), BackendError> {
-        self.backend.close()
+        let closed = self.backend.close();
+        // A read transaction may keep the descriptor open. This fails only where there are no locks.
+        drop(self.file.unlock());
+        closed
     }
 
     // The trait's default lock methods take no locks, which would let two processes open the database.
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.backend.try_lock_range(start, end)
+        // Ours comes second, because redb takes and releases `flock` to look for another holder.
+        let is_refused =
+            || cfg!(target_os = "linux") && matches!(self.file.try_lock(), Err(TryLockError::WouldBlock));
+        Ok(self.backend.try_lock_range(start, end)? && !is_refused())
     }
 
     fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {

@@ -475,3 +475,19 @@ fn database_with_damaged_pages_gets_an_error_that_names_it() {
         assert!(error.contains(name) && error.contains(LOST_DATA_REMEDY), "{error}");
     }
 }
+
+#[test]
+fn an_open_database_counts_as_in_use_until_it_is_closed() {
+    let directory = TempDir::new().unwrap();
+    let directory = directory.path();
+    let database = super::disk::Database::open(directory, LOG, Medium::Disk).unwrap();
+    assert!(!super::is_unused(directory).unwrap());
+    let _reading = database.begin_read().unwrap();
+    drop(database);
+    assert!(super::is_unused(directory).unwrap());
+
+    let tool = redb::Database::open(directory.join(LOG)).unwrap();
+    assert!(super::Replacement::lock(directory).is_err());
+    drop(tool);
+    assert!(super::Replacement::lock(directory).is_ok());
+}

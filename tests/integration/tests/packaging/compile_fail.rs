@@ -27,16 +27,17 @@ fn messages(output: &[u8]) -> impl Iterator<Item = Value> {
 fn libraries() -> Vec<String> {
     let checked =
         ["check", "--locked", "--all-features", "-p", "replink-transport", "--message-format", "json"];
-    let mut arguments = Vec::new();
+    let (mut externs, mut folders) = (Vec::new(), Vec::new());
     for artifact in messages(&cargo(&checked).stdout) {
-        let name = artifact["target"]["name"].as_str().unwrap_or_default();
-        if let Some(file) = artifact["filenames"][0].as_str().filter(|_| LIBRARIES.contains(&name)) {
-            let folder = Path::new(file).parent().unwrap().display();
-            arguments.extend([format!("--extern={name}={file}"), format!("-Ldependency={folder}")]);
+        let Some(file) = artifact["filenames"][0].as_str() else { continue };
+        // Each crate has a directory of its own.
+        folders.push(format!("-Ldependency={}", Path::new(file).parent().unwrap().display()));
+        if let Some(name) = artifact["target"]["name"].as_str().filter(|name| LIBRARIES.contains(name)) {
+            externs.push(format!("--extern={name}={file}"));
         }
     }
-    assert_eq!(arguments.len(), 2 * LIBRARIES.len(), "{arguments:?}");
-    arguments
+    assert_eq!(externs.len(), LIBRARIES.len(), "{externs:?}");
+    [externs, folders].concat()
 }
 
 /// Compiles `program` and returns one line per error: line, column, code, message and span label.
@@ -60,6 +61,7 @@ fn errors(program: &Path, libraries: &[String]) -> String {
         }
     }
     assert!(!output.status.success() && !errors.is_empty(), "{} compiles", program.display());
+    assert!(!errors.contains("E0463"), "{} does not find its crates:\n{errors}", program.display());
     errors
 }
 

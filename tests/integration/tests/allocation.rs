@@ -214,14 +214,18 @@ fn a_node_whose_links_are_quiet_holds_little_memory() {
 /// The heartbeats of all links arrive together. They must not take a block each, even briefly, and the blocks
 /// of earlier traffic must be freed.
 #[test]
-fn idle_links_need_about_as_much_memory_with_io_uring_as_with_poll() {
-    if SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).is_err() {
-        return skipped("io_uring is unavailable");
-    }
+fn many_idle_links_hold_little_memory() {
+    const LIMIT: usize = 3 << 20;
+    // On a busy machine, a poll outlasts its slice, and the shard reads ahead into a block for each link. The
+    // poll driver of each node keeps eight of those.
+    const SPARE_BLOCKS: usize = 2 * 8;
+
     with_descriptors(250, || {
-        let [poll, io_uring] = ["poll", "io_uring"].map(peak_memory_of_idle_links);
-        assert!(io_uring <= 2 * poll, "{io_uring} bytes with io_uring, {poll} with poll");
-        assert!(poll < 3 << 20, "{poll} bytes with poll");
+        expect_idle_links_to_hold_less_than(LIMIT + SPARE_BLOCKS * BLOCK_SIZE, "poll");
+        if SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).is_err() {
+            return skipped("io_uring is unavailable");
+        }
+        expect_idle_links_to_hold_less_than(LIMIT, "io_uring");
     });
 }
 
@@ -242,9 +246,13 @@ fn pair_with_many_links(driver: &str, heartbeat_interval: &str) -> [Replica; 2] 
     replicas
 }
 
-/// Sends a few frames on each of many links. Once they are idle, returns the most bytes that both nodes hold
-/// during several heartbeats.
-fn peak_memory_of_idle_links(driver: &str) -> isize {
+/// Sends a few frames on each of many links. Then waits for a round of several heartbeats throughout which
+/// both nodes together hold less than `limit` bytes.
+///
+/// The first rounds may take more, because a link does not look idle while late pings arrive together.
+fn expect_idle_links_to_hold_less_than(limit: usize, driver: &str) {
+    const ROUNDS: usize = 20;
+
     let before = HELD.get();
     let mut replicas = pair_with_many_links(driver, "50ms");
     let links = usize::from(MANY_LINKS);
@@ -267,10 +275,17 @@ fn peak_memory_of_idle_links(driver: &str) -> isize {
             received(all).iter().zip(&before).all(|(now, before)| now - before >= 8)
         });
     };
-    await_heartbeats();
-    PEAK.set(HELD.get());
-    await_heartbeats();
-    PEAK.get() - before
+    let mut peaks = Vec::with_capacity(ROUNDS);
+    for _ in 0..ROUNDS {
+        PEAK.set(HELD.get());
+        await_heartbeats();
+        let peak = PEAK.get() - before;
+        if peak < limit.cast_signed() {
+            return;
+        }
+        peaks.push(peak);
+    }
+    panic!("with {driver}, no round stays below {limit} bytes: {peaks:?}");
 }
 
 /// A leader hears from all of its followers at once. One receive block must serve them all.

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use replink_frame::{GoodbyeReason, ReplicaId};
+use replink_frame::{Command, GoodbyeReason, ReplicaId};
 use replink_handshake::cluster_id;
 use replink_tests::alone::alone;
 use replink_tests::fixtures::SECRET;
@@ -25,6 +25,7 @@ use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::config::{Address, Config};
 use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
+use replink_transport::internals::attach_layer;
 use replink_transport::internals::testing::simulate_hand_off;
 use replink_transport::membership::{CommittedRoster, LogRosters};
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
@@ -616,5 +617,32 @@ fn handshake_that_outlasts_a_hand_off_is_reported_with_its_lane() {
             matches!(done.lost[..], [HandOffError::Unfinished { peer: ReplicaId(0), lane: 0 }]),
             "{done:?}"
         );
+    });
+}
+
+/// M-29: a layer that found no link would go on to close. It would then clear *handing off* on a link that
+/// still takes frames, and the peer would report a loss.
+#[test]
+fn a_message_layer_has_a_link_until_its_shard_has_exported_it() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut replicas = [0, 1].map(|id| {
+            let options = NodeOptions::new(ReplicaId(id)).placement(Placement::Function(Arc::new(|_| 1)));
+            Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 2)
+        });
+        poll_until(&mut replicas, "the link is up", |all| all.iter().all(|one| one.ups().count() == 1));
+        let [old, _peer] = &mut replicas;
+        let host = attach_layer(&old.handle(), Command(247), Duration::ZERO);
+        let link = old.ups().next().unwrap().link;
+
+        let export = simulate_hand_off(&old.handle()).unwrap();
+        while host.link(link).is_some() {
+            old.poll_shard(0, Duration::from_millis(1));
+        }
+        assert!(host.has_links(), "only control has given the link up");
+        while !export.is_complete() {
+            old.poll(Duration::from_millis(1));
+        }
+        assert!(!host.has_links());
     });
 }

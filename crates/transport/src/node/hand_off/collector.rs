@@ -138,6 +138,14 @@ impl<S> Collector<S> {
     }
 }
 
+impl<S: Socket> Collector<S> {
+    /// Returns whether a link that a shard was asked to export still accepts frames.
+    pub(in crate::node) fn awaits_open_link(&self) -> bool {
+        let requested = self.lock().collected.requested.clone(); // Each link has a lock of its own.
+        requested.iter().any(|link| link.outbound.ended().is_none())
+    }
+}
+
 /// One link that a collector waits for. Dropping it counts as "no link", so a lost shard causes no wait.
 pub(in crate::node) struct PendingLink<S>(Option<Arc<Collector<S>>>);
 

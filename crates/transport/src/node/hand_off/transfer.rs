@@ -115,6 +115,7 @@ pub(super) fn export_links<S: Socket>(
     let mailboxes = Arc::clone(&shared.mailboxes);
     let stop = Arc::new(move || mailboxes.wake(0)); // Control may be waiting to stop.
     let collector = shared.lifecycle.begin_stopping().then(|| Arc::new(Collector::new(stop, deadline)))?;
+    shared.collector.get_or_init(|| Arc::downgrade(&collector)); // A node begins to stop only once.
     shared.mailboxes.send_to_control(ControlCommand::HandOff(Arc::clone(&collector)));
     Some(collector)
 }

@@ -249,7 +249,7 @@ fn pair_with_many_links(driver: &str, heartbeat_interval: &str) -> [Replica; 2] 
 /// Sends a few frames on each of many links. Then waits for a round of several heartbeats throughout which
 /// both nodes together hold less than `limit` bytes.
 ///
-/// The first rounds may take more, because a link does not look idle while late pings arrive together.
+/// On a busy machine, the nodes may hold more during the first rounds.
 fn expect_idle_links_to_hold_less_than(limit: usize, driver: &str) {
     const ROUNDS: usize = 20;
 

@@ -1,5 +1,6 @@
 //! Tests of the serde codecs with types that differ between the two ends.
 
+mod readers;
 mod round_trips;
 mod shape_cache;
 mod typed_arrays;

@@ -1,7 +1,5 @@
 //! [`Local`]: shows the `Raft` of openraft 0.9 to the rules of membership.
 
-use std::time::Duration;
-
 use futures_util::future::BoxFuture;
 use openraft::impls::OneshotResponder;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
@@ -10,14 +8,11 @@ use openraft::{
 };
 use replink_openraft_core::Replica;
 use replink_openraft_core::internals::{
-    Answer, LocalRaft, Membership, PeerLog, Progress, RaftState, SharedDirectory, Vote, membership_version,
+    LocalRaft, Membership, RaftState, SharedDirectory, Vote, membership_version,
 };
 use tokio::sync::watch;
 
 use crate::directory::Directory;
-
-/// How long a leader tries to confirm itself for a node with an empty log. That node asks again.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub(crate) struct Local<C: RaftTypeConfig, D> {
     id: C::NodeId,
@@ -116,10 +111,6 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>, D: Directory<C>> LocalR
         }
     }
 
-    fn progress(&self, id: &C::NodeId) -> Progress {
-        Progress::of(id, self.data.borrow().replication.as_ref())
-    }
-
     fn record(&self, id: &C::NodeId, proposed: Replica) -> Option<(C::Node, Replica)> {
         let directory = self.directory.get();
         let record = directory.record(id, proposed)?;
@@ -153,22 +144,12 @@ pub(crate) fn node_id<C: RaftTypeConfig>(raft: &Raft<C>) -> C::NodeId {
     raft.metrics().borrow().id.clone()
 }
 
-/// Answers the question of the node `id`, whose log is empty. Returns `None` if `raft` has stopped.
-pub(crate) async fn answer_empty_log<C: RaftTypeConfig>(raft: &Raft<C>, id: &C::NodeId) -> Option<Answer> {
-    // Once openraft's task has answered, the metrics show the log.
-    raft.is_initialized().await.ok()?;
-    let metrics = raft.metrics();
-    let progress = || Progress::of(id, metrics.borrow().replication.as_ref());
-    let confirm = async { tokio::time::timeout(CONFIRMATION_TIMEOUT, confirm_log(raft)).await == Ok(true) };
-    Some(Answer::find(progress, confirm, || PeerLog::ending_at(metrics.borrow().last_log_index)).await)
-}
-
 /// Returns whether this node leads, once a majority has acknowledged its whole log to this process.
 ///
 /// A leader that has restarted keeps its term, but forgets the acknowledgements. An entry that it has
 /// committed may then be on only its own disk and the lost one, although a majority confirms it as the
 /// leader.
-async fn confirm_log<C: RaftTypeConfig>(raft: &Raft<C>) -> bool {
+pub(crate) async fn confirm_log<C: RaftTypeConfig>(raft: &Raft<C>) -> bool {
     let last = raft.data_metrics().borrow().last_log.clone();
     if raft.ensure_linearizable().await.is_err() {
         return false;

@@ -12,16 +12,18 @@ pub(super) struct CatchUp {
     /// Whether the check of an empty log has found a leader, and the log has not reached that leader's term
     /// yet.
     is_refilling: bool,
+    /// This node's `joined`. A membership with a lower version that has its ID means a removed node.
+    joined: u64,
     has_stopped_elections: bool,
 }
 
 impl CatchUp {
     /// `is_refilling` says that a leader has admitted this node with an empty log.
-    pub(super) fn new(raft: &impl LocalRaft, is_refilling: bool) -> Self {
+    pub(super) fn new(raft: &impl LocalRaft, is_refilling: bool, joined: u64) -> Self {
         if is_refilling {
             raft.allow_elections(false);
         }
-        Self { is_refilling, has_stopped_elections: is_refilling }
+        Self { is_refilling, joined, has_stopped_elections: is_refilling }
     }
 
     /// Returns whether the node is catching up in `state`, and stops or resumes its campaigns.
@@ -39,7 +41,8 @@ impl CatchUp {
             _ => {}
         }
         // A learner never campaigns, so its setting stays as the application has left it.
-        let must_stop = self.is_refilling || (has_unknown_leader && state.latest.is_voter(raft.id()));
+        let is_outdated = has_unknown_leader || state.latest.version < self.joined;
+        let must_stop = self.is_refilling || (is_outdated && state.latest.is_voter(raft.id()));
         if must_stop != self.has_stopped_elections {
             self.has_stopped_elections = must_stop;
             raft.allow_elections(!must_stop);

@@ -35,6 +35,18 @@ pub enum Verdict {
     NoMajority,
 }
 
+impl Verdict {
+    /// Completes the sentence "it waits for", with the remedy.
+    pub(super) fn awaited(self) -> &'static str {
+        match self {
+            Self::NoCluster => "members that may yet announce themselves",
+            Self::Exists => "a leader of the existing cluster; start the other voters with their logs",
+            Self::SilentPeer => "a linked replica that has not started its Raft yet",
+            Self::NoMajority => "a majority of the founders; start them",
+        }
+    }
+}
+
 /// What a replica with an empty log has found out so far.
 #[derive(Default, Debug)]
 pub struct Founding {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use futures_util::future::BoxFuture;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::members::Membership;
@@ -12,7 +13,7 @@ use crate::replica::Replica;
 /// This node's `Raft`, together with its group's `Directory`.
 pub trait LocalRaft: Send + Sync + 'static {
     /// openraft's node ID.
-    type Id: Clone + Eq + Display + DeserializeOwned + Send + Sync + 'static;
+    type Id: Clone + Eq + Display + Serialize + DeserializeOwned + Send + Sync + 'static;
     /// openraft's record of a node.
     type Record: Send;
 
@@ -26,9 +27,6 @@ pub trait LocalRaft: Send + Sync + 'static {
     /// Raft has stopped. `with_entries` also ends the wait when an entry is stored or applied. This is
     /// cancel-safe.
     fn changed(&mut self, with_entries: bool) -> impl Future<Output = ()> + Send;
-
-    /// Returns what this node knows, as the leader, about the log of the node `id`.
-    fn progress(&self, id: &Self::Id) -> Progress;
 
     /// Returns the directory's record for a joiner and the place that it names, or `None` if the joiner is
     /// refused.

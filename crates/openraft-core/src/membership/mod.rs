@@ -4,23 +4,28 @@
 
 mod addresses;
 mod admission;
+mod arrival;
 mod catch_up;
 mod empty_log;
+mod entrance;
 mod founding;
 mod gate;
 mod local_raft;
 mod members;
 mod newcomers;
+mod question;
 mod task;
 
 pub use admission::join_as;
-pub use empty_log::{Answer, Check};
-pub use empty_log::{Discovery, EmptyLogError};
+pub(crate) use arrival::Arrival;
+pub use empty_log::{Check, Discovery, EmptyLogError};
+pub(crate) use entrance::Entrance;
 pub use founding::{Founding, PeerLog, Verdict};
-pub(crate) use gate::Gate;
+pub(crate) use gate::{Gate, JoinGate};
 pub use local_raft::{LocalRaft, Progress, RaftState, Vote};
 pub use members::linkable;
 pub use members::{Membership, Node, Suffrage, membership_version};
 pub use newcomers::{Members, Memberships};
+pub(crate) use question::Question;
 pub use task::Overrides;
 pub use task::RosterTask;

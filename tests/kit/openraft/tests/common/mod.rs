@@ -17,4 +17,5 @@ mod own_membership;
 mod real_sockets;
 mod recovery;
 mod seeds;
+mod site;
 mod steady_leader;

@@ -8,7 +8,7 @@ use openraft::{EntryPayload, RaftLogReader, StoredMembership};
 use replink_openraft_tests::disk::Image;
 use tokio::time::sleep;
 
-use super::hosts::{BARRIER, Host, Node, leader, with_hosts};
+use super::hosts::{BARRIER, Host, Node, StartError, leader, with_hosts};
 use crate::logs;
 use crate::node::{Disk, SECOND, founders, leads, metrics, node_id, until};
 use crate::version::{LogId, SnapshotMeta, Vote};
@@ -199,6 +199,6 @@ fn a_joined_voter_that_has_lost_only_its_log_waits_for_a_leader_and_is_refused()
             assert!(!leads(&other.raft));
             founder.start().await
         });
-        assert!(matches!(started, Err(EmptyLogError::LostLog)));
+        assert!(matches!(started, Err(StartError::EmptyLog(EmptyLogError::LostLog))));
     });
 }

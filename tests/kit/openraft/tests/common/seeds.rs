@@ -13,13 +13,15 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use adapter::{Directory, Encoding, Network, Replica, join_as};
+use adapter::{Directory, Discovery, EmptyLogError, Encoding, Network, Replica, join_as};
+use openraft::storage::RaftLogStorage;
 use openraft::{ChangeMembers, SnapshotPolicy};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use replink_openraft_tests::history::{History, Operation, Outcome};
 use replink_tokio::turmoil::{join, start_cluster};
 use replink_tokio::{Bytes, Cluster, ClusterOptions, Join, JoinError, Joined, Received, ReplicaId};
+use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 use turmoil::Sim;
 
@@ -63,6 +65,8 @@ struct World {
     /// The nodes that the leader must remove, and those whose removal it has committed.
     retired: BTreeSet<u128>,
     removed: BTreeSet<u128>,
+    /// The slot of the node that is being removed.
+    leaving: Option<u8>,
     /// The voters of the last membership in which a leader had nothing left to change.
     voters: BTreeSet<u128>,
     history: History,
@@ -72,6 +76,16 @@ struct World {
     joins: u64,
     /// The latest state of each host, for the message of a failure.
     states: [String; HOSTS as usize],
+}
+
+impl World {
+    /// Has the leader remove the node `id`, and another join in its place. The error for a lost log asks for
+    /// that.
+    fn retire(&mut self, id: u128) {
+        if self.retired.insert(id) {
+            self.leaving = Some(slot(id));
+        }
+    }
 }
 
 type Shared = Rc<RefCell<World>>;
@@ -101,15 +115,20 @@ async fn run_node(n: u8, world: Shared) -> turmoil::Result {
     let frame_size = if seed.is_multiple_of(3) { 1024 } else { 1 << 20 };
     let config = config(3).heartbeat_interval(SECOND).heartbeat_timeout(2 * SECOND).reconnect_max(SECOND / 2);
     let config = config.max_frame_size(frame_size).build()?;
+    let joins_now = matches!(origin, Origin::Joining);
     while matches!(origin, Origin::Joining) {
         let member = (n + random.random_range(1..HOSTS)) % HOSTS;
         let request = join_as(&id, Join::new(address(n), address(member)).timeout(2 * SECOND))?;
         let joined = join(&config, request).await;
         world.borrow_mut().states[usize::from(n)] = format!("joining: {joined:?}");
-        if matches!(joined, Err(JoinError::TimedOut { .. })) {
-            continue;
-        }
-        let joined = joined?;
+        let joined = match joined {
+            Err(JoinError::TimedOut(_)) => continue,
+            Err(JoinError::Refused(reason)) if reason == EmptyLogError::LostLog.to_string() => {
+                world.borrow_mut().retire(id);
+                return Ok(());
+            }
+            joined => joined?,
+        };
         let mut world = world.borrow_mut();
         assert!(joined.member.id.0 < 3, "the node has not reused a slot");
         world.joins += 1;
@@ -132,20 +151,36 @@ async fn run_node(n: u8, world: Shared) -> turmoil::Result {
         ..election_configs().into_iter().cycle().nth(usize::from(seed % 4 >= 2)).unwrap()
     };
     let group = network.group(0).directory(ThreeSlots);
+    let (sender, mut others) = unbounded_channel();
+    tokio::spawn(network.serve(incoming, move |received| drop(sender.send(received))));
+    let mut may_found = false;
+    if !joins_now && disk.clone().get_log_state().await?.last_log_id.is_none() {
+        match group.check_empty_log(&id, SECOND).await {
+            Err(EmptyLogError::LostLog) => {
+                cluster.shutdown(TICK).await;
+                world.borrow_mut().retire(id);
+                return Ok(());
+            }
+            Err(_) if world.borrow().retired.contains(&id) => return Ok(()),
+            checked => may_found = checked? == Discovery::NoCluster,
+        }
+    }
     let raft = disk.start(id, config, &group).await;
     group.drive_roster(&raft);
-    if matches!(origin, Origin::Founder) && !raft.is_initialized().await? {
-        raft.initialize(founders(3)).await?;
+    if may_found {
+        let _ = raft.initialize(founders(3)).await; // Another founder may have been first.
     }
-    let answer = |received| {
-        if let Received::Request(request, responder) = received {
-            let reply = execute(raft.clone(), disk.clone(), request);
-            tokio::spawn(async move { responder.reply(&reply.await?).await.ok() });
+    let answer = async {
+        while let Some(received) = others.recv().await {
+            if let Received::Request(request, responder) = received {
+                let reply = execute(raft.clone(), disk.clone(), request);
+                tokio::spawn(async move { responder.reply(&reply.await?).await.ok() });
+            }
         }
     };
     tokio::select! {
         biased;
-        () = network.serve(incoming, answer) => {
+        () = answer => {
             if world.borrow().retired.contains(&id) { Ok(()) } else { Err("a member's cluster has stopped".into()) }
         }
         () = run_client(&raft, &cluster, &disk, &world, random) => Err("the client has stopped".into()),
@@ -230,7 +265,10 @@ async fn manage_members(raft: &Raft, disk: &Disk, world: &Shared) -> String {
             );
         } else if !leaving.is_empty() {
             drop(timeout(SECOND, raft.change_membership(ChangeMembers::RemoveNodes(leaving), false)).await);
-        } else if world.borrow().voters != voters || world.borrow().is_quiet {
+        } else if world.borrow().voters != voters
+            || world.borrow().removed != retired
+            || world.borrow().is_quiet
+        {
             // A deposed leader may have an old membership.
             let was_quiet = world.borrow().is_quiet;
             if timeout(SECOND, may_read(raft)).await == Ok(true)
@@ -250,8 +288,6 @@ struct Run {
     world: Shared,
     random: Xoshiro256PlusPlus,
     replacements: u8,
-    /// The slot of the node that is being removed.
-    leaving: Option<u8>,
 }
 
 impl Run {
@@ -272,7 +308,7 @@ impl Run {
                 Runtime::scope(seed ^ (u64::from(n) << 32), run_node(n, Rc::clone(&world)))
             });
         }
-        Self { sim, world, random: Xoshiro256PlusPlus::seed_from_u64(seed), replacements: 0, leaving: None }
+        Self { sim, world, random: Xoshiro256PlusPlus::seed_from_u64(seed), replacements: 0 }
     }
 
     fn run_until(&mut self, what: &str, mut is_done: impl FnMut(&Self) -> bool) -> turmoil::Result {
@@ -306,8 +342,7 @@ impl Run {
             let n = self.member_hosts()[self.random.random_range(0..3)];
             let mut world = self.world.borrow_mut();
             let id = world.nodes[usize::from(n)].as_ref().unwrap().id;
-            world.retired.insert(id);
-            self.leaving = Some(slot(id));
+            world.retire(id);
         }
     }
 
@@ -316,7 +351,7 @@ impl Run {
     /// as its successor.
     fn replace_removed_node(&mut self) {
         let is_removed = self.world.borrow().removed == self.world.borrow().retired;
-        let Some(slot) = self.leaving.take_if(|_| is_removed) else { return };
+        let Some(slot) = self.world.borrow_mut().leaving.take_if(|_| is_removed) else { return };
         self.replacements += 1;
         let members = self.member_hosts();
         let n = (0..HOSTS).filter(|n| !members.contains(n)).nth(self.random.random_range(0..2)).unwrap();

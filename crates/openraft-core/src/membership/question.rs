@@ -1,0 +1,73 @@
+//! What a node with an empty log asks its peers, and what they answer.
+//!
+//! The request is a [`Kind::EmptyLog`] with the asker's node ID, and then a [`Question`]. 0.2.0 sends none,
+//! and answers each as [`Question::MayEnter`]. The names of the variants are on the wire.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use replink_tokio::{Bytes, Cluster, CodecError, ReplicaId};
+use serde::{Deserialize, Serialize};
+
+use crate::wire::{Encoding, Header, Kind};
+
+/// How long a peer has for its answer. A leader first needs a round trip to a majority.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Question {
+    /// May the asker take part with an empty log?
+    #[default]
+    MayEnter,
+    /// Was the asker's join the only one of its node ID? Only [`Answer::FirstJoin`] says yes.
+    IsFirstJoin,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// The peer has no entry from any leader.
+    Empty,
+    /// The peer has such entries, but is not a leader that a majority has just confirmed.
+    HasLog,
+    /// The peer leads, and the asker cannot have lost an entry that an election depends on.
+    Admitted,
+    /// The peer leads, and cannot rule that out.
+    LostLog,
+    NotMember,
+    /// The peer leads, has added the asker, and has had no later request to join from it.
+    FirstJoin,
+}
+
+impl Question {
+    /// Reads what follows the node ID. A question that is missing or unknown is the default.
+    pub(crate) fn read(encoding: Encoding, mut rest: &[u8]) -> Self {
+        encoding.read(&mut rest).unwrap_or_default()
+    }
+
+    /// Returns the request with which the node `id` asks this about `group`.
+    pub(super) fn request(self, group: u64, id: &impl Serialize) -> Result<Bytes, CodecError> {
+        let header = Header { encoding: Encoding::Cbor, kind: Kind::EmptyLog, group, stream: 0 };
+        let mut request = header.write(Header::SIZE);
+        header.encoding.write(&mut request, id)?;
+        header.encoding.write(&mut request, &self)?;
+        Ok(request.into())
+    }
+}
+
+/// Sends `request` to every replica that has a link, and to `also`. `None` stands for one that has not
+/// answered.
+pub(super) async fn ask_peers(
+    cluster: &Cluster,
+    request: &Bytes,
+    also: Option<ReplicaId>,
+) -> BTreeMap<ReplicaId, Option<Answer>> {
+    let links = cluster.stats().links;
+    let peers: BTreeSet<ReplicaId> = links.iter().map(|link| link.peer.replica).chain(also).collect();
+    let ask = async |&peer: &ReplicaId| {
+        let reply = cluster.request(peer, request).timeout(ANSWER_TIMEOUT).urgent().await.ok()?;
+        Encoding::Cbor.read_reply(&reply).ok()?.ok()
+    };
+    let answers = join_all(peers.iter().map(ask)).await;
+    peers.into_iter().zip(answers).collect()
+}
